@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::SessionId;
+use socket2::Socket;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -52,6 +53,8 @@ pub struct Ensemble {
 struct ServerSlot {
     config: Config,
     client: Option<SocketAddr>,
+    /// Keeps its ports from others while it is down.
+    _reserved: Vec<Socket>,
     server: Option<Server>,
     links: Faults,
     disk: DiskFaults,
@@ -193,7 +196,7 @@ impl Ensemble {
     pub async fn add(&mut self) -> Result<ServerId, ServerError> {
         let last = self.members.keys().next_back();
         let id = ServerId(last.map_or(1, |last| last.0 + 1));
-        let ports = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST))?;
+        let (ports, reserved) = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST))?;
         let mut members = Members::default();
         members.servers = self
             .members
@@ -201,7 +204,7 @@ impl Ensemble {
             .filter_map(|(id, slot)| Some((*id, slot.member(*id)?.clone())))
             .chain([(id, self.settings.member(id, &ports)?)])
             .collect();
-        let mut slot = self.settings.slot(id, &members)?;
+        let mut slot = self.settings.slot(id, &members, reserved)?;
         slot.start(ports).await?;
         self.members.insert(id, slot);
         Ok(id)
@@ -390,17 +393,17 @@ impl EnsembleBuilder {
         let mut members = Members::default();
         let servers = i64::try_from(self.voters + self.observers).unwrap_or(i64::MAX);
         for id in (1..=servers).map(ServerId) {
-            let ports = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST))?;
+            let (ports, reserved) = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST))?;
             let member = self.member(id, &ports)?;
             members.servers.insert(id, member);
-            all_ports.push((id, ports));
+            all_ports.push((id, ports, reserved));
         }
         let mut ensemble = Ensemble {
             members: BTreeMap::new(),
             settings: self,
         };
-        for (id, ports) in all_ports {
-            let mut slot = ensemble.settings.slot(id, &members)?;
+        for (id, ports, reserved) in all_ports {
+            let mut slot = ensemble.settings.slot(id, &members, reserved)?;
             slot.start(ports).await?;
             ensemble.members.insert(id, slot);
         }
@@ -423,7 +426,12 @@ impl EnsembleBuilder {
         })
     }
 
-    fn slot(&self, id: ServerId, members: &Members) -> Result<ServerSlot, ServerError> {
+    fn slot(
+        &self,
+        id: ServerId,
+        members: &Members,
+        reserved: Vec<Socket>,
+    ) -> Result<ServerSlot, ServerError> {
         let mut config = Config::temporary().map_err(ServerError::Scratch)?;
         config.ensemble = Some(config::Ensemble::new(id, members.clone()));
         config.tick_time = self.tick_time;
@@ -436,6 +444,7 @@ impl EnsembleBuilder {
         Ok(ServerSlot {
             config,
             client: None,
+            _reserved: reserved,
             server: None,
             links: Faults::default(),
             disk: DiskFaults::default(),

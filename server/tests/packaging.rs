@@ -13,7 +13,7 @@ use std::{
 
 use quorate_server::config::{LoadedConfig, Source};
 use quorate_testkit::eventually;
-use quorate_testkit::process::free_port;
+use quorate_testkit::ports::free_port;
 use quorate_testkit::program::Said;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

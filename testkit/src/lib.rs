@@ -22,6 +22,7 @@ pub mod damage;
 pub mod manual;
 pub mod network;
 pub mod ours;
+pub mod ports;
 pub mod process;
 pub mod program;
 pub mod raw;

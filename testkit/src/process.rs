@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use socket2::Socket;
 use tempfile::TempDir;
 
+use crate::ports::reserve;
 use crate::{PATIENCE, POLL};
 
 /// How long a starting server may take for one answer: a connection that Apache's server accepts
@@ -106,6 +108,8 @@ pub struct ServerProcess {
     settings: Settings,
     home: TempDir,
     address: SocketAddr,
+    /// What keeps the port from others.
+    reserved: Option<Socket>,
     running: Option<Running>,
 }
 
@@ -129,6 +133,7 @@ impl ServerProcess {
             settings,
             home,
             address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            reserved: None,
             running: None,
         }
     }
@@ -166,25 +171,16 @@ impl ServerProcess {
     }
 
     /// Starts the server on its directory again, and waits until it serves.
-    ///
-    /// A port that was free a moment ago can be taken by another process; the server then ends at
-    /// once, and another port is tried.
     pub fn restart(&mut self) {
         assert!(self.running.is_none(), "{} runs already", self.name());
-        for _ in 0..5 {
-            self.address.set_port(free_port());
-            self.spawn();
-            if self.serves() {
-                return;
-            }
-        }
-        panic!("{} does not start:\n{}", self.name(), self.log());
+        self.spawn();
+        let serves = self.serves();
+        assert!(serves, "{} does not start:\n{}", self.name(), self.log());
     }
 
     /// Starts the server and waits until it ends by itself, which it must; answers its exit status
     /// and what it printed.
     pub fn fails_to_start(&mut self) -> (ExitStatus, String) {
-        self.address.set_port(free_port());
         self.spawn();
         let status = self.wait();
         (status, self.log())
@@ -192,13 +188,15 @@ impl ServerProcess {
 
     /// Starts the server and kills it so long afterwards, whatever it does by then.
     pub fn kill_while_starting(&mut self, after: Duration) {
-        self.address.set_port(free_port());
         self.spawn();
         thread::sleep(after);
         self.kill();
     }
 
     fn spawn(&mut self) {
+        let (port, reserved) = reserve(0).unwrap();
+        self.address.set_port(port);
+        self.reserved = Some(reserved);
         let settings = self
             .settings
             .clone()
@@ -349,12 +347,6 @@ fn leashed(command: &Command) -> Command {
         };
     }
     sh
-}
-
-/// A port of 127.0.0.1 that nobody listens on.
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 /// Sends a four-letter word and answers all that the server says to it.

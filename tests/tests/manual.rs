@@ -14,6 +14,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
+use quorate_testkit::ports::free_ports;
 use quorate_testkit::{manual, ours};
 use tempfile::TempDir;
 
@@ -28,7 +29,7 @@ quorate-cli() {
 }
 quorate-server() {
     if [[ "$*" == "cluster start"* ]]; then
-        set -- "$@" --client-port 2181 --quorum-port 0 --election-port 0
+        set -- "$@" --client-port 2181 --quorum-port "$QUORUM_PORT" --election-port "$ELECTION_PORT"
     elif [[ "$*" == start\ --* ]]; then
         set -- "$@" --set admin.serverPort=8080
     fi
@@ -99,7 +100,7 @@ fn pages() -> Vec<String> {
 }
 
 /// Returns the first four digits of ten ports that are free, below those that the system gives out.
-fn free_ports() -> String {
+fn free_ten() -> String {
     loop {
         let ten = fastrand::u16(1100..3200);
         let free = |port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
@@ -143,7 +144,7 @@ fn missing<'a>(expected: &'a str, printed: &str) -> Option<&'a str> {
 #[test]
 fn the_commands_of_the_manual_work_one_after_the_other() {
     let programs = ours::programs();
-    let ports = PORTS.map(|ten| (ten, free_ports()));
+    let ports = PORTS.map(|ten| (ten, free_ten()));
     let mut all = Vec::new();
     for name in pages() {
         let page = fs::read_to_string(manual::directory().join(&name)).unwrap();
@@ -175,6 +176,8 @@ fn the_commands_of_the_manual_work_one_after_the_other() {
         .current_dir(home.path())
         .env("HOME", home.path())
         .env("PATH", path_variable)
+        .env("QUORUM_PORT", free_ports(5).to_string())
+        .env("ELECTION_PORT", free_ports(5).to_string())
         .stdin(Stdio::null());
     let printed = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     let mut outputs = printed.split(END);

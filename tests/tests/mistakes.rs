@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_testkit::ours;
-use quorate_testkit::process::free_port;
+use quorate_testkit::ports::{free_port, free_ports};
 use tempfile::TempDir;
 
 /// Less than the time for which a command looks for a server.
@@ -108,11 +108,12 @@ fn the_commonest_mistakes_are_answered_by_what_to_do() {
     terminal.run(&format!(
         "quorate-cli --server {clients} create /greeting hello"
     ));
-    terminal.run(
-        "quorate-server cluster start --client-port 0 --quorum-port 0 --election-port 0 \
+    let [serving, quorum, election] = [3; 3].map(free_ports);
+    terminal.run(&format!(
+        "quorate-server cluster start --client-port {serving} --quorum-port {quorum} --election-port {election} \
          --set admin.enableServer=false && quorate-server stop quorate-cluster/server-2/zoo.cfg && \
          quorate-server stop quorate-cluster/server-3/zoo.cfg",
-    );
+    ));
     let widowed = terminal
         .home
         .path()

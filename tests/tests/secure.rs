@@ -18,7 +18,8 @@ use quorate_client::{
 };
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::process::{ServerProcess, Settings, free_port};
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{assert_matches, soon};

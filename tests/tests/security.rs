@@ -17,7 +17,8 @@ use quorate_client::{
 };
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::process::{ServerProcess, Settings, free_port, word};
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::{ServerProcess, Settings, word};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
 use quorate_testkit::{assert_matches, soon, until};
 use socket2::{Domain, Socket, Type};

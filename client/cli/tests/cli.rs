@@ -227,9 +227,7 @@ async fn failures_tell_what_to_do_and_set_the_exit_code() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_listening_is_said() {
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = unused.local_addr().unwrap().to_string();
-    drop(unused);
+    let address = format!("127.0.0.1:{}", quorate_testkit::ports::free_port());
     let ran = run(&["--server", &address, "--timeout", "500", "ls", "/"], "").await;
     assert_eq!(ran.code, Some(1), "{ran:?}");
     // What is the matter is said at once, not only when the time is over.

@@ -51,11 +51,7 @@ async fn a_server_that_cannot_be_reached_is_a_warning_at_once() {
         .local_addr()
         .map(|address| (address, silent))
         .unwrap();
-    // Nobody listens there any more.
-    let closed = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let closed = ([127, 0, 0, 1], quorate_testkit::ports::free_port()).into();
     for (address, what) in [(closed, "cannot connect"), (silent.0, "no answer yet")] {
         // By default, an attempt may take half a minute.
         let _client = Client::builder()

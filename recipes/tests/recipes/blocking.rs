@@ -102,9 +102,7 @@ fn the_session_ends_with_the_last_client() {
 
 #[test]
 fn a_server_that_is_not_there_is_an_error() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let address = format!("127.0.0.1:{}", quorate_testkit::ports::free_port());
     let settings = Client::builder().connect_timeout(Duration::from_millis(50));
     let refused = blocking::Client::connect_with(settings, &address);
     assert_matches!(refused, Err(client::Error::Connect { servers, .. }) if *servers == address);

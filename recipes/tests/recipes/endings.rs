@@ -412,10 +412,7 @@ async fn the_last_handle_takes_with_it_what_holds_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_never_found_a_server_ends_what_waits_for_one() {
-    let address = {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    let address = format!("127.0.0.1:{}", quorate_testkit::ports::free_port());
     let client = Client::builder().connect_lazy(&address).unwrap();
     let read = client.exists("/");
     let watch = client.watch("/");

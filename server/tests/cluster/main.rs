@@ -18,6 +18,7 @@ use std::{
 
 use quorate_proto::{ErrorCode, OpCode, ReconfigRequest};
 use quorate_testkit::eventually;
+use quorate_testkit::ports::{free_port, free_ports};
 use quorate_testkit::program::Said;
 use quorate_testkit::raw::RawClient;
 use quorate_testkit::tls::{Authority, Certificate};
@@ -27,6 +28,7 @@ use tempfile::TempDir;
 /// A directory with an ensemble in `zk`. Whatever still runs at the end is ended.
 struct Site {
     dir: TempDir,
+    ports: [String; 3],
 }
 
 /// The cells of the table that `status` prints, without its heading.
@@ -40,19 +42,16 @@ fn rows(said: &Said) -> Vec<Vec<&str>> {
     .collect()
 }
 
-const ANY_PORTS: [&str; 6] = [
-    "--client-port",
-    "0",
-    "--quorum-port",
-    "0",
-    "--election-port",
-    "0",
-];
+/// Returns the flags for ports of up to `nodes` servers, which stay theirs while they are down.
+fn port_flags(nodes: u16) -> [String; 3] {
+    ["client", "quorum", "election"].map(|kind| format!("--{kind}-port={}", free_ports(nodes)))
+}
 
 impl Site {
     fn new() -> Site {
         Site {
             dir: TempDir::new().unwrap(),
+            ports: port_flags(5),
         }
     }
 
@@ -83,9 +82,13 @@ impl Site {
         self.command(&[&["cluster", action, "--dir", "zk"], arguments].concat())
     }
 
-    /// Starts so many servers on ports that the system chooses.
+    fn ports(&self) -> [&str; 3] {
+        self.ports.each_ref().map(String::as_str)
+    }
+
+    /// Starts so many servers on the ports of this site.
     fn start(&self, nodes: &str) -> Said {
-        self.cluster("start", &[&["--nodes", nodes], &ANY_PORTS[..]].concat())
+        self.cluster("start", &[&["--nodes", nodes], &self.ports()[..]].concat())
     }
 
     fn zoo_cfg(&self, id: i64) -> String {
@@ -129,20 +132,6 @@ impl Drop for Site {
     }
 }
 
-/// A port that was free a moment ago on all of these addresses.
-fn free_port(hosts: &[&str]) -> u16 {
-    loop {
-        let first = TcpListener::bind((hosts[0], 0)).unwrap();
-        let port = first.local_addr().unwrap().port();
-        if hosts[1..]
-            .iter()
-            .all(|host| TcpListener::bind((*host, port)).is_ok())
-        {
-            return port;
-        }
-    }
-}
-
 #[test]
 fn an_ensemble_of_one() {
     let site = Site::new();
@@ -181,6 +170,19 @@ fn an_ensemble_of_one() {
     site.cluster("stop", &[])
         .ends_with(0)
         .has("server 1 does not run");
+}
+
+#[test]
+fn the_system_can_choose_the_ports() {
+    let site = Site::new();
+    // On an address of their own, nobody takes them between the choice and the start.
+    let any = "--host=127.0.0.10 --client-port=0 --quorum-port=0 --election-port=0";
+    site.cluster("start", &any.split(' ').collect::<Vec<_>>())
+        .ends_with(0)
+        .has("connect to 127.0.0.10:");
+    site.cluster("status", &[])
+        .ends_with(0)
+        .has("3 of 3 servers serve");
 }
 
 #[test]
@@ -294,7 +296,7 @@ fn a_server_that_was_removed_from_the_ensemble_is_left_alone() {
     let site = Site::new();
     let started = site.cluster(
         "start",
-        &[&["--nodes", "4"], &RECONFIG[..], &ANY_PORTS].concat(),
+        &[&["--nodes", "4"], &RECONFIG[..], &site.ports()].concat(),
     );
     started.ends_with(0);
     remove_from(client(&site, 1), "4");
@@ -335,7 +337,7 @@ fn a_restart_begins_with_the_servers_that_do_not_serve() {
     let (file, text) = (site.path("zk/server-2/zoo.cfg"), site.zoo_cfg(2));
     let elsewhere = |line: &str| match line.strip_prefix("server.") {
         Some(rest) if !rest.starts_with("2=") => {
-            let [quorum, election] = [0; 2].map(|_| free_port(&["127.0.0.1"]));
+            let [quorum, election] = [0; 2].map(|_| free_port());
             let (id, (_, client)) = (&rest[..1], rest.split_once(';').unwrap());
             format!("server.{id}=127.0.0.1:{quorum}:{election};{client}\n")
         }
@@ -394,10 +396,7 @@ fn a_paused_server_is_told() {
 fn a_restart_applies_another_client_port() {
     let site = Site::new();
     site.start("3").ends_with(0);
-    let (old, ports) = (
-        client_ports(&site),
-        [(); 3].map(|()| free_port(&["127.0.0.1"])),
-    );
+    let (old, ports) = (client_ports(&site), [(); 3].map(|()| free_port()));
     for id in 1..=3 {
         let text = old
             .iter()
@@ -435,7 +434,7 @@ fn settings_are_written_into_files_that_lack_them() {
     let site = Site::new();
     let start = |more: &[&str]| site.cluster("start", &[&["--nodes", "3"], more].concat());
     let set = ["--set", "tickTime=500", "--set", "snapCount=777"];
-    start(&[&set, &ANY_PORTS[..]].concat()).ends_with(0);
+    start(&[&set, &site.ports()[..]].concat()).ends_with(0);
     let text = site.zoo_cfg(3);
     assert!(
         text.contains("\ntickTime=500\n") && text.contains("\nsnapCount=777\n"),
@@ -443,7 +442,7 @@ fn settings_are_written_into_files_that_lack_them() {
     );
     assert!(!text.contains("tickTime=2000"), "{text}");
     // The same again is no contradiction.
-    start(&[&set, &ANY_PORTS[..]].concat())
+    start(&[&set, &site.ports()[..]].concat())
         .ends_with(0)
         .has("server 3 runs already");
     // What would keep the servers from their next start is refused.
@@ -525,7 +524,7 @@ fn a_host_that_cannot_be_reached_is_named() {
 fn a_server_on_another_host() {
     let site = Site::new();
     let (ssh, host) = (site.fake_ssh().display().to_string(), "127.0.0.9");
-    let port = free_port(&[host]).to_string();
+    let port = free_port().to_string();
     let there = ["--ssh", &ssh];
     site.cluster(
         "start",
@@ -541,7 +540,7 @@ fn a_server_on_another_host() {
     said.ends_with(0);
     let pid = fs::read_to_string(site.path("127.0.0.9/zk/server-1/data/zookeeper_server.pid"));
     assert_eq!(rows(&said)[0].last().unwrap(), &pid.unwrap());
-    let other = free_port(&[host]).to_string();
+    let other = free_port().to_string();
     let text = site.zoo_cfg(1).replace(
         &format!("clientPort={port}"),
         &format!("clientPort={other}"),
@@ -653,7 +652,7 @@ fn a_server_that_was_killed_is_told_and_started_again() {
 fn servers_on_three_hosts() {
     let site = Site::new();
     let hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    let ports = [(); 3].map(|()| free_port(&hosts).to_string());
+    let ports = [(); 3].map(|()| free_port().to_string());
     let ssh = site.fake_ssh().display().to_string();
     let there = ["--ssh", &ssh];
     let ports = [
@@ -688,7 +687,7 @@ fn servers_on_three_hosts() {
 fn a_host_that_is_down_keeps_nobody_waiting() {
     let site = Site::new();
     let hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    let [clients, quorum, election] = [(); 3].map(|()| free_port(&hosts).to_string());
+    let [clients, quorum, election] = [(); 3].map(|()| free_port().to_string());
     let ssh = site.fake_ssh().display().to_string();
     let there = ["--ssh", &ssh];
     let ports = [
@@ -731,7 +730,7 @@ fn a_host_that_is_down_keeps_nobody_waiting() {
 fn members_that_were_removed_on_other_hosts_do_not_come_back() {
     let site = Site::new();
     let hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
-    let [clients, quorum, election] = [(); 3].map(|()| free_port(&hosts).to_string());
+    let [clients, quorum, election] = [(); 3].map(|()| free_port().to_string());
     let ssh = site.fake_ssh().display().to_string();
     let there = ["--ssh", &ssh];
     let ports = [
@@ -958,7 +957,7 @@ fn secure(site: &Site, dir: &str, own: &Certificate, authority: &Authority, line
          ssl.quorum.keyStore.location={own}\nssl.quorum.trustStore.location={trusted}\n\
          standaloneEnabled=false\ninitLimit=20\nsyncLimit=20\n{lines}",
         site.path(dir).join("data").display(),
-        free_port(&["127.0.0.1"]),
+        free_port(),
     );
     fs::create_dir_all(site.path(dir).join("data")).unwrap();
     fs::write(site.path(dir).join("zoo.cfg"), text).unwrap();
@@ -968,7 +967,7 @@ fn secure(site: &Site, dir: &str, own: &Certificate, authority: &Authority, line
 fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
     let (site, authority) = (Site::new(), Authority::new());
     let line = |id: i64| {
-        let [quorum, election] = [0; 2].map(|_| free_port(&["127.0.0.1"]));
+        let [quorum, election] = [0; 2].map(|_| free_port());
         format!("server.{id}=localhost:{quorum}:{election}")
     };
     let (first, other) = (line(1), line(9));

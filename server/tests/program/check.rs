@@ -365,8 +365,8 @@ fn answer_with(listener: TcpListener, sid: i64, vote: Vec<u8>) {
 /// Ports for other servers; those that are taken out answer, the others are free.
 fn ports<const N: usize>() -> [(u16, TcpListener); N] {
     [(); N].map(|()| {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        (listener.local_addr().unwrap().port(), listener)
+        let port = quorate_testkit::ports::free_port();
+        (port, TcpListener::bind(("127.0.0.1", port)).unwrap())
     })
 }
 

@@ -21,7 +21,7 @@ use std::{
 use quorate_proto::{
     Acl, ErrorCode, MultiOp, MultiRequest, OpCode, Perms, SetAclRequest, VersionRequest,
 };
-use quorate_testkit::process::free_port;
+use quorate_testkit::ports::free_port;
 use quorate_testkit::program::Said;
 use quorate_testkit::raw::{Nothing, RawClient, znode};
 use quorate_testkit::tls::Authority;

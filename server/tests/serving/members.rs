@@ -10,7 +10,8 @@ use quorate_proto::{ErrorCode, GetDataResponse, OpCode, ReconfigRequest};
 use quorate_server::config::{ClientAuth, Config, ServerLogins};
 use quorate_server::{Ensemble, Server};
 use quorate_testkit::eventually;
-use quorate_testkit::process::{free_port, word};
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::word;
 use quorate_testkit::raw::read;
 use quorate_testkit::tls::{self, Authority, Certificate};
 

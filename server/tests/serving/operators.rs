@@ -8,7 +8,7 @@ use quorate_proto::{CreateMode, ErrorCode, OpCode};
 use quorate_server::Server;
 use quorate_server::config::{ClientAuth, Config, Secret, Source};
 use quorate_testkit::damage::damaged;
-use quorate_testkit::process::free_port;
+use quorate_testkit::ports::free_port;
 use quorate_testkit::raw::{Message, RawClient, Session, read};
 use quorate_testkit::tls::{self, Authority, Certificate};
 use quorate_testkit::{PATIENCE, eventually};

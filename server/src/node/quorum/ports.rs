@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
@@ -208,13 +209,22 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Opens ports that the system chooses.
-    pub(crate) fn any(host: IpAddr) -> Result<Self, ServerError> {
-        Ok(Ports {
-            quorum: vec![listen_at((host, 0).into())?],
-            election: vec![listen_at((host, 0).into())?],
-            client: Some(listen_at((host, 0).into())?),
-        })
+    /// Opens ports that the system chooses. Also returns what keeps them for this server while it is down.
+    pub(crate) fn any(host: IpAddr) -> Result<(Self, Vec<Socket>), ServerError> {
+        let mut reserved = Vec::new();
+        let mut open = || {
+            let address = (host, 0).into();
+            let failed = |source| ServerError::QuorumPort { address, source };
+            let (socket, address) = reserve(address).map_err(failed)?;
+            reserved.push(socket);
+            listen_at(address)
+        };
+        let ports = Ports {
+            quorum: vec![open()?],
+            election: vec![open()?],
+            client: Some(open()?),
+        };
+        Ok((ports, reserved))
     }
 
     /// Opens the ports that the configuration names for this server. What may pass is tried again
@@ -298,6 +308,16 @@ async fn resolve(host: &str, port: u16) -> Result<SocketAddr, ServerError> {
     };
     let host = host.to_owned();
     Err(ServerError::OwnHost { host, source })
+}
+
+/// Binds a socket that does not listen. The system gives its port to nobody who asks for just any, such as the near
+/// end of a connection. Whoever names it can listen there.
+fn reserve(address: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.bind(&address.into())?;
+    socket.set_reuse_address(true)?;
+    let bound = socket.local_addr()?.as_socket();
+    Ok((socket, bound.ok_or(io::ErrorKind::AddrNotAvailable)?))
 }
 
 fn listen_at(address: SocketAddr) -> Result<TcpListener, ServerError> {

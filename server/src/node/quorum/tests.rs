@@ -41,9 +41,9 @@ impl Bench {
     /// Server 1 of `voters`, whose log holds `entries`. The others are not up.
     async fn start(voters: i64, entries: &[Entry]) -> Self {
         let mut members = Members::default();
-        let mut own = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST)).unwrap();
+        let (mut own, _) = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST)).unwrap();
         for id in 1..=voters {
-            let other = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST)).unwrap();
+            let (other, _) = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST)).unwrap();
             let ports = if id == 1 { &own } else { &other };
             let member = config::Member {
                 addresses: vec![ports.address().unwrap()],

@@ -25,8 +25,8 @@ async fn nodes(sids: &[i64]) -> Vec<Node> {
     let mut listeners = Vec::new();
     let mut text = String::new();
     for sid in sids {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let port = quorate_testkit::ports::free_port();
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         text += &format!("server.{sid}=127.0.0.1:1:{port}\n");
         listeners.push(listener);
     }
