@@ -21,8 +21,7 @@ const COPIED_BYTES: usize = 256 << 10;
 /// It is damaged, or no snapshot at all, or no epoch can follow on its last. Unless `force` is true, also if
 /// it is known to show several moments.
 pub fn read(path: &Path, force: bool) -> Result<Loader, StorageError> {
-    let mut loader = Loader::new();
-    let tail = snapshot::read(&LatchedDisk::real(), path, &mut loader)?;
+    let (mut loader, tail) = snapshot::load(&LatchedDisk::real(), path)?;
     if !force && needs_log(path, &tail, &loader) {
         return Err(StorageError::Content {
             path: path.to_owned(),

@@ -19,7 +19,7 @@ use super::rewrite::Rewrite;
 use super::snapshot::{self, SnapshotTail, StillTree};
 use super::watermarks::{self, Watermarks};
 use super::{INITIALIZE, StorageOptions, backup};
-use crate::tree::{DIGEST_VERSION, Loader, Tree};
+use crate::tree::{DIGEST_VERSION, Tree};
 
 /// How many snapshots are tried.
 const MAX_SNAPSHOTS: usize = 100;
@@ -500,10 +500,9 @@ fn load_snapshot(
 ) -> Result<Option<LoadedSnapshot>, StorageError> {
     let candidates = snapshots.iter().rev().filter(|file| file.zxid <= limit);
     for file in candidates.take(MAX_SNAPSHOTS) {
-        let mut loader = Loader::new();
-        match snapshot::read(&files.disk, &file.path, &mut loader) {
-            Ok(tail) if limit < Zxid::MAX && tail.may_be_ahead(file.zxid, limit) => {}
-            Ok(tail) => {
+        match snapshot::load(&files.disk, &file.path) {
+            Ok((_, tail)) if limit < Zxid::MAX && tail.may_be_ahead(file.zxid, limit) => {}
+            Ok((loader, tail)) => {
                 return Ok(Some(LoadedSnapshot {
                     path: file.path.clone(),
                     zxid: file.zxid,

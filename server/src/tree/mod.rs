@@ -7,6 +7,7 @@
 mod acl;
 mod changes;
 mod children;
+mod index;
 mod node;
 mod quota;
 mod snapshot;
@@ -21,7 +22,7 @@ use quorate_proto::{
 pub use acl::{AclId, AclList, IpRange, masked, permits};
 pub(crate) use acl::{AclTable, is_world};
 pub(crate) use changes::changes;
-pub(crate) use node::{BodyDigest, MAX_TTL, NodeId, Nodes, stat_at_birth};
+pub(crate) use node::{BodyDigest, MAX_TTL, NodeId, Nodes, UnlinkedNode, stat_at_birth};
 pub use node::{Node, Owner};
 use quota::QuotaNode;
 pub(crate) use quota::namespace;
@@ -173,8 +174,8 @@ impl Tree {
         for path in BUILT_IN {
             if self.nodes.find(path).is_none() {
                 let parent = path::parent(path).and_then(|parent| self.nodes.find(parent));
-                let stat = PersistedStat::default();
-                self.insert(parent, path, Some(&[]), stat, AclId::OPEN);
+                let new = UnlinkedNode::new(path, Some(&[]), PersistedStat::default());
+                self.insert(parent, new, AclId::OPEN);
             }
         }
     }
@@ -182,8 +183,8 @@ impl Tree {
     /// Creates a tree with only the root.
     fn bare() -> Self {
         let mut nodes = Nodes::new();
-        let stat = PersistedStat::default();
-        let root = nodes.insert(None, "/", Some(&[]), stat, AclId::OPEN);
+        let root = UnlinkedNode::new("/", Some(&[]), PersistedStat::default());
+        let root = nodes.insert(None, root, AclId::OPEN);
         Tree {
             digest: nodes.expect(root).digest(),
             nodes,
@@ -499,7 +500,11 @@ impl Tree {
         }
         let acl = self.acls.acquire(txn.acl);
         let stat = stat_at_birth(header.zxid, header.time, txn.owner);
-        let id = self.insert(Some(parent), txn.path, txn.data, stat, acl);
+        let id = self.insert(
+            Some(parent),
+            UnlinkedNode::new(txn.path, txn.data, stat),
+            acl,
+        );
         // The client gets the stat from before the usage of a quota was written into the new znode.
         let created = self.nodes.expect(id).stat();
         self.note_quota_created(txn.path);
@@ -562,7 +567,7 @@ impl Tree {
     /// Removes a deleted znode from the digest, the indices and the quotas.
     fn forget(&mut self, id: NodeId, node: &Node) {
         self.digest = self.digest.wrapping_sub(node.digest());
-        self.size -= size(node.path(), node.data());
+        self.size -= size(node);
         match node.owner() {
             Owner::Persistent => {}
             Owner::Container | Owner::Ttl(_) => {
@@ -655,19 +660,12 @@ impl Tree {
     }
 
     /// Adds a new znode to the arena, the digest and the indices.
-    fn insert(
-        &mut self,
-        parent: Option<NodeId>,
-        path: &str,
-        data: Option<&[u8]>,
-        stat: PersistedStat,
-        acl: AclId,
-    ) -> NodeId {
-        let id = self.nodes.insert(parent, path, data, stat, acl);
-        let digest = self.nodes.expect(id).digest();
-        self.digest = self.digest.wrapping_add(digest);
-        self.size += size(path, data);
-        match Owner::from_stored(stat.ephemeral_owner) {
+    fn insert(&mut self, parent: Option<NodeId>, new: UnlinkedNode, acl: AclId) -> NodeId {
+        let id = self.nodes.insert(parent, new, acl);
+        let node = self.nodes.expect(id);
+        self.digest = self.digest.wrapping_add(node.digest());
+        self.size += size(node);
+        match node.owner() {
             Owner::Persistent => {}
             Owner::Container | Owner::Ttl(_) => {
                 self.reapable.insert(id);
@@ -697,7 +695,7 @@ impl Tree {
         let node = self.nodes.expect_mut(id);
         let before = node.digest();
         let grown = len(data) - len(node.data());
-        if counts(node.path()) {
+        if grown != 0 && counts(node) {
             self.size = self.size.wrapping_add_signed(grown);
         }
         node.set_data(data, change);
@@ -757,14 +755,15 @@ fn len(data: Option<&[u8]>) -> i64 {
     data.map_or(0, |data| data.len() as i64)
 }
 
-fn size(path: &str, data: Option<&[u8]>) -> u64 {
-    let data = data.filter(|_| counts(path));
-    (path.len() + data.map_or(0, <[u8]>::len)) as u64
+fn size(node: &Node) -> u64 {
+    let data = node.data().filter(|_| counts(node));
+    (node.path_bytes().len() + data.map_or(0, <[u8]>::len)) as u64
 }
 
 /// Returns whether the data of a znode counts for the size of the tree.
-fn counts(path: &str) -> bool {
-    !matches!(QuotaNode::of(path), Some(QuotaNode::Usage(_)))
+fn counts(node: &Node) -> bool {
+    !node.path_bytes().starts_with(quota::ROOT.as_bytes())
+        || !matches!(QuotaNode::of(node.path()), Some(QuotaNode::Usage(_)))
 }
 
 #[cfg(test)]

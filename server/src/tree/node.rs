@@ -1,13 +1,10 @@
 //! A znode, and the arena that contains all of them.
 
-use std::hash::BuildHasher;
-
-use foldhash::fast::RandomState;
-use hashbrown::HashTable;
 use quorate_proto::{PersistedStat, SessionId, Stat, Zxid};
 
 use super::acl::AclId;
 use super::children::{Children, SubtreeSize};
+use super::index::PathIndex;
 
 /// The owner of a container, as it is stored and digested.
 const CONTAINER_OWNER: u64 = 0x8000_0000_0000_0000;
@@ -17,7 +14,7 @@ const TTL_OWNER: u64 = 0xff00_0000_0000_0000;
 pub(crate) const MAX_TTL: i64 = 0xff_ffff_ffff;
 
 /// The quotas and the configuration are below it, and not part of the digest.
-const UNDIGESTED_PREFIX: &str = "/zookeeper/";
+const UNDIGESTED_PREFIX: &[u8] = b"/zookeeper/";
 
 /// What deletes a znode, other than a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,18 +98,18 @@ fn saturating_i32(n: usize) -> i32 {
 pub(crate) struct BodyDigest(u32);
 
 impl BodyDigest {
-    pub(crate) fn new(path: &str, data: Option<&[u8]>) -> Self {
+    pub(crate) fn new(path: impl AsRef<[u8]>, data: Option<&[u8]>) -> Self {
         let mut crc = crc32fast::Hasher::new();
-        if path != "/" {
-            crc.update(path.as_bytes());
+        if path.as_ref() != b"/" {
+            crc.update(path.as_ref());
         }
         crc.update(data.unwrap_or_default());
         BodyDigest(crc.finalize())
     }
 
     /// Returns the digest of the whole znode.
-    pub(crate) fn with_stat(self, path: &str, stat: &PersistedStat) -> u32 {
-        if path.starts_with(UNDIGESTED_PREFIX) {
+    pub(crate) fn with_stat(self, path: impl AsRef<[u8]>, stat: &PersistedStat) -> u32 {
+        if path.as_ref().starts_with(UNDIGESTED_PREFIX) {
             return 0;
         }
         let mut crc = crc32fast::Hasher::new_with_initial(self.0);
@@ -154,8 +151,8 @@ struct PathAndData {
 impl PathAndData {
     const HAS_DATA: u32 = 1 << 31;
 
-    fn new(path: &str, data: Option<&[u8]>) -> Self {
-        let bytes = [path.as_bytes(), data.unwrap_or_default()].concat().into();
+    fn new(path: &[u8], data: Option<&[u8]>) -> Self {
+        let bytes = [path, data.unwrap_or_default()].concat().into();
         let has_data = if data.is_some() { Self::HAS_DATA } else { 0 };
         PathAndData {
             bytes,
@@ -180,6 +177,34 @@ impl PathAndData {
     }
 }
 
+/// A znode that is in no tree yet. Making it is half the work of adding it, and needs no tree.
+#[derive(Debug)]
+pub(crate) struct UnlinkedNode {
+    body: PathAndData,
+    stat: PersistedStat,
+    digest: u32,
+}
+
+impl UnlinkedNode {
+    pub(crate) fn new(path: &str, data: Option<&[u8]>, stat: PersistedStat) -> Self {
+        let body = PathAndData::new(path.as_bytes(), data);
+        let digest = body.digest.with_stat(path, &stat);
+        UnlinkedNode { body, stat, digest }
+    }
+
+    pub(super) fn path(&self) -> &str {
+        self.body.path()
+    }
+
+    pub(super) fn data(&self) -> Option<&[u8]> {
+        self.body.data()
+    }
+
+    pub(super) fn stat(&self) -> &PersistedStat {
+        &self.stat
+    }
+}
+
 /// A znode.
 #[derive(Debug)]
 pub struct Node {
@@ -201,6 +226,11 @@ impl Node {
         self.body.path()
     }
 
+    /// Returns the full path without checking that it is text.
+    pub(super) fn path_bytes(&self) -> &[u8] {
+        self.body.split().0
+    }
+
     /// Returns the data; `None` and empty are different.
     pub fn data(&self) -> Option<&[u8]> {
         self.body.data()
@@ -213,13 +243,13 @@ impl Node {
         change: impl FnOnce(&mut PersistedStat),
     ) {
         // If the length is the same, the allocation is reused: most values keep their size.
-        let path_len = self.body.split().0.len();
+        let path_len = self.path_bytes().len();
         match (self.body.data(), data) {
             (Some(old), Some(new)) if old.len() == new.len() => {
                 self.body.bytes[path_len..].copy_from_slice(new);
-                self.body.digest = BodyDigest::new(self.body.path(), data);
+                self.body.digest = BodyDigest::new(self.path_bytes(), data);
             }
-            _ => self.body = PathAndData::new(self.body.path(), data),
+            _ => self.body = PathAndData::new(self.path_bytes(), data),
         }
         self.change_stat(change);
     }
@@ -227,7 +257,7 @@ impl Node {
     /// Changes the stat.
     pub(super) fn change_stat(&mut self, change: impl FnOnce(&mut PersistedStat)) {
         change(&mut self.stat);
-        self.digest = self.body.digest.with_stat(self.body.path(), &self.stat);
+        self.digest = self.body.digest.with_stat(self.path_bytes(), &self.stat);
     }
 
     /// Returns the number of children.
@@ -294,17 +324,13 @@ enum Slot {
 
 /// Slots are allocated in pieces of this many, so that growing never moves a znode.
 const SLOTS_PER_PIECE: usize = 1024;
-/// The index by path is split into this many tables, so that growing one never blocks the service
-/// for long.
-const SHARDS: usize = 256;
 
 /// All znodes: an arena, and an index by path.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     pieces: Vec<Vec<Slot>>,
     free: Option<NodeId>,
-    index: Box<[HashTable<NodeId>]>,
-    hasher: RandomState,
+    index: PathIndex,
     len: usize,
 }
 
@@ -313,8 +339,7 @@ impl Nodes {
         Nodes {
             pieces: Vec::new(),
             free: None,
-            index: (0..SHARDS).map(|_| HashTable::new()).collect(),
-            hasher: RandomState::default(),
+            index: PathIndex::new(),
             len: 0,
         }
     }
@@ -323,13 +348,13 @@ impl Nodes {
         self.len
     }
 
-    fn hash(&self, path: &[u8]) -> u64 {
-        self.hasher.hash_one(path)
-    }
-
     /// Returns the znode with this id, whose slot may have been freed or reused since.
     pub(crate) fn at(&self, id: NodeId) -> Option<&Node> {
-        node_at(&self.pieces, id)
+        let piece = self.pieces.get(id.0 as usize / SLOTS_PER_PIECE)?;
+        match piece.get(id.0 as usize % SLOTS_PER_PIECE)? {
+            Slot::Taken(node) => Some(node),
+            Slot::Free { .. } => None,
+        }
     }
 
     /// Returns an existing znode.
@@ -349,12 +374,9 @@ impl Nodes {
     }
 
     pub(crate) fn find(&self, path: &str) -> Option<NodeId> {
-        let hash = self.hash(path.as_bytes());
-        let same_path = |id: &NodeId| {
-            self.at(*id)
-                .is_some_and(|node| node.body.split().0 == path.as_bytes())
-        };
-        self.index[shard(hash)].find(hash, same_path).copied()
+        let path = path.as_bytes();
+        let has_path = |id| self.at(id).is_some_and(|node| node.path_bytes() == path);
+        self.index.find(self.index.hash(path), has_path)
     }
 
     pub(crate) fn get(&self, path: &str) -> Option<&Node> {
@@ -370,37 +392,35 @@ impl Nodes {
     pub(crate) fn insert(
         &mut self,
         parent: Option<NodeId>,
-        path: &str,
-        data: Option<&[u8]>,
-        stat: PersistedStat,
+        new: UnlinkedNode,
         acl: AclId,
     ) -> NodeId {
         let id = self.next_place();
+        let UnlinkedNode { body, stat, digest } = new;
         let (mut rank, mut crowded) = (0, false);
         if let Some(parent) = parent {
             let parent = self.expect_mut(parent);
             rank = parent.child_count() as u32;
-            crowded = parent.children.get_or_insert_default().push(id, path);
+            crowded = parent
+                .children
+                .get_or_insert_default()
+                .push(id, body.path());
         }
-        let body = PathAndData::new(path, data);
+        let (path, data) = body.split();
+        let bytes = data.len() as i64;
+        self.index.insert(self.index.hash(path), id);
         let node = Node {
-            digest: body.digest.with_stat(path, &stat),
             body,
             children: None,
             stat,
             acl,
+            digest,
             parent: parent.unwrap_or(id),
             rank,
         };
         self.put(id, node);
-        let hash = self.hash(path.as_bytes());
-        let (pieces, hasher) = (&self.pieces, &self.hasher);
-        self.index[shard(hash)].insert_unique(hash, id, |id| {
-            node_at(pieces, *id).map_or(0, |node| hasher.hash_one(node.body.split().0))
-        });
         self.len += 1;
         if let Some(parent) = parent {
-            let bytes = data.map_or(0, <[u8]>::len) as i64;
             self.extend(parent, SubtreeSize { nodes: 1, bytes });
             if crowded {
                 self.keep_names(parent);
@@ -479,10 +499,7 @@ impl Nodes {
         debug_assert!(node.children.is_none(), "{} has children", node.path());
         self.free = Some(id);
         self.len -= 1;
-        let hash = self.hash(node.body.split().0);
-        if let Ok(entry) = self.index[shard(hash)].find_entry(hash, |other| *other == id) {
-            entry.remove();
-        }
+        self.index.remove(self.index.hash(node.path_bytes()), id);
         self.leave_parent(id, &node);
         let bytes = -(node.data().map_or(0, <[u8]>::len) as i64);
         self.extend(node.parent, SubtreeSize { nodes: -1, bytes });
@@ -514,26 +531,13 @@ fn missing(id: NodeId) -> ! {
     panic!("the tree's index names a place that is free: {id:?}")
 }
 
-fn node_at(pieces: &[Vec<Slot>], id: NodeId) -> Option<&Node> {
-    let piece = pieces.get(id.0 as usize / SLOTS_PER_PIECE)?;
-    match piece.get(id.0 as usize % SLOTS_PER_PIECE)? {
-        Slot::Taken(node) => Some(node),
-        Slot::Free { .. } => None,
-    }
-}
-
-/// Returns the table for a hash. It uses bits that the tables themselves look at last.
-fn shard(hash: u64) -> usize {
-    (hash >> 48) as usize % SHARDS
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn insert(nodes: &mut Nodes, parent: Option<NodeId>, path: &str) -> NodeId {
         let stat = PersistedStat::default();
-        nodes.insert(parent, path, None, stat, AclId::OPEN)
+        nodes.insert(parent, UnlinkedNode::new(path, None, stat), AclId::OPEN)
     }
 
     fn children(nodes: &Nodes, id: NodeId) -> Vec<&str> {
@@ -597,7 +601,8 @@ mod tests {
 
     #[test]
     fn digests_match_the_published_vectors() {
-        let digest = |path| BodyDigest::new(path, None).with_stat(path, &PersistedStat::default());
+        let digest =
+            |path: &str| BodyDigest::new(path, None).with_stat(path, &PersistedStat::default());
         assert_eq!(digest("/"), 0x0412_8908);
         assert_eq!(digest("/zookeeper"), 0x4db4_4d58);
         assert_eq!(digest("/zookeeper/quota"), 0);

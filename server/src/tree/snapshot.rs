@@ -6,7 +6,7 @@ use quorate_proto::jute::Encode;
 use quorate_proto::{Acl, Perms, PersistedStat, SessionId, TxnDigest, Zxid, path};
 
 use super::quota::{self, QuotaNode};
-use super::{AclId, AclList, Node, NodeId, Owner, Tree};
+use super::{AclId, AclList, Node, NodeId, Owner, Tree, UnlinkedNode};
 
 /// A walk over the tree that may pause between any two znodes while transactions go on.
 ///
@@ -49,8 +49,9 @@ impl NodeWalk {
     }
 
     fn encode(&self, node: &Node, out: &mut Vec<u8>) {
-        let path = if node.path() == "/" { "" } else { node.path() };
-        path.encode(out);
+        // Text is encoded as its bytes are.
+        let path = node.path_bytes();
+        Some(if path == b"/" { &[] } else { path }).encode(out);
         node.data().encode(out);
         // The snapshot lacks lists from after its beginning. Until the transaction that set the
         // list is replayed, nobody may access the znode.
@@ -130,6 +131,36 @@ impl Loader {
         self.tree.digest()
     }
 
+    /// Takes a znode as [`SnapshotVisitor::node`] does.
+    pub(crate) fn link(&mut self, node: UnlinkedNode, acl_key: i64) -> Result<(), String> {
+        let (path, stat) = (node.path(), *node.stat());
+        self.newest = self.newest.max(stat.czxid).max(stat.mzxid).max(stat.pzxid);
+        let acl = match acl_key {
+            -1 => AclId::OPEN,
+            // A list that was made while the snapshot was taken may be missing. Until the
+            // transaction that set it is replayed, nobody gets access.
+            key => *self.acls.entry(key).or_insert_with(|| {
+                let nobody = Acl::world(Perms(0));
+                self.tree.acls.acquire(Some(&[nobody]))
+            }),
+        };
+        self.tree.acls.retain(acl);
+        if path.is_empty() {
+            let root = self.tree.root;
+            self.tree.replace_acl(root, acl);
+            self.tree
+                .replace_data(root, node.data(), |root| *root = stat);
+            return Ok(());
+        }
+        if self.tree.nodes.find(path).is_some() {
+            return Err(format!("znode {path:?} comes twice"));
+        }
+        let parent = self.parent(path);
+        let parent = parent.ok_or_else(|| format!("znode {path:?} comes without its parent"))?;
+        self.tree.insert(Some(parent), node, acl);
+        Ok(())
+    }
+
     fn parent(&mut self, path: &str) -> Option<NodeId> {
         let parent = path::parent(path)?;
         if let Some((id, last)) = &self.last_parent
@@ -173,30 +204,7 @@ impl SnapshotVisitor for Loader {
         acl_key: i64,
         stat: PersistedStat,
     ) -> Result<(), String> {
-        self.newest = self.newest.max(stat.czxid).max(stat.mzxid).max(stat.pzxid);
-        let acl = match acl_key {
-            -1 => AclId::OPEN,
-            // A list that was made while the snapshot was taken may be missing. Until the
-            // transaction that set it is replayed, nobody gets access.
-            key => *self.acls.entry(key).or_insert_with(|| {
-                let nobody = Acl::world(Perms(0));
-                self.tree.acls.acquire(Some(&[nobody]))
-            }),
-        };
-        self.tree.acls.retain(acl);
-        if path.is_empty() {
-            let root = self.tree.root;
-            self.tree.replace_acl(root, acl);
-            self.tree.replace_data(root, data, |root| *root = stat);
-            return Ok(());
-        }
-        if self.tree.nodes.find(path).is_some() {
-            return Err(format!("znode {path:?} comes twice"));
-        }
-        let parent = self.parent(path);
-        let parent = parent.ok_or_else(|| format!("znode {path:?} comes without its parent"))?;
-        self.tree.insert(Some(parent), path, data, stat, acl);
-        Ok(())
+        self.link(UnlinkedNode::new(path, data, stat), acl_key)
     }
 }
 

@@ -3,6 +3,7 @@
 //! A snapshot is written under a temporary name, synced, and then renamed, so that every file with
 //! the name of a snapshot is complete.
 
+mod loading;
 mod reader;
 mod snappy;
 mod stream;
@@ -16,6 +17,7 @@ use quorate_proto::{SessionId, TxnDigest, Zxid};
 
 use crate::tree::Tree;
 
+pub(super) use loading::load;
 pub use reader::read;
 pub use stream::{TreeDump, TreeReceiver};
 pub use writer::{Progress, SnapshotSource, StillTree, WrittenSnapshot};

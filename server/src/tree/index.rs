@@ -1,0 +1,76 @@
+//! Finds znodes by their paths.
+
+use std::hash::BuildHasher;
+
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
+use super::node::NodeId;
+
+/// The index is split into this many tables, so that growing one never blocks the service for long.
+const SHARDS: usize = 256;
+
+/// The ids of all znodes, by the hashes of their paths.
+#[derive(Debug)]
+pub(super) struct PathIndex {
+    shards: Box<[HashTable<Entry>; SHARDS]>,
+    hasher: RandomState,
+}
+
+/// An id with a part of its path's hash. With that a table grows without a look at any znode: in a large tree each
+/// look is two cache misses, which took a quarter of a restart.
+#[derive(Debug, Clone, Copy)]
+struct Entry {
+    id: NodeId,
+    hash: u32,
+}
+
+/// Where a path belongs in the index.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PathHash {
+    shard: usize,
+    hash: u32,
+}
+
+impl PathIndex {
+    pub(super) fn new() -> Self {
+        PathIndex {
+            shards: Box::new(std::array::from_fn(|_| HashTable::new())),
+            hasher: RandomState::default(),
+        }
+    }
+
+    pub(super) fn hash(&self, path: &[u8]) -> PathHash {
+        let hash = self.hasher.hash_one(path);
+        PathHash {
+            shard: (hash >> 32) as usize % SHARDS,
+            hash: hash as u32,
+        }
+    }
+
+    /// Returns the id with this hash for which `has_path` holds.
+    pub(super) fn find(&self, at: PathHash, has_path: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let is_it = |entry: &Entry| entry.hash == at.hash && has_path(entry.id);
+        let entry = self.shards[at.shard].find(spread(at.hash), is_it)?;
+        Some(entry.id)
+    }
+
+    /// Adds the id of a path that has none.
+    pub(super) fn insert(&mut self, at: PathHash, id: NodeId) {
+        let entry = Entry { id, hash: at.hash };
+        self.shards[at.shard].insert_unique(spread(at.hash), entry, |entry| spread(entry.hash));
+    }
+
+    pub(super) fn remove(&mut self, at: PathHash, id: NodeId) {
+        let found = self.shards[at.shard].find_entry(spread(at.hash), |entry| entry.id == id);
+        debug_assert!(found.is_ok(), "{id:?} is not in the index");
+        if let Ok(entry) = found {
+            entry.remove();
+        }
+    }
+}
+
+/// Makes a hash for a table, which looks at the lowest and the highest bits.
+fn spread(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
