@@ -12,10 +12,12 @@ use crate::storage::{SnapshotTrigger, Storage};
 use crate::tree::NodeWalk;
 
 /// Bytes of znodes encoded before the tree's lock is released.
-const NODE_BYTES_PER_TREE_LOCK: usize = 32 << 10;
+const NODE_BYTES_PER_TREE_LOCK: usize = 8 << 10;
 
 /// The writer of a snapshot pauses once it has worked for this long. See [`Pace`].
-const WORK_BETWEEN_PAUSES: Duration = Duration::from_millis(1);
+const WORK_BETWEEN_PAUSES: Duration = Duration::from_micros(200);
+/// How many times as long it pauses then.
+const PAUSE_FACTOR: u32 = 3;
 /// Snapshots give way to everything else that wants the processor.
 const NICENESS: i32 = 10;
 
@@ -161,7 +163,7 @@ impl SnapshotSource for StillSnapshot {
     }
 }
 
-/// Leaves half of the disk's time to the log, by pausing for as long as was written.
+/// Leaves most of the time of disk and processor to the log, by many short pauses.
 #[derive(Debug)]
 struct Pace {
     working_since: Instant,
@@ -179,7 +181,7 @@ impl Pace {
     fn rest(&mut self) {
         self.worked += self.working_since.elapsed();
         if self.worked >= WORK_BETWEEN_PAUSES {
-            thread::sleep(self.worked);
+            thread::sleep(self.worked * PAUSE_FACTOR);
             self.worked = Duration::ZERO;
         }
         self.working_since = Instant::now();

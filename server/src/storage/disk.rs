@@ -54,8 +54,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Makes everything written so far durable, and the length as far as reading needs it.
     fn sync(&self) -> io::Result<()>;
-    /// Says that these bytes are durable and will not be read soon, so that they need not stay in
-    /// memory.
+    /// Says that these bytes will not be read soon. Those that the disk has need not stay in memory, and it may be
+    /// given the others now.
     fn drop_from_cache(&self, bytes: Range<u64>) {
         let _ = bytes;
     }
@@ -432,7 +432,7 @@ impl LatchedFile {
         self.disk.vital("sync", &self.path, |_| self.file.sync())
     }
 
-    /// Says that these bytes are durable and will not be read soon.
+    /// Says that these bytes will not be read soon.
     pub(super) fn drop_from_cache(&self, bytes: Range<u64>) {
         self.file.drop_from_cache(bytes);
     }

@@ -285,15 +285,19 @@ impl Compressor {
     }
 }
 
-/// Bytes written and synced at once. The log shares the file system's journal with the snapshot,
-/// and a sync of the log may have to wait for what the snapshot has left unwritten: small steps
+/// Bytes that are written at once, and that the disk is given right away. The log shares the file system's journal
+/// with the snapshot, and a sync of the log may have to wait for what the snapshot has left unwritten: small steps
 /// keep that wait short.
-const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_BYTES: usize = 128 << 10;
+/// After so many bytes the writer waits for the disk, so that it never gets far ahead of a slow one.
+const BYTES_PER_SYNC: u64 = 4 << 20;
 
 struct FileWriter {
     file: LatchedFile,
     buf: Vec<u8>,
     position: u64,
+    /// The bytes up to here are durable.
+    synced: u64,
 }
 
 impl FileWriter {
@@ -302,19 +306,28 @@ impl FileWriter {
             file,
             buf: Vec::with_capacity(BLOCK_BYTES),
             position: 0,
+            synced: 0,
         }
     }
 
     fn write_block(&mut self) -> Result<(), StorageError> {
         self.file.write_at(&self.buf, self.position)?;
-        self.position += self.buf.len() as u64;
+        let block = self.position..self.position + self.buf.len() as u64;
+        self.position = block.end;
         self.buf.clear();
+        if self.position - self.synced < BYTES_PER_SYNC {
+            // Nothing of it is on the disk yet, so that this only begins to write it.
+            self.file.drop_from_cache(block);
+            return Ok(());
+        }
+        self.synced = self.position;
         self.file.sync()
     }
 
     /// Returns the length of the file.
     fn finish(mut self) -> io::Result<u64> {
         self.flush()?;
+        self.file.sync().map_err(io::Error::other)?;
         Ok(self.position)
     }
 }
