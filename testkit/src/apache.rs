@@ -30,6 +30,11 @@ impl Apache {
         Self::new(DEBIAN)
     }
 
+    /// Is Debian's server installed?
+    pub fn has_debian() -> bool {
+        DEBIAN.split(':').all(|jar| Path::new(jar).is_file())
+    }
+
     /// The server in a Java class path, such as `/opt/zookeeper/lib/*`.
     pub fn new(classpath: impl Into<String>) -> Self {
         Apache {

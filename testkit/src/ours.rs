@@ -25,6 +25,12 @@ impl Quorate {
         Quorate { program }
     }
 
+    /// The program in a directory.
+    pub fn in_directory(programs: &Path) -> Self {
+        let program = programs.join("quorate-server");
+        Quorate { program }
+    }
+
     /// Where the program is.
     pub fn path(&self) -> &Path {
         &self.program
@@ -53,11 +59,26 @@ pub fn programs() -> PathBuf {
     build("quorate-server").parent().unwrap().to_owned()
 }
 
+/// The same as `cargo build --release` makes them, for a program that is no test.
+pub fn release_programs() -> PathBuf {
+    let program = env::current_exe().unwrap();
+    // target/PROFILE/PROGRAM
+    let profile = program.ancestors().nth(2).unwrap().join("release");
+    cargo_build(&profile, &[]);
+    profile
+}
+
 /// Builds a program, whose package has its name: Cargo does so for the tests of that package only.
 fn build(program: &str) -> PathBuf {
     let test = env::current_exe().unwrap();
     // target/PROFILE/deps/TEST
     let profile = test.ancestors().nth(2).unwrap();
+    cargo_build(profile, &["--package", program, "--bin", program]);
+    profile.join(program)
+}
+
+/// Builds into the directory of a profile.
+fn cargo_build(profile: &Path, what: &[&str]) {
     let mut cargo = Command::new(env!("CARGO"));
     // What Cargo tells a test about its package would make it build dependencies anew that look at it.
     let of_package =
@@ -68,7 +89,8 @@ fn build(program: &str) -> PathBuf {
         }
     }
     cargo
-        .args(["build", "--quiet", "--package", program, "--bin", program])
+        .args(["build", "--quiet"])
+        .args(what)
         .args([
             "--manifest-path",
             concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"),
@@ -79,6 +101,5 @@ fn build(program: &str) -> PathBuf {
         cargo.arg("--release");
     }
     let status = cargo.status().unwrap();
-    assert!(status.success(), "{program} does not build: {status}");
-    profile.join(program)
+    assert!(status.success(), "cargo build {what:?} fails: {status}");
 }

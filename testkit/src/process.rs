@@ -7,6 +7,7 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -80,6 +81,20 @@ pub trait Program: Send + Sync {
 
     /// The command that runs the server in the foreground, with everything it is to be told.
     fn command(&self, zoo_cfg: &Path, settings: &Settings) -> Command;
+}
+
+impl<P: Program + ?Sized> Program for Arc<P> {
+    fn name(&self) -> String {
+        P::name(self)
+    }
+
+    fn zoo_cfg(&self, settings: &Settings) -> String {
+        P::zoo_cfg(self, settings)
+    }
+
+    fn command(&self, zoo_cfg: &Path, settings: &Settings) -> Command {
+        P::command(self, zoo_cfg, settings)
+    }
 }
 
 /// Every setting as a line of `zoo.cfg`.
@@ -367,6 +382,13 @@ pub(crate) fn ask(address: SocketAddr, word: &str, patience: Duration) -> io::Re
 pub fn peak_memory(pid: u32) -> usize {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
+}
+
+/// The memory, in KiB, that a process has resident.
+pub fn resident_memory(pid: u32) -> usize {
+    let sums = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
+    let line = sums.lines().find_map(|line| line.strip_prefix("Rss:"));
     line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! One server and many clients: the memory that idle sessions and watches take, what a calm client
+//! One server and many clients: the memory that idle sessions take with TLS and without, what a calm client
 //! notices of those who storm the server, and reads over TLS.
 
 use std::fmt;
@@ -14,24 +14,23 @@ use futures::future::join_all;
 use quorate_client::rustls::{ClientConfig, ClientConnection, ProtocolVersion, StreamOwned};
 use quorate_client::{Client, ClientBuilder, TlsOptions};
 use quorate_proto::jute::Encode;
-use quorate_proto::{ConnectRequest, ErrorCode, MultiHeader, OpCode, frame};
+use quorate_proto::{ConnectRequest, ErrorCode, OpCode, frame};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::{Program, ServerProcess, Settings, peak_memory, word};
-use quorate_testkit::raw::{RawClient, framed, read, request, watched, znode};
+use quorate_testkit::process::{
+    Program, ServerProcess, Settings, peak_memory, resident_memory, word,
+};
+use quorate_testkit::raw::{RawClient, framed, read, request};
 use quorate_testkit::tls::Authority;
 use tokio::runtime::Runtime;
 
-use crate::{SESSIONS, resident, wait_for};
+use crate::{SESSIONS, wait_for};
 
 /// Sessions in which nothing happens last for so long.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Watches of all connections together.
-const WATCHES: usize = 1_000_000;
-
-/// Requests in flight on one connection, or operations of a multi.
+/// Requests in flight on one connection.
 const BATCH: usize = 200;
 
 /// How often the calm client asks for something.
@@ -91,9 +90,9 @@ pub(crate) fn idle() {
         let pid = server.pid().unwrap();
         // What the first ones need beside their own memory is there for all.
         let first = runtime.block_on(connect(&builder, &servers, 100));
-        let before = resident(pid);
+        let before = resident_memory(pid);
         let clients = runtime.block_on(connect(&builder, &servers, SESSIONS));
-        let bytes = (resident(pid) - before) * 1024 / SESSIONS;
+        let bytes = (resident_memory(pid) - before) * 1024 / SESSIONS;
         println!("an idle session, {kind}: {bytes} bytes");
         drop((first, clients));
     }
@@ -110,60 +109,6 @@ async fn connect(builder: &ClientBuilder, servers: &str, count: usize) -> Vec<Cl
         clients.extend(join_all(some).await);
     }
     clients
-}
-
-/// Measures the memory that watches take: each on a znode of its own, and many on each.
-pub(crate) fn watches() {
-    for (connections, znodes) in [(100, WATCHES), (1000, 1000)] {
-        let (server, _) = start(Quorate::from_env(), &Authority::new());
-        let connect = |_| RawClient::connect(server.address(), HOUR.as_millis() as i32);
-        let mut clients: Vec<RawClient> = (0..connections).map(connect).collect();
-        create(&mut clients[0], znodes);
-        // Buffers are there before, and what only reading takes.
-        look(&mut clients, znodes, false);
-        let pid = server.pid().unwrap();
-        let before = resident(pid);
-        look(&mut clients, znodes, true);
-        let bytes = (resident(pid) - before) * 1024 / WATCHES;
-        println!("a watch, {connections} connections on {znodes} znodes: {bytes} bytes");
-    }
-}
-
-fn path(n: usize) -> String {
-    format!("/w/{n:07}")
-}
-
-fn create(client: &mut RawClient, znodes: usize) {
-    assert_eq!(client.create("/w", b"", 0), ErrorCode::OK);
-    for first in (0..znodes).step_by(BATCH) {
-        let mut multi = Vec::new();
-        for n in first..first + BATCH {
-            MultiHeader::request(OpCode::Create).encode(&mut multi);
-            znode(&path(n), b"", 0).encode(&mut multi);
-        }
-        MultiHeader::END.encode(&mut multi);
-        client
-            .send_request(1, OpCode::Multi.number(), &multi)
-            .unwrap();
-        assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
-    }
-}
-
-/// Lets the clients look at [`WATCHES`] znodes in all, and watch them or not.
-fn look(clients: &mut [RawClient], znodes: usize, watch: bool) {
-    let each = WATCHES / clients.len();
-    for (n, client) in clients.iter_mut().enumerate() {
-        for first in (0..each).step_by(BATCH) {
-            for n in n * each + first..n * each + first + BATCH {
-                let path = path(n % znodes);
-                let body = if watch { watched(&path) } else { read(&path) };
-                client.post(1, OpCode::Exists, &body);
-            }
-            for _ in 0..BATCH {
-                assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
-            }
-        }
-    }
 }
 
 /// Measures how long a calm client waits: alone, while others take the processors, and while they storm

@@ -21,7 +21,6 @@
 //!
 //! ```sh
 //! cargo run --release -p quorate-tests --example measure -- idle
-//! cargo run --release -p quorate-tests --example measure -- watches
 //! cargo run --release -p quorate-tests --example measure -- storm
 //! cargo run --release -p quorate-tests --example measure -- tls
 //! ```
@@ -43,7 +42,6 @@ mod outcomes;
 mod waiters;
 
 use std::env;
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -56,7 +54,7 @@ use quorate_proto::{ErrorCode, OpCode, SetDataRequest};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::process::word;
+use quorate_testkit::process::{resident_memory, word};
 use quorate_testkit::raw::{Message, RawClient};
 use quorate_tests::differential::tree::compare;
 use quorate_tests::workload::Load;
@@ -105,11 +103,10 @@ fn main() {
         Some("network") => network::network(arguments.get(1).map_or("", String::as_str)),
         Some("waiters") => waiters::waiters(&Cluster::start(seats, Cluster::settings())),
         Some("idle") => load::idle(),
-        Some("watches") => load::watches(),
         Some("storm") => load::storm(),
         Some("tls") => load::tls(),
         _ => println!(
-            "one of: kills, sessions, catch-up, outcomes, cost, network, locks, waiters, idle, watches, storm, tls"
+            "one of: kills, sessions, catch-up, outcomes, cost, network, locks, waiters, idle, storm, tls"
         ),
     }
 }
@@ -206,13 +203,13 @@ fn catch_up(mut cluster: Cluster) {
         let began = Instant::now();
         wait_for(|| written.load(Ordering::Relaxed) >= MISSED);
         println!("{MISSED} writes in {:?}", began.elapsed());
-        let memory = resident(cluster.pid(leader));
+        let memory = resident_memory(cluster.pid(leader));
         println!("leader: {memory} KiB resident");
         let (began, before) = (Instant::now(), written.load(Ordering::Relaxed));
         cluster.restart(follower);
         let mut most = memory;
         wait_for(|| {
-            most = most.max(resident(cluster.pid(leader)));
+            most = most.max(resident_memory(cluster.pid(leader)));
             cluster.role(follower).is_some()
         });
         println!(
@@ -267,11 +264,4 @@ fn zxid(address: SocketAddr) -> i64 {
         .lines()
         .find_map(|line| line.strip_prefix("Zxid: 0x"));
     zxid.map_or(0, |zxid| i64::from_str_radix(zxid, 16).unwrap())
-}
-
-/// The memory, in KiB, that a process has resident.
-fn resident(pid: u32) -> usize {
-    let sums = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
-    let line = sums.lines().find_map(|line| line.strip_prefix("Rss:"));
-    line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
 }

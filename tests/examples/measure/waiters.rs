@@ -8,12 +8,11 @@ use std::time::Duration;
 use futures::future::select_all;
 use quorate_recipes::{Client, Guard, Lock};
 use quorate_testkit::cluster::Cluster;
+use quorate_testkit::process::resident_memory;
 use quorate_testkit::process::word;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
-
-use crate::resident;
 
 const WAITERS: usize = 1000;
 
@@ -113,8 +112,8 @@ impl Resident {
     fn now(cluster: &Cluster) -> Self {
         let servers = cluster.ids().into_iter();
         Resident {
-            client: resident(std::process::id()),
-            servers: servers.map(|id| resident(cluster.pid(id))).sum(),
+            client: resident_memory(std::process::id()),
+            servers: servers.map(|id| resident_memory(cluster.pid(id))).sum(),
         }
     }
 

@@ -1,0 +1,240 @@
+//! The same loads on etcd: `Put` and `Range` of its gRPC interface, with as little work around them as possible.
+
+use std::cell::RefCell;
+use std::error::Error;
+use std::fs::{self, File};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, Bytes};
+use futures::future::join_all;
+use h2::client::SendRequest;
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::Running;
+use quorate_testkit::until;
+use rustix::param::clock_ticks_per_second;
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use crate::load::{self, KEYS, Load, Outcome, VALUE_BYTES};
+use crate::table::Figure;
+use crate::{Contender, Effort, Scenario};
+
+/// Bytes that a server may send before it has to wait for this client: more than it will.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// The program `etcd`.
+#[derive(Debug)]
+pub(crate) struct Etcd {
+    version: String,
+    effort: Effort,
+}
+
+impl Etcd {
+    /// Returns the one in `PATH`.
+    pub(crate) fn installed(effort: Effort) -> Option<Self> {
+        let Ok(output) = Command::new("etcd").arg("--version").output() else {
+            eprintln!("without etcd: it is not in PATH");
+            return None;
+        };
+        let said = String::from_utf8_lossy(&output.stdout);
+        let version = said.lines().next()?.rsplit(' ').next()?.to_owned();
+        Some(Etcd { version, effort })
+    }
+
+    fn run(&self, servers: &Servers, load: Load) -> Outcome {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let seconds = Duration::from_secs(self.effort.seconds.into());
+        runtime.enable_all().build().unwrap().block_on(async {
+            servers.fill().await;
+            servers.run(load, Duration::from_secs(1)).await;
+            servers.run(load, seconds).await
+        })
+    }
+}
+
+impl Contender for Etcd {
+    fn name(&self) -> String {
+        format!("etcd {}", self.version)
+    }
+
+    fn measure(&self, scenario: Scenario) -> Vec<Figure> {
+        match scenario {
+            Scenario::One => {
+                let servers = Servers::start(1);
+                load::on_one(|load| self.run(&servers, load))
+            }
+            Scenario::Three => {
+                let servers = Servers::start(3);
+                load::on_three(|load| self.run(&servers, load))
+            }
+            Scenario::Failover | Scenario::Sessions | Scenario::Tree => Vec::new(),
+        }
+    }
+}
+
+/// A cluster with its default settings, until this is dropped.
+struct Servers {
+    processes: Vec<Running>,
+    ports: Vec<u16>,
+    _home: TempDir,
+}
+
+impl Servers {
+    fn start(count: usize) -> Self {
+        let home = TempDir::new().unwrap();
+        let url = |port| format!("http://127.0.0.1:{port}");
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let peers: Vec<String> = (0..count).map(|_| url(free_port())).collect();
+        let members: Vec<String> = (0..count).map(|n| format!("{n}={}", peers[n])).collect();
+        let start = |n: usize| {
+            let mut etcd = Command::new("etcd");
+            etcd.args([
+                "--name",
+                &n.to_string(),
+                "--initial-cluster",
+                &members.join(","),
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peers[n],
+                "--initial-advertise-peer-urls",
+                &peers[n],
+            ])
+            .args([
+                "--listen-client-urls",
+                &url(ports[n]),
+                "--advertise-client-urls",
+                &url(ports[n]),
+            ]);
+            let log = File::create(home.path().join(format!("{n}.log"))).unwrap();
+            Running::spawn(&etcd, home.path(), log)
+        };
+        Servers {
+            processes: (0..count).map(start).collect(),
+            ports,
+            _home: home,
+        }
+    }
+
+    /// Waits until all serve, and writes every key.
+    async fn fill(&self) {
+        for port in &self.ports {
+            let serves = async || put(connect(*port).await?, 0).await;
+            until("etcd serves", async || serves().await.is_ok()).await;
+        }
+        let connection = connect(self.ports[0]).await.unwrap();
+        for written in join_all((0..KEYS).map(|key| put(connection.clone(), key))).await {
+            written.unwrap();
+        }
+    }
+
+    async fn run(&self, load: Load, time: Duration) -> Outcome {
+        let ports = self.ports.iter().cycle().take(load.connections);
+        let connections = join_all(ports.map(|port| connect(*port))).await;
+        let (writes, cpu, began) = (RefCell::new(Vec::new()), self.cpu(), Instant::now());
+        let ask = async |connection: &Connection| {
+            let mut requests = 0_u32;
+            while began.elapsed() < time {
+                let (key, asked) = (fastrand::usize(..KEYS), Instant::now());
+                if fastrand::u8(..100) < load.reads {
+                    get(connection.clone(), key).await.unwrap();
+                } else {
+                    put(connection.clone(), key).await.unwrap();
+                    writes.borrow_mut().push(asked.elapsed());
+                }
+                requests += 1;
+            }
+            requests
+        };
+        let askers = connections
+            .iter()
+            .flat_map(|one| vec![one.as_ref().unwrap(); load.depth]);
+        let requests = f64::from(join_all(askers.map(&ask)).await.iter().sum::<u32>());
+        let mut writes = writes.take();
+        writes.sort_unstable();
+        Outcome {
+            per_second: requests / began.elapsed().as_secs_f64(),
+            cpu_micros: (self.cpu() - cpu) * 1e6 / requests,
+            write_micros: writes
+                .get(writes.len() / 2)
+                .map(|time| time.as_secs_f64() * 1e6),
+        }
+    }
+
+    /// Returns the seconds of CPU that all servers have used.
+    fn cpu(&self) -> f64 {
+        let ticks = |process: &Running| {
+            let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid())).unwrap();
+            let user_and_system = stat.split(' ').skip(13).take(2);
+            user_and_system
+                .map(|ticks| ticks.parse::<f64>().unwrap())
+                .sum::<f64>()
+        };
+        self.processes.iter().map(ticks).sum::<f64>() / clock_ticks_per_second() as f64
+    }
+}
+
+type Connection = SendRequest<Bytes>;
+
+async fn connect(port: u16) -> Result<Connection, Box<dyn Error>> {
+    let tcp = TcpStream::connect(("127.0.0.1", port)).await?;
+    tcp.set_nodelay(true)?;
+    let mut settings = h2::client::Builder::new();
+    settings.initial_connection_window_size(WINDOW_BYTES);
+    let (requests, connection) = settings.handshake(tcp).await?;
+    tokio::spawn(connection);
+    Ok(requests)
+}
+
+async fn put(connection: Connection, key: usize) -> Result<(), Box<dyn Error>> {
+    let mut message = with_key(key);
+    // Field 2, the value, behind its length in two times seven bits.
+    message.put_slice(&[0x12, VALUE_BYTES as u8 | 0x80, (VALUE_BYTES >> 7) as u8]);
+    message.put_bytes(7, VALUE_BYTES);
+    call(connection, "http://etcd/etcdserverpb.KV/Put", &message).await?;
+    Ok(())
+}
+
+async fn get(connection: Connection, key: usize) -> Result<(), Box<dyn Error>> {
+    let mut message = with_key(key);
+    // Field 7, serializable: the server answers by itself, as ZooKeeper's do.
+    message.put_slice(&[0x38, 1]);
+    let length = call(connection, "http://etcd/etcdserverpb.KV/Range", &message).await?;
+    assert!(length > VALUE_BYTES, "etcd has no value for key {key}");
+    Ok(())
+}
+
+/// Begins a message with field 1, the key.
+fn with_key(key: usize) -> Vec<u8> {
+    let key = format!("/bench/{key}");
+    [&[0x0a, key.len() as u8], key.as_bytes()].concat()
+}
+
+/// Calls a method, and returns the length of its answer.
+async fn call(
+    connection: Connection,
+    method: &'static str,
+    message: &[u8],
+) -> Result<usize, Box<dyn Error>> {
+    let request = http::Request::post(http::Uri::from_static(method))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let (response, mut body) = connection
+        .ready()
+        .await?
+        .send_request(request.body(())?, false)?;
+    // Not compressed, and so long.
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    body.send_data(frame.into(), true)?;
+    let (mut answer, mut length) = (response.await?.into_body(), 0);
+    while let Some(part) = answer.data().await.transpose()? {
+        length += part.len();
+        answer.flow_control().release_capacity(part.len())?;
+    }
+    let trailers = answer.trailers().await?.unwrap_or_default();
+    match trailers.get("grpc-status") {
+        Some(status) if status == "0" => Ok(length),
+        _ => Err(format!("{method} fails: {trailers:?}").into()),
+    }
+}

@@ -1,0 +1,56 @@
+//! How the cost of a znode, a session and a watch changes with their number.
+
+use std::iter::successors;
+use std::path::Path;
+
+use crate::crowd;
+use crate::plot::{self, Curve};
+use crate::table::{rounded, thousands};
+use crate::zookeeper::ZooKeeper;
+
+/// Measures each number on a new server, prints the figures, and draws them into a file.
+pub(crate) fn report(quorate: &ZooKeeper, file: Option<&Path>) {
+    let most = u64::from(quorate.effort.znodes) * 10;
+    let mut znodes = Curve::new("znodes", "bytes");
+    let mut restarts = Curve::new("znodes", "µs of a restart");
+    for count in steps(10_000, most) {
+        let filled = quorate.fill(&mut quorate.start(), count);
+        znodes.points.push((count, filled.bytes_each));
+        let micros = filled.restart.as_secs_f64() * 1e6;
+        restarts.points.push((count, micros / count as f64));
+    }
+    let mut sessions = Curve::new("sessions", "bytes");
+    for count in steps(100, (most / 100).min(crowd::most_sessions() as u64)) {
+        let bytes = crowd::bytes_per_session(&quorate.start(), count as usize);
+        sessions.points.push((count, bytes));
+    }
+    let mut watches = Curve::new("watches", "bytes");
+    for count in steps(1000, most) {
+        let bytes = crowd::bytes_per_watch(&quorate.start(), count as usize);
+        watches.points.push((count, bytes));
+    }
+    let curves = [znodes, restarts, sessions, watches];
+    println!("| Number | Cost of each |\n|---|--:|");
+    for Curve {
+        things,
+        unit,
+        points,
+    } in &curves
+    {
+        for (count, each) in points {
+            println!(
+                "| {} {things} | {} {unit} |",
+                thousands(*count),
+                rounded(*each)
+            );
+        }
+    }
+    if let Some(file) = file {
+        plot::draw(&curves, file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+    }
+}
+
+/// Returns `first`, ten times as much and so on, and in the end `last`.
+fn steps(first: u64, last: u64) -> impl Iterator<Item = u64> {
+    successors(Some(first), move |n| (*n < last).then(|| last.min(n * 10)))
+}
