@@ -120,6 +120,16 @@ impl Stream {
         }
     }
 
+    /// Polls whether there may be something to read. Only one task may wait in this way.
+    pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Nobody else sends what TLS itself has to say.
+        while let Some(tls) = &self.tls
+            && tls.lock().is_blocked(&self.tcp)?
+            && self.tcp.poll_write_ready(cx)?.is_ready()
+        {}
+        self.tcp.poll_read_ready(cx)
+    }
+
     /// Waits for the next byte, and leaves it there to be read. Returns `None` at the end. Cancel safe.
     pub(crate) async fn peek(&self) -> io::Result<Option<u8>> {
         let Some(tls) = &self.tls else {
@@ -142,13 +152,14 @@ impl Stream {
         if let Some(tls) = &self.tls {
             return tls.lock().read(&self.tcp, buffer);
         }
-        self.tcp.try_read(buffer)
+        read_once(&self.tcp, buffer.len(), || self.tcp.try_read(buffer))
     }
 
     /// Like [`Stream::try_read`], but adds to the end of `buffer`, which has to have room.
     pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let Some(tls) = &self.tls else {
-            return self.tcp.try_read_buf(buffer);
+            let room = buffer.capacity() - buffer.len();
+            return read_once(&self.tcp, room, || self.tcp.try_read_buf(buffer));
         };
         /// As much as TLS has at once.
         const RECORD_BYTES: usize = 16 << 10;
@@ -166,6 +177,24 @@ impl Stream {
         }
         self.tcp.try_write(bytes)
     }
+}
+
+/// Reads into `room` bytes. If fewer come, the socket is empty and counts as that until the system says otherwise,
+/// which saves the system call that would find nothing.
+fn read_once(
+    tcp: &TcpStream,
+    room: usize,
+    read: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut all_there_was = None;
+    let outcome = tcp.try_io(Interest::READABLE, || match read()? {
+        n if 0 < n && n < room => {
+            all_there_was = Some(n);
+            Err(ErrorKind::WouldBlock.into())
+        }
+        n => Ok(n),
+    });
+    all_there_was.map_or(outcome, Ok)
 }
 
 impl Drop for Stream {

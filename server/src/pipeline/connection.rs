@@ -1,15 +1,17 @@
 //! A client's connection as the rest of the server sees it: who is at the other end, and the outbox
 //! for watch events and for the answers to queued requests.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering,
 };
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 
+use atomic_waker::AtomicWaker;
 use parking_lot::Mutex;
 use quorate_proto::{Id, SessionId};
-use tokio::sync::Notify;
 
 use super::{ClientPort, Latency};
 use crate::session::Session;
@@ -20,7 +22,7 @@ pub(super) const MAX_UNREAD_BYTES: usize = 64 << 20;
 /// the scheme `auth` stands for as much.
 const MAX_IDS_BYTES: usize = 8 << 10;
 /// A buffer that has grown beyond this is not kept.
-pub(super) const MAX_KEPT_BYTES: usize = 16 << 10;
+const MAX_KEPT_BYTES: usize = 16 << 10;
 
 /// Statistics of a connection, for operators.
 #[derive(Debug, Default)]
@@ -98,7 +100,8 @@ pub(crate) struct Connection {
     outbox: Mutex<Outbox>,
     /// True while the outbox has something: saves locking it before every read.
     filled: AtomicBool,
-    wake: Notify,
+    /// Wakes the one task that serves the connection.
+    task: AtomicWaker,
     ids: Mutex<Arc<[Id<'static>]>>,
     /// The session that the client has asked for.
     attached: OnceLock<SessionId>,
@@ -127,7 +130,7 @@ impl Connection {
             established,
             outbox: Mutex::default(),
             filled: AtomicBool::new(false),
-            wake: Notify::new(),
+            task: AtomicWaker::new(),
             ids: Mutex::new(Arc::from([Id::new("ip", address.ip().to_string())])),
             attached: OnceLock::new(),
             session: OnceLock::new(),
@@ -269,7 +272,7 @@ impl Connection {
 
     /// Makes the connection's task look at the outbox.
     pub(crate) fn wake(&self) {
-        self.wake.notify_one();
+        self.task.wake();
     }
 
     /// Closes the connection once the outbox is sent.
@@ -309,15 +312,34 @@ impl Connection {
 
     /// Waits until there is something in the outbox. Cancel safe.
     pub(crate) async fn wait_for_output(&self) {
-        while !self.filled.load(Ordering::Acquire) {
-            self.wake.notified().await;
-        }
+        poll_fn(|cx| self.poll_output(cx)).await;
+    }
+
+    /// Likewise, as a poll.
+    pub(crate) fn poll_output(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_until(cx, || self.filled.load(Ordering::Acquire))
     }
 
     /// Waits until the connection is [discarded](Connection::discard).
     pub(crate) async fn discarded(&self) {
-        while !self.has(Flag::Discarded) {
-            self.wake.notified().await;
+        poll_fn(|cx| self.poll_until(cx, || self.has(Flag::Discarded))).await;
+    }
+
+    fn poll_until(&self, cx: &mut Context<'_>, holds: impl FnOnce() -> bool) -> Poll<()> {
+        // First, so that no change after the look is missed.
+        self.task.register(cx.waker());
+        if holds() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Gives back the memory of the outbox, if that is empty.
+    pub(super) fn release_outbox(&self) {
+        let mut outbox = self.outbox.lock();
+        if outbox.bytes.is_empty() {
+            outbox.bytes = Vec::new();
         }
     }
 
@@ -334,7 +356,7 @@ impl Connection {
         }
         let mut outbox = self.outbox.lock();
         self.filled.store(false, Ordering::Release);
-        if out.is_empty() {
+        if out.is_empty() && out.capacity() < outbox.bytes.len() {
             std::mem::swap(out, &mut outbox.bytes);
         } else {
             out.append(&mut outbox.bytes);

@@ -137,8 +137,13 @@ impl<'a> Answerer<'a> {
                 self.decode::<PathRecord<'_>>()?.encode(out);
                 Ok(())
             }
+            OpCode::Ping => {
+                // Clients ping when they have been idle for a while.
+                self.request.connection.release_outbox();
+                Ok(())
+            }
             // A local session ends without a transaction.
-            OpCode::Ping | OpCode::CloseSession => Ok(()),
+            OpCode::CloseSession => Ok(()),
             _ => Err(ErrorCode::UNIMPLEMENTED),
         }
     }

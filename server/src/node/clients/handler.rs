@@ -4,10 +4,13 @@
 //! the end or a rare wait needs is on the heap while it lasts ([`Box::pin`]), and not in every task.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use scopeguard::defer;
@@ -36,6 +39,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 thread_local! {
     /// The buffer that sockets are read into. Connections share it, so that an idle one needs none.
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    /// Likewise for answers. A connection keeps it only while its client has not taken all of them.
+    static OUTPUT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Why a connection has ended.
@@ -51,8 +56,8 @@ enum ConnectionError {
     Tls(#[source] io::Error),
 }
 
-/// Serves a connection until it ends, or has lost its place, if it needs one.
-pub(super) async fn serve(
+/// Spawns the task that serves a connection until it ends, or has lost its place, if it needs one.
+pub(super) fn spawn(
     service: Arc<Service>,
     exchange: Box<Exchange>,
     stream: TcpStream,
@@ -60,15 +65,25 @@ pub(super) async fn serve(
     place: Option<Place>,
 ) {
     let address = exchange.connection().address();
-    let metrics = &service.metrics;
-    let mut running = pin!(run(&service, exchange, stream, security));
-    let outcome = match place {
-        None => running.await,
-        Some(place) => tokio::select! {
-            outcome = &mut running => outcome,
-            () = place.lost() => Err(Fault::TooMany.into()),
-        },
+    let beginning = Box::pin(begin(Arc::clone(&service), exchange, stream, security));
+    match place {
+        None => tokio::spawn(async move {
+            let outcome = run(beginning).await;
+            report(&service, address, outcome);
+        }),
+        Some(place) => tokio::spawn(async move {
+            let outcome = tokio::select! {
+                outcome = run(beginning) => outcome,
+                () = place.lost() => Err(Fault::TooMany.into()),
+            };
+            report(&service, address, outcome);
+        }),
     };
+}
+
+/// Counts and logs how a connection has ended.
+fn report(service: &Service, address: SocketAddr, outcome: Result<(), ConnectionError>) {
+    let metrics = &service.metrics;
     match outcome {
         Ok(()) => tracing::debug!(%address, "connection closed"),
         Err(ConnectionError::Io(error)) => {
@@ -100,19 +115,16 @@ pub(super) async fn serve(
 }
 
 async fn run(
-    service: &Arc<Service>,
-    exchange: Box<Exchange>,
-    stream: TcpStream,
-    security: Security,
+    beginning: Pin<Box<impl Future<Output = Result<Handler, ConnectionError>>>>,
 ) -> Result<(), ConnectionError> {
-    let mut handler = Box::pin(begin(service, exchange, stream, security)).await?;
+    let mut handler = beginning.await?;
     handler.serve_until(|_| false).await?;
     Box::pin(handler.finish()).await
 }
 
 /// Secures the connection if it has to be, and serves it until the client has a session.
 async fn begin(
-    service: &Arc<Service>,
+    service: Arc<Service>,
     exchange: Box<Exchange>,
     stream: TcpStream,
     security: Security,
@@ -141,7 +153,7 @@ async fn begin(
         add_subject(&service.config, exchange.connection(), peer.subject);
     }
     let mut handler = Handler {
-        service: Arc::clone(service),
+        service,
         stream,
         exchange,
     };
@@ -166,11 +178,7 @@ impl Handler {
             while self.exchange.has_to_yield() {
                 yield_now().await;
             }
-            let begin = Instant::now();
-            let mut has_more = self.turn()?;
-            while has_more && begin.elapsed() < TIME_SLICE {
-                has_more = self.turn()?;
-            }
+            let has_more = self.work()?;
             if self.exchange.is_over() || reached(&self.exchange) {
                 return Ok(());
             }
@@ -178,30 +186,59 @@ impl Handler {
                 yield_now().await;
                 continue;
             }
-            self.exchange.release_buffers();
-            let wants_input = self.exchange.wants_input();
-            let is_held_up = !wants_input && self.exchange.holds_client_up();
-            if is_held_up {
-                // Its pings may be in what is not read.
-                self.exchange.touch_session();
-            }
-            let interest = match (wants_input, !self.exchange.output().is_empty()) {
-                (true, true) => Interest::READABLE | Interest::WRITABLE,
-                (true, false) => Interest::READABLE,
-                (false, true) => Interest::WRITABLE,
-                // Errors, and the end of the connection, are reported all the same.
-                (false, false) => Interest::ERROR,
-            };
-            if is_held_up || self.exchange.awaits_admission() || self.exchange.closes_when_idle() {
-                Box::pin(self.wait_for_a_while(interest, is_held_up)).await?;
+            if self.is_idle() {
+                self.wait_for_request_or_output().await?;
             } else {
-                self.wait(interest).await?;
+                Box::pin(self.wait()).await?;
             }
         }
     }
 
-    /// Waits until the socket is ready, or there is something to send. Cancel safe.
-    async fn wait(&self, interest: Interest) -> Result<(), ConnectionError> {
+    /// Takes turns for one slice of time at most. Returns true if there is more to do.
+    fn work(&mut self) -> Result<bool, ConnectionError> {
+        OUTPUT.with_borrow_mut(|spare| self.exchange.borrow_buffer(spare));
+        let begin = Instant::now();
+        let mut has_more = self.turn()?;
+        while has_more && begin.elapsed() < TIME_SLICE {
+            has_more = self.turn()?;
+        }
+        OUTPUT.with_borrow_mut(|spare| self.exchange.release_buffers(spare));
+        Ok(has_more)
+    }
+
+    /// Returns true if nothing is awaited but a request, an answer or an event.
+    fn is_idle(&self) -> bool {
+        let exchange = &self.exchange;
+        exchange.wants_input()
+            && exchange.output().is_empty()
+            && !exchange.awaits_admission()
+            && !exchange.closes_when_idle()
+    }
+
+    /// Waits as an idle connection does, which takes no memory. Cancel safe.
+    fn wait_for_request_or_output(&self) -> impl Future<Output = io::Result<()>> {
+        poll_fn(|cx| match self.exchange.connection().poll_output(cx) {
+            Poll::Ready(()) => Poll::Ready(Ok(())),
+            Poll::Pending => self.stream.poll_readable(cx),
+        })
+    }
+
+    /// Waits until the socket is ready or there is something to send, but no longer than the state of the
+    /// connection allows. Cancel safe.
+    async fn wait(&mut self) -> Result<(), ConnectionError> {
+        let wants_input = self.exchange.wants_input();
+        let is_held_up = !wants_input && self.exchange.holds_client_up();
+        if is_held_up {
+            // Its pings may be in what is not read.
+            self.exchange.touch_session();
+        }
+        let interest = match (wants_input, !self.exchange.output().is_empty()) {
+            (true, true) => Interest::READABLE | Interest::WRITABLE,
+            (true, false) => Interest::READABLE,
+            (false, true) => Interest::WRITABLE,
+            // Errors, and the end of the connection, are reported all the same.
+            (false, false) => Interest::ERROR,
+        };
         tokio::select! {
             ready = self.stream.ready(interest) => {
                 if ready?.is_error() {
@@ -210,18 +247,6 @@ impl Handler {
                 }
             }
             () = self.exchange.connection().wait_for_output() => {}
-        }
-        Ok(())
-    }
-
-    /// Likewise, but no longer than the state of the connection allows.
-    async fn wait_for_a_while(
-        &mut self,
-        interest: Interest,
-        is_held_up: bool,
-    ) -> Result<(), ConnectionError> {
-        tokio::select! {
-            waited = self.wait(interest) => return waited,
             () = sleep(self.service.config.tick_time), if is_held_up => {}
             () = self.wait_for_admission(), if self.exchange.awaits_admission() => {}
             () = sleep(IDLE_TIME), if self.exchange.closes_when_idle() => self.exchange.close_now(),

@@ -312,13 +312,7 @@ async fn accept(service: Arc<Service>, listener: TcpListener, security: Security
         let is_for_words = exchange.connection().is_for_words;
         let place = is_for_words.then(|| places_for_words.add());
         let service = Arc::clone(&service);
-        tokio::spawn(handler::serve(
-            service,
-            exchange,
-            stream,
-            security.clone(),
-            place,
-        ));
+        handler::spawn(service, exchange, stream, security.clone(), place);
         // However many come at once, whoever is connected is served in between.
         yield_now().await;
     }

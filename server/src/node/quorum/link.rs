@@ -16,8 +16,10 @@ use crate::member::{Inbox, LinkEnd, Socket};
 use crate::node::stream::Stream;
 use crate::zab::ServerId;
 
-/// Bytes read from the socket at once, at least.
-const READ_BYTES: usize = 32 << 10;
+/// Bytes of a buffer that the socket is read into. Packets stay in it, so that it is filled before there is another.
+const BUFFER_BYTES: usize = 64 << 10;
+/// With less room than this it counts as full.
+const MIN_READ_BYTES: usize = 8 << 10;
 
 /// A connection on the quorum port.
 #[derive(Debug)]
@@ -135,7 +137,9 @@ impl LinkEnd<LinkSocket> {
         let socket = &self.socket;
         loop {
             socket.stream.ready(Interest::READABLE).await?;
-            input.reserve(READ_BYTES);
+            if input.capacity() - input.len() < MIN_READ_BYTES {
+                input.reserve(BUFFER_BYTES);
+            }
             match socket.stream.try_read_buf(input) {
                 Ok(n) => {
                     if let Some(sid) = self.other() {

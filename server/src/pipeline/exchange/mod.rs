@@ -24,7 +24,7 @@ use self::budget::{Turn, needs_turn};
 use self::handshake::Stage;
 pub(crate) use self::handshake::{Word, WordReader};
 use super::auth::SaslStage;
-use super::connection::{CloseStage, Connection, Flag, MAX_KEPT_BYTES, MAX_UNREAD_BYTES};
+use super::connection::{CloseStage, Connection, Flag, MAX_UNREAD_BYTES};
 use super::metrics::Metrics;
 use super::stats::Seen;
 use super::{auth, reads, recall};
@@ -34,6 +34,8 @@ use crate::txn::{ClientWrite, ServerWrite};
 
 /// While more bytes of answers wait for the client to read them, no more of its requests are taken.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
+/// A larger buffer is not kept for other connections.
+const MAX_SPARE_BYTES: usize = 256 << 10;
 /// Reads of one connection that may wait for its writes: their answers, which may be large, all
 /// come at once.
 const MAX_WAITING_READS: usize = 16;
@@ -394,12 +396,22 @@ impl Exchange {
         }
     }
 
-    /// Gives back large buffers that are empty.
-    pub(crate) fn release_buffers(&mut self) {
-        if self.output.is_empty() && self.output.capacity() > MAX_KEPT_BYTES {
-            self.output = Vec::new();
+    /// Takes a buffer for the output, unless it has one.
+    pub(crate) fn borrow_buffer(&mut self, spare: &mut Vec<u8>) {
+        if self.output.capacity() == 0 {
+            std::mem::swap(&mut self.output, spare);
         }
-        if self.input.is_empty() && self.input.capacity() > MAX_KEPT_BYTES {
+    }
+
+    /// Gives back the buffers that are empty. That of the output becomes `spare`, if it is of more use.
+    pub(crate) fn release_buffers(&mut self, spare: &mut Vec<u8>) {
+        if self.output.is_empty() {
+            let output = std::mem::take(&mut self.output);
+            if (spare.capacity()..=MAX_SPARE_BYTES).contains(&output.capacity()) {
+                *spare = output;
+            }
+        }
+        if self.input.is_empty() {
             self.input = Vec::new();
         }
     }
