@@ -17,7 +17,7 @@ use crate::background::{Endurance, awaited};
 use crate::error::Error;
 use crate::hold::unless_abandoned;
 use crate::paths::{create_parents, server_path};
-use crate::protect::{delete_found, is_own, rule_out_late_requests};
+use crate::protect::{delete_created, insist, is_own, rule_out_late_requests};
 use crate::watched_read::{Found, look, look_synced};
 
 /// An ephemeral znode that exists for as long as this value does.
@@ -119,21 +119,24 @@ impl Claim {
         })
     }
 
-    /// Waits until the task that had the path before has deleted its znode.
+    /// Waits until the task that had the path before deletes nothing any more.
     async fn settled(&mut self) {
         if let Some(former) = &mut self.former {
-            let ended = former.wait_for(|state| matches!(state, NodeState::Ended(_)));
-            drop(ended.await);
+            while former.changed().await.is_ok() {}
         }
+    }
+
+    /// Returns whether no other value has claimed the path since.
+    fn is_latest(&self, all: &HashMap<String, Claimed>) -> bool {
+        let claimed = all.get(&self.path);
+        claimed.is_some_and(|claimed| claimed.state.same_channel(&self.state))
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
         let mut all = self.claims.0.lock();
-        // Another value may have claimed the path by now.
-        let claimed = all.get(&self.path);
-        if claimed.is_some_and(|claimed| claimed.state.same_channel(&self.state)) {
+        if self.is_latest(&all) {
             let claimed = all.remove(&self.path);
             drop(all);
             drop(claimed);
@@ -278,7 +281,7 @@ impl PersistentNode {
     ///
     /// # Errors
     ///
-    /// [`Error::Client`] if a server refuses the request.
+    /// [`Error::Client`] if a server refuses the request; that is tried again in the background.
     ///
     /// Cancel safe: if the future is dropped, the znode is deleted in the background.
     pub async fn close(self) -> Result<(), Error> {
@@ -315,7 +318,7 @@ struct Keeper {
     acl: Vec<Acl<'static>>,
     upkeep: Upkeep,
     state: watch::Sender<NodeState>,
-    /// The data that this task has written last.
+    /// The data that this task has written last, or may have.
     written: Option<Bytes>,
     /// What has become of the program's data, which comes first, after others have changed it.
     merged: Option<(Bytes, Bytes)>,
@@ -341,10 +344,23 @@ impl Keeper {
             // to ask.
             None => Ok(()),
         };
-        let deleted = deleted.map_err(Error::from);
-        let error = ended.or(deleted.err());
+        let error = ended.or(deleted.clone().err().map(Error::from));
         let error = error.unwrap_or_else(|| ClientError::Closed.into());
         self.state.send_replace(NodeState::Ended(error));
+        // The znode may also be one that a former task has left to this one.
+        let may_be_own = self.written.is_some() || claim.former.is_some();
+        if let (Err(error), true) = (deleted, may_be_own) {
+            let again = async || {
+                // Otherwise the next task takes the znode over.
+                let is_latest = claim.is_latest(&claim.claims.0.lock());
+                if is_latest {
+                    self.delete(&client).await
+                } else {
+                    Ok(())
+                }
+            };
+            insist(&client, &self.path, error, &again).await;
+        }
     }
 
     /// Deletes the znode if it is this session's, and makes sure that none is created later.
@@ -362,8 +378,9 @@ impl Keeper {
         }
         let found = look_synced(client, &self.path).await?;
         let own = found.map(|(_, stat)| stat);
-        let own = own.filter(|stat| is_own(client, stat));
-        delete_found(client, &self.path, Ok(own.map(|stat| stat.czxid))).await;
+        if let Some(own) = own.filter(|stat| is_own(client, stat)) {
+            delete_created(client, &self.path, own.czxid).await?;
+        }
         Ok(())
     }
 
@@ -429,8 +446,8 @@ impl Keeper {
         let state = match found {
             None => {
                 self.change(NodeState::Absent);
+                self.written = Some(data.clone());
                 self.create(client, &data).await?;
-                self.written = Some(data);
                 return Ok(true);
             }
             Some((found, stat)) if is_own(client, &stat) => {

@@ -11,7 +11,7 @@ use quorate_client::{
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::attempts::{Pauses, session_retry};
 use crate::background::Endurance;
@@ -480,29 +480,44 @@ impl Drop for Protected {
     }
 }
 
-/// Cleans up in the background. That is tried again while a server refuses it, for others may wait for the
-/// znode to go; but not for ever, as it keeps the session open.
+/// Cleans up in the background, and [insists](insist) on it.
 fn clean_up<F>(client: &Client, path: &str, mut attempt: impl FnMut() -> F + Send + 'static)
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
-    let mut endurance = Endurance::new(client, "the deletion of an unused znode", path);
-    endurance.works();
     let first = attempt();
+    let (own, path) = (client.clone(), path.to_owned());
     let detaching = client.watch_detach();
     client.spawn(async move {
         // A client that is detached waits for this.
         let _detaching = detaching;
-        let begun = Instant::now();
-        let mut outcome = first.await;
-        while let Err(error) = outcome {
-            let outlasted = endurance.outlast(error.into()).await;
-            if outlasted.is_err() || begun.elapsed() > LONGEST_CLEAN_UP {
-                return;
-            }
-            outcome = attempt().await;
+        if let Err(error) = first.await {
+            insist(&own, &path, error, attempt).await;
         }
     });
+}
+
+/// Tries again to delete an unused znode, after an attempt that has failed with `error`. That goes on while a
+/// server refuses it, for others may wait for the znode to go; but not for ever, as it keeps the session open.
+pub(crate) async fn insist<F>(
+    client: &Client,
+    path: &str,
+    mut error: Error,
+    mut attempt: impl FnMut() -> F,
+) where
+    F: Future<Output = Result<(), Error>>,
+{
+    let mut endurance = Endurance::new(client, "the deletion of an unused znode", path);
+    endurance.works();
+    let begun = Instant::now();
+    // The znode goes with its session.
+    while !error.is_session_over()
+        && endurance.outlast(error.into()).await.is_ok()
+        && begun.elapsed() <= LONGEST_CLEAN_UP
+        && let Err(again) = attempt().await
+    {
+        error = again;
+    }
 }
 
 /// Deletes a znode whose name is unique, with a request that may be queued already.
@@ -532,19 +547,6 @@ pub(crate) fn delete_planned(client: &Client, parent: &str, prefix: &str, mode: 
     });
 }
 
-/// Deletes a znode that this process created, given the zxid of the create.
-pub(crate) async fn delete_found(client: &Client, path: &str, found: Result<Option<i64>, Error>) {
-    let deleted = async {
-        match found? {
-            Some(czxid) => delete_created(client, path, czxid).await.map(drop),
-            None => Ok(()),
-        }
-    };
-    if let Err(error) = deleted.await {
-        not_deleted(path, &error);
-    }
-}
-
 /// Deletes the znode at `path`, but none that is created there afterwards, even if replies are
 /// lost. Returns whether it existed.
 pub(crate) async fn delete_once(client: &Client, path: &str) -> Result<bool, Error> {
@@ -558,7 +560,7 @@ pub(crate) async fn delete_once(client: &Client, path: &str) -> Result<bool, Err
 }
 
 /// Deletes the znode at `path` if the transaction `czxid` created it. Returns whether it existed.
-async fn delete_created(client: &Client, path: &str, czxid: i64) -> Result<bool, Error> {
+pub(crate) async fn delete_created(client: &Client, path: &str, czxid: i64) -> Result<bool, Error> {
     delete_first(client, path, OnceLock::from(czxid), &Unanswered::default()).await
 }
 
@@ -596,13 +598,6 @@ async fn delete_first(
     };
     let deleted = session_retry().run_idempotent(delete).await?;
     Ok(deleted || unanswered.any())
-}
-
-fn not_deleted(path: &str, error: &Error) {
-    // The znode is deleted with its session.
-    if !error.is_session_over() {
-        warn!(%path, %error, "cannot delete an unused znode");
-    }
 }
 
 /// Makes sure that no earlier request of this session is still executed later, so that the next

@@ -133,6 +133,40 @@ async fn a_permission_that_is_taken_away_for_a_while_ends_nothing() {
     until("the worker", async || !worker.guard().state().is_lost()).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_znode_that_may_not_be_deleted_for_a_while_goes_afterwards() {
+    let (_server, client, operator) = two_clients().await;
+    operator
+        .add_auth("digest", "operator:secret")
+        .await
+        .unwrap();
+    let paths = ["/up/closed", "/up/dropped", "/up/again"];
+    let [closed, dropped, again] = paths.map(|path| PersistentNode::new(&client, path, "old"));
+    for node in [&closed, &dropped, &again] {
+        soon("the znode", node.present()).await.unwrap();
+    }
+    permit(&operator, &["/up"], Perms::READ).await;
+    assert_matches!(
+        closed.close().await,
+        Err(Error::Client(ClientError::NoAuth { .. }))
+    );
+    let ended = dropped.ended();
+    drop(dropped);
+    soon("the refusal", ended).await;
+    again.close().await.unwrap_err();
+    let before = client.exists("/up/again").await.unwrap().unwrap();
+    let again = PersistentNode::new(&client, "/up/again", "new");
+    soon("the same znode", again.present()).await.unwrap();
+
+    permit(&operator, &["/up"], Perms::ALL).await;
+    until("one znode", async || {
+        children(&client, "/up").await == ["again"]
+    })
+    .await;
+    let (data, stat) = client.get_data("/up/again").await.unwrap();
+    assert_eq!((&data[..], stat.czxid), (&b"new"[..], before.czxid));
+}
+
 /// Joins a partitioner alone, and awaits its only item.
 async fn share_of(client: &Client, path: &str) -> Share {
     let partitioner = Partitioner::new(client, path, ["a"]);
