@@ -546,8 +546,8 @@ impl<S: Socket> Member<S> {
                 outside.work(DiskWork::WriteEpoch { file, epoch });
             }
             Output::Truncate { zxid } => outside.work(DiskWork::Truncate { zxid }),
-            Output::Apply { entries } => {
-                if let Some(last) = entries.last() {
+            Output::Apply { entries, committed } => {
+                if let Some(last) = entries.last().filter(|_| committed) {
                     self.committed.store(last.zxid.0, Relaxed);
                 }
                 self.service.apply(entries);

@@ -7,7 +7,9 @@ use std::rc::{Rc, Weak};
 use super::*;
 use crate::config::{Config, Ensemble};
 use crate::pipeline::{Clock, QuorumHandle};
-use crate::storage::epoch::Epochs;
+use crate::storage::epoch::{EpochFile, Epochs};
+use crate::storage::snapshot::TreeDump;
+use crate::zab::Position;
 
 /// A connection whose other end takes everything, and is never heard of.
 #[derive(Debug, Default)]
@@ -223,5 +225,60 @@ fn a_leader_that_cannot_begin_to_serve_hands_over() {
         outside.now.set(now);
         member.hear(&outside, Input::Wake);
         assert_eq!(outside.told.borrow().iter().any(hands_over), expected);
+    }
+}
+
+#[test]
+fn packets_that_were_read_together_with_a_tree_are_heard_before_it() {
+    let (member, outside) = (member(), Noted::default());
+    let link = LinkEnd::new(Link(7), Deaf::default());
+    member.accepted(&outside, Arc::clone(&link));
+    let (tree, mut bytes) = (Tree::new(), Vec::new());
+    codec::encode(&Packet::Snapshot { zxid: Zxid(0) }, &mut bytes);
+    assert!(!TreeDump::begin(&tree).next(&tree, 1 << 20, &mut bytes));
+    let mut inbox = Inbox::from_leader();
+    inbox.input.extend_from_slice(&bytes);
+    // The peer has no leader, and closes the link when it hears of the tree.
+    let progress = member.received(&outside, &link, &mut inbox).unwrap();
+    let told = outside.told.borrow();
+    assert!(
+        matches!(told.last(), Some(Input::Received { .. })),
+        "{told:?}"
+    );
+    assert_eq!(progress, Progress::Nothing);
+    assert!(!member.is_installing(link.id));
+}
+
+#[test]
+fn appends_join_each_other_but_overtake_no_other_work() {
+    let append = |n| DiskWork::Append {
+        entries: Vec::new(),
+        position: Position(n),
+    };
+    let config = || (*member().config()).clone();
+    let others = [
+        DiskWork::ProposeConfig(config()),
+        DiskWork::Activate(config()),
+        DiskWork::Truncate { zxid: Zxid(1) },
+        DiskWork::WriteEpoch {
+            file: EpochFile::Current,
+            epoch: 1,
+        },
+        DiskWork::Install {
+            link: Link(7),
+            tree: Box::default(),
+        },
+    ];
+    for other in others {
+        let mut backlog = Backlog::default();
+        for work in [append(1), append(2), other, append(3)] {
+            backlog.push(work);
+        }
+        let position = |work| match work {
+            DiskWork::Append { position, .. } => Some(position.0),
+            _ => None,
+        };
+        let order: Vec<_> = std::iter::from_fn(|| backlog.pop().map(position)).collect();
+        assert_eq!(order, [Some(2), None, Some(3)]);
     }
 }

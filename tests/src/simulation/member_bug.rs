@@ -64,6 +64,8 @@ pub enum MemberBug {
     TruncateTooMuch,
     /// Sends a snapshot before it has applied what has to be in it.
     DumpTooSoon,
+    /// Takes for committed what it applies for a snapshot before a quorum follows.
+    DumpAsCommitted,
     /// Skips the first transactions that a learner lacks.
     SkipFirst,
     /// Skips the uncommitted proposals when a learner joins.
@@ -85,7 +87,7 @@ const ALL_DURABLE: Input = Input::Durable {
 
 impl MemberBug {
     /// All of them.
-    pub const ALL: [MemberBug; 31] = [
+    pub const ALL: [MemberBug; 32] = [
         MemberBug::AckEarly,
         MemberBug::JoinEarly,
         MemberBug::EpochBeforeHistory,
@@ -111,6 +113,7 @@ impl MemberBug {
         MemberBug::TruncateNothing,
         MemberBug::TruncateTooMuch,
         MemberBug::DumpTooSoon,
+        MemberBug::DumpAsCommitted,
         MemberBug::SkipFirst,
         MemberBug::SkipOutstanding,
         MemberBug::KeepUncommitted,
@@ -291,9 +294,13 @@ impl MemberBug {
                 };
                 let proposed = applies.then(|| entries.clone());
                 outputs.push(Output::Append { entries, position });
-                outputs.extend(proposed.map(|entries| Output::Apply { entries }));
+                let committed = true;
+                outputs.extend(proposed.map(|entries| Output::Apply { entries, committed }));
             }
-            Output::Apply { mut entries } => {
+            Output::Apply {
+                mut entries,
+                committed,
+            } => {
                 match self {
                     MemberBug::ApplyReversed => entries.reverse(),
                     MemberBug::ApplyProposed | MemberBug::CommitAtOnce => {
@@ -301,7 +308,8 @@ impl MemberBug {
                     }
                     _ => {}
                 }
-                outputs.push(Output::Apply { entries });
+                let committed = committed || self == MemberBug::DumpAsCommitted;
+                outputs.push(Output::Apply { entries, committed });
             }
             Output::SendSnapshot { link, .. }
                 if self == MemberBug::DumpTooSoon

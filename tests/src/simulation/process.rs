@@ -11,7 +11,7 @@ use quorate_simulation::{Checked, Violation};
 
 use super::around::{Around, Deed, Handle, WireSocket};
 use super::checker::{Change, Z, demand, index, sid};
-use super::member::{DiskHost, Effects, Process};
+use super::member::{DiskHost, Effects, Found, Process};
 use super::network::{WireEnd, WireId};
 use super::plan::{Blow, Death, MILLI, SECOND};
 use super::service::{ConnId, HostedService, Tell};
@@ -96,6 +96,18 @@ impl World {
         }
         // Nobody leaves a disk as it is that has begun to rot.
         self.members[at].mend();
+        self.begin_life(at, found)?;
+        self.call(at, 0);
+        self.after(0, Event::Sessions(at, self.members[at].life));
+        for other in (0..self.members.len()).filter(|other| *other != at) {
+            let delay = self.net.delay(&mut self.rng);
+            self.after(delay, Event::Meet(at.min(other), at.max(other)));
+        }
+        Ok(())
+    }
+
+    /// Gives a member a process with what it has found on its disk.
+    fn begin_life(&mut self, at: usize, found: Found) -> Checked {
         let change = self.interrupted[at].take();
         let (committed, proposed) = found.configs;
         self.checker.started(
@@ -113,9 +125,8 @@ impl World {
             rule: "P8",
             what: err.to_string(),
         })?;
-        let member = &mut self.members[at];
-        member.life += 1;
-        let (life, epochs) = (member.life, found.epochs);
+        self.members[at].life += 1;
+        let epochs = found.epochs;
         self.trace.note(self.now, || {
             format!(
                 "{}: starts with {} and {epochs:?}, configuration {:x}",
@@ -132,7 +143,6 @@ impl World {
             proposed,
             declared_new: false,
         };
-        let foreign = self.plan.foreign.clone();
         let bug = self.member_bug();
         if let Some(bug) = bug {
             bug.recover(sid(at), &mut recovered);
@@ -147,14 +157,11 @@ impl World {
         }
         let (seed, links) = (self.rng.u64(..), Arc::clone(&handle.links));
         let machine = member::Member::new(settings, recovered, &service.service, links, seed, now);
+        let (served, foreign) = (Arc::clone(&service.service), self.plan.foreign.clone());
+        let around = Around::new(Arc::clone(&handle), served, bug, foreign);
         member.process = Some(Box::new(Process {
             member: machine,
-            around: Around::new(
-                Arc::clone(&handle),
-                Arc::clone(&service.service),
-                bug,
-                foreign,
-            ),
+            around,
             handle,
             host: found.host,
             service,
@@ -171,12 +178,6 @@ impl World {
             next_link: 0,
             links: BTreeMap::new(),
         }));
-        self.call(at, 0);
-        self.after(0, Event::Sessions(at, life));
-        for other in (0..self.members.len()).filter(|other| *other != at) {
-            let delay = self.net.delay(&mut self.rng);
-            self.after(delay, Event::Meet(at.min(other), at.max(other)));
-        }
         Ok(())
     }
 
@@ -509,9 +510,9 @@ impl World {
             }
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
             Output::WriteEpoch { file, epoch } => self.checker.wants_epoch(at, file, epoch)?,
-            Output::Apply { entries } => {
+            Output::Apply { entries, committed } => {
                 for entry in entries {
-                    self.checker.applies(at, &entry)?;
+                    self.checker.applies(at, &entry, committed)?;
                     if let Some(process) = self.members[at].process.as_deref_mut() {
                         process.service.committed(entry);
                     }

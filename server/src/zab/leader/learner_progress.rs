@@ -189,7 +189,8 @@ impl LearnerProgress {
             let (zxid, sessions) = (status.committed, Bytes::new());
             member.send(self.link, Packet::Ping { zxid, sessions });
         }
-        member.apply(status.committed);
+        // A leader that a quorum follows has applied that much already.
+        member.apply_early(status.committed);
         member.out.push(Output::SendSnapshot {
             link: self.link,
             zxid: member.history.applied(),

@@ -100,6 +100,8 @@ struct Seen {
     /// With what is on its way to the disk.
     appended: Zxid,
     applied: Zxid,
+    /// The last transaction that it has applied as a committed one.
+    vouched: Zxid,
     /// Up to there the tree may show more than is applied, because it was dumped while it changed.
     fuzzy: Zxid,
     /// The same of the tree that it has received last.
@@ -167,6 +169,7 @@ impl Checker {
             logged: Zxid(0),
             appended: Zxid(0),
             applied: Zxid(0),
+            vouched: Zxid(0),
             fuzzy: Zxid(0),
             received: Zxid(0),
             serves: None,
@@ -755,8 +758,8 @@ impl Checker {
         seen.heard.clear();
     }
 
-    /// A member is to apply a transaction.
-    pub fn applies(&mut self, member: usize, entry: &Entry) -> Checked {
+    /// A member is to apply a transaction, which it takes for committed or not.
+    pub fn applies(&mut self, member: usize, entry: &Entry, committed: bool) -> Checked {
         let serves = self.members[member].serves;
         if serves.is_some_and(|epoch| self.chain.leader(epoch) == Some(member)) {
             self.decides(member, entry.zxid)?;
@@ -794,6 +797,9 @@ impl Checker {
             Z(seen.appended)
         );
         seen.applied = entry.zxid;
+        if committed {
+            seen.vouched = entry.zxid;
+        }
         Ok(())
     }
 
@@ -1022,6 +1028,16 @@ impl Checker {
             name(member),
             Z(zxid),
             Z(committed)
+        );
+        // For that it may have had to apply more than a quorum has.
+        let vouched = self.members[member].vouched;
+        demand!(
+            "S12",
+            self.chain.contains(self.committed, vouched),
+            "{} takes {} for committed, and {} is",
+            name(member),
+            Z(vouched),
+            Z(self.committed)
         );
         let dialogue = self.dialogues.entry(wire).or_default();
         dialogue.leader_sends(&Packet::Snapshot { zxid }, &self.chain)
