@@ -104,7 +104,13 @@ pub(super) async fn change(
             OpCode::Delete
         }
     };
-    match service.write_for(visitor.address, ids, op, &request).await {
+    let outcome = service.write_for(visitor.address, ids, op, &request).await;
+    answer(outcome, op, path)
+}
+
+/// Tells what has become of a change, if that is known.
+fn answer(outcome: Option<ErrorCode>, op: OpCode, path: String) -> Answer {
+    match outcome {
         Some(ErrorCode::OK) => Ok(json(StatusCode::OK, &object! { "path": path })),
         Some(code) => {
             let (status, why) = explain(code, op);

@@ -235,19 +235,20 @@ impl Quorum {
             .name("logger".to_owned())
             .spawn(move || logger.run(end))
             .map_err(ServerError::Thread)?;
-        let mut tasks = quorum.tasks.lock();
-        let (keep_time, keep_ports) = (Arc::clone(&quorum), Arc::clone(&quorum));
-        tasks.spawn(stop_on_panic(Arc::clone(service), keep_time.keep_time()));
-        tasks.spawn(stop_on_panic(
-            Arc::clone(service),
-            keep_ports.keep_ports(ports),
-        ));
-        tasks.spawn(Arc::clone(&quorum).end_with_service());
-        if let Some(tls) = quorum.security.tls() {
-            tasks.spawn(Arc::clone(tls).follow_files(service.stats.certificate_ends()));
-        }
-        drop(tasks);
+        quorum.start_tasks(ports);
         Ok(quorum)
+    }
+
+    /// Starts what runs for as long as the member does.
+    fn start_tasks(self: &Arc<Self>, ports: Ports) {
+        let service = || Arc::clone(&self.service);
+        let mut tasks = self.tasks.lock();
+        tasks.spawn(stop_on_panic(service(), Arc::clone(self).keep_time()));
+        tasks.spawn(stop_on_panic(service(), Arc::clone(self).keep_ports(ports)));
+        tasks.spawn(Arc::clone(self).end_with_service());
+        if let Some(tls) = self.security.tls() {
+            tasks.spawn(Arc::clone(tls).follow_files(self.service.stats.certificate_ends()));
+        }
     }
 
     /// Spawns a task that the member cannot do without.

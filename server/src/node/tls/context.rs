@@ -184,10 +184,9 @@ fn versions(settings: &TlsSettings) -> Vec<FileVersion> {
 fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Loaded, TlsError> {
     // Taken first: a change while the files are read is noticed afterwards.
     let versions = versions(settings);
-    let missing = |key: &str, what: &str| TlsError::new(format!("{prefix}{key}"), what);
     let key_store = settings.key_store.as_deref().ok_or_else(|| {
         let what = "not set; name the file with this server's certificate and key";
-        missing("keyStore.location", what)
+        TlsError::new(format!("{prefix}keyStore.location"), what)
     })?;
     let store = StoreFile {
         keys: &format!("{prefix}keyStore"),
@@ -199,16 +198,7 @@ fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Load
     let certificate = chain.first().and_then(certificate::read);
     let mut certificate =
         certificate.ok_or_else(|| store.unusable("it holds no certificate for its key"))?;
-    let (roots, trusted) = match &settings.trust_store {
-        Some(path) => read_authorities(settings, prefix, path)?,
-        None if settings.client_auth == ClientAuth::None => {
-            (RootCertStore::empty(), Trusted([].into()))
-        }
-        None => {
-            let what = "not set; name the file with the authorities that are trusted";
-            return Err(missing("trustStore.location", what));
-        }
-    };
+    let (roots, trusted) = trust(settings, prefix)?;
     let provider = Arc::new(provider(settings, prefix)?);
     let authorities = Authorities {
         roots: Arc::new(roots),
@@ -261,6 +251,20 @@ fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Load
         certificate,
         versions,
     })
+}
+
+/// Reads whom the settings trust.
+fn trust(settings: &TlsSettings, prefix: &str) -> Result<(RootCertStore, Trusted), TlsError> {
+    match &settings.trust_store {
+        Some(path) => read_authorities(settings, prefix, path),
+        None if settings.client_auth == ClientAuth::None => {
+            Ok((RootCertStore::empty(), Trusted([].into())))
+        }
+        None => {
+            let what = "not set; name the file with the authorities that are trusted";
+            Err(TlsError::new(format!("{prefix}trustStore.location"), what))
+        }
+    }
 }
 
 fn explain(error: &rustls::Error) -> String {

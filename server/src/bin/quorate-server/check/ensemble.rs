@@ -421,23 +421,7 @@ fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut C
     let at = named(host, *ip);
     let answer = match &found.election {
         Ok(answer) => answer,
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::InvalidData | ErrorKind::PermissionDenied
-            ) =>
-        {
-            return about.warning(
-                format!("{at} cannot be asked on its election port {election_port}: {error}"),
-                "compare the settings, certificates and passwords of both; `quorate-server check` there tells of its own",
-            );
-        }
-        Err(error) => {
-            return about.warning(
-                format!("{at} cannot be reached on its election port {election_port}: {error}"),
-                "start that server, or see that no firewall is between",
-            );
-        }
+        Err(error) => return no_answer(&at, *election_port, error, &mut about),
     };
     let Some(vote) = &answer.vote else {
         if with_tls {
@@ -483,6 +467,20 @@ fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut C
     match text.parse() {
         Ok(theirs) => same_lists(ensemble, &theirs, &mut about),
         Err(error) => about.warning(format!("its configuration cannot be read: {error}"), ""),
+    }
+}
+
+/// Tells why the server `at` has not answered on its election port.
+fn no_answer(at: &str, port: u16, error: &std::io::Error, about: &mut Subject<'_>) {
+    match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::PermissionDenied => about.warning(
+            format!("{at} cannot be asked on its election port {port}: {error}"),
+            "compare the settings, certificates and passwords of both; `quorate-server check` there tells of its own",
+        ),
+        _ => about.warning(
+            format!("{at} cannot be reached on its election port {port}: {error}"),
+            "start that server, or see that no firewall is between",
+        ),
     }
 }
 
