@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 use h2::client::SendRequest;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::Running;
+use quorate_testkit::process::{Running, word};
 use quorate_testkit::until;
 use rustix::param::clock_ticks_per_second;
 use tempfile::TempDir;
@@ -130,7 +130,10 @@ impl Servers {
     }
 
     async fn run(&self, load: Load, time: Duration) -> Outcome {
-        let ports = self.ports.iter().cycle().take(load.connections);
+        // A single connection goes to a follower, as with the others.
+        let mut ports = self.ports.clone();
+        ports.sort_by_cached_key(|port| leads(*port));
+        let ports = ports.iter().cycle().take(load.connections);
         let connections = join_all(ports.map(|port| connect(*port))).await;
         let (writes, cpu, began) = (RefCell::new(Vec::new()), self.cpu(), Instant::now());
         let ask = async |connection: &Connection| {
@@ -173,6 +176,19 @@ impl Servers {
         };
         self.processes.iter().map(ticks).sum::<f64>() / clock_ticks_per_second() as f64
     }
+}
+
+/// Returns true if the server says that it leads.
+fn leads(port: u16) -> bool {
+    let metrics = word(
+        ([127, 0, 0, 1], port).into(),
+        "GET /metrics HTTP/1.0\r\n\r\n",
+    )
+    .unwrap();
+    let (_, value) = metrics
+        .split_once("\netcd_server_is_leader ")
+        .expect("etcd has this metric");
+    value.starts_with('1')
 }
 
 type Connection = SendRequest<Bytes>;

@@ -50,7 +50,7 @@ enum Instead {
         /// Directory with its quorate-server.
         other: PathBuf,
     },
-    /// Measures how memory and restarts grow, with up to ten times --znodes znodes and watches.
+    /// Measures how memory and restarts grow, with up to ten times --znodes znodes and watches, in one round.
     Growth {
         /// Also draws them into this SVG file.
         #[arg(long, value_name = "FILE")]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use quorate_proto::Zxid;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::eventually;
@@ -25,6 +26,8 @@ const JAVA_WARM_UP_SECONDS: u16 = 20;
 const JAVA_FAILOVER_SECONDS: u16 = 30;
 /// For so long a new leader is given more patience than usual.
 const NEW_LEADER: Duration = Duration::from_secs(2);
+/// More transactions than the sessions of a load make.
+const MANY_WRITES: u32 = 100;
 /// Bytes of each znode of a large tree.
 const SMALL_VALUE_BYTES: usize = 100;
 
@@ -150,14 +153,23 @@ impl ZooKeeper {
         let load = format!(
             "--connections 6 --depth 1 --reads 0 --nodes 10 --warmup 0 --duration {seconds} --keep"
         );
-        let began = Instant::now();
+        let (began, epoch) = (Instant::now(), zxid(cluster.address(leader)).epoch());
         let report = thread::scope(|scope| {
             let report = scope.spawn(|| self.bench(&followers, &[], &load));
-            let is_due = || began.elapsed() > NEW_LEADER && transactions(followers[0]) > 1000;
+            let is_due =
+                || began.elapsed() > NEW_LEADER && zxid(followers[0]).counter() > MANY_WRITES;
             eventually("writes", || is_due().then_some(()));
             fault(&mut cluster, leader);
             report.join().unwrap()
         });
+        // Otherwise the figure would be what was left of the load's time.
+        let end = zxid(followers[0]);
+        let has_recovered = end.epoch() > epoch && end.counter() > MANY_WRITES;
+        assert!(
+            has_recovered,
+            "{} takes no writes in time after its leader is {what}",
+            self.name
+        );
         let name = format!("leader {what}: ms without a write");
         Figure::new(name, number(&report, "/longest_write_gap_ms"))
     }
@@ -277,11 +289,11 @@ fn number(report: &Value, pointer: &str) -> f64 {
     number.unwrap_or_else(|| panic!("there is no {pointer} in {report}"))
 }
 
-/// Returns how many transactions a server has applied in its epoch.
-fn transactions(server: SocketAddr) -> u32 {
+/// Returns the last transaction of a server; 0 if it does not serve.
+fn zxid(server: SocketAddr) -> Zxid {
     let answer = word(server, "srvr").unwrap();
     let zxid = answer
         .lines()
         .find_map(|line| line.strip_prefix("Zxid: 0x"));
-    zxid.map_or(0, |zxid| u64::from_str_radix(zxid, 16).unwrap() as u32)
+    Zxid(zxid.map_or(0, |zxid| i64::from_str_radix(zxid, 16).unwrap()))
 }
