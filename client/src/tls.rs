@@ -237,7 +237,8 @@ pub(crate) fn explain(server: &Server, error: io::Error) -> io::Error {
             | AlertDescription::CertificateExpired
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::AccessDenied => {
-                "it wants a valid client certificate of an authority that it trusts"
+                "it wants a valid client certificate of an authority that it trusts, or this is a port for the \
+                 servers among themselves, and not its secureClientPort"
             }
             _ => "look into its log",
         },

@@ -251,7 +251,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     fn foreign(&self, error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
         const TLS_ALERT: &[u8] = &[0x15, 3];
         if self.input.starts_with(TLS_ALERT) {
-            let advice = "the server speaks TLS on this port; name another, or use TLS";
+            let advice = "the server speaks TLS on this port; name another, or use TLS if it is its secureClientPort";
             return io::Error::new(io::ErrorKind::InvalidData, advice);
         }
         if self.input.starts_with(b"HTTP") {

@@ -25,7 +25,8 @@ pub enum ServerError {
     /// The client port cannot be opened.
     #[error(
         "clients cannot be served on {address}: {source}; \
-         is another server running there, or is the address not one of this machine?"
+         is another server running there, or is the address not one of this machine? \
+         clientPort names another port, and so does --client-port"
     )]
     Listen {
         /// The address.

@@ -170,6 +170,30 @@ fn the_commonest_mistakes_are_answered_by_what_to_do() {
             ],
         ),
         (
+            "the wrong directory, beside settings in a default one",
+            "mkdir -p other/conf; cd other; touch conf/zoo.cfg; quorate-server status zoo.cfg"
+                .to_owned(),
+            &["conf/zoo.cfg", "no zoo.cfg in the current directory"],
+        ),
+        (
+            "the doctor at a port for servers",
+            asks(&format!("127.0.0.1:{election}"), "doctor"),
+            &["does not speak to clients", "clientPort"],
+        ),
+        (
+            "no quorum, to the end",
+            asks(
+                &format!("{widowed},127.0.0.1:{nobody}"),
+                "--timeout 1000 ls / 2>&1 | sed -n '/last error/,$p'",
+            ),
+            &["there is no quorum", "More than half of the servers"],
+        ),
+        (
+            "a typo in a port",
+            "echo clientPort=12x03 > bad.cfg; quorate-server status ./bad.cfg".to_owned(),
+            &["bad.cfg:1: clientPort", "is not a whole number"],
+        ),
+        (
             "a taken port",
             format!(
                 "quorate-server start --data-dir other --client-port {port} --set admin.enableServer=false"

@@ -176,7 +176,11 @@ pub(crate) async fn servers(shell: &Shell, prober: &Prober) -> Result<Known, Fai
     });
     let mut servers: Vec<Server> = given.collect();
     let is_secure = shell.settings.tls.is_some();
-    let (all, unknown) = match members(shell, prober, &servers).await {
+    let (all, unknown) = match shell
+        .settings
+        .explaining(members(shell, prober, &servers))
+        .await
+    {
         Ok(members) => (members, None),
         Err(failure) => (Vec::new(), Some(failure)),
     };

@@ -30,8 +30,11 @@ impl Profile {
     pub(crate) fn named(name: &str) -> Result<Self, String> {
         let file = file().ok_or_else(|| format!("set {FILE} to the file with the profiles"))?;
         let shown = file.display();
-        let text = fs::read_to_string(&file)
-            .map_err(|error| format!("cannot read the profile {name:?} in {shown}: {error}"))?;
+        let text = fs::read_to_string(&file).map_err(|error| {
+            format!(
+                "cannot read the profile {name:?} in {shown}: {error}; {FILE} names another file"
+            )
+        })?;
         Profile::find(name, &text, file.parent().unwrap_or(Path::new("")))
             .map_err(|error| format!("{shown}: {error}"))
     }

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write as _};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -111,6 +112,12 @@ impl Explanation {
         Ok(Explanation { found })
     }
 
+    /// Returns whether a server runs at one of the addresses.
+    fn has_server(&self) -> bool {
+        let runs = |found: &Found| matches!(found, Found::NoLeader(_) | Found::Serving);
+        self.found.iter().any(|(_, found)| runs(found))
+    }
+
     /// Returns whether somebody has to do something before any server can be used.
     fn is_final(&self) -> bool {
         self.found.iter().all(|(_, found)| found.is_final())
@@ -121,9 +128,11 @@ impl Explanation {
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut advice: Vec<&str> = Vec::new();
+        let runs = self.has_server();
         for (address, found) in &self.found {
             writeln!(f, "  {address}: {found}")?;
-            if !advice.contains(&found.advice()) {
+            let is_beside_the_point = runs && matches!(found, Found::Nobody);
+            if !is_beside_the_point && !advice.contains(&found.advice()) {
                 advice.push(found.advice());
             }
         }
@@ -149,6 +158,7 @@ impl Settings {
         servers: &str,
         connected: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
+        let has_explained = AtomicBool::new(false);
         let explained = async {
             let begun = Instant::now();
             sleep(SOON.min(self.session_timeout / 2)).await;
@@ -163,12 +173,38 @@ impl Settings {
                 "no server of {servers} can be used yet, retrying for another {:.0} s:\n{why}",
                 left.as_secs_f64()
             );
+            has_explained.store(true, Relaxed);
+            std::future::pending().await
+        };
+        let connected = tokio::select! {
+            biased;
+            connected = connected => connected,
+            failure = explained => return failure,
+        };
+        match connected {
+            // The last words are those that are read, and the error alone tells of one attempt only.
+            Err(error @ Error::Connect { .. }) if has_explained.load(Relaxed) => {
+                let why = Explanation::find(servers, self.tls.as_ref()).await?;
+                Err(Failure::Unreachable(format!("{error}\n{why}")))
+            }
+            connected => Ok(connected?),
+        }
+    }
+
+    /// Waits for servers to answer. If that takes long because there seems to be none, says so meanwhile.
+    pub(crate) async fn explaining<T>(&self, asking: impl Future<Output = T>) -> T {
+        let explained = async {
+            sleep(SOON).await;
+            let why = Explanation::find(&self.servers, self.tls.as_ref()).await;
+            if let Some(why) = why.ok().filter(|why| !why.has_server()) {
+                eprintln!("no server of {} has answered yet:\n{why}", self.servers);
+            }
             std::future::pending().await
         };
         tokio::select! {
             biased;
-            connected = connected => Ok(connected?),
-            failure = explained => failure,
+            answer = asking => answer,
+            never = explained => never,
         }
     }
 }

@@ -67,7 +67,7 @@ impl Checked for Said {
 }
 
 impl Site {
-    /// A server that stands alone, on a port that was free a moment ago.
+    /// A server that stands alone, on a port of its own.
     fn new() -> Site {
         Site::with("")
     }

@@ -385,6 +385,10 @@ fn availability(seen: &[Seen], findings: &mut Findings) {
                         "It runs, and refuses this program. See that the certificate of --tls-cert is valid, and \
                          signed by an authority that the server trusts."
                     }
+                    _ if absent.is_silent() => {
+                        "It stands still, a firewall is in between, or this is not its port for clients (clientPort). \
+                         Look at its log and the network."
+                    }
                     _ => DOWN,
                 };
                 findings.add(Severity::Error, format!("{name} cannot be asked: {error}"), advice);

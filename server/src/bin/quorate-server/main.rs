@@ -106,7 +106,7 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
                 background::restart(&files, options, Duration::from_secs(wait))?
             }
         }
-        Command::Status { target } => status::print(&find(&target).readable()?, options, &mut out)?,
+        Command::Status { target } => status::print(&find(&target).of_port()?, options, &mut out)?,
         Command::Check {
             target,
             before_restore: None,

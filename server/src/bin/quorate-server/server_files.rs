@@ -14,6 +14,8 @@ use crate::cli::Options;
 pub(crate) struct ServerFiles {
     /// The file of settings; `None` if there are only flags.
     pub(crate) file: Option<PathBuf>,
+    /// The name that was given, if it was found in a default directory instead of the current one.
+    not_here: Option<String>,
     source: Source,
 }
 
@@ -36,7 +38,16 @@ impl ServerFiles {
         for (flag, key, value) in options.settings() {
             source = source.flag(&flag, &key, &value);
         }
-        ServerFiles { file, source }
+        let is_by_default = |name: &&str| {
+            let is_elsewhere = file.as_ref().is_some_and(|file| !file.starts_with(name));
+            is_elsewhere && named_settings_dir(options).is_none()
+        };
+        let not_here = target.filter(is_by_default).map(str::to_owned);
+        ServerFiles {
+            file,
+            not_here,
+            source,
+        }
     }
 
     /// Returns the settings for the arguments PORT DATADIR [TICK] [CNXNS]. Without CNXNS a client
@@ -56,7 +67,11 @@ impl ServerFiles {
         for (flag, key, value) in options.settings() {
             source = source.flag(&flag, &key, &value);
         }
-        ServerFiles { file: None, source }
+        ServerFiles {
+            file: None,
+            not_here: None,
+            source,
+        }
     }
 
     /// Reads the settings as far as possible.
@@ -74,6 +89,16 @@ impl ServerFiles {
             Some(problem) => Err(io::Error::other(problem.to_string())),
             None => Ok(config),
         }
+    }
+
+    /// Likewise, and tells what is wrong with a port for clients that the settings were meant to name.
+    pub(crate) fn of_port(&self) -> io::Result<Config> {
+        for problem in self.read().problems {
+            if ["clientPort", "secureClientPort"].contains(&problem.key.as_str()) {
+                let _ = writeln!(io::stderr(), "{problem}");
+            }
+        }
+        self.readable()
     }
 
     /// Reads the settings as far as possible, and fails if they do not say where the data is.
@@ -102,6 +127,12 @@ impl ServerFiles {
     pub(crate) fn announce(&self) {
         if let Some(file) = &self.file {
             let _ = writeln!(io::stderr(), "Using config: {}", file.display());
+        }
+        if let Some(name) = &self.not_here {
+            let _ = writeln!(
+                io::stderr(),
+                "warning: there is no {name} in the current directory, so that one is used; ./{name} looks here only"
+            );
         }
     }
 }
