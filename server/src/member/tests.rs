@@ -31,6 +31,8 @@ impl Socket for Deaf {
 struct Noted {
     now: Cell<Millis>,
     told: RefCell<Vec<Input>>,
+    /// How much the peer had been told when the disk was last given work.
+    told_before_work: Cell<usize>,
     installed: RefCell<Vec<Link>>,
     /// Asked for the configurations whenever they are to be reached, and whether it had them.
     member: RefCell<Weak<Member<Deaf>>>,
@@ -52,7 +54,9 @@ impl Outside for Noted {
 
     fn dial(&self, _: Link, _: ServerId) {}
 
-    fn work(&self, _: DiskWork) {}
+    fn work(&self, _: DiskWork) {
+        self.told_before_work.set(self.told.borrow().len());
+    }
 
     fn read_log(&self, _: Link, _: Zxid, _: Zxid) {}
 
@@ -238,15 +242,14 @@ fn packets_that_were_read_together_with_a_tree_are_heard_before_it() {
     assert!(!TreeDump::begin(&tree).next(&tree, 1 << 20, &mut bytes));
     let mut inbox = Inbox::from_leader();
     inbox.input.extend_from_slice(&bytes);
-    // The peer has no leader, and closes the link when it hears of the tree.
     let progress = member.received(&outside, &link, &mut inbox).unwrap();
     let told = outside.told.borrow();
     assert!(
         matches!(told.last(), Some(Input::Received { .. })),
         "{told:?}"
     );
-    assert_eq!(progress, Progress::Nothing);
-    assert!(!member.is_installing(link.id));
+    assert_eq!(progress, Progress::Installing);
+    assert_eq!(outside.told_before_work.get(), told.len());
 }
 
 #[test]

@@ -180,7 +180,8 @@ impl Stream {
 }
 
 /// Reads into `room` bytes. If fewer come, the socket is empty and counts as that until the system says otherwise,
-/// which saves the system call that would find nothing.
+/// which saves the system call that would find nothing. Tokio's own reads do the same. Urgent data ends a read
+/// early, too, but no client or member sends any.
 fn read_once(
     tcp: &TcpStream,
     room: usize,
