@@ -43,6 +43,8 @@ pub(crate) struct Connection {
     /// credentials by their index in the session's list.
     pings: VecDeque<Instant>,
     auths: VecDeque<usize>,
+    /// How many of the requests that set the watches again are unanswered.
+    unset_watches: usize,
     next_xid: i32,
     /// How to make the next reads linearizable.
     barrier: Barrier,
@@ -148,6 +150,7 @@ impl Connection {
             unsettled,
             pings: VecDeque::new(),
             auths: VecDeque::new(),
+            unset_watches: 0,
             next_xid,
             barrier: Barrier::Unknown,
             synced: ErrorCode::OK,
@@ -358,6 +361,7 @@ impl Connection {
     /// Sets all watches of the session again.
     pub(crate) fn send_watches(&mut self, registry: &mut Registry, relative_zxid: i64) {
         for watches in registry.set_again(relative_zxid) {
+            self.unset_watches += 1;
             let with_streams =
                 !watches.persistent.is_empty() || !watches.persistent_recursive.is_empty();
             // Servers before 3.6 know only the older request.
@@ -466,8 +470,9 @@ impl Connection {
                     received.auths.push((position, frame.header.err));
                 }
                 xid::SET_WATCHES => {
-                    status.answered_at(frame.header.zxid);
                     frame.header.err.into_result().map_err(io::Error::other)?;
+                    self.unset_watches = self.unset_watches.saturating_sub(1);
+                    self.note_reply(frame.header.zxid, status);
                 }
                 xid::RECALL | xid::RECALL_ENDED => {
                     // Later reads must show what the replies are about.
@@ -490,6 +495,16 @@ impl Connection {
             status.heartbeat(sent);
         }
         Ok(received)
+    }
+
+    /// Takes note of the transaction that a reply shows. Its events have come before it only if the server has all
+    /// watches by then: otherwise the next server has to look at them from the same transaction on as this one.
+    fn note_reply(&self, zxid: i64, status: &Status) {
+        if self.unset_watches == 0 {
+            status.answered_at(zxid);
+        } else {
+            status.saw_zxid(zxid);
+        }
     }
 
     /// Handles the reply to the oldest request, and returns when that was sent.
@@ -515,7 +530,7 @@ impl Connection {
         };
         let expected = expected.ok_or_else(|| unexpected(&frame))?;
         self.progress = self.last_received;
-        status.answered_at(frame.header.zxid);
+        self.note_reply(frame.header.zxid, status);
         let ReplyHeader {
             xid,
             zxid,

@@ -30,7 +30,8 @@ async fn asked(server: &Server) -> (Peer, i64) {
     let mut peer = server.serve(LONG).await;
     let question = peer.question().await;
     peer.offer(&question, Extensions::CHANGES, 20).await;
-    peer.answer(OpCode::SetWatches2, &Nothing).await;
+    let watches = peer.expect(OpCode::SetWatches2).await;
+    peer.reply(&watches, 20, ErrorCode::OK, &Nothing).await;
     let request = peer.expect(OpCode::Changes).await;
     assert_eq!(request.xid, xid::CHANGES);
     let ChangesRequest { after } = request.decode();

@@ -371,6 +371,32 @@ async fn an_event_counts_as_seen_by_the_client_but_not_by_its_other_watches() {
 }
 
 #[tokio::test]
+async fn replies_count_for_watches_only_once_the_server_has_them_all() {
+    let (server, client, mut peer) = connected().await;
+    // Too long for one request.
+    let [first, second] = ["/a", "/b"].map(|path| path.repeat(40_000));
+    let _first = watch_children(&client, &mut peer, &first).await;
+    let _second = watch_children(&client, &mut peer, &second).await;
+    let _stream = watch_all(&client, &mut peer, "/p", AddWatchMode::Persistent).await;
+    drop(peer);
+    // Each connection is lost after one more reply, all of which show transaction 20.
+    for (answered, expected) in [(0, 7), (1, 7), (2, 7), (0, 20)] {
+        let mut peer = server.serve(LONG).await;
+        let question = peer.question().await;
+        let mut requests = Vec::new();
+        for _ in 0..2 {
+            let request = peer.any_request().await.unwrap();
+            assert_eq!(request.decode::<i64>(), expected, "the relative zxid");
+            requests.push(request);
+        }
+        peer.offer(&question, 0, 20).await;
+        for request in &requests[..answered] {
+            peer.reply(request, 20, ErrorCode::OK, &Nothing).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn streams_are_set_again_and_told_that_they_may_have_missed_something() {
     let (server, client, mut peer) = connected().await;
     let mode = AddWatchMode::Persistent;
