@@ -42,6 +42,11 @@ fn request(session: SessionId, op: OpCode, body: Vec<u8>) -> Packet {
     })
 }
 
+fn deleting(path: &str) -> (OpCode, Vec<u8>) {
+    let version = -1;
+    (OpCode::Delete, VersionRequest { path, version }.to_vec())
+}
+
 impl Ensemble {
     /// The session of a process, if it is known.
     fn session_of(&self, process: ProcessId) -> Option<SessionId> {
@@ -138,9 +143,18 @@ impl Ensemble {
         };
         let node = self.truth.get(&path);
         let acl = node.map(|node| self.truth.acl(node).entries().to_vec());
+        // What an earlier fault has left is not to come back.
+        let is_same = |earlier: &Mistake| earlier.path == path && earlier.acl.is_some();
+        let earlier = self.mistakes.iter().find(|(_, earlier)| is_same(earlier));
+        let earlier = earlier.map(|(number, earlier)| (*number, earlier.acl.clone()));
+        let acl = earlier.as_ref().map_or(acl, |(_, acl)| acl.clone());
         let left = Perms(Perms::READ.0 | Perms::ADMIN.0);
-        self.set_acl(&path, &[Acl::world(left)]);
+        let request = self.setting_acl(&path, &[Acl::world(left)]);
+        self.operate_as_one(vec![request]);
         self.will_take_back(fault, path, acl);
+        if let Some((number, _)) = earlier {
+            self.mistakes.remove(&number);
+        }
     }
 
     /// Creates a znode among those of others, until a fault is over.
@@ -190,28 +204,29 @@ impl Ensemble {
             })
         });
         let there = there.map(|mistake| (mistake.path.clone(), mistake.acl.clone()));
-        for (path, acl) in there.collect::<Vec<_>>() {
-            match acl {
-                Some(acl) => self.set_acl(&path, &acl),
-                None => self.delete(&[path]),
-            }
+        let there: Vec<_> = there.collect();
+        let requests = there.into_iter().map(|(path, acl)| match acl {
+            Some(acl) => self.setting_acl(&path, &acl),
+            None => deleting(&path),
+        });
+        // Together: the next session with the same id fails until the end of this one is applied.
+        let requests: Vec<_> = requests.collect();
+        if !requests.is_empty() {
+            self.operate_as_one(requests);
         }
     }
 
-    fn set_acl(&mut self, path: &str, acl: &[Acl<'_>]) {
+    fn setting_acl(&mut self, path: &str, acl: &[Acl<'_>]) -> (OpCode, Vec<u8>) {
         self.note(|| format!("somebody sets the ACL of {path}: {acl:?}"));
-        let (acl, version, mut body) = (Some(acl.to_vec()), -1, Vec::new());
-        SetAclRequest { path, acl, version }.encode(&mut body);
-        self.operate_as_one(vec![(OpCode::SetAcl, body)]);
+        let (acl, version) = (Some(acl.to_vec()), -1);
+        (
+            OpCode::SetAcl,
+            SetAclRequest { path, acl, version }.to_vec(),
+        )
     }
 
     fn delete(&mut self, paths: &[String]) {
-        let requests = paths.iter().map(|path| {
-            let (version, mut body) = (-1, Vec::new());
-            VersionRequest { path, version }.encode(&mut body);
-            (OpCode::Delete, body)
-        });
-        self.operate_as_one(requests.collect());
+        self.operate_as_one(paths.iter().map(|path| deleting(path)).collect());
     }
 
     /// Sends requests in a session of their own.
