@@ -22,8 +22,6 @@ use crate::{Contender, Effort, Scenario};
 
 /// Java compiles what is used often while it runs.
 const JAVA_WARM_UP_SECONDS: u16 = 20;
-/// Longer than Apache's servers take to replace a leader that stands still.
-const JAVA_FAILOVER_SECONDS: u16 = 30;
 /// For so long a new leader is given more patience than usual.
 const NEW_LEADER: Duration = Duration::from_secs(2);
 /// More transactions than the sessions of a load make.
@@ -61,8 +59,9 @@ impl Contender for ZooKeeper {
             Scenario::One => self.on_one(),
             Scenario::Three => self.on_three(),
             Scenario::Failover => vec![
-                self.failover("killed", Cluster::kill),
-                self.failover("paused", Cluster::pause),
+                self.failover("killed", Cluster::kill, 6),
+                // Apache's servers wait for syncLimit, which is ten seconds.
+                self.failover("paused", Cluster::pause, if self.is_java { 30 } else { 6 }),
             ],
             Scenario::Sessions => self.sessions(),
             Scenario::Tree => self.tree(),
@@ -139,17 +138,13 @@ impl ZooKeeper {
         load::on_three(|load| self.run(&servers, &pids, load))
     }
 
-    /// Measures for how long the clients of the followers cannot write when `fault` hits the leader.
-    fn failover(&self, what: &str, fault: fn(&mut Cluster, usize)) -> Figure {
+    /// Measures for how long the clients of the followers cannot write when `fault` hits the leader: for ever, if they still
+    /// cannot after a load of so many seconds.
+    fn failover(&self, what: &str, fault: fn(&mut Cluster, usize), seconds: u16) -> Figure {
         let mut cluster = self.start_three();
         let leader = cluster.leader();
         let followers = cluster.followers().into_iter();
         let followers: Vec<_> = followers.map(|id| cluster.address(id)).collect();
-        let seconds = if self.is_java {
-            JAVA_FAILOVER_SECONDS
-        } else {
-            5
-        };
         let load = format!(
             "--connections 6 --depth 1 --reads 0 --nodes 10 --warmup 0 --duration {seconds} --keep"
         );
@@ -162,16 +157,15 @@ impl ZooKeeper {
             fault(&mut cluster, leader);
             report.join().unwrap()
         });
-        // Otherwise the figure would be what was left of the load's time.
         let end = zxid(followers[0]);
         let has_recovered = end.epoch() > epoch && end.counter() > MANY_WRITES;
-        assert!(
-            has_recovered,
-            "{} takes no writes in time after its leader is {what}",
-            self.name
-        );
-        let name = format!("leader {what}: ms without a write");
-        Figure::new(name, number(&report, "/longest_write_gap_ms"))
+        let gap = if has_recovered {
+            number(&report, "/longest_write_gap_ms")
+        } else {
+            // The report has only what was left of the load's time.
+            f64::INFINITY
+        };
+        Figure::new(format!("leader {what}: ms without a write"), gap)
     }
 
     fn sessions(&self) -> Vec<Figure> {
