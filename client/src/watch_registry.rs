@@ -41,6 +41,8 @@ struct Slot {
     watchers: Vec<Watcher>,
     /// The number of requests in flight that will register a watch here if they succeed.
     pending: usize,
+    /// How many of these were sent while there was a recursive watch that is gone by now.
+    unserved: usize,
     /// Whether the server has a watch for this slot.
     on_server: bool,
 }
@@ -119,6 +121,8 @@ impl Registry {
     ) -> Option<Removal> {
         let slot = self.table(kind).get_mut(&*mailbox.path)?;
         slot.pending = slot.pending.saturating_sub(1);
+        let is_unserved = slot.unserved > 0;
+        slot.unserved -= usize::from(is_unserved);
         if registered {
             slot.on_server = true;
             if !mailbox.is_abandoned() {
@@ -127,6 +131,14 @@ impl Registry {
                     absent: matches!(kind, WatchKind::Data { absent: true }),
                 });
             }
+        }
+        if is_unserved {
+            fire(
+                &mut self.children,
+                &mailbox.path,
+                EventKind::ChildrenChanged,
+                None,
+            );
         }
         self.tidy(kind, &mailbox.path)
     }
@@ -155,6 +167,9 @@ impl Registry {
             return None;
         }
         let (path, slot) = table.remove_entry(path)?;
+        if kind == WatchKind::PersistentRecursive && !self.keeps_all {
+            self.wake_children(&path);
+        }
         let is_stream = matches!(kind, WatchKind::Persistent | WatchKind::PersistentRecursive);
         // The server may have nothing but the stream, and would remove that.
         let is_shared = !is_stream && !self.keeps_all && self.has_stream_on(&path);
@@ -162,6 +177,15 @@ impl Registry {
             path,
             kind: kind.watcher_type(),
         })
+    }
+
+    /// Has those who watch the children of `path` look again, also those whose reply is still to come. On the server,
+    /// a recursive watch may have replaced theirs, and nobody keeps that up any more.
+    fn wake_children(&mut self, path: &str) {
+        if let Some(slot) = self.children.get_mut(path) {
+            slot.unserved = slot.pending;
+        }
+        fire(&mut self.children, path, EventKind::ChildrenChanged, None);
     }
 
     fn has_stream_on(&self, path: &str) -> bool {
@@ -280,7 +304,7 @@ impl Registry {
         self.implied = None;
         for kind in WatchKind::ALL {
             self.table(kind).retain(|_, slot| {
-                slot.pending = 0;
+                (slot.pending, slot.unserved) = (0, 0);
                 slot.on_server = false;
                 !slot.watchers.is_empty()
             });
@@ -667,6 +691,10 @@ mod tests {
                 Step::Change(path) => self.change(path),
                 Step::Reconnect => self.reconnect(),
             }
+            self.held.retain_mut(|(kind, watch)| {
+                let one_shot = matches!(kind, WatchKind::Data { .. } | WatchKind::Children);
+                !(one_shot && watch.now_or_never().is_some())
+            });
         }
 
         fn server_reads(&mut self) {
@@ -706,13 +734,6 @@ mod tests {
                 }
                 Some(ToClient::Event(event, path)) => {
                     self.registry.dispatch(event, &path, None);
-                    for i in (0..self.held.len()).rev() {
-                        let (kind, watch) = &mut self.held[i];
-                        let one_shot = matches!(kind, WatchKind::Data { .. } | WatchKind::Children);
-                        if one_shot && watch.now_or_never().is_some() {
-                            drop(self.held.swap_remove(i));
-                        }
-                    }
                 }
                 None => {}
             }
@@ -769,6 +790,59 @@ mod tests {
         }
     }
 
+    /// Takes the steps, lets everything arrive, and compares the server's watches with those of the users.
+    fn play(keeps_all: bool, steps: &[Step]) -> Result<(), TestCaseError> {
+        let mut world = World::new(keeps_all);
+        for step in steps {
+            world.take(step);
+        }
+        while !(world.to_server.is_empty() && world.to_client.is_empty() && world.drops.is_empty())
+        {
+            world.take(&Step::TellTask);
+            world.take(&Step::ServerReads);
+            world.take(&Step::ClientReads);
+        }
+        let wanted: HashSet<_> = world
+            .held
+            .iter()
+            .map(|(kind, watch)| (kind.watcher_type(), watch.mailbox().path.clone()))
+            .collect();
+        if keeps_all {
+            let Server { nodes, lists, .. } = &world.server;
+            prop_assert_eq!(
+                &nodes.union(lists).cloned().collect::<HashSet<_>>(),
+                &wanted
+            );
+        }
+        for (kind, watch) in &world.held {
+            let path = &watch.mailbox().path;
+            prop_assert!(world.server.serves(*kind, path), "{kind:?} of {path}");
+        }
+        for path in PATHS {
+            let watched = wanted.iter().any(|(_, watched)| &**watched == path);
+            prop_assert_eq!(!world.registry.is_unwatched(path), watched);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn no_watch_of_children_relies_on_a_recursive_one_that_is_gone() {
+        let ask = |kind, succeeds| Step::Ask {
+            kind,
+            path: "/b",
+            succeeds,
+        };
+        let (recursive, children, data) = (3, 1, 0);
+        let steps = [
+            ask(recursive, false),
+            ask(children, true),
+            Step::ServerReads,
+            Step::ClientReads,
+            ask(data, true),
+        ];
+        play(false, &steps).unwrap();
+    }
+
     proptest! {
         /// Whatever happens in whatever order, the server ends up with exactly the watches that
         /// users still hold, or with those that serve for them if it keeps only one on a path.
@@ -777,35 +851,7 @@ mod tests {
             keeps_all: bool,
             steps in prop::collection::vec(step(), 0..80),
         ) {
-            let mut world = World::new(keeps_all);
-            for step in &steps {
-                world.take(step);
-            }
-            while !(world.to_server.is_empty()
-                && world.to_client.is_empty()
-                && world.drops.is_empty())
-            {
-                world.take(&Step::TellTask);
-                world.take(&Step::ServerReads);
-                world.take(&Step::ClientReads);
-            }
-            let wanted: HashSet<_> = world
-                .held
-                .iter()
-                .map(|(kind, watch)| (kind.watcher_type(), watch.mailbox().path.clone()))
-                .collect();
-            if keeps_all {
-                let Server { nodes, lists, .. } = &world.server;
-                prop_assert_eq!(&nodes.union(lists).cloned().collect::<HashSet<_>>(), &wanted);
-            }
-            for (kind, watch) in &world.held {
-                let path = &watch.mailbox().path;
-                prop_assert!(world.server.serves(*kind, path), "{kind:?} of {path}");
-            }
-            for path in PATHS {
-                let watched = wanted.iter().any(|(_, watched)| &**watched == path);
-                prop_assert_eq!(!world.registry.is_unwatched(path), watched);
-            }
+            play(keeps_all, &steps)?;
         }
     }
 }
