@@ -315,6 +315,8 @@ impl Checker {
         seen.logged = last_zxid;
         seen.appended = last_zxid;
         seen.applied = last_zxid.max(Zxid(0));
+        // It may have died with a quorum before it could say so.
+        seen.vouched = Zxid(0);
         seen.serves = None;
         seen.role = Role::Looking;
         seen.round = 0;
