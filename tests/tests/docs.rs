@@ -227,7 +227,7 @@ fn the_manual_says_what_to_change_for_this_version() {
     assert!(is_there, "upgrading.md has no section {listed}.0");
 }
 
-/// A book shows nothing but its own pages.
+/// A book shows nothing but its own pages, and the pictures beside them.
 #[test]
 fn the_book_has_all_pages_of_the_manual_and_leads_nowhere_else() {
     let docs = root().join("docs").canonicalize().unwrap();
@@ -244,7 +244,9 @@ fn the_book_has_all_pages_of_the_manual_and_leads_nowhere_else() {
         for (at, link) in enclosed(&page, "](", ")") {
             let file = link.split('#').next().unwrap();
             let target = path.parent().unwrap().join(file).canonicalize();
-            let leads = file.is_empty() || target.is_ok_and(|target| listed.contains(&target));
+            let is_picture = |target: &Path| file.ends_with(".svg") && target.starts_with(&docs);
+            let is_shown = |target: PathBuf| listed.contains(&target) || is_picture(&target);
+            let leads = file.is_empty() || target.is_ok_and(is_shown);
             let place = place(path, &page, at);
             assert!(
                 leads || link.contains("://"),
