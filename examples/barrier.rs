@@ -37,7 +37,7 @@ async fn main() -> ExitCode {
 
 async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Failure> {
     let servers = Servers::new(args.connect, SESSION, output).await?;
-    let referee = servers.client().await?;
+    let (referee, life) = servers.mortal_client().await?;
     let barrier = Barrier::new(&referee, PATH);
 
     barrier.close().await?;
@@ -56,7 +56,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let mut runners = self::runners(&servers, args.runners, output).await?;
     sleep(Duration::from_millis(500)).await;
     let crash = Instant::now();
-    referee.detach().await?;
+    life.crash().await;
     output.log("the referee crashes");
     drop(closed);
     let second = spread(&mut runners, crash).await?;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use quorate_examples::Screen;
+use quorate_examples::{Life, Screen};
 use quorate_recipes::{Client, FencingToken, Lock};
 use quorate_server::Ensemble;
 use tokio::sync::{mpsc, watch};
@@ -138,7 +138,7 @@ async fn kill_leader(ensemble: &mut Ensemble, screen: &mut Screen) -> Result<(),
 /// Acquires the lock, uses the resource and releases the lock, for some rounds.
 async fn contend(who: u16, rounds: u16, shared: &Shared) -> Result<(), Failure> {
     let name = format!("#{who}");
-    let mut client = shared.connect().await?;
+    let (mut client, mut life) = shared.connect_mortal().await?;
     for _ in 0..rounds {
         let lock = Lock::new(&client, PATH).data(&name);
         let guard = lock.acquire().await?;
@@ -152,8 +152,7 @@ async fn contend(who: u16, rounds: u16, shared: &Shared) -> Result<(), Failure> 
         if shared.is_victim() {
             sleep(WORK / 2).await;
             shared.resource.end(usage);
-            // Leave the session open, as a killed process does.
-            client.detach().await?;
+            life.crash().await;
             shared.log(format!(
                 "{name} is killed and keeps the lock until its session expires"
             ));
@@ -165,7 +164,7 @@ async fn contend(who: u16, rounds: u16, shared: &Shared) -> Result<(), Failure> 
             shared.log(format!(
                 "{name} comes back and uses the resource: {refusal}"
             ));
-            client = shared.connect().await?;
+            (client, life) = shared.connect_mortal().await?;
             continue;
         }
 
@@ -200,6 +199,10 @@ impl Shared {
     async fn connect(&self) -> Result<Client, Failure> {
         let client = Client::builder().session_timeout(SESSION);
         Ok(client.connect(&self.servers).await?)
+    }
+
+    async fn connect_mortal(&self) -> Result<(Client, Life), Failure> {
+        Life::connect(Client::builder().session_timeout(SESSION), &self.servers).await
     }
 
     /// Returns whether the current holder is the one to be killed.

@@ -71,6 +71,65 @@ impl Servers {
         let client = Client::builder().session_timeout(self.session);
         Ok(client.connect(&self.addresses).await?)
     }
+
+    /// Opens a session of a process that is going to crash.
+    ///
+    /// # Errors
+    ///
+    /// If no server can be reached.
+    pub async fn mortal_client(&self) -> Result<(Client, Life), Failure> {
+        let builder = Client::builder().session_timeout(self.session);
+        Life::connect(builder, &self.addresses).await
+    }
+}
+
+/// The thread of one client, which can [crash](Life::crash).
+#[derive(Debug)]
+pub struct Life(Option<tokio::runtime::Runtime>);
+
+impl Life {
+    /// Opens a session whose tasks run on a thread of their own.
+    ///
+    /// # Errors
+    ///
+    /// If no server can be reached.
+    pub async fn connect(
+        builder: quorate_recipes::client::ClientBuilder,
+        servers: &str,
+    ) -> Result<(Client, Life), Failure> {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(1).enable_all().build()?;
+        let servers = servers.to_owned();
+        let connected = runtime.spawn(async move { builder.connect(&servers).await });
+        let life = Life(Some(runtime));
+        Ok((connected.await??, life))
+    }
+
+    /// Stops the client for good, without a word: what it holds stays until its session has expired.
+    /// [`Client::detach`] would give that up first.
+    pub async fn crash(mut self) {
+        let Some(runtime) = self.0.take() else {
+            return;
+        };
+        let (stopped, has_stopped) = tokio::sync::oneshot::channel();
+        runtime.spawn(async move {
+            let _ = stopped.send(());
+            loop {
+                std::thread::park();
+            }
+        });
+        // Ending it would close the session.
+        std::mem::forget(runtime);
+        let _ = has_stopped.await;
+    }
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 /// A [`Screen`] that is shared by tasks.
