@@ -619,11 +619,7 @@ impl Driver {
         loop {
             let mut moved = false;
             while let Poll::Ready(Some(control)) = self.control.poll_recv(cx) {
-                if matches!(control, Control::Hold) {
-                    connection.check_heartbeats_at(Instant::now());
-                } else if let Some(removal) = self.control(control) {
-                    connection.send_removal(removal);
-                }
+                self.control_connected(control, connection);
                 moved = true;
             }
             moved |= self.poll_commands(connection, cx);
@@ -710,6 +706,11 @@ impl Driver {
                 }
                 Poll::Ready(_) => moved = true,
             }
+            // A watch that was dropped before one of these requests was made is removed before it, or the
+            // request could fire it.
+            while let Ok(control) = self.control.try_recv() {
+                self.control_connected(control, connection);
+            }
             // One barrier is enough for all reads that were issued before it is sent.
             let mut synced = false;
             for command in self.batch.drain(..) {
@@ -753,6 +754,15 @@ impl Driver {
             && self.moving.is_some_and(|since| {
                 connection.is_idle() || since.elapsed() > Timing::new(self.negotiated).heartbeat
             })
+    }
+
+    /// Handles an out-of-order request while there is a connection.
+    fn control_connected(&mut self, control: Control, connection: &mut Connection) {
+        if matches!(control, Control::Hold) {
+            connection.check_heartbeats_at(Instant::now());
+        } else if let Some(removal) = self.control(control) {
+            connection.send_removal(removal);
+        }
     }
 
     /// Handles an out-of-order request; returns the watch to remove on the server.

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::try_join_all;
 use quorate_client::CreateMode::{
     Container, Ephemeral, EphemeralSequential, Persistent, PersistentSequential,
 };
 use quorate_client::{
     Acl, Client, CreateOptions, Data, Error, EventKind, Perms, ReadResult, TransactionResult,
 };
+use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, soon};
 
 use crate::{address, start_server};
@@ -201,4 +203,22 @@ async fn another_process_continues_a_session() {
     assert_matches!(gone, Err(Error::SessionExpired { .. }));
     let other = Client::connect(&address(&server)).await.unwrap();
     assert_eq!(other.exists("/mine").await.unwrap(), None);
+}
+
+/// A lock that is released so wakes nobody but the next in line.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_dropped_is_removed_before_later_requests() {
+    let server = start_server().await;
+    let relay = Relay::to(address(&server));
+    let client = Client::connect(relay.address()).await.unwrap();
+    let paths: Vec<_> = (0..5000).map(|n| format!("/{n}")).collect();
+    let watched = paths.iter().map(|path| client.exists_watched(path));
+    let watches = try_join_all(watched).await.unwrap();
+    // The session's task takes requests on another thread meanwhile.
+    let created = paths.iter().zip(watches).map(|(path, watch)| {
+        drop(watch);
+        client.create(path, "", Ephemeral)
+    });
+    try_join_all(created).await.unwrap();
+    assert_eq!(relay.traffic().notifications(), 0);
 }
