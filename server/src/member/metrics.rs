@@ -65,7 +65,7 @@ impl Tenure {
                     .add(entries.len() as u64);
                 add_age(&metrics.proposal_latency, entries, service);
             }
-            Output::Apply { entries, .. } if self.serves => {
+            Output::Apply { entries } if self.serves => {
                 let (counter, latency) = if self.role == Role::Leading {
                     (&metrics.commit_count, &metrics.quorum_ack_latency)
                 } else {

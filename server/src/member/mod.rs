@@ -377,7 +377,7 @@ impl<S: Socket> Member<S> {
     pub fn replace_tree(&self, tree: Tree) {
         let zxid = tree.last_zxid();
         self.service.replace_tree(tree);
-        self.committed.store(zxid.0, Relaxed);
+        self.committed.fetch_min(zxid.0, Relaxed);
     }
 
     // From the service, and from operators.
@@ -438,6 +438,10 @@ impl<S: Socket> Member<S> {
         } = &mut *core;
         outside.decided(peer, outputs);
         tenure.update(peer, now, &self.service);
+        // What is applied before that, to send or receive a tree, may never get a quorum.
+        if peer.is_serving() {
+            self.committed.store(peer.applied().0, Relaxed);
+        }
         for output in outputs.drain(..) {
             outside.begins(&output);
             tenure.count(&output, now, &self.service);
@@ -546,10 +550,7 @@ impl<S: Socket> Member<S> {
                 outside.work(DiskWork::WriteEpoch { file, epoch });
             }
             Output::Truncate { zxid } => outside.work(DiskWork::Truncate { zxid }),
-            Output::Apply { entries, committed } => {
-                if let Some(last) = entries.last().filter(|_| committed) {
-                    self.committed.store(last.zxid.0, Relaxed);
-                }
+            Output::Apply { entries } => {
                 self.service.apply(entries);
                 after.applies = true;
             }

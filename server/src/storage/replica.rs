@@ -235,7 +235,8 @@ impl Replica {
         self.watermarks.lower(tree.last_zxid())?;
         self.storage.install(&mut received)?;
         self.last_zxid = tree.last_zxid();
-        self.committed = self.last_zxid;
+        // Its leader may never get a quorum.
+        self.committed = self.committed.min(self.last_zxid);
         self.note_progress()?;
         self.storage.written.begins_after(self.last_zxid);
         self.storage.written.ends_with(self.last_zxid);

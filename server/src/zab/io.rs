@@ -247,12 +247,11 @@ pub enum Output {
         /// The last transaction to keep.
         zxid: Zxid,
     },
-    /// Apply transactions to the tree.
+    /// Apply transactions to the tree. They are committed if the member serves; before that they may still
+    /// be truncated.
     Apply {
         /// The transactions, right after those applied before.
         entries: Vec<Entry>,
-        /// False before a quorum follows their leader: they may still be truncated, and nobody is served yet.
-        committed: bool,
     },
 
     /// The role has ended: stop serving, proposing and forwarding.

@@ -710,7 +710,7 @@ impl Learner {
         // expensive: it is applied only when memory runs out.
         if !self.is_serving() {
             if member.history.is_full() {
-                member.apply_early(zxid);
+                member.apply(zxid);
             }
             return Ok(());
         }

@@ -323,18 +323,9 @@ impl MemberState {
 
     /// Hands committed transactions up to `zxid` to the tree.
     pub(super) fn apply(&mut self, zxid: Zxid) {
-        self.hand_to_tree(zxid, true);
-    }
-
-    /// Likewise, for transactions that are committed only once a quorum follows their leader.
-    pub(super) fn apply_early(&mut self, zxid: Zxid) {
-        self.hand_to_tree(zxid, false);
-    }
-
-    fn hand_to_tree(&mut self, zxid: Zxid, committed: bool) {
         let entries = self.history.apply(zxid, self.now);
         if !entries.is_empty() {
-            self.out.push(Output::Apply { entries, committed });
+            self.out.push(Output::Apply { entries });
         }
     }
 

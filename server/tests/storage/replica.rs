@@ -578,6 +578,18 @@ fn committed_transactions_that_a_leader_lacks_are_kept_beside_the_data() {
 }
 
 #[test]
+fn a_tree_from_a_leader_does_not_count_as_committed() {
+    let history = three_epochs();
+    let (disk, known) = (MemDisk::new(), history.zxids()[1]);
+    let storage = storage(&disk);
+    storage.recover().unwrap();
+    let mut replica = Replica::new(storage, Zxid(0));
+    replica.note_committed(known);
+    replica.install(&history.tree(Zxid::new(3, 3))).unwrap();
+    assert_eq!(replica.newest_committed().unwrap(), known);
+}
+
+#[test]
 fn a_snapshot_of_a_history_that_is_no_more_gets_no_name() {
     let history = three_epochs();
     let installed = History::new([Zxid(1)], "leader").tree(Zxid(1));

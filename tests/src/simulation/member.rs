@@ -161,6 +161,35 @@ pub struct Process {
 }
 
 impl Process {
+    /// A process that has just started, and is to wake its member first.
+    pub fn new(
+        member: member::Member<WireSocket>,
+        around: Around,
+        handle: Arc<Handle>,
+        host: DiskHost,
+        service: HostedService,
+    ) -> Self {
+        Process {
+            member,
+            around,
+            handle,
+            host,
+            service,
+            calls: [Call::Hear(Input::Wake)].into(),
+            called: false,
+            lags_until: 0,
+            sent_trees: VecDeque::new(),
+            committed_before: BTreeMap::new(),
+            snapshot: None,
+            wake: None,
+            deeds_left: None,
+            since_snapshot: 0,
+            left_behind: Vec::new(),
+            next_link: 0,
+            links: BTreeMap::new(),
+        }
+    }
+
     /// May a snapshot begin? The tree of a member without a role may hold what is never committed.
     pub fn may_take_snapshot(&self) -> bool {
         self.service.serves() && self.snapshot.is_none() && self.host.snapshot.is_none()

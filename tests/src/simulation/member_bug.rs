@@ -64,8 +64,6 @@ pub enum MemberBug {
     TruncateTooMuch,
     /// Sends a snapshot before it has applied what has to be in it.
     DumpTooSoon,
-    /// Takes for committed what it applies for a snapshot before a quorum follows.
-    DumpAsCommitted,
     /// Skips the first transactions that a learner lacks.
     SkipFirst,
     /// Skips the uncommitted proposals when a learner joins.
@@ -87,7 +85,7 @@ const ALL_DURABLE: Input = Input::Durable {
 
 impl MemberBug {
     /// All of them.
-    pub const ALL: [MemberBug; 32] = [
+    pub const ALL: [MemberBug; 31] = [
         MemberBug::AckEarly,
         MemberBug::JoinEarly,
         MemberBug::EpochBeforeHistory,
@@ -113,7 +111,6 @@ impl MemberBug {
         MemberBug::TruncateNothing,
         MemberBug::TruncateTooMuch,
         MemberBug::DumpTooSoon,
-        MemberBug::DumpAsCommitted,
         MemberBug::SkipFirst,
         MemberBug::SkipOutstanding,
         MemberBug::KeepUncommitted,
@@ -294,13 +291,9 @@ impl MemberBug {
                 };
                 let proposed = applies.then(|| entries.clone());
                 outputs.push(Output::Append { entries, position });
-                let committed = true;
-                outputs.extend(proposed.map(|entries| Output::Apply { entries, committed }));
+                outputs.extend(proposed.map(|entries| Output::Apply { entries }));
             }
-            Output::Apply {
-                mut entries,
-                committed,
-            } => {
+            Output::Apply { mut entries } => {
                 match self {
                     MemberBug::ApplyReversed => entries.reverse(),
                     MemberBug::ApplyProposed | MemberBug::CommitAtOnce => {
@@ -308,8 +301,7 @@ impl MemberBug {
                     }
                     _ => {}
                 }
-                let committed = committed || self == MemberBug::DumpAsCommitted;
-                outputs.push(Output::Apply { entries, committed });
+                outputs.push(Output::Apply { entries });
             }
             Output::SendSnapshot { link, .. }
                 if self == MemberBug::DumpTooSoon

@@ -1,6 +1,5 @@
 //! Processes start, do what their members want, and die.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_proto::TxnHeader;
@@ -159,25 +158,8 @@ impl World {
         let machine = member::Member::new(settings, recovered, &service.service, links, seed, now);
         let (served, foreign) = (Arc::clone(&service.service), self.plan.foreign.clone());
         let around = Around::new(Arc::clone(&handle), served, bug, foreign);
-        member.process = Some(Box::new(Process {
-            member: machine,
-            around,
-            handle,
-            host: found.host,
-            service,
-            calls: [Call::Hear(Input::Wake)].into(),
-            called: false,
-            lags_until: 0,
-            sent_trees: VecDeque::new(),
-            committed_before: BTreeMap::new(),
-            snapshot: None,
-            wake: None,
-            deeds_left: None,
-            since_snapshot: 0,
-            left_behind: Vec::new(),
-            next_link: 0,
-            links: BTreeMap::new(),
-        }));
+        let process = Process::new(machine, around, handle, found.host, service);
+        member.process = Some(Box::new(process));
         Ok(())
     }
 
@@ -510,9 +492,9 @@ impl World {
             }
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
             Output::WriteEpoch { file, epoch } => self.checker.wants_epoch(at, file, epoch)?,
-            Output::Apply { entries, committed } => {
+            Output::Apply { entries } => {
                 for entry in entries {
-                    self.checker.applies(at, &entry, committed)?;
+                    self.checker.applies(at, &entry)?;
                     if let Some(process) = self.members[at].process.as_deref_mut() {
                         process.service.committed(entry);
                     }

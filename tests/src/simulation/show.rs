@@ -100,7 +100,7 @@ impl fmt::Display for Show<'_, Output> {
                 entries: some,
                 position,
             } => write!(f, "append {} as {}", entries(some), position.0),
-            Output::Apply { entries: some, .. } => write!(f, "apply {}", entries(some)),
+            Output::Apply { entries: some } => write!(f, "apply {}", entries(some)),
             Output::Truncate { zxid } => write!(f, "truncate to {}", Z(*zxid)),
             Output::ReadLog { link, after, upto } => {
                 write!(f, "{link:?}: read {} to {}", Z(*after), Z(*upto))

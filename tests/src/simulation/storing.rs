@@ -69,7 +69,9 @@ impl World {
             dumps: process.since_snapshot >= snap_count && process.may_take_snapshot(),
             ..Effects::default()
         };
-        if let Err(err) = process.host.carry_out(job, &mut effects) {
+        let done = process.host.carry_out(job, &mut effects);
+        self.checker.notes_committed(at, effects.committed)?;
+        if let Err(err) = done {
             demand!(
                 "storage",
                 self.members[at].failing,

@@ -189,8 +189,7 @@ impl LearnerProgress {
             let (zxid, sessions) = (status.committed, Bytes::new());
             member.send(self.link, Packet::Ping { zxid, sessions });
         }
-        // A leader that a quorum follows has applied that much already.
-        member.apply_early(status.committed);
+        member.apply(status.committed);
         member.out.push(Output::SendSnapshot {
             link: self.link,
             zxid: member.history.applied(),

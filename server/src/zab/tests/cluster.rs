@@ -639,7 +639,7 @@ impl Node {
     /// Takes note of what its peer has decided.
     fn note(&mut self, output: Output) {
         match output {
-            Output::Apply { entries, .. } => self.tree.extend(entries),
+            Output::Apply { entries } => self.tree.extend(entries),
             Output::Looking { .. } => self.serves = false,
             Output::Lead { .. } | Output::Follow { .. } => self.serves = true,
             Output::Synced | Output::Ahead { .. } | Output::Differs { .. } => {

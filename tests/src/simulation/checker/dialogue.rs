@@ -62,38 +62,9 @@ impl Dialogue {
                 self.send(entry.zxid, chain)?;
             }
             Packet::Commit { zxid } | Packet::CommitAndActivate { zxid, .. } => {
-                demand!(
-                    "M6",
-                    !(self.observer && self.up_to_date),
-                    "an observer is sent the commit of {}",
-                    Z(*zxid)
-                );
-                let sent = self.sent.unwrap_or(Zxid(0));
-                demand!(
-                    "M2",
-                    *zxid > self.committed && chain.contains(sent, *zxid),
-                    "the commit of {} behind that of {}, and {} was proposed",
-                    Z(*zxid),
-                    Z(self.committed),
-                    Z(sent)
-                );
-                self.committed = *zxid;
+                self.commit(*zxid, chain)?;
             }
-            Packet::Sync => {
-                let proposed = self.syncs.pop_front().unwrap_or(Zxid(0));
-                let told = if self.observer {
-                    self.sent.unwrap_or(Zxid(0))
-                } else {
-                    self.committed
-                };
-                demand!(
-                    "C4",
-                    chain.contains(told, proposed) || proposed <= self.begun,
-                    "a sync behind {} is answered behind {}",
-                    Z(proposed),
-                    Z(told)
-                );
-            }
+            Packet::Sync => self.answer_sync(chain)?,
             Packet::NewLeader { epoch, .. } => {
                 let expected = self.sent.is_some() && !self.new_leader;
                 demand!("M1", expected, "NEWLEADER out of its place");
@@ -136,6 +107,43 @@ impl Dialogue {
             Z(self.sent.unwrap_or(Zxid(-1)))
         );
         self.sent = Some(zxid);
+        Ok(())
+    }
+
+    fn commit(&mut self, zxid: Zxid, chain: &Chain) -> Checked {
+        demand!(
+            "M6",
+            !(self.observer && self.up_to_date),
+            "an observer is sent the commit of {}",
+            Z(zxid)
+        );
+        let sent = self.sent.unwrap_or(Zxid(0));
+        demand!(
+            "M2",
+            zxid > self.committed && chain.contains(sent, zxid),
+            "the commit of {} behind that of {}, and {} was proposed",
+            Z(zxid),
+            Z(self.committed),
+            Z(sent)
+        );
+        self.committed = zxid;
+        Ok(())
+    }
+
+    fn answer_sync(&mut self, chain: &Chain) -> Checked {
+        let proposed = self.syncs.pop_front().unwrap_or(Zxid(0));
+        let told = if self.observer {
+            self.sent.unwrap_or(Zxid(0))
+        } else {
+            self.committed
+        };
+        demand!(
+            "C4",
+            chain.contains(told, proposed) || proposed <= self.begun,
+            "a sync behind {} is answered behind {}",
+            Z(proposed),
+            Z(told)
+        );
         Ok(())
     }
 

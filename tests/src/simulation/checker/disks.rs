@@ -1,0 +1,347 @@
+//! What members have on their disks: what they write, what they recover, and what they can do without.
+
+use quorate_proto::Zxid;
+use quorate_server::member::DiskWork;
+use quorate_server::storage::epoch::{EpochFile, Epochs};
+use quorate_server::tree::Tree;
+use quorate_server::zab::{Entry, Input, Membership, Role, ServerId};
+use quorate_simulation::Checked;
+
+use super::{Checker, Z, demand, index, name};
+use crate::simulation::member::Job;
+
+/// What a disk is changing. If the power goes meanwhile, it may have any part of it.
+#[derive(Debug)]
+pub enum Change {
+    /// Transactions are appended.
+    Append(Vec<Entry>),
+    /// An epoch is written.
+    Epoch(EpochFile, u32),
+    /// The history is to end with this transaction.
+    Truncate(Zxid),
+    /// The history is to be a tree that shows everything up to this transaction.
+    Install(Zxid),
+    /// A snapshot of the member's own is written, which shows everything up to this transaction.
+    Snapshot(Zxid),
+    /// Another configuration is written.
+    Config,
+}
+
+impl Change {
+    /// What a job changes.
+    pub fn by(job: &Job) -> Self {
+        match job {
+            Job::Work(work) => match work {
+                DiskWork::Append { entries, .. } => Change::Append(entries.clone()),
+                DiskWork::WriteEpoch { file, epoch } => Change::Epoch(*file, *epoch),
+                DiskWork::Truncate { zxid } => Change::Truncate(*zxid),
+                DiskWork::Install { tree, .. } => Change::Install(tree.last_zxid()),
+                DiskWork::ProposeConfig(_) | DiskWork::Activate(_) => Change::Config,
+            },
+            Job::Snapshot(snapshot) => Change::Snapshot(snapshot.zxid()),
+        }
+    }
+}
+
+/// What a disk is known to hold.
+#[derive(Debug, Clone)]
+pub struct OnDisk {
+    /// The configuration that it has as committed.
+    config: Membership,
+    epochs: Epochs,
+    logged: Zxid,
+    fuzzy: Zxid,
+}
+
+impl Checker {
+    /// Would the ensemble live on without the disk of a member? Only if every quorum of the others
+    /// has everything that was committed; and if they are one, too, under the configurations that
+    /// they know to be committed: that a newer one is in force the member may have known alone.
+    pub fn can_spare(&self, member: usize) -> bool {
+        let others = |sid: ServerId| {
+            let seen = &self.members[index(sid)];
+            index(sid) != member && !seen.blank && self.chain.contains(seen.logged, self.committed)
+        };
+        let mut members = self.members.iter();
+        members.all(|seen| self.is_quorum(seen.appended, others) && seen.config.is_quorum(others))
+    }
+
+    /// What is on the disk of a member, which is copied.
+    pub fn copied(&self, member: usize) -> OnDisk {
+        let seen = &self.members[member];
+        OnDisk {
+            config: seen.config.clone(),
+            epochs: seen.epochs,
+            logged: seen.logged,
+            fuzzy: seen.fuzzy,
+        }
+    }
+
+    /// Has a member told a leader something that the others could not tell, and that may still be counted?
+    fn is_counted_on(&self, member: usize) -> bool {
+        let own = &self.members[member];
+        let can_tell = |sid: ServerId| {
+            let seen = &self.members[index(sid)];
+            index(sid) != member
+                && seen.epochs.current >= own.epochs.current
+                && self.chain.contains(seen.logged, own.logged)
+        };
+        let is_newest = own.epochs.current >= self.established;
+        is_newest && own.role != Role::Leading && !self.is_quorum(own.logged, can_tell)
+    }
+
+    /// Would nothing be lost if the disk of a member were this older one? The others must do without what it
+    /// has, and without what it has promised: otherwise two leaders may have the same epoch.
+    pub fn can_go_back(&self, member: usize, copy: &OnDisk) -> bool {
+        let accepted = |index: usize| self.members[index].epochs.accepted;
+        let newest = (0..self.members.len()).map(accepted).max();
+        let forgets = |sid: ServerId| index(sid) == member || Some(accepted(index(sid))) < newest;
+        let mut members = self.members.iter();
+        // A copy may hold what was given up since, and by an older configuration a member may rule alone.
+        copy.config.members == self.config().members
+            && self.chain.contains(self.committed, copy.logged)
+            && self.can_spare(member)
+            && !self.is_counted_on(member)
+            && members.all(|seen| !seen.config.is_quorum(forgets))
+            && !self.config().is_quorum(forgets)
+    }
+
+    /// The disk of a member is an older one.
+    pub fn goes_back(&mut self, member: usize, copy: &OnDisk) {
+        let seen = &mut self.members[member];
+        (seen.epochs, seen.logged, seen.fuzzy) = (copy.epochs, copy.logged, copy.fuzzy);
+        (seen.appended, seen.applied) = (copy.logged, copy.logged.max(Zxid(0)));
+        seen.promised = seen.promised.min(copy.epochs.accepted);
+    }
+
+    /// A member has lost its disk.
+    pub fn wiped(&mut self, member: usize) {
+        let seen = &mut self.members[member];
+        seen.blank = true;
+        (seen.logged, seen.applied, seen.fuzzy) = (Zxid(-1), Zxid(0), Zxid(0));
+        seen.epochs = Epochs {
+            accepted: 0,
+            current: 0,
+        };
+    }
+
+    /// A member has received a tree that shows nothing behind the transaction `end`.
+    pub fn receives(&mut self, member: usize, end: Zxid) {
+        self.members[member].received = end;
+    }
+
+    /// A process has recovered from the disk, with what it knows of the ensemble. The `change` was
+    /// under way when the last one died.
+    pub fn started(
+        &mut self,
+        member: usize,
+        config: &Membership,
+        last_zxid: Zxid,
+        epochs: Epochs,
+        tree: &Tree,
+        change: Option<&Change>,
+    ) -> Checked {
+        self.recovered(member, last_zxid, epochs, tree, change)?;
+        let seen = &mut self.members[member];
+        if let Some(Change::Install(zxid)) = change
+            && last_zxid == *zxid
+        {
+            seen.fuzzy = seen.fuzzy.max(seen.received);
+        }
+        seen.config = config.clone();
+        seen.epochs = epochs;
+        seen.logged = last_zxid;
+        seen.appended = last_zxid;
+        seen.applied = last_zxid.max(Zxid(0));
+        seen.serves = None;
+        seen.role = Role::Looking;
+        seen.round = 0;
+        seen.votes.clear();
+        seen.heard.clear();
+        (seen.told, seen.found) = (false, None);
+        self.nothing_lost()
+    }
+
+    /// What a process recovers from the disk: exactly what was durable, and perhaps a part of what
+    /// was being written.
+    pub fn recovered(
+        &self,
+        member: usize,
+        last_zxid: Zxid,
+        epochs: Epochs,
+        tree: &Tree,
+        change: Option<&Change>,
+    ) -> Checked {
+        let seen = &self.members[member];
+        let chain = &self.chain;
+        let before = seen.logged;
+        let fits = last_zxid == before
+            || match change {
+                Some(Change::Append(entries)) => {
+                    entries.iter().any(|entry| entry.zxid == last_zxid)
+                }
+                Some(Change::Truncate(zxid) | Change::Install(zxid)) => last_zxid == *zxid,
+                _ => false,
+            };
+        demand!(
+            "P8",
+            fits,
+            "{} recovers {}, and had {} on its disk",
+            name(member),
+            Z(last_zxid),
+            Z(before)
+        );
+        let Epochs { accepted, current } = seen.epochs;
+        let (mut most_accepted, mut most_current) = (accepted, current);
+        match change {
+            Some(Change::Epoch(EpochFile::Accepted, epoch)) => most_accepted = *epoch,
+            Some(Change::Epoch(EpochFile::Current, epoch)) => most_current = *epoch,
+            _ => {}
+        }
+        // What the history says for sure may be taken for the epoch (spec: quorum protocol, section 2).
+        let repaired = current.max(last_zxid.max(Zxid(0)).epoch());
+        demand!(
+            "P1",
+            [accepted, most_accepted].contains(&epochs.accepted)
+                && [current, most_current, repaired].contains(&epochs.current),
+            "{} recovers {epochs:?}, and had {:?}",
+            name(member),
+            seen.epochs
+        );
+        let fuzzy = last_zxid < seen.fuzzy || matches!(change, Some(Change::Install(_)));
+        demand!(
+            "P11",
+            fuzzy || tree.digest().digest == chain.digest(last_zxid),
+            "{} recovers another tree than there was at {}",
+            name(member),
+            Z(last_zxid)
+        );
+        Ok(())
+    }
+
+    /// The disk has changed something, and the peer is `told` so.
+    pub fn disk(&mut self, member: usize, change: &Change, told: &[Input]) -> Checked {
+        match change {
+            Change::Append(entries) => {
+                for entry in entries {
+                    self.logs(member, entry)?;
+                }
+            }
+            Change::Epoch(file, epoch) => self.writes_epoch(member, *file, *epoch)?,
+            // It could not, and has changed nothing.
+            Change::Truncate(_) if matches!(told, [Input::Truncated { last_zxid: None }]) => {}
+            Change::Truncate(zxid) => {
+                let seen = &mut self.members[member];
+                demand!(
+                    "M5",
+                    self.chain.contains(seen.logged, *zxid),
+                    "{} cuts {} behind {}, which is not in it",
+                    name(member),
+                    Z(seen.logged),
+                    Z(*zxid)
+                );
+                seen.logged = *zxid;
+                seen.applied = seen.applied.min(*zxid);
+                self.nothing_lost()?;
+            }
+            Change::Install(zxid) => {
+                let seen = &mut self.members[member];
+                seen.logged = *zxid;
+                seen.applied = *zxid;
+                seen.fuzzy = seen.received;
+                self.nothing_lost()?;
+            }
+            // What a snapshot shows beyond its number makes no difference: it is replayed.
+            Change::Snapshot(zxid) => {
+                demand!(
+                    "P12",
+                    self.chain.contains(self.committed, *zxid),
+                    "{} writes a snapshot of {}, and {} is committed",
+                    name(member),
+                    Z(*zxid),
+                    Z(self.committed)
+                );
+            }
+            Change::Config => {}
+        }
+        Ok(())
+    }
+
+    fn logs(&mut self, member: usize, entry: &Entry) -> Checked {
+        let seen = &mut self.members[member];
+        demand!(
+            "P10",
+            self.chain.parent(entry.zxid) == Some(seen.logged.max(Zxid(0))),
+            "{} logs {} behind {}",
+            name(member),
+            Z(entry.zxid),
+            Z(seen.logged)
+        );
+        demand!(
+            "S2",
+            self.chain.entry(entry.zxid) == Some(entry),
+            "{} logs another {} than was proposed",
+            name(member),
+            Z(entry.zxid)
+        );
+        seen.logged = entry.zxid;
+        Ok(())
+    }
+
+    fn writes_epoch(&mut self, member: usize, file: EpochFile, epoch: u32) -> Checked {
+        let initial = self.chain.initial(epoch);
+        let leads = self.chain.leader(epoch) == Some(member);
+        let seen = &mut self.members[member];
+        let old = match file {
+            EpochFile::Accepted => std::mem::replace(&mut seen.epochs.accepted, epoch),
+            EpochFile::Current => std::mem::replace(&mut seen.epochs.current, epoch),
+        };
+        demand!(
+            "P1",
+            old <= epoch && seen.epochs.current <= seen.epochs.accepted,
+            "{} writes {file:?} {epoch} over {old}: {:?}",
+            name(member),
+            seen.epochs
+        );
+        if file == EpochFile::Current && !leads {
+            demand!(
+                "P5",
+                initial.is_some_and(|initial| self.chain.contains(seen.logged, initial)),
+                "{} joins epoch {epoch} with {}, and the leader began with {}",
+                name(member),
+                Z(seen.logged),
+                Z(initial.unwrap_or(Zxid(-1)))
+            );
+            seen.blank = false;
+        }
+        Ok(())
+    }
+
+    /// Every quorum of members that come back has somebody with everything that was committed.
+    fn nothing_lost(&self) -> Checked {
+        let lacks = |sid: ServerId| {
+            let seen = &self.members[index(sid)];
+            !seen.blank && !self.chain.contains(seen.logged, self.committed)
+        };
+        demand!(
+            "S9",
+            !self.config().is_quorum(lacks),
+            "{} is committed, and a quorum has lost it",
+            Z(self.committed)
+        );
+        Ok(())
+    }
+
+    /// A member writes down that everything up to `zxid` is committed.
+    pub fn notes_committed(&self, member: usize, zxid: Zxid) -> Checked {
+        demand!(
+            "S12",
+            self.chain.contains(self.committed, zxid),
+            "{} takes {} for committed, and {} is",
+            name(member),
+            Z(zxid),
+            Z(self.committed)
+        );
+        Ok(())
+    }
+}
