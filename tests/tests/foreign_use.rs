@@ -323,10 +323,7 @@ impl Usage {
         let queue = Queue::<String>::new(&self.client, &path).layout(self.layout);
         // How often each item was put but not taken.
         let left = Mutex::new(BTreeMap::<String, i32>::new());
-        let add = |item: &str, number: i32| {
-            let mut left = left.lock().unwrap();
-            *left.entry(item.to_owned()).or_default() += number;
-        };
+        let add = |item: &str, n: i32| *left.lock().unwrap().entry(item.into()).or_default() += n;
         // Whoever puts waits for those who take: on a busy machine, they are slower.
         let room = async || {
             let waiting = || left.lock().unwrap().values().sum::<i32>();
@@ -383,22 +380,24 @@ impl Usage {
                 they_put(rng.fork()),
                 we_take(rng.fork())
             );
-            let is_empty = async || left.lock().unwrap().values().all(|number| *number == 0);
-            if timeout(PATIENCE, until("an empty queue", is_empty))
-                .await
-                .is_err()
-            {
-                let mut left = left.lock().unwrap().clone();
-                left.retain(|_, number| *number != 0);
-                panic!(
-                    "put and not taken: {left:?}\n{:#?}",
-                    self.below(&path).await
-                );
-            }
+            self.all_are_taken(&path, &left).await;
         };
         tokio::select! {
             () = all => {}
             () = they_take => {}
         }
+    }
+
+    /// Awaits that each item was taken as often as it was put.
+    async fn all_are_taken(&self, path: &str, left: &Mutex<BTreeMap<String, i32>>) {
+        let is_empty = async || left.lock().unwrap().values().all(|number| *number == 0);
+        let emptied = timeout(PATIENCE, until("an empty queue", is_empty)).await;
+        let mut left = left.lock().unwrap().clone();
+        left.retain(|_, number| *number != 0);
+        assert!(
+            emptied.is_ok(),
+            "put and not taken: {left:?}\n{:#?}",
+            self.below(path).await
+        );
     }
 }

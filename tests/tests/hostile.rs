@@ -230,6 +230,36 @@ fn noise(rng: &mut Rng, length: std::ops::Range<usize>) -> Vec<u8> {
 
 // ---- Requests that are wrong inside ----
 
+const OPERATIONS: [OpCode; 27] = [
+    OpCode::Create,
+    OpCode::Create2,
+    OpCode::CreateContainer,
+    OpCode::CreateTtl,
+    OpCode::Delete,
+    OpCode::Exists,
+    OpCode::GetData,
+    OpCode::SetData,
+    OpCode::GetAcl,
+    OpCode::SetAcl,
+    OpCode::GetChildren,
+    OpCode::GetChildren2,
+    OpCode::Sync,
+    OpCode::Ping,
+    OpCode::Multi,
+    OpCode::MultiRead,
+    OpCode::CheckWatches,
+    OpCode::RemoveWatches,
+    OpCode::AddWatch,
+    OpCode::SetWatches2,
+    OpCode::GetEphemerals,
+    OpCode::GetAllChildrenNumber,
+    OpCode::WhoAmI,
+    OpCode::Reconfig,
+    OpCode::Auth,
+    OpCode::Sasl,
+    OpCode::CloseSession,
+];
+
 /// A request as a client would send it, on paths that nobody needs.
 fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
     let path = *rng
@@ -242,36 +272,7 @@ fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
     let version = rng.i32(-1..3);
     let flags = rng.i32(-1..8);
     let kind = rng.i32(-1..7);
-    let ops = [
-        OpCode::Create,
-        OpCode::Create2,
-        OpCode::CreateContainer,
-        OpCode::CreateTtl,
-        OpCode::Delete,
-        OpCode::Exists,
-        OpCode::GetData,
-        OpCode::SetData,
-        OpCode::GetAcl,
-        OpCode::SetAcl,
-        OpCode::GetChildren,
-        OpCode::GetChildren2,
-        OpCode::Sync,
-        OpCode::Ping,
-        OpCode::Multi,
-        OpCode::MultiRead,
-        OpCode::CheckWatches,
-        OpCode::RemoveWatches,
-        OpCode::AddWatch,
-        OpCode::SetWatches2,
-        OpCode::GetEphemerals,
-        OpCode::GetAllChildrenNumber,
-        OpCode::WhoAmI,
-        OpCode::Reconfig,
-        OpCode::Auth,
-        OpCode::Sasl,
-        OpCode::CloseSession,
-    ];
-    let op = *rng.choice(&ops).unwrap();
+    let op = *rng.choice(&OPERATIONS).unwrap();
     let create = CreateRequest {
         data,
         acl: acl.clone(),

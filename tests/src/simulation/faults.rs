@@ -73,17 +73,7 @@ impl World {
                 let victim = self.find(whom);
                 self.break_connections(|a, b| a == victim || b == victim);
             }
-            Fault::Strand(length) => {
-                let leader = self.leader();
-                let writers = self.clients.iter().filter(|client| !client.reads);
-                let conns = writers.filter_map(|client| self.conns.get(&client.conn?));
-                let mut places = conns.map(|conn| conn.member);
-                let place = places.find(|place| Some(*place) != leader);
-                let victim = place.unwrap_or_else(|| self.find(Whom::Other));
-                self.break_connections(|a, b| a == victim || b == victim);
-                let delay = self.rng.u64(2 * MILLI..8 * MILLI);
-                self.last(delay, Active::Search(victim, length));
-            }
+            Fault::Strand(length) => self.strand(length),
             Fault::SlowNetwork(slowness, length) => {
                 self.net.slowness = slowness;
                 self.last(length, Active::SlowNetwork);
@@ -92,16 +82,7 @@ impl World {
                 self.net.transfer = transfer;
                 self.last(length, Active::SlowLinks);
             }
-            Fault::Stall(whom, length) => {
-                let victim = self.find(whom);
-                for wire in self.net.wires.values_mut() {
-                    for end in 0..2 {
-                        let is_hit = wire.ends[end].member == victim && self.rng.bool();
-                        wire.stuck[end] |= is_hit;
-                    }
-                }
-                self.last(length, Active::Stuck(victim));
-            }
+            Fault::Stall(whom, length) => self.stall(whom, length),
             Fault::Narrow(whom, length) => {
                 let victim = self.find(whom);
                 self.net.narrow.insert(victim);
@@ -152,6 +133,31 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// A follower with a client that writes loses its leader, and is alone while it searches.
+    fn strand(&mut self, length: Micros) {
+        let leader = self.leader();
+        let writers = self.clients.iter().filter(|client| !client.reads);
+        let conns = writers.filter_map(|client| self.conns.get(&client.conn?));
+        let mut places = conns.map(|conn| conn.member);
+        let place = places.find(|place| Some(*place) != leader);
+        let victim = place.unwrap_or_else(|| self.find(Whom::Other));
+        self.break_connections(|a, b| a == victim || b == victim);
+        let delay = self.rng.u64(2 * MILLI..8 * MILLI);
+        self.last(delay, Active::Search(victim, length));
+    }
+
+    /// What a member sends on some of its connections does not arrive.
+    fn stall(&mut self, whom: Whom, length: Micros) {
+        let victim = self.find(whom);
+        for wire in self.net.wires.values_mut() {
+            for end in 0..2 {
+                let is_hit = wire.ends[end].member == victim && self.rng.bool();
+                wire.stuck[end] |= is_hit;
+            }
+        }
+        self.last(length, Active::Stuck(victim));
     }
 
     /// A fault stays in force for a while.

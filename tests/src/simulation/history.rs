@@ -34,6 +34,45 @@ struct Call {
     answer: Option<(Zxid, Answer)>,
 }
 
+impl Call {
+    /// Its client is told that this write, its request `cxid`, became `zxid`.
+    fn became(&self, cxid: i32, zxid: Zxid, chain: &Chain) -> Checked {
+        let session = self.session;
+        demand!(
+            "linearizability",
+            zxid > self.known,
+            "{:?} of session {session:x} became {}, and {} was acknowledged before it was asked",
+            self.op,
+            Z(zxid),
+            Z(self.known)
+        );
+        let header = chain.header(zxid).map(|it| (it.session_id, it.cxid));
+        demand!(
+            "C6",
+            header == Some((session, cxid)),
+            "session {session:x} is told that {} is its request {cxid}, and it is {header:x?}",
+            Z(zxid)
+        );
+        Ok(())
+    }
+
+    /// Applies this write to the model as the transaction `at`, and compares the answers.
+    fn takes_effect(&self, at: Zxid, model: &mut Model) -> Checked {
+        let expected = model.apply(self.session, &self.op);
+        if let Some((zxid, answer)) = &self.answer {
+            demand!(
+                "linearizability",
+                *zxid == at && (*answer == expected || matches!(self.op, Op::Reconfig { .. })),
+                "{:?} was answered {answer:?} at {}; as {} it comes to {expected:?}",
+                self.op,
+                Z(*zxid),
+                Z(at)
+            );
+        }
+        Ok(())
+    }
+}
+
 /// A watch that a client has left with a read.
 #[derive(Debug)]
 struct Watch {
@@ -139,23 +178,7 @@ impl History {
                 Z(*last)
             );
             *last = zxid;
-            demand!(
-                "linearizability",
-                zxid > call.known,
-                "{:?} of session {session:x} became {}, and {} was acknowledged before it was asked",
-                call.op,
-                Z(zxid),
-                Z(call.known)
-            );
-            let header = chain
-                .header(zxid)
-                .map(|header| (header.session_id, header.cxid));
-            demand!(
-                "C6",
-                header == Some((session, cxid)),
-                "session {session:x} is told that {} is its request {cxid}, and it is {header:x?}",
-                Z(zxid)
-            );
+            call.became(cxid, zxid, chain)?;
             self.writes += 1;
         } else {
             self.reads += 1;
@@ -262,18 +285,7 @@ impl History {
                     Z(entry.zxid)
                 );
                 *newest = call.conn;
-                let expected = model.apply(call.session, &call.op);
-                if let Some((zxid, answer)) = &call.answer {
-                    demand!(
-                        "linearizability",
-                        *zxid == entry.zxid
-                            && (*answer == expected || matches!(call.op, Op::Reconfig { .. })),
-                        "{:?} was answered {answer:?} at {}; as {} it comes to {expected:?}",
-                        call.op,
-                        Z(*zxid),
-                        Z(entry.zxid)
-                    );
-                }
+                call.takes_effect(entry.zxid, &mut model)?;
             } else {
                 let opens = header.op == Op::Open.code().number();
                 let op = if opens { Op::Open } else { Op::Close };

@@ -143,16 +143,7 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
         Command::Log(command) => log::run(command, &mut out)?,
         Command::Snapshot(command) => snapshot::run(command, &mut out)?,
         Command::Settings { filter } => settings::print(filter.as_deref(), &mut out)?,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "quorate-server", &mut script);
-            // For bash, clap_complete names the state behind a program with a hyphen in two ways
-            // (clap-rs/clap#6421).
-            let script = String::from_utf8_lossy(&script);
-            let script = script.replace("quorate__subcmd__server", "quorate__server");
-            out.write_all(script.as_bytes())?;
-            true
-        }
+        Command::Completions { shell } => print_completions(shell, &mut out)?,
         Command::Man { dir } => {
             clap_mangen::generate_to(Cli::command(), &dir).map_err(|error| {
                 io::Error::new(error.kind(), format!("{}: {error}", dir.display()))
@@ -169,6 +160,17 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+fn print_completions(shell: clap_complete::Shell, out: &mut dyn Write) -> io::Result<bool> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "quorate-server", &mut script);
+    // For bash, clap_complete names the state behind a program with a hyphen in two ways
+    // (clap-rs/clap#6421).
+    let script = String::from_utf8_lossy(&script);
+    let script = script.replace("quorate__subcmd__server", "quorate__server");
+    out.write_all(script.as_bytes())?;
+    Ok(true)
 }
 
 /// Returns the command that somebody probably means who types this word.

@@ -62,29 +62,7 @@ pub(crate) fn run(
     options: &Options,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    const FOR_NEW_SERVERS: [&str; 2] = ["--client-port", "--set"];
-    let mut misplaced = options.beside(&["--client-port", "--set", "--log"]);
-    if let ClusterCommand::Start { .. } = command {
-        let places = ["dataDir", "dataLogDir", "clientPort"];
-        let set = |place: &&str| options.set.iter().any(|pair| is_about(pair, place));
-        misplaced.extend(places.iter().filter(|place| set(place)));
-    } else {
-        let mut given = options.beside(&[]);
-        given.retain(|flag| FOR_NEW_SERVERS.contains(flag));
-        given.dedup();
-        for flag in given {
-            warn(&format!(
-                "{flag} has no effect here: servers go by their zoo.cfg, and `cluster restart` applies what has \
-                 changed there"
-            ))?;
-        }
-    }
-    if !misplaced.is_empty() {
-        return Err(failure(format!(
-            "{} would be the same for all servers; write it into the zoo.cfg of each",
-            misplaced.join(", ")
-        )));
-    }
+    check_options(&command, options)?;
     let found = |location: &ClusterLocation| match layout::open(location)? {
         members if members.is_empty() => Err(failure(format!(
             "there is no ensemble in {}; `cluster start` makes one, --dir names another directory",
@@ -130,6 +108,34 @@ pub(crate) fn run(
         }
         ClusterCommand::Status { location } => status::print(&found(&location)?, out),
     }
+}
+
+/// Refuses options that would be the same for all servers, and warns of those that have no effect.
+fn check_options(command: &ClusterCommand, options: &Options) -> io::Result<()> {
+    const FOR_NEW_SERVERS: [&str; 2] = ["--client-port", "--set"];
+    let mut misplaced = options.beside(&["--client-port", "--set", "--log"]);
+    if let ClusterCommand::Start { .. } = command {
+        let places = ["dataDir", "dataLogDir", "clientPort"];
+        let set = |place: &&str| options.set.iter().any(|pair| is_about(pair, place));
+        misplaced.extend(places.iter().filter(|place| set(place)));
+    } else {
+        let mut given = options.beside(&[]);
+        given.retain(|flag| FOR_NEW_SERVERS.contains(flag));
+        given.dedup();
+        for flag in given {
+            warn(&format!(
+                "{flag} has no effect here: servers go by their zoo.cfg, and `cluster restart` applies what has \
+                 changed there"
+            ))?;
+        }
+    }
+    if !misplaced.is_empty() {
+        return Err(failure(format!(
+            "{} would be the same for all servers; write it into the zoo.cfg of each",
+            misplaced.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 /// Keeps others from restarting or restoring the ensemble for as long as the returned file is open: together they

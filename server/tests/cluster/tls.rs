@@ -1,0 +1,92 @@
+//! An ensemble whose servers speak nothing but TLS.
+
+use quorate_testkit::tls::{Authority, Certificate};
+
+use super::*;
+
+/// Writes the `zoo.cfg` of a server that talks by TLS only, to clients as well. Its clients are not told.
+fn secure(site: &Site, dir: &str, own: &Certificate, authority: &Authority, lines: &str) {
+    let (own, trusted) = (own.both.display(), authority.file.display());
+    let text = format!(
+        "dataDir={}\nsecureClientPort={}\nsecureClientPortAddress=127.0.0.1\nadmin.serverPort=0\n\
+         ssl.keyStore.location={own}\nsslQuorum=true\n\
+         ssl.quorum.keyStore.location={own}\nssl.quorum.trustStore.location={trusted}\n\
+         standaloneEnabled=false\ninitLimit=20\nsyncLimit=20\n{lines}",
+        site.path(dir).join("data").display(),
+        free_port(),
+    );
+    fs::create_dir_all(site.path(dir).join("data")).unwrap();
+    fs::write(site.path(dir).join("zoo.cfg"), text).unwrap();
+}
+
+#[test]
+fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
+    let (site, authority) = (Site::new(), Authority::new());
+    let line = |id: i64| {
+        let [quorum, election] = [0; 2].map(|_| free_port());
+        format!("server.{id}=localhost:{quorum}:{election}")
+    };
+    let (first, other) = (line(1), line(9));
+    let own = authority.issue("localhost");
+    let lines = format!("ssl.clientAuth=none\n{first}");
+    secure(&site, "zk/server-1", &own, &authority, &lines);
+    fs::write(site.path("zk/server-1/data/myid"), "1\n").unwrap();
+    site.cluster("start", &[])
+        .ends_with(0)
+        .has("server 1 started");
+    let said = site.cluster("status", &[]);
+    assert_eq!(leader_of(said.ends_with(0)), "1");
+    site.cluster("restart", &[])
+        .ends_with(0)
+        .has("server 1 leads");
+    site.command(&["status", "zk/server-1/zoo.cfg"])
+        .ends_with(0)
+        .has("Client SSL: true")
+        .has("Mode: leader");
+
+    // Whoever only looks leaves no trace.
+    let trusted = authority.file.display();
+    let both = format!("ssl.trustStore.location={trusted}\n{first}\n{other}:observer\n");
+    fs::create_dir_all(site.path("other/data")).unwrap();
+    fs::write(site.path("other/data/myid"), "9\n").unwrap();
+    secure(&site, "other", &own, &authority, &both);
+    site.command(&["check", "other/zoo.cfg"])
+        .has("localhost (127.0.0.1) leads");
+
+    // A client's certificate makes no server.
+    let log = || fs::read_to_string(site.path("zk/server-1/data/quorate-server.log")).unwrap();
+    let tells = |what: &str| eventually(what, || log().contains(what).then_some(()));
+    let client = authority.issue_for_clients("localhost");
+    secure(&site, "other", &client, &authority, &both);
+    site.command(&["start", "--wait=0", "other/zoo.cfg"]);
+    tells(
+        "refused on the election port: it cannot be secured by TLS: its certificate is for another purpose",
+    );
+    eventually("the reason in its own log", || {
+        let theirs = fs::read_to_string(site.path("logs/quorate-server.log")).unwrap();
+        let reason = "others refuse this server's certificate";
+        theirs.contains(reason).then_some(())
+    });
+    site.command(&["stop", "other/zoo.cfg"]).ends_with(0);
+    site.command(&["check", "other/zoo.cfg"])
+        .ends_with(1)
+        .has("issue one with the extended key usages")
+        .has("it says that this server's certificate is for another purpose");
+
+    secure(&site, "other", &own, &authority, &both);
+    site.command(&["start", "other/zoo.cfg"]).ends_with(0);
+    tells("a server follows that is in no server line");
+    eventually("an answer over TLS", || {
+        let said = site.command(&["status", "other/zoo.cfg"]);
+        said.out.contains("Mode: observer").then_some(())
+    });
+    let said = log();
+    let mut warnings = said.lines().filter(|line| line.contains(" WARN "));
+    let known = ["is in no server line", "is for another purpose"];
+    let is_known = |line: &str| known.iter().any(|known| line.contains(known));
+    assert!(warnings.all(is_known), "{said}");
+
+    site.command(&["check", "--set", "sslQuorum=false", "other/zoo.cfg"])
+        .has("one side uses TLS, and the other does not; compare sslQuorum");
+    tells("it cannot be secured by TLS: it does not use TLS");
+}
