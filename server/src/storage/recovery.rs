@@ -14,7 +14,7 @@ use super::cases::{Case, Finding};
 use super::disk::directory;
 use super::error::StorageError;
 use super::files::{self, DataFile, FileKind, Files};
-use super::log::{self, LogReader, Written};
+use super::log::{self, LogReader, Record, Written};
 use super::rewrite::Rewrite;
 use super::snapshot::{self, SnapshotTail, StillTree};
 use super::watermarks::{self, Watermarks};
@@ -296,10 +296,9 @@ impl<'a> Recovery<'a> {
         let log = log.until(limit).unsynced(unsynced);
         let mut log = log.telling(Arc::clone(written));
         let mut different = None;
-        while log.advance()? {
-            let record = log.record();
-            self.check_for_hole(&log)?;
-            let entry = log.entry()?;
+        log.for_each(|path, record| {
+            self.check_for_hole(path, record)?;
+            let entry = record.entry(path)?;
             self.tree.apply(&entry.header, &entry.txn, &mut ());
             self.report.replayed += 1;
             self.report.last_zxid = record.zxid;
@@ -311,7 +310,7 @@ impl<'a> Recovery<'a> {
                     self.report.digests_compared += 1;
                     self.report.digests_different += 1;
                     different.get_or_insert_with(|| {
-                        Finding::new(Case::DigestDiffers, log.path())
+                        Finding::new(Case::DigestDiffers, path)
                             .at(record.offset)
                             .detail(format!("transaction {:#x}", record.zxid))
                     });
@@ -319,7 +318,8 @@ impl<'a> Recovery<'a> {
                 Some(_) => self.report.digests_compared += 1,
                 None => {}
             }
-        }
+            Ok(())
+        })?;
         // Where there are watermarks, they tell whether anything is missing.
         let is_unknown = self.watermarks == Watermarks::default();
         if log.opened().is_empty() && after.counter() > 0 && is_unknown {
@@ -335,8 +335,8 @@ impl<'a> Recovery<'a> {
 
     /// Zxids do not tell where an epoch ends. If there is a snapshot of a transaction in between,
     /// the log lacks at least that one: the snapshot came from a leader.
-    fn check_for_hole(&self, log: &LogReader) -> Result<(), StorageError> {
-        let (last, next) = (self.report.last_zxid, log.record().zxid);
+    fn check_for_hole(&self, path: &Path, record: Record<'_>) -> Result<(), StorageError> {
+        let (last, next) = (self.report.last_zxid, record.zxid);
         if last.next() == Some(next) {
             return Ok(());
         }
@@ -346,7 +346,7 @@ impl<'a> Recovery<'a> {
         match snapshots.iter().find(|file| between(file.zxid)) {
             None => Ok(()),
             Some(file) => {
-                let finding = Finding::new(Case::Hole, log.path()).at(log.record().offset);
+                let finding = Finding::new(Case::Hole, path).at(record.offset);
                 let name = file.path.file_name().unwrap_or_default().display();
                 let detail = format!("{next:#x} after {last:#x}, and there is {name}");
                 Err(finding.detail(detail).into())

@@ -4,13 +4,19 @@
 mod entry;
 mod file;
 mod range;
+mod read_ahead;
 mod reader;
 mod writer;
 mod written;
 
+use std::path::Path;
+
 use quorate_proto::jute::Decode;
-use quorate_proto::{TxnHeader, Zxid};
+use quorate_proto::{TxnEntry, TxnHeader, Zxid};
 use simd_adler32::Adler32;
+
+use super::cases::{Case, Finding};
+use super::error::StorageError;
 
 pub use entry::{Entry, LogRead};
 pub(super) use file::cut;
@@ -76,6 +82,17 @@ pub struct Record<'a> {
     pub zxid: Zxid,
     /// A transaction entry: header, transaction, optional digest.
     pub body: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    /// Decodes the transaction, which is from the file `path`.
+    pub(super) fn entry(self, path: &Path) -> Result<TxnEntry<'a>, StorageError> {
+        TxnEntry::from_slice(self.body).map_err(|reason| {
+            let finding = Finding::new(Case::RecordUnknown, path).at(self.offset);
+            let detail = format!("transaction {:#x}: {reason}", self.zxid);
+            finding.detail(detail).into()
+        })
+    }
 }
 
 /// Returns true if `next` may come right after `last`. Each leader numbers from 1, in an epoch of

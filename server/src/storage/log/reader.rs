@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_proto::jute::Decode;
 use quorate_proto::{TxnEntry, Zxid};
 
 use super::file::LogFile;
@@ -230,13 +229,7 @@ impl LogReader {
     /// # Errors
     /// [`Case::RecordUnknown`] if it has no valid content.
     pub fn entry(&self) -> Result<TxnEntry<'_>, StorageError> {
-        let Record { offset, zxid, body } = self.record();
-        TxnEntry::from_slice(body).map_err(|reason| {
-            let finding = Finding::new(Case::RecordUnknown, self.path()).at(offset);
-            finding
-                .detail(format!("transaction {zxid:#x}: {reason}"))
-                .into()
-        })
+        self.record().entry(self.path())
     }
 
     /// Returns the file of the current transaction.

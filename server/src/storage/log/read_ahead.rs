@@ -1,0 +1,171 @@
+//! Goes through a log with two threads if it is long: one waits for the disk and checks the records, while the other
+//! applies them.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::{mem, panic, thread};
+
+use super::{LogReader, Record, zxid_of};
+use crate::storage::error::StorageError;
+
+/// For a shorter log another thread is not worth its start.
+const MIN_BYTES_FOR_TWO: usize = 1 << 20;
+/// Bytes that the reading thread hands over at once, and how often it may do so before it waits.
+const BATCH_BYTES: usize = 128 << 10;
+const BATCHES_AHEAD: usize = 32;
+
+/// Records of one file on their way to the other thread.
+#[derive(Default)]
+struct Batch {
+    path: PathBuf,
+    bodies: Vec<u8>,
+    /// The offset of each record in the file, and the length of its body.
+    places: Vec<(u64, usize)>,
+}
+
+impl Batch {
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        let mut rest = &self.bodies[..];
+        self.places.iter().map(move |&(offset, len)| {
+            let body;
+            (body, rest) = rest.split_at(len);
+            let zxid = zxid_of(body);
+            Record { offset, zxid, body }
+        })
+    }
+}
+
+impl LogReader {
+    /// Calls `each` with the file and the record of every transaction that is left.
+    ///
+    /// # Errors
+    /// The first in the order of the log, whether it is the reader's or that of `each`.
+    pub(in crate::storage) fn for_each(
+        &mut self,
+        mut each: impl FnMut(&Path, Record<'_>) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut bytes = 0;
+        while self.advance()? {
+            each(self.path(), self.record())?;
+            bytes += self.record().body.len();
+            if bytes >= MIN_BYTES_FOR_TWO {
+                match self.for_each_with_two(&mut each) {
+                    Some(done) => return done,
+                    None => bytes = 0,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if there is no thread.
+    fn for_each_with_two(
+        &mut self,
+        each: &mut impl FnMut(&Path, Record<'_>) -> Result<(), StorageError>,
+    ) -> Option<Result<(), StorageError>> {
+        let (batches, received) = sync_channel::<Batch>(BATCHES_AHEAD);
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().name("loader".to_owned());
+            let reader = thread.spawn_scoped(scope, move || self.send_batches(&batches));
+            let reader = reader.ok()?;
+            let taken = received.into_iter().try_for_each(|batch| {
+                let mut records = batch.records();
+                records.try_for_each(|record| each(&batch.path, record))
+            });
+            let read = reader.join();
+            Some(taken.and(read.unwrap_or_else(|cause| panic::resume_unwind(cause))))
+        })
+    }
+
+    /// Reads to the end or to an error, unless nobody takes the batches any more.
+    fn send_batches(&mut self, batches: &SyncSender<Batch>) -> Result<(), StorageError> {
+        let (mut batch, mut files) = (Batch::default(), 0);
+        loop {
+            let more = self.advance();
+            let goes_on = matches!(more, Ok(true));
+            let is_complete = batch.bodies.len() >= BATCH_BYTES || files != self.opened().len();
+            if is_complete || !goes_on {
+                let next = Batch {
+                    path: self.path().to_owned(),
+                    bodies: Vec::with_capacity(2 * BATCH_BYTES),
+                    places: Vec::new(),
+                };
+                if batches.send(mem::replace(&mut batch, next)).is_err() || !goes_on {
+                    return more.map(drop);
+                }
+                files = self.opened().len();
+            }
+            let Record { offset, body, .. } = self.record();
+            batch.bodies.extend_from_slice(body);
+            batch.places.push((offset, body.len()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_proto::Zxid;
+
+    use super::super::{LogOptions, LogWriter, encode_record};
+    use super::*;
+    use crate::storage::Case;
+    use crate::storage::cases::Finding;
+    use crate::storage::disk::LatchedDisk;
+    use crate::storage::mem_disk::MemDisk;
+
+    const BODY_BYTES: usize = 10_000;
+    /// Enough for two threads, and for the reader to get ahead as far as it may.
+    const LAST: i64 = ((MIN_BYTES_FOR_TWO + 2 * BATCH_BYTES * BATCHES_AHEAD) / BODY_BYTES) as i64;
+
+    /// Returns a log in many files that lacks one transaction.
+    fn log_without(missing: i64) -> impl Fn() -> LogReader {
+        let (disk, dir) = (
+            LatchedDisk::new(Arc::new(MemDisk::new())),
+            Path::new("/log"),
+        );
+        disk.create_dir(dir).unwrap();
+        let options = LogOptions {
+            preallocation: 0,
+            size_limit: Some(300_000),
+            ..LogOptions::default()
+        };
+        let mut log = LogWriter::new(disk.clone(), dir.to_owned(), options);
+        for zxid in (1..=LAST).filter(|zxid| *zxid != missing) {
+            let (mut record, mut body) = (Vec::new(), vec![1; BODY_BYTES + zxid as usize]);
+            body[12..20].copy_from_slice(&zxid.to_be_bytes());
+            encode_record(&mut record, |out| out.extend(body));
+            log.append(Zxid(zxid), &record).unwrap();
+            log.sync().unwrap();
+        }
+        move || LogReader::open(disk.clone(), dir, Zxid(0)).unwrap()
+    }
+
+    #[test]
+    fn two_threads_read_what_one_does() {
+        let open = log_without(0);
+        let (mut alone, mut log) = (open(), open());
+        log.for_each(|path, record| {
+            assert!(alone.advance().unwrap());
+            assert!((path, record) == (alone.path(), alone.record()));
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(alone.record().zxid, Zxid(LAST));
+        assert_eq!(log.opened(), alone.opened());
+    }
+
+    #[test]
+    fn the_first_error_in_the_log_counts() {
+        let open = log_without(LAST - 1);
+        let refusal = Case::RecordUnknown;
+        for (refused, case) in [(200, refusal), (LAST - 2, refusal), (LAST, Case::Hole)] {
+            let ended = open().for_each(|path, record| match record.zxid.0 {
+                zxid if zxid == refused => Err(Finding::new(refusal, path).into()),
+                _ => Ok(()),
+            });
+            assert_eq!(ended.unwrap_err().case(), Some(case), "{refused}");
+        }
+    }
+}
