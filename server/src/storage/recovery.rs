@@ -296,27 +296,17 @@ impl<'a> Recovery<'a> {
         let log = log.until(limit).unsynced(unsynced);
         let mut log = log.telling(Arc::clone(written));
         let mut different = None;
-        log.for_each(|path, record| {
-            self.check_for_hole(path, record)?;
-            let entry = record.entry(path)?;
-            self.tree.apply(&entry.header, &entry.txn, &mut ());
-            self.report.replayed += 1;
-            self.report.last_zxid = record.zxid;
-            let stored = entry
-                .digest
-                .filter(|digest| digest.version == DIGEST_VERSION);
-            match check.expect(record.zxid, stored.map(|digest| digest.digest)) {
-                Some(expected) if expected != self.tree.digest().digest => {
-                    self.report.digests_compared += 1;
-                    self.report.digests_different += 1;
+        log.for_each(|path, records| {
+            self.tree
+                .look_ahead(records.iter().filter_map(Record::likely_path));
+            for &record in records {
+                if !self.apply(path, record, &mut check)? {
                     different.get_or_insert_with(|| {
                         Finding::new(Case::DigestDiffers, path)
                             .at(record.offset)
                             .detail(format!("transaction {:#x}", record.zxid))
                     });
                 }
-                Some(_) => self.report.digests_compared += 1,
-                None => {}
             }
             Ok(())
         })?;
@@ -331,6 +321,28 @@ impl<'a> Recovery<'a> {
         self.report.findings.extend_from_slice(log.findings());
         self.report.findings.extend(different);
         Ok(())
+    }
+
+    /// Applies a transaction from the file `path`. Returns false if the tree has another digest than it should.
+    fn apply(
+        &mut self,
+        path: &Path,
+        record: Record<'_>,
+        check: &mut DigestCheck,
+    ) -> Result<bool, StorageError> {
+        self.check_for_hole(path, record)?;
+        let entry = record.entry(path)?;
+        self.tree.apply(&entry.header, &entry.txn, &mut ());
+        self.report.replayed += 1;
+        self.report.last_zxid = record.zxid;
+        let stored = entry.digest.filter(|it| it.version == DIGEST_VERSION);
+        let Some(expected) = check.expect(record.zxid, stored.map(|it| it.digest)) else {
+            return Ok(true);
+        };
+        let is_same = expected == self.tree.digest().digest;
+        self.report.digests_compared += 1;
+        self.report.digests_different += u64::from(!is_same);
+        Ok(is_same)
     }
 
     /// Zxids do not tell where an epoch ends. If there is a snapshot of a transaction in between,

@@ -1,6 +1,7 @@
 //! Finds znodes by their paths.
 
 use std::hash::BuildHasher;
+use std::hint::black_box;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
@@ -53,6 +54,15 @@ impl PathIndex {
         let is_it = |entry: &Entry| entry.hash == at.hash && has_path(entry.id);
         let entry = self.shards[at.shard].find(spread(at.hash), is_it)?;
         Some(entry.id)
+    }
+
+    /// Brings the places of these paths into the processor's cache. In a large tree each look-up waits for memory;
+    /// with nothing else between them, many wait at once.
+    pub(super) fn look_ahead<'a>(&self, paths: impl Iterator<Item = &'a [u8]>) {
+        let hashes: Vec<_> = paths.map(|path| self.hash(path)).collect();
+        for at in hashes {
+            black_box(self.find(at, |_| true));
+        }
     }
 
     /// Adds the id of a path that has none.

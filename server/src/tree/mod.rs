@@ -375,6 +375,11 @@ impl Tree {
         }
     }
 
+    /// Makes it faster to find or create these paths in a moment.
+    pub(crate) fn look_ahead<'a>(&self, paths: impl Iterator<Item = &'a [u8]>) {
+        self.nodes.index.look_ahead(paths);
+    }
+
     /// Applies a committed transaction.
     ///
     /// If the tree shows all or part of it already, the result is the same: snapshots are taken

@@ -196,6 +196,10 @@ impl UnlinkedNode {
         self.body.path()
     }
 
+    pub(super) fn path_bytes(&self) -> &[u8] {
+        self.body.split().0
+    }
+
     pub(super) fn data(&self) -> Option<&[u8]> {
         self.body.data()
     }
@@ -330,7 +334,7 @@ const SLOTS_PER_PIECE: usize = 1024;
 pub(crate) struct Nodes {
     pieces: Vec<Vec<Slot>>,
     free: Option<NodeId>,
-    index: PathIndex,
+    pub(super) index: PathIndex,
     len: usize,
 }
 

@@ -131,6 +131,11 @@ impl Loader {
         self.tree.digest()
     }
 
+    /// Makes it faster to link these znodes in a moment.
+    pub(crate) fn look_ahead<'a>(&self, nodes: impl Iterator<Item = &'a UnlinkedNode>) {
+        self.tree.look_ahead(nodes.map(UnlinkedNode::path_bytes));
+    }
+
     /// Takes a znode as [`SnapshotVisitor::node`] does.
     pub(crate) fn link(&mut self, node: UnlinkedNode, acl_key: i64) -> Result<(), String> {
         let (path, stat) = (node.path(), *node.stat());

@@ -11,7 +11,7 @@ mod written;
 
 use std::path::Path;
 
-use quorate_proto::jute::Decode;
+use quorate_proto::jute::{Decode, Reader};
 use quorate_proto::{TxnEntry, TxnHeader, Zxid};
 use simd_adler32::Adler32;
 
@@ -85,6 +85,12 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
+    /// Returns the path that the transaction is about, if it has one; otherwise anything.
+    pub(super) fn likely_path(&self) -> Option<&'a [u8]> {
+        let txn = self.body.get(TxnHeader::MIN_SIZE..)?;
+        Reader::new(txn).read().ok()?
+    }
+
     /// Decodes the transaction, which is from the file `path`.
     pub(super) fn entry(self, path: &Path) -> Result<TxnEntry<'a>, StorageError> {
         TxnEntry::from_slice(self.body).map_err(|reason| {

@@ -24,29 +24,30 @@ struct Batch {
 }
 
 impl Batch {
-    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+    fn records(&self) -> Vec<Record<'_>> {
         let mut rest = &self.bodies[..];
-        self.places.iter().map(move |&(offset, len)| {
+        let record = |&(offset, len): &(u64, usize)| {
             let body;
             (body, rest) = rest.split_at(len);
             let zxid = zxid_of(body);
             Record { offset, zxid, body }
-        })
+        };
+        self.places.iter().map(record).collect()
     }
 }
 
 impl LogReader {
-    /// Calls `each` with the file and the record of every transaction that is left.
+    /// Calls `each` with all records that are left, some at a time, and their file.
     ///
     /// # Errors
     /// The first in the order of the log, whether it is the reader's or that of `each`.
     pub(in crate::storage) fn for_each(
         &mut self,
-        mut each: impl FnMut(&Path, Record<'_>) -> Result<(), StorageError>,
+        mut each: impl FnMut(&Path, &[Record<'_>]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let mut bytes = 0;
         while self.advance()? {
-            each(self.path(), self.record())?;
+            each(self.path(), &[self.record()])?;
             bytes += self.record().body.len();
             if bytes >= MIN_BYTES_FOR_TWO {
                 match self.for_each_with_two(&mut each) {
@@ -61,17 +62,15 @@ impl LogReader {
     /// Returns `None` if there is no thread.
     fn for_each_with_two(
         &mut self,
-        each: &mut impl FnMut(&Path, Record<'_>) -> Result<(), StorageError>,
+        each: &mut impl FnMut(&Path, &[Record<'_>]) -> Result<(), StorageError>,
     ) -> Option<Result<(), StorageError>> {
         let (batches, received) = sync_channel::<Batch>(BATCHES_AHEAD);
         thread::scope(|scope| {
             let thread = thread::Builder::new().name("loader".to_owned());
             let reader = thread.spawn_scoped(scope, move || self.send_batches(&batches));
             let reader = reader.ok()?;
-            let taken = received.into_iter().try_for_each(|batch| {
-                let mut records = batch.records();
-                records.try_for_each(|record| each(&batch.path, record))
-            });
+            let take = |batch: Batch| each(&batch.path, &batch.records());
+            let taken = received.into_iter().try_for_each(take);
             let read = reader.join();
             Some(taken.and(read.unwrap_or_else(|cause| panic::resume_unwind(cause))))
         })
@@ -146,9 +145,11 @@ mod tests {
     fn two_threads_read_what_one_does() {
         let open = log_without(0);
         let (mut alone, mut log) = (open(), open());
-        log.for_each(|path, record| {
-            assert!(alone.advance().unwrap());
-            assert!((path, record) == (alone.path(), alone.record()));
+        log.for_each(|path, records| {
+            for record in records {
+                assert!(alone.advance().unwrap());
+                assert!((path, *record) == (alone.path(), alone.record()));
+            }
             Ok(())
         })
         .unwrap();
@@ -161,9 +162,10 @@ mod tests {
         let open = log_without(LAST - 1);
         let refusal = Case::RecordUnknown;
         for (refused, case) in [(200, refusal), (LAST - 2, refusal), (LAST, Case::Hole)] {
-            let ended = open().for_each(|path, record| match record.zxid.0 {
-                zxid if zxid == refused => Err(Finding::new(refusal, path).into()),
-                _ => Ok(()),
+            let ended = open().for_each(|path, records| {
+                let is_refused = records.iter().any(|record| record.zxid == Zxid(refused));
+                let error = is_refused.then(|| Finding::new(refusal, path).into());
+                error.map_or(Ok(()), Err)
             });
             assert_eq!(ended.unwrap_err().case(), Some(case), "{refused}");
         }

@@ -62,11 +62,17 @@ fn load_with_two(
 /// Takes items until there are no more, or one is wrong.
 fn build(batches: Receiver<Vec<Item>>) -> Result<Loader, String> {
     let mut loader = Loader::new();
-    for item in batches.into_iter().flatten() {
-        match item {
-            Item::Session(id, timeout) => loader.session(id, timeout),
-            Item::Acl(key, acl) => loader.acl(key, acl.as_deref()),
-            Item::Node(acl_key, node) => loader.link(node, acl_key)?,
+    for batch in batches {
+        loader.look_ahead(batch.iter().filter_map(|item| match item {
+            Item::Node(_, node) => Some(node),
+            Item::Session(..) | Item::Acl(..) => None,
+        }));
+        for item in batch {
+            match item {
+                Item::Session(id, timeout) => loader.session(id, timeout),
+                Item::Acl(key, acl) => loader.acl(key, acl.as_deref()),
+                Item::Node(acl_key, node) => loader.link(node, acl_key)?,
+            }
         }
     }
     Ok(loader)
