@@ -61,7 +61,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let waited = Arc::new(AtomicU64::new(0));
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
     for worker in 0..workers {
-        let first = servers.client().await?;
+        let (first, life) = servers.mortal_client().await?;
         let successor = match worker {
             0 => Some(servers.client().await?),
             _ => None,
@@ -69,15 +69,16 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
         let (shared, output, waited) = (Arc::clone(&shared), output.clone(), Arc::clone(&waited));
         tasks.spawn(async move {
             let mut client = first;
-            let mut successor = successor;
+            let (mut successor, mut life) = (successor, Some(life));
             for step in 0..steps {
                 let barrier = DoubleBarrier::new(&client, PATH, workers);
                 let mut inside = barrier.enter().await?;
                 if step == steps / 2
                     && let Some(next) = successor.take()
+                    && let Some(life) = life.take()
                 {
                     output.log(format_args!("worker 0 crashes within step {step}"));
-                    client.detach().await?;
+                    life.crash().await;
                     client = next;
                     // A member that arrives while the others are inside joins them.
                     inside = DoubleBarrier::new(&client, PATH, workers).enter().await?;

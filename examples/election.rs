@@ -46,7 +46,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let (terms, turn) = (Terms::default(), Arc::new(AtomicUsize::new(0)));
     let mut candidates: JoinSet<Result<(), Failure>> = JoinSet::new();
     for n in 1..=args.candidates {
-        let (client, operator) = (servers.client().await?, observer.clone());
+        let ((client, life), operator) = (servers.mortal_client().await?, observer.clone());
         let (output, terms, turn) = (output.clone(), Arc::clone(&terms), Arc::clone(&turn));
         let name = format!("candidate {n}");
         candidates.spawn(async move {
@@ -63,7 +63,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
             let end = match turn.fetch_add(1, Ordering::SeqCst) {
                 1 => {
                     output.log(format_args!("{name} is killed"));
-                    client.detach().await?;
+                    life.crash().await;
                     Instant::now()
                 }
                 2 => {

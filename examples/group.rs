@@ -48,7 +48,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let mut events = Group::<Json<Member>>::new(&watcher, PATH).events();
     let mut members: JoinSet<Result<(), Failure>> = JoinSet::new();
     for n in 0..args.members {
-        let (client, output) = (servers.client().await?, output.clone());
+        let ((client, life), output) = (servers.mortal_client().await?, output.clone());
         members.spawn(async move {
             sleep(Duration::from_millis(200) * n.into()).await;
             let group = Group::<Json<Member>>::new(&client, PATH);
@@ -63,7 +63,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
             sleep(Duration::from_millis(1500)).await;
             if n == 0 {
                 output.log("member 0 is killed");
-                client.detach().await?;
+                life.crash().await;
             } else {
                 membership.leave().await?;
             }

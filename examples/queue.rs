@@ -68,7 +68,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     }
     let (done, killed) = (Done::default(), Arc::new(AtomicBool::new(false)));
     for consumer in 1..=args.consumers {
-        let (client, output) = (servers.client().await?, output.clone());
+        let ((client, life), output) = (servers.mortal_client().await?, output.clone());
         let (done, killed) = (Arc::clone(&done), Arc::clone(&killed));
         tasks.spawn(async move {
             let queue: Queue<String> = Queue::new(&client, PATH);
@@ -84,7 +84,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
                     output.log(format_args!(
                         "consumer {consumer} is killed while it has {job}"
                     ));
-                    client.detach().await?;
+                    life.crash().await;
                     return Ok(());
                 }
                 item.done().await?;
