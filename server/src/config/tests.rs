@@ -1,6 +1,6 @@
 //! The reading of whole configurations.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, net::SocketAddr, path::PathBuf, time::Duration};
 
 use proptest::prelude::*;
 use quorate_proto::Zxid;
@@ -16,20 +16,13 @@ struct Fixture {
 
 impl Fixture {
     fn new(text: &str) -> Fixture {
-        let fixture = Fixture {
-            dir: TempDir::new().unwrap(),
-        };
-        fixture.write("zoo.cfg", text);
-        fixture
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        let text = text.replace("DIR", self.dir.path().to_str().unwrap());
-        fs::write(self.path(name), text).unwrap();
+        let dir = TempDir::new().unwrap();
+        Fixture { dir }.with("zoo.cfg", text)
     }
 
     fn with(self, name: &str, text: &str) -> Fixture {
-        self.write(name, text);
+        let text = text.replace("DIR", self.dir.path().to_str().unwrap());
+        fs::write(self.path(name), text).unwrap();
         self
     }
 
@@ -42,31 +35,43 @@ impl Fixture {
     }
 
     fn load(&self) -> LoadedConfig {
-        self.source()
-            .load()
-            .unwrap_or_else(|error| panic!("{error}"))
+        let loaded = self.source().load();
+        loaded.unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn config(&self) -> Config {
+        self.load().config
+    }
+
+    #[track_caller]
+    fn error(&self) -> ConfigError {
+        let loaded = self.source().load();
+        loaded.expect_err("this configuration must be refused")
     }
 
     fn notices(&self) -> Vec<String> {
         let root = format!("{}/", self.dir.path().display());
-        self.load()
-            .notices
-            .iter()
-            .map(|notice| notice.to_string().replace(&root, ""))
-            .collect()
+        let shorten = |notice: &Notice| notice.to_string().replace(&root, "");
+        self.load().notices.iter().map(shorten).collect()
     }
 
     #[track_caller]
     fn fails(&self, line: &str, phrase: &str, exit_code: u8) {
-        let error = self
-            .source()
-            .load()
-            .expect_err("this configuration must be refused");
-        let text = error.to_string();
-        assert!(text.contains(line), "{line:?} is not in {text:?}");
-        assert!(text.contains(phrase), "{phrase:?} is not in {text:?}");
-        assert_eq!(error.exit_code(), exit_code, "{text}");
+        let error = self.error();
+        says(&error, line);
+        says(&error, phrase);
+        assert_eq!(error.exit_code(), exit_code, "{error}");
     }
+}
+
+#[track_caller]
+fn says(told: &impl ToString, phrase: &str) {
+    let text = told.to_string();
+    assert!(text.contains(phrase), "{phrase:?} is not in {text:?}");
+}
+
+fn address(text: &str) -> Option<SocketAddr> {
+    Some(text.parse().unwrap())
 }
 
 const THREE: &str =
@@ -82,12 +87,10 @@ fn the_sample_of_apache_is_read() {
     let config = loaded.config;
     assert_eq!(config.data_dir, fixture.dir.path());
     assert_eq!(config.log_dir(), config.snapshot_dir());
-    assert_eq!(config.client_address(), Some("[::]:2181".parse().unwrap()));
+    assert_eq!(config.client_address(), address("[::]:2181"));
     assert_eq!(config.tick_time, Duration::from_secs(2));
-    assert_eq!(
-        config.session_timeouts(),
-        Duration::from_secs(4)..=Duration::from_secs(40)
-    );
+    let timeouts = Duration::from_secs(4)..=Duration::from_secs(40);
+    assert_eq!(config.session_timeouts(), timeouts);
     assert_eq!(config.max_client_cnxns, Some(60));
     assert!(config.ensemble.is_none());
     assert_eq!(config.server_id(), ServerId(0));
@@ -101,8 +104,8 @@ fn a_jaas_file_may_be_for_clients_alone() {
     for jaas in [client, ""] {
         let fixture = Fixture::new(text).with("jaas", jaas);
         let notices = fixture.notices();
-        assert!(notices[0].contains("no section Server"), "{notices:?}");
-        assert!(fixture.load().config.sasl_users.is_empty());
+        says(&notices[0], "no section Server");
+        assert!(fixture.config().sasl_users.is_empty());
         for demand in ["sasl.serverconfig=Zk", "sessionRequireClientSASLAuth=true"] {
             let fixture = Fixture::new(&format!("{text}{demand}")).with("jaas", jaas);
             assert!(fixture.source().load().is_err(), "{demand}");
@@ -113,14 +116,11 @@ fn a_jaas_file_may_be_for_clients_alone() {
 #[test]
 fn a_server_that_others_cannot_find_is_told() {
     let members = THREE.replace("server.2=b", "server.2=0.0.0.0");
+    let reconfig = "reconfigEnabled=true";
     for (my_id, more, expected) in [
         ("1", "", Some("looks for it on its own machine")),
         ("2", "", None),
-        (
-            "2",
-            "reconfigEnabled=true",
-            Some("the members cannot be changed"),
-        ),
+        ("2", reconfig, Some("the members cannot be changed")),
     ] {
         let text = format!("dataDir=DIR\nclientPort=2181\n{members}{more}\n");
         let notices = Fixture::new(&text).with("myid", my_id).notices();
@@ -137,10 +137,6 @@ fn a_server_that_others_cannot_find_is_told() {
 
 #[test]
 fn the_documented_defaults_hold() {
-    let defaults: Vec<_> = Setting::all()
-        .iter()
-        .map(|s| (s.key, s.default_text()))
-        .collect();
     let expected = [
         ("tickTime", "3000"),
         ("maxClientCnxns", "60"),
@@ -161,10 +157,8 @@ fn the_documented_defaults_hold() {
         ("commitLogCount", "500"),
     ];
     for (key, default) in expected {
-        assert!(
-            defaults.contains(&(key, default.to_owned())),
-            "{key}={default}"
-        );
+        let setting = Setting::all().iter().find(|setting| setting.key == key);
+        assert_eq!(setting.expect(key).default_text(), default, "{key}");
     }
 }
 
@@ -186,10 +180,8 @@ fn every_default_reads_back_as_itself() {
 fn no_key_is_both_honoured_and_not() {
     for setting in Setting::all() {
         assert!(setting.meaning().ends_with('.'), "{}", setting.key);
-        let twins = Setting::all()
-            .iter()
-            .filter(|other| other.key == setting.key)
-            .count();
+        let is_twin = |other: &&Setting| other.key == setting.key;
+        let twins = Setting::all().iter().filter(is_twin).count();
         assert_eq!(twins, 1, "{}", setting.key);
     }
 }
@@ -198,13 +190,11 @@ fn no_key_is_both_honoured_and_not() {
 fn units_may_be_written_out() {
     let text = "dataDir=DIR\ntickTime=2s\npreAllocSize=16MiB\nautopurge.purgeInterval=24\n\
                 jute.maxbuffer=4m\nmaxSessionTimeout=2m\nsnapSizeLimitInKb=0\nnio.sessionlessCnxnTimeout=5";
-    let config = Fixture::new(text).load().config;
+    let config = Fixture::new(text).config();
     assert_eq!(config.tick_time, Duration::from_secs(2));
     assert_eq!(config.pre_alloc_size, 16 << 20);
-    assert_eq!(
-        config.autopurge_purge_interval,
-        Some(Duration::from_secs(24 * 3600))
-    );
+    let day = Duration::from_secs(24 * 3600);
+    assert_eq!(config.autopurge_purge_interval, Some(day));
     assert_eq!(config.jute_max_buffer, 4 << 20);
     assert_eq!(config.max_session_timeout, Some(Duration::from_secs(120)));
     assert_eq!(config.snap_size_limit, None);
@@ -226,18 +216,15 @@ fn numbers_are_those_that_java_reads() {
     // No octal number, and keys whose numbers are always decimal.
     assert_eq!(config.global_outstanding_limit, 89);
     assert_eq!((config.sync_limit, config.commit_log_count), (10, 777));
-    Fixture::new("dataDir=DIR\njute.maxbuffer=0x4G").fails(
-        "zoo.cfg:2: jute.maxbuffer",
-        "unit of size",
-        2,
-    );
+    let no_number = Fixture::new("dataDir=DIR\njute.maxbuffer=0x4G");
+    no_number.fails("zoo.cfg:2: jute.maxbuffer", "unit of size", 2);
 }
 
 #[test]
 fn zero_and_minus_one_turn_limits_off() {
     let text = "dataDir=DIR\nmaxClientCnxns=0\nminSessionTimeout=-1\nclientPortListenBacklog=-1\n\
                 txnLogSizeLimitInKb=-1\nautopurge.purgeInterval=0";
-    let config = Fixture::new(text).load().config;
+    let config = Fixture::new(text).config();
     assert_eq!(config.max_client_cnxns, None);
     assert_eq!(config.min_session_timeout, None);
     assert_eq!(config.client_port_listen_backlog, None);
@@ -249,7 +236,7 @@ fn zero_and_minus_one_turn_limits_off() {
 fn pass_through_keys_need_no_prefix_and_may_have_one() {
     let text = "dataDir=DIR\nzookeeper.snapCount=7\nforceSync=no\nznode.container.maxPerMinute=5\n\
                 4lw.commands.whitelist=ruok, mntr\nskipACL=yes\nenforceQuota=TRUE";
-    let config = Fixture::new(text).load().config;
+    let config = Fixture::new(text).config();
     assert_eq!(config.snap_count, 7);
     assert!(!config.force_sync);
     assert_eq!(config.container_max_per_minute, 5);
@@ -262,16 +249,12 @@ fn pass_through_keys_need_no_prefix_and_may_have_one() {
 #[test]
 fn flags_win_over_the_file_and_the_file_over_jvm_options() {
     let fixture = Fixture::new("dataDir=DIR\nsnapCount=10\nclientPort=1\n");
+    let for_all = "-Dzookeeper.snapCount=5 -Dzookeeper.maxCnxns=9 -Xmx1g";
+    let for_servers = "-Djute.maxbuffer=2000 -Dzookeeper.tickTime=7";
     let loaded = fixture
         .source()
-        .environment(
-            "JVMFLAGS",
-            "-Dzookeeper.snapCount=5 -Dzookeeper.maxCnxns=9 -Xmx1g",
-        )
-        .environment(
-            "SERVER_JVMFLAGS",
-            "-Djute.maxbuffer=2000 -Dzookeeper.tickTime=7",
-        )
+        .environment("JVMFLAGS", for_all)
+        .environment("SERVER_JVMFLAGS", for_servers)
         .flag("--client-port", "clientPort", "2182")
         .load()
         .unwrap();
@@ -324,7 +307,7 @@ fn odd_values_are_told() {
             "zoo.cfg:4: autopurge.snapRetainCount: 1 is too low; 3 is used",
         ]
     );
-    assert_eq!(fixture.load().config.autopurge_snap_retain_count, 3);
+    assert_eq!(fixture.config().autopurge_snap_retain_count, 3);
 }
 
 #[test]
@@ -336,27 +319,17 @@ fn no_unclear_value_turns_a_protection_off() {
         metricsProvider.ssl.need.client.auth";
     for key in protections.split_whitespace() {
         let fixture = Fixture::new(&format!("dataDir=DIR\n{key}=yes\n"));
-        let error = fixture.source().load().unwrap_err().to_string();
-        assert!(error.contains(&format!("zoo.cfg:2: {key}: ")), "{error}");
+        says(&fixture.error(), &format!("zoo.cfg:2: {key}: "));
         Fixture::new(&format!("dataDir=DIR\n{key}=False\n")).load();
     }
 }
 
 #[test]
 fn every_problem_is_told_at_once() {
-    let error = Fixture::new("tickTime=x\nclientPort=70000\nstandaloneEnabled=maybe\n")
-        .source()
-        .load()
-        .unwrap_err();
-    let keys: Vec<_> = error
-        .problems()
-        .iter()
-        .map(|problem| problem.key.as_str())
-        .collect();
-    assert_eq!(
-        keys,
-        ["tickTime", "clientPort", "standaloneEnabled", "dataDir"]
-    );
+    let error = Fixture::new("tickTime=x\nclientPort=70000\nstandaloneEnabled=maybe\n").error();
+    let keys: Vec<_> = error.problems().iter().map(|one| &*one.key).collect();
+    let expected = ["tickTime", "clientPort", "standaloneEnabled", "dataDir"];
+    assert_eq!(keys, expected);
 }
 
 #[test]
@@ -379,44 +352,27 @@ fn what_follows_from_another_problem_is_not_told() {
 #[test]
 fn settings_for_protected_metrics_open_no_other_port() {
     let text = "dataDir=DIR\nmetricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider\n";
+    let fixture = |lines: &str| Fixture::new(&format!("{text}{lines}"));
     let ports = |lines: &str| {
-        let config = Fixture::new(&format!("{text}{lines}")).load().config;
+        let config = fixture(lines).config();
         let addresses = [
             config.prometheus_address(),
             config.secure_prometheus_address(),
         ];
         addresses.map(|address| address.map(|address| address.port()))
     };
-    let secure = "metricsProvider.httpsPort=4443\nmetricsProvider.ssl.keyStore.location=a.pem\n\
-                  metricsProvider.ssl.trustStore.location=b.pem\n";
+    let port = "metricsProvider.httpsPort=4443\n";
+    let key = "metricsProvider.ssl.keyStore.location=a.pem\n";
+    let secure = format!("{port}{key}metricsProvider.ssl.trustStore.location=b.pem\n");
     assert_eq!(ports(""), [Some(7000), None]);
-    assert_eq!(ports(secure), [None, Some(4443)]);
-    assert_eq!(
-        ports(&format!("{secure}metricsProvider.httpPort=7000")),
-        [Some(7000), Some(4443)]
-    );
-    for (lines, missing) in [
-        ("metricsProvider.httpsPort=4443", "keyStore"),
-        (
-            "metricsProvider.httpsPort=4443\nmetricsProvider.ssl.keyStore.location=a.pem",
-            "trustStore",
-        ),
-    ] {
-        let error = Fixture::new(&format!("{text}{lines}"))
-            .source()
-            .load()
-            .unwrap_err();
+    assert_eq!(ports(&secure), [None, Some(4443)]);
+    let both = format!("{secure}metricsProvider.httpPort=7000");
+    assert_eq!(ports(&both), [Some(7000), Some(4443)]);
+    for (lines, missing) in [(port, "keyStore"), (&format!("{port}{key}"), "trustStore")] {
         let missing = format!("metricsProvider.ssl.{missing}.location");
-        assert_eq!(error.problems()[0].key, missing);
+        assert_eq!(fixture(lines).error().problems()[0].key, missing);
     }
-    let notices = Fixture::new(&format!(
-        "{text}metricsProvider.ssl.keyStore.location=a.pem"
-    ))
-    .notices();
-    assert!(
-        notices[0].contains("metrics are served without TLS"),
-        "{notices:?}"
-    );
+    says(&fixture(key).notices()[0], "metrics are served without TLS");
 }
 
 #[test]
@@ -435,7 +391,7 @@ fn misspelled_keys_are_told_from_those_without_effect() {
     for (key, fate) in manual::compatibility("Settings") {
         if fate.starts_with("no effect: ") {
             let notices = Fixture::new(&format!("dataDir=DIR\n{key}=1\n")).notices();
-            assert!(notices[0].contains(": known, "), "{notices:?}");
+            says(&notices[0], ": known, ");
         }
     }
 }
@@ -444,14 +400,9 @@ fn misspelled_keys_are_told_from_those_without_effect() {
 fn values_that_are_hardly_meant_are_told() {
     let text = "dataDir=DIR\ntickTime=2\nDigestAuthenticationProvider.superDigest=super:secret\n";
     let notices = Fixture::new(text).notices();
-    assert!(
-        notices[0].starts_with("zoo.cfg:2: tickTime: 2 is in ms"),
-        "{notices:?}"
-    );
-    assert!(
-        notices[1].contains("superDigest: this is no digest"),
-        "{notices:?}"
-    );
+    let is_in_ms = notices[0].starts_with("zoo.cfg:2: tickTime: 2 is in ms");
+    assert!(is_in_ms, "{notices:?}");
+    says(&notices[1], "superDigest: this is no digest");
     assert!(!notices[1].contains("secret"), "{notices:?}");
     assert_eq!(notices.len(), 2);
 }
@@ -459,18 +410,15 @@ fn values_that_are_hardly_meant_are_told() {
 #[test]
 fn comments_behind_values_are_told() {
     let notices = Fixture::new("dataDir=DIR # mine\nclientPort=2181\n").notices();
-    assert!(
-        notices[0].contains("zoo.cfg:1: dataDir: what follows #"),
-        "{notices:?}"
-    );
+    says(&notices[0], "zoo.cfg:1: dataDir: what follows #");
     let cases = [
         ("tickTime=2000 # ms", "write tickTime=2000\n"),
         ("server.1=h:1:2 # first", "write server.1=h:1:2\n"),
     ];
     for (line, advice) in cases {
         let fixture = Fixture::new(&format!("dataDir=DIR\n{line}\n"));
-        let error = fixture.source().load().unwrap_err().to_string() + "\n";
-        assert!(error.contains(advice), "{error}");
+        let error = fixture.error().to_string() + "\n";
+        says(&error, advice);
     }
 }
 
@@ -531,18 +479,13 @@ fn what_cannot_start_is_refused_with_its_line() {
 #[test]
 fn a_file_that_cannot_be_read_is_told() {
     let fixture = Fixture::new("");
-    let missing = Source::file(fixture.path("none.cfg")).load().unwrap_err();
-    assert!(
-        missing.to_string().contains("error processing"),
-        "{missing}"
-    );
-    let directory = Source::file(fixture.dir.path()).load().unwrap_err();
-    assert!(
-        directory.to_string().contains("error processing"),
-        "{directory}"
-    );
-    let endless = Source::file("/dev/zero").load().unwrap_err();
-    assert!(endless.to_string().contains("larger than"), "{endless}");
+    for (path, phrase) in [
+        (fixture.path("none.cfg"), "error processing"),
+        (fixture.dir.path().into(), "error processing"),
+        ("/dev/zero".into(), "larger than"),
+    ] {
+        says(&Source::file(path).load().unwrap_err(), phrase);
+    }
 }
 
 #[test]
@@ -550,7 +493,7 @@ fn members_of_an_ensemble() {
     let text =
         format!("dataDir=DIR\nclientPort=2181\n{THREE}server.4=[::1]:1:2:observer;[::1]:2184\n");
     let fixture = Fixture::new(&text).with("myid", " 2 \n");
-    let config = fixture.load().config;
+    let config = fixture.config();
     let ensemble = config.ensemble.clone().unwrap();
     assert_eq!((ensemble.my_id, ensemble.version), (ServerId(2), Zxid(0)));
     assert_eq!(ensemble.members.voters().count(), 3);
@@ -571,31 +514,21 @@ fn members_of_an_ensemble() {
 fn the_client_address_of_the_own_line_counts() {
     let lines = "dataDir=DIR\ninitLimit=1\nsyncLimit=1\nstandaloneEnabled=false\n";
     let load = |text: &str| Fixture::new(&format!("{lines}{text}")).with("myid", "1");
-    let config = load("server.1=h:1:2;127.0.0.1:2184").load().config;
-    assert_eq!(
-        config.client_address(),
-        Some("127.0.0.1:2184".parse().unwrap())
-    );
-    let config = load("server.1=h:1:2;2184\nclientPort=2184").load().config;
-    assert_eq!(config.client_address(), Some("[::]:2184".parse().unwrap()));
+    let config = load("server.1=h:1:2;127.0.0.1:2184").config();
+    assert_eq!(config.client_address(), address("127.0.0.1:2184"));
+    let config = load("server.1=h:1:2;2184\nclientPort=2184").config();
+    assert_eq!(config.client_address(), address("[::]:2184"));
     load("clientPort=2181\nserver.1=h:1:2;2184").fails("zoo.cfg:6: server.1", "client address", 2);
 
     let tls = "ssl.keyStore.location=a.pem\nssl.trustStore.location=b.pem\n";
-    let config = load(&format!("{tls}server.1=h:1:2;;127.0.0.1:2281"))
-        .load()
-        .config;
+    let config = load(&format!("{tls}server.1=h:1:2;;127.0.0.1:2281")).config();
     assert_eq!(config.client_address(), None);
-    assert_eq!(
-        config.secure_client_address(),
-        Some("127.0.0.1:2281".parse().unwrap())
-    );
-    load(&format!(
-        "{tls}secureClientPort=2282\nserver.1=h:1:2;2181;2281"
-    ))
-    .fails("zoo.cfg:8: server.1", "client address", 2);
+    assert_eq!(config.secure_client_address(), address("127.0.0.1:2281"));
+    let other = format!("{tls}secureClientPort=2282\nserver.1=h:1:2;2181;2281");
+    load(&other).fails("zoo.cfg:8: server.1", "client address", 2);
     // Who wrote the line may have had the other servers in mind.
     let bare = load("server.1=h:1:2;2181;2281");
-    assert_eq!(bare.load().config.secure_client_address(), None);
+    assert_eq!(bare.config().secure_client_address(), None);
     assert!(bare.notices()[0].contains("no port for clients with TLS is opened"));
 }
 
@@ -620,22 +553,16 @@ fn broken_member_lines_are_refused() {
     for case in cases.trim().lines() {
         let (lines, phrase) = case.trim().split_once(" | ").unwrap();
         let text = format!("dataDir=DIR\n{THREE}{}\n", lines.replace(' ', "\n"));
-        Fixture::new(&text)
-            .with("myid", "2")
-            .fails("zoo.cfg", phrase, 2);
+        let fixture = Fixture::new(&text).with("myid", "2");
+        fixture.fails("zoo.cfg", phrase, 2);
     }
 }
 
 #[test]
 fn groups_and_weights() {
     let text = format!("dataDir=DIR\n{THREE}group.1=1:2\ngroup.2=3\nweight.3=5\n");
-    let members = Fixture::new(&text)
-        .with("myid", "3")
-        .load()
-        .config
-        .ensemble
-        .unwrap()
-        .members;
+    let config = Fixture::new(&text).with("myid", "3").config();
+    let members = config.ensemble.unwrap().members;
     assert!(members.hierarchical);
     let weights = [1, 3].map(|id| members.weight(ServerId(id)));
     assert_eq!(weights, [1, 5]);
@@ -646,22 +573,17 @@ fn groups_and_weights() {
 fn an_ensemble_needs_its_limits_and_myid() {
     let text = format!("dataDir=DIR\n{THREE}");
     Fixture::new(&text).fails("zoo.cfg", "myid file is missing", 2);
-    Fixture::new(&text)
-        .with("myid", "one")
-        .fails("myid", "is not a number", 2);
-    Fixture::new(&text)
-        .with("myid", "9")
-        .fails("zoo.cfg", "My id 9 not in the peer list", 1);
+    let member = |text: &str, my_id| Fixture::new(text).with("myid", my_id);
+    member(&text, "one").fails("myid", "is not a number", 2);
+    member(&text, "9").fails("zoo.cfg", "My id 9 not in the peer list", 1);
     let no_limits = text
         .replace("initLimit=10\n", "")
         .replace("syncLimit=5", "syncLimit=0");
-    let fixture = Fixture::new(&no_limits).with("myid", "1");
+    let fixture = member(&no_limits, "1");
     fixture.fails("zoo.cfg: initLimit", "initLimit is not set", 2);
     fixture.fails("zoo.cfg:5: syncLimit", "syncLimit is not set", 2);
     let ttl = "extendedTypesEnabled=true\nserver.255=x:1:2\nserver.256=y:1:2\n";
-    Fixture::new(&format!("{text}{ttl}"))
-        .with("myid", "255")
-        .fails("zoo.cfg", "not between 1 and 254", 2);
+    member(&format!("{text}{ttl}"), "255").fails("zoo.cfg", "not between 1 and 254", 2);
 }
 
 #[test]
@@ -674,8 +596,8 @@ fn a_server_that_was_removed_hears_by_what_and_how_it_comes_back() {
         let fixture = Fixture::new(&text)
             .with("myid", "4")
             .with(&dynamic, members);
-        let said = fixture.source().load().unwrap_err().to_string();
-        assert!(said.contains("My id 4 not in the peer list"), "{said}");
+        let said = fixture.error().to_string();
+        says(&said, "My id 4 not in the peer list");
         for hint in [
             "version 100000005",
             "add its server.4 line to",
@@ -689,7 +611,7 @@ fn a_server_that_was_removed_hears_by_what_and_how_it_comes_back() {
 #[test]
 fn one_server_line_stands_alone_and_says_so() {
     let fixture = Fixture::new("dataDir=DIR\nserver.1=h:1:2\n");
-    assert!(fixture.load().config.ensemble.is_none());
+    assert!(fixture.config().ensemble.is_none());
     assert!(fixture.notices()[0].contains("stands alone"));
 }
 
@@ -697,22 +619,14 @@ fn one_server_line_stands_alone_and_says_so() {
 fn a_dynamic_file_holds_the_members() {
     let text =
         "dataDir=DIR\ninitLimit=1\nsyncLimit=1\ndynamicConfigFile=DIR/zoo.cfg.dynamic.1c00000002\n";
-    let fixture = || Fixture::new(text).with("myid", "1");
     let dynamic = "zoo.cfg.dynamic.1c00000002";
-    let good = fixture().with(dynamic, "server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2");
-    let ensemble = good.load().config.ensemble.unwrap();
+    let fixture = |members| Fixture::new(text).with("myid", "1").with(dynamic, members);
+    let good = fixture("server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2");
+    let ensemble = good.config().ensemble.unwrap();
     assert_eq!(ensemble.version, Zxid(0x1c_0000_0002));
     assert_eq!(ensemble.members.servers.len(), 3);
-    fixture().with(dynamic, "server.1=a:1:2\nversion=1").fails(
-        dynamic,
-        "shouldn't have version",
-        2,
-    );
-    fixture().with(dynamic, "server.1=a:1:2\ntickTime=1").fails(
-        dynamic,
-        "unrecognised parameter tickTime",
-        2,
-    );
+    fixture("server.1=a:1:2\nversion=1").fails(dynamic, "shouldn't have version", 2);
+    fixture("server.1=a:1:2\ntickTime=1").fails(dynamic, "unrecognised parameter tickTime", 2);
 }
 
 #[test]
@@ -728,10 +642,7 @@ fn the_fixture_of_a_running_ensemble_is_read() {
         .with("dynamic.200000122", members);
     let loaded = fixture.load();
     assert_eq!(loaded.notices, []);
-    assert_eq!(
-        loaded.config.client_address(),
-        Some("127.0.0.1:25102".parse().unwrap())
-    );
+    assert_eq!(loaded.config.client_address(), address("127.0.0.1:25102"));
     assert_eq!(loaded.config.ensemble.unwrap().members.to_string(), members);
 }
 
@@ -739,10 +650,7 @@ fn the_fixture_of_a_running_ensemble_is_read() {
 fn settings_made_in_code() {
     let config = Config::temporary().unwrap();
     config.validate().unwrap();
-    assert_eq!(
-        config.client_address(),
-        Some("127.0.0.1:0".parse().unwrap())
-    );
+    assert_eq!(config.client_address(), address("127.0.0.1:0"));
     let dir = config.data_dir.clone();
     let clone = config.clone();
     drop(config);
@@ -750,24 +658,19 @@ fn settings_made_in_code() {
     drop(clone);
     assert!(!dir.exists());
     let nothing = Config::new("").validate().unwrap_err();
-    assert!(
-        nothing.to_string().contains("dataDir is not set"),
-        "{nothing}"
-    );
+    says(&nothing, "dataDir is not set");
 }
 
 #[test]
 fn secrets_are_not_shown() {
     let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
     let text = format!("dataDir=DIR\nDigestAuthenticationProvider.superDigest={digest}\n");
-    let config = Fixture::new(&text).load().config;
+    let config = Fixture::new(&text).config();
     assert_eq!(config.super_digest.as_ref().unwrap().expose(), digest);
     assert!(!format!("{config:?}").contains("D/In"));
-    assert!(
-        Setting::all()
-            .iter()
-            .all(|setting| !setting.text_in(&config).contains("D/In"))
-    );
+    for setting in Setting::all() {
+        assert!(!setting.text_in(&config).contains("D/In"));
+    }
 }
 
 /// The row of the manual's page about settings.
@@ -807,10 +710,8 @@ fn the_manual_says_what_becomes_of_each_key_of_apache() {
     for (key, said) in &said {
         let fate = if missing.remove(&**key) {
             // The program does not know which of its keys Apache has, too.
-            assert!(
-                ["supported", "only Quorate has them"].contains(&&**said),
-                "{key}"
-            );
+            let honoured = ["supported", "only Quorate has them"];
+            assert!(honoured.contains(&&**said), "{key}");
             continue;
         } else if let Some(refused) = unhonoured::refused(key) {
             missing.remove(refused.what);
@@ -867,131 +768,58 @@ proptest! {
     }
 }
 
-/// What files of operators have in common, by kinds: lines, and what has to be said about them. A server starts with
-/// them unless that begins with `error`.
+/// What files of operators have in common, by kinds: lines, and behind each `|` what has to be said about them. A
+/// server starts with them unless that begins with `error`.
 #[test]
 fn files_as_operators_write_them_are_read_or_refused_with_the_cause() {
-    let kinds: [(&str, &[&str]); 24] = [
+    let kinds = [
         // Saved on Windows, with blanks behind values and server lines.
-        (
-            "tickTime=2000\r\ndataLogDir=DIR/log \t\r\nserver.1=a:2:3 \r\n",
-            &["stands alone"],
-        ),
+        "tickTime=2000\r\ndataLogDir=DIR/log \t\r\nserver.1=a:2:3 \r\n | stands alone",
         // Comments behind values.
-        (
-            "tickTime=2000  # checked",
-            &["error:2:", "\"2000  # checked\"", "write tickTime=2000"],
-        ),
-        (
-            "tickTime=2000 # ms, 以毫秒为单位",
-            &["error:2:", "a comment needs a line of its own"],
-        ),
+        "tickTime=2000  # checked | error:2: | \"2000  # checked\" | write tickTime=2000",
+        "tickTime=2000 # ms, 以毫秒为单位 | error:2: | a comment needs a line of its own",
         // Templates that were not filled in, or only half.
-        (
-            "clientPort=1\nclientPortAddress=",
-            &["empty, which stands for this machine alone"],
-        ),
-        (
-            "globalOutstandingLimit=\nfsync.warningthresholdms=",
-            &["empty, which counts as not set"],
-        ),
-        (
-            "tickTime=ZOOKEEPERTICKTIME",
-            &["error:2:", "is not a whole number"],
-        ),
-        ("server.1=", &["error:2:", "host:quorumPort:electionPort"]),
-        (
-            "dynamicConfigFile=DIR/none\nstandaloneEnabled=false",
-            &["error", "No such file"],
-        ),
-        (
-            "standaloneEnabled=false",
-            &["error:2:", "participants should be > 0"],
-        ),
+        "clientPort=1\nclientPortAddress= | empty, which stands for this machine alone",
+        "globalOutstandingLimit=\nfsync.warningthresholdms= | empty, which counts as not set",
+        "tickTime=ZOOKEEPERTICKTIME | error:2: | is not a whole number",
+        "server.1= | error:2: | host:quorumPort:electionPort",
+        "dynamicConfigFile=DIR/none\nstandaloneEnabled=false | error | No such file",
+        "standaloneEnabled=false | error:2: | participants should be > 0",
         // Paths of Windows, and of shells.
-        (
-            r"dataLogDir=D:\kafka\log",
-            &["a single backslash vanishes", "is relative"],
-        ),
-        (
-            r"dataLogDir=C:\users\zk",
-            &["error:2:", "write \\\\ for a backslash"],
-        ),
-        ("dataLogDir=~/zk", &["error:2:", "write the whole path"]),
+        "dataLogDir=D:\\kafka\\log | a single backslash vanishes | is relative",
+        "dataLogDir=C:\\users\\zk | error:2: | write \\\\ for a backslash",
+        "dataLogDir=~/zk | error:2: | write the whole path",
         // SASL, as every guide asks for it.
-        (
-            "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
-            &["no client can authenticate by SASL yet"],
-        ),
-        (
-            "authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider",
-            &[],
-        ),
-        (
-            "authProvider.1=org.example.Mine",
-            &["world, auth, digest, ip, x509 and sasl are there"],
-        ),
-        (
-            "quorum.auth.learner.loginContext=L",
-            &["did you mean quorum.auth.learner.saslLoginContext?"],
-        ),
-        (
-            "quorum.auth.server.loginContext=S",
-            &["did you mean quorum.auth.server.saslLoginContext?"],
-        ),
-        (
-            "kerberos.removeHostFromPrincipal=true",
-            &["DIGEST-MD5 alone"],
-        ),
-        (
-            "quorum.auth.enableSasl=true",
-            &["error:2:", "there is no password"],
-        ),
+        "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider \
+         | no client can authenticate by SASL yet",
+        "authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider",
+        "authProvider.1=org.example.Mine | world, auth, digest, ip, x509 and sasl are there",
+        "quorum.auth.learner.loginContext=L | did you mean quorum.auth.learner.saslLoginContext?",
+        "quorum.auth.server.loginContext=S | did you mean quorum.auth.server.saslLoginContext?",
+        "kerberos.removeHostFromPrincipal=true | DIGEST-MD5 alone",
+        "quorum.auth.enableSasl=true | error:2: | there is no password",
         // Protections that nothing here needs.
-        (
-            "ssl.crl=true\nssl.quorum.ocsp=true",
-            &["no port that it is for has TLS"],
-        ),
-        (
-            "client.portUnification=true\nportUnification=true",
-            &["no client can use TLS", "no server can"],
-        ),
-        (
-            "admin.forceHttps=true",
-            &["the port for operators stays closed"],
-        ),
-        (
-            "java.security.auth.login.config=DIR/none",
-            &["no client can authenticate by SASL: "],
-        ),
-        (
-            "sslQuorum=no\nsessionRequireClientSASLAuth=0",
-            &["counts as false"],
-        ),
+        "ssl.crl=true\nssl.quorum.ocsp=true | no port that it is for has TLS",
+        "client.portUnification=true\nportUnification=true | no client can use TLS | no server can",
+        "admin.forceHttps=true | the port for operators stays closed",
+        "java.security.auth.login.config=DIR/none | no client can authenticate by SASL: ",
+        "sslQuorum=no\nsessionRequireClientSASLAuth=0 | counts as false",
     ];
-    for (lines, expected) in kinds {
+    for kind in kinds {
+        let mut parts = kind.split(" | ");
+        let lines = parts.next().unwrap();
+        let expected: Vec<&str> = parts.collect();
         let fixture = Fixture::new(&format!("dataDir=DIR\n{lines}"));
         let read = fixture.source().read();
-        let problems = read
-            .problems
-            .iter()
-            .map(|problem| format!("error{problem}"));
+        let problems = read.problems.iter().map(|one| format!("error{one}"));
         let remarks = read.notices.iter().map(ToString::to_string);
         let file = fixture.path("zoo.cfg").display().to_string();
-        let said = problems
-            .chain(remarks)
-            .collect::<Vec<_>>()
-            .join("\n")
-            .replace(&file, "");
-        for phrase in expected {
-            assert!(
-                said.contains(phrase),
-                "{lines}: {phrase:?} is not in {said:?}"
-            );
+        let said: Vec<_> = problems.chain(remarks).collect();
+        let said = said.join("\n").replace(&file, "");
+        for phrase in &expected {
+            assert!(said.contains(phrase), "{lines}: {phrase:?} in {said:?}");
         }
-        let is_refused = expected
-            .first()
-            .is_some_and(|first| first.starts_with("error"));
+        let is_refused = kind.contains(" | error");
         assert_eq!(!read.problems.is_empty(), is_refused, "{lines}: {said}");
         assert_eq!(said.is_empty(), expected.is_empty(), "{lines}: {said}");
     }
@@ -1006,9 +834,7 @@ fn a_port_for_tls_needs_what_others_can_do_without() {
     }
     Fixture::new("dataDir=DIR\nsecureClientPort=1").fails("ssl.keyStore.location", "not set", 2);
     Fixture::new("dataDir=DIR\nsslQuorum=true").fails("ssl.quorum.keyStore.location", "not set", 2);
-    let config = Fixture::new("dataDir=DIR\nadmin.forceHttps=true")
-        .load()
-        .config;
+    let config = Fixture::new("dataDir=DIR\nadmin.forceHttps=true").config();
     assert_eq!(config.operators_address(), None);
 }
 
@@ -1016,19 +842,13 @@ fn a_port_for_tls_needs_what_others_can_do_without() {
 fn an_option_wins_over_a_line_that_apache_does_not_read() {
     let fixture = Fixture::new("dataDir=DIR\njute.maxbuffer=1000000\nsnapCount=7");
     let option = "-Djute.maxbuffer=5000000 -Dzookeeper.snapCount=9";
-    let loaded = fixture
-        .source()
-        .environment("JVMFLAGS", option)
-        .load()
-        .unwrap();
+    let source = fixture.source().environment("JVMFLAGS", option);
+    let loaded = source.load().unwrap();
     assert_eq!(loaded.config.jute_max_buffer, 5_000_000);
     assert_eq!(loaded.config.snap_count, 7);
-    let told = loaded.notices[0].to_string();
-    assert!(
-        told.contains("zoo.cfg:2: jute.maxbuffer: has no effect"),
-        "{told}"
-    );
-    assert_eq!(fixture.load().config.jute_max_buffer, 1_000_000);
+    let told = &loaded.notices[0];
+    says(told, "zoo.cfg:2: jute.maxbuffer: has no effect");
+    assert_eq!(fixture.config().jute_max_buffer, 1_000_000);
 }
 
 #[test]
@@ -1044,27 +864,20 @@ fn data_that_apache_keeps_elsewhere_is_not_left_behind() {
     let fixture = Fixture::new("dataDir=DIR/zürich");
     assert!(fixture.notices()[0].contains("beyond ASCII"));
     fs::create_dir(fixture.path("zÃ¼rich")).unwrap();
-    fixture.fails(
-        "zoo.cfg:1: dataDir",
-        r"z\u00c3\u00bcrich, which both read alike",
-        2,
-    );
-    let escaped = Fixture::new("").with("zoo.cfg", r"dataDir=DIR/z\u00c3\u00bcrich");
-    assert!(escaped.load().config.data_dir.ends_with("zÃ¼rich"));
+    let advice = r"z\u00c3\u00bcrich, which both read alike";
+    fixture.fails("zoo.cfg:1: dataDir", advice, 2);
+    let escaped = Fixture::new(r"dataDir=DIR/z\u00c3\u00bcrich");
+    assert!(escaped.config().data_dir.ends_with("zÃ¼rich"));
     assert_eq!(escaped.notices(), [""; 0]);
     fs::create_dir(fixture.path("zürich")).unwrap();
-    assert!(fixture.load().config.data_dir.ends_with("zürich"));
+    assert!(fixture.config().data_dir.ends_with("zürich"));
 }
 
 #[test]
 fn text_in_utf_16_is_named_as_such() {
     let fixture = Fixture::new("");
-    let units = "dataDir=/data\n".encode_utf16();
+    let units = "\u{feff}dataDir=/data\n".encode_utf16();
     let bytes: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
-    fs::write(
-        fixture.path("zoo.cfg"),
-        [&[0xff, 0xfe], &bytes[..]].concat(),
-    )
-    .unwrap();
+    fs::write(fixture.path("zoo.cfg"), bytes).unwrap();
     fixture.fails("UTF-16", "save it as UTF-8", 2);
 }

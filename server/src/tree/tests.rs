@@ -15,6 +15,11 @@ fn header(zxid: i64) -> TxnHeader {
     }
 }
 
+/// Applies a transaction whose events nobody hears of.
+fn apply(tree: &mut Tree, zxid: i64, txn: &Txn<'_>) {
+    tree.apply(&header(zxid), txn, &mut ());
+}
+
 fn create(path: &str, ephemeral: bool, parent_cversion: i32) -> Txn<'_> {
     let acl = Some(vec![Acl::world(Perms::ALL)]);
     Txn::Create(CreateTxn {
@@ -59,24 +64,18 @@ fn check_extents(tree: &Tree) {
             bytes += len(node.data());
         });
         let below = node.below();
-        assert_eq!(
-            (below.nodes, below.bytes),
-            (nodes, bytes),
-            "{}",
-            node.path()
-        );
+        let known = (below.nodes, below.bytes);
+        assert_eq!(known, (nodes, bytes), "{}", node.path());
     };
     let root = tree.get("/").unwrap();
     check(root);
     tree.visit_below(root, check);
 }
 
-#[derive(Default)]
-struct Events(Vec<(EventType, String)>);
-
-impl Observer for Events {
+/// Keeps what watchers are told, for the tests of all folders.
+impl Observer for Vec<(EventType, String)> {
     fn changed(&mut self, event: EventType, path: &str, _: &AclList) {
-        self.0.push((event, path.to_owned()));
+        self.push((event, path.to_owned()));
     }
 }
 
@@ -123,23 +122,19 @@ fn the_documented_log_leads_to_its_digests() {
 #[test]
 fn stats_change_as_documented_and_events_come_in_order() {
     let mut tree = Tree::new();
-    let mut events = Events::default();
+    let mut events = Vec::new();
     tree.apply(&header(1), &create("/a", false, 1), &mut events);
     tree.apply(&header(2), &create("/a/b", false, 1), &mut events);
     let Applied::Stat(stat) = tree.apply(&header(3), &set("/a", b"longer", 1), &mut events) else {
         panic!("not set")
     };
-    assert_eq!(
-        (stat.version, stat.mzxid, stat.mtime, stat.data_length),
-        (1, 3, 1003, 6)
-    );
+    assert_eq!((stat.version, stat.data_length), (1, 6));
+    assert_eq!((stat.mzxid, stat.mtime), (3, 1003));
     assert_eq!((stat.cversion, stat.num_children, stat.pzxid), (1, 1, 2));
     tree.apply(&header(4), &delete("/a/b"), &mut events);
     let stat = tree.get("/a").unwrap().stat();
-    assert_eq!(
-        (stat.cversion, stat.num_children, stat.pzxid, stat.mzxid),
-        (2, 0, 4, 3)
-    );
+    assert_eq!((stat.cversion, stat.num_children, stat.pzxid), (2, 0, 4));
+    assert_eq!(stat.mzxid, 3);
     assert_eq!(tree.digest().digest, recount(&tree));
     use EventType::{NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted};
     let expected = [
@@ -151,24 +146,19 @@ fn stats_change_as_documented_and_events_come_in_order() {
         (NodeDeleted, "/a/b"),
         (NodeChildrenChanged, "/a"),
     ];
-    assert_eq!(
-        events.0,
-        expected.map(|(event, path)| (event, path.to_owned()))
-    );
+    let expected = expected.map(|(event, path)| (event, path.to_owned()));
+    assert_eq!(events, expected);
 }
 
 #[test]
 fn a_session_takes_its_ephemerals_along_even_those_not_listed() {
     let mut tree = Tree::new();
-    tree.apply(
-        &header(1),
-        &Txn::CreateSession(CreateSessionTxn { timeout: 1 }),
-        &mut (),
-    );
-    tree.apply(&header(2), &create("/a", true, 1), &mut ());
-    tree.apply(&header(3), &create("/b", true, 2), &mut ());
+    let open = Txn::CreateSession(CreateSessionTxn { timeout: 1 });
+    apply(&mut tree, 1, &open);
+    apply(&mut tree, 2, &create("/a", true, 1));
+    apply(&mut tree, 3, &create("/b", true, 2));
     assert_eq!(tree.ephemerals(SessionId(7)).count(), 2);
-    tree.apply(&header(4), &Txn::CloseSession(Some(vec!["/a"])), &mut ());
+    apply(&mut tree, 4, &Txn::CloseSession(Some(vec!["/a"])));
     assert!(tree.get("/a").is_none() && tree.get("/b").is_none());
     assert_eq!(tree.ephemeral_owners().count(), 0);
     assert_eq!(tree.digest().digest, recount(&tree));
@@ -203,26 +193,16 @@ fn quotas_count_their_subtree() {
         assert_eq!((node.stat().version, node.stat().mzxid), (0, 4));
         String::from_utf8(node.data().unwrap().to_vec()).unwrap()
     };
-    for (zxid, path) in [
-        "/a",
-        "/zookeeper/quota/a",
-        "/zookeeper/quota/a/zookeeper_limits",
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        tree.apply(&header(zxid as i64 + 1), &create(path, false, -1), &mut ());
+    apply(&mut tree, 1, &create("/a", false, -1));
+    for (zxid, below) in [(2, ""), (3, "/zookeeper_limits"), (4, "/zookeeper_stats")] {
+        let path = format!("/zookeeper/quota/a{below}");
+        apply(&mut tree, zxid, &create(&path, false, -1));
     }
-    tree.apply(
-        &header(4),
-        &create("/zookeeper/quota/a/zookeeper_stats", false, -1),
-        &mut (),
-    );
     assert_eq!(usage(&tree), "count=1,bytes=1");
-    tree.apply(&header(5), &create("/a/b", false, -1), &mut ());
-    tree.apply(&header(6), &set("/a/b", b"12345", 1), &mut ());
+    apply(&mut tree, 5, &create("/a/b", false, -1));
+    apply(&mut tree, 6, &set("/a/b", b"12345", 1));
     assert_eq!(usage(&tree), "count=2,bytes=6");
-    tree.apply(&header(7), &delete("/a/b"), &mut ());
+    apply(&mut tree, 7, &delete("/a/b"));
     assert_eq!(usage(&tree), "count=1,bytes=1");
     assert_eq!(tree.digest().digest, recount(&tree));
     check_extents(&tree);
@@ -245,31 +225,24 @@ fn containers_and_ttl_nodes_are_known() {
         parent_cversion: 2,
         ttl: 9,
     };
-    tree.apply(&header(1), &Txn::CreateContainer(container), &mut ());
-    tree.apply(&header(2), &Txn::CreateTtl(ttl), &mut ());
+    apply(&mut tree, 1, &Txn::CreateContainer(container));
+    apply(&mut tree, 2, &Txn::CreateTtl(ttl));
     let places = tree.reapable_ids();
     let nodes = places.into_iter().filter_map(|id| tree.at(id));
     let mut kinds: Vec<_> = nodes.map(|node| (node.path(), node.owner())).collect();
     kinds.sort_unstable_by_key(|(path, _)| *path);
     assert_eq!(kinds, [("/c", Owner::Container), ("/t", Owner::Ttl(9))]);
     assert_eq!(tree.get("/c").unwrap().stat().ephemeral_owner, 0);
-    tree.apply(
-        &header(3),
-        &Txn::DeleteContainer(DeleteTxn { path: "/c" }),
-        &mut (),
-    );
-    tree.apply(&header(4), &delete("/t"), &mut ());
+    let reap = Txn::DeleteContainer(DeleteTxn { path: "/c" });
+    apply(&mut tree, 3, &reap);
+    apply(&mut tree, 4, &delete("/t"));
     assert_eq!(tree.reapable_ids(), []);
 }
 
 #[test]
 fn few_and_many_children_are_listed_alike() {
     let mut tree = Tree::new();
-    let mut zxid = 0;
-    let mut apply = |tree: &mut Tree, txn: &Txn<'_>| {
-        zxid += 1;
-        tree.apply(&header(zxid), txn, &mut ());
-    };
+    let apply_next = |tree: &mut Tree, txn: &Txn<'_>| apply(tree, tree.last_zxid().0 + 1, txn);
     let listed = |tree: &Tree| {
         let mut out = Vec::new();
         tree.encode_children(tree.get("/p").unwrap(), &mut out);
@@ -278,12 +251,12 @@ fn few_and_many_children_are_listed_alike() {
         names.sort_unstable();
         names
     };
-    apply(&mut tree, &create("/p", false, -1));
+    apply_next(&mut tree, &create("/p", false, -1));
     let paths: Vec<String> = (10_000..20_000).map(|n| format!("/p/{n}")).collect();
     for (n, path) in paths.iter().enumerate() {
-        apply(&mut tree, &create(path, false, -1));
+        apply_next(&mut tree, &create(path, false, -1));
         if n % 3 == 0 {
-            apply(&mut tree, &delete(&paths[n / 3 * 2]));
+            apply_next(&mut tree, &delete(&paths[n / 3 * 2]));
         }
     }
     let left = |from: usize| {
@@ -291,11 +264,11 @@ fn few_and_many_children_are_listed_alike() {
         left.map(|path| path::name(path).to_owned())
     };
     for path in &paths[..7000] {
-        apply(&mut tree, &delete(path));
+        apply_next(&mut tree, &delete(path));
     }
     assert!(listed(&tree).into_iter().eq(left(7000)));
     for path in &paths[7000..9999] {
-        apply(&mut tree, &delete(path));
+        apply_next(&mut tree, &delete(path));
     }
     assert!(listed(&tree).into_iter().eq(left(9999)));
 }
@@ -326,18 +299,12 @@ fn history() -> Vec<Txn<'static>> {
 }
 
 fn dump(tree: &Tree) -> Vec<String> {
-    let mut lines = Vec::new();
     let root = tree.get("/").unwrap();
     let line = |node: &Node| {
-        let acl = tree.acl(node).entries();
-        format!(
-            "{} {:?} {:?} {acl:?}",
-            node.path(),
-            node.data(),
-            node.persisted()
-        )
+        let (path, acl) = (node.path(), tree.acl(node).entries());
+        format!("{path} {:?} {:?} {acl:?}", node.data(), node.persisted())
     };
-    lines.push(line(root));
+    let mut lines = vec![line(root)];
     tree.visit_below(root, |node| lines.push(line(node)));
     lines.sort_unstable();
     lines
@@ -346,41 +313,37 @@ fn dump(tree: &Tree) -> Vec<String> {
 #[test]
 fn a_walk_among_transactions_and_a_replay_lead_to_the_same_tree() {
     let history = history();
-    let apply = |tree: &mut Tree, range: std::ops::Range<usize>| {
+    let replay = |tree: &mut Tree, range: std::ops::Range<usize>| {
         for i in range {
-            tree.apply(&header(i as i64 + 1), &history[i], &mut ());
+            apply(tree, i as i64 + 1, &history[i]);
         }
     };
     let mut live = Tree::new();
-    apply(&mut live, 0..history.len());
+    replay(&mut live, 0..history.len());
     for start in 0..history.len() {
         // One transaction more before every znode that the walk visits.
         let mut tree = Tree::new();
-        apply(&mut tree, 0..start);
+        replay(&mut tree, 0..start);
         let zxid = tree.last_zxid();
-        let acls: Vec<_> = tree
-            .stored_acls()
-            .map(|(key, acl)| (key, acl.entries().to_vec()))
-            .collect();
-        let sessions: Vec<_> = tree.sessions().collect();
+        let mut loader = Loader::new();
+        for (id, timeout) in tree.sessions() {
+            loader.session(id, timeout);
+        }
+        for (key, acl) in tree.stored_acls() {
+            loader.acl(key, Some(acl.entries()));
+        }
         let mut walk = NodeWalk::new(&tree);
         let (mut nodes, mut next) = (Vec::new(), start);
         loop {
             let more = walk.encode_next(&tree, nodes.len() + 1, &mut nodes);
             if next < history.len() {
-                apply(&mut tree, next..next + 1);
+                replay(&mut tree, next..next + 1);
                 next += 1;
             }
             if !more {
                 break;
             }
         }
-        let mut loader = Loader::new();
-        sessions
-            .into_iter()
-            .for_each(|(id, timeout)| loader.session(id, timeout));
-        acls.iter()
-            .for_each(|(key, acl)| loader.acl(*key, Some(acl)));
         let mut reader = quorate_proto::jute::Reader::new(&nodes);
         while !reader.is_empty() {
             let path: &str = reader.read().unwrap();
@@ -390,12 +353,8 @@ fn a_walk_among_transactions_and_a_replay_lead_to_the_same_tree() {
         }
         let mut loaded = loader.finish(zxid);
         check_extents(&loaded);
-        apply(&mut loaded, start..history.len());
-        assert_eq!(
-            dump(&loaded),
-            dump(&live),
-            "walk that began after {start} transactions"
-        );
+        replay(&mut loaded, start..history.len());
+        assert_eq!(dump(&loaded), dump(&live), "a walk from {start} on");
         assert_eq!(loaded.digest(), live.digest());
         assert_eq!(loaded.digest().digest, recount(&loaded));
     }
@@ -413,12 +372,10 @@ fn a_replay_leaves_znodes_alone_that_came_later() {
     ];
     let apply_all = |tree: &mut Tree| {
         for (zxid, txn) in (1..).zip(&txns) {
-            tree.apply(&header(zxid), txn, &mut ());
+            apply(tree, zxid, txn);
         }
-        (
-            tree.digest(),
-            tree.get("/a").unwrap().data().map(<[u8]>::to_vec),
-        )
+        let data = tree.get("/a").unwrap().data().map(<[u8]>::to_vec);
+        (tree.digest(), data)
     };
     let first = apply_all(&mut tree);
     assert_eq!(first.1.as_deref(), Some(&b"x"[..]));

@@ -3,10 +3,11 @@ use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
     CreateRequest, EventType, MultiOp, MultiRequest, ReconfigRequest, SetWatches, TxnEntry, Zxid,
 };
+use quorate_testkit::raw::{self, mortal, znode};
 
 use super::*;
 use crate::storage::log::record_body;
-use crate::tree::{AclList, Applied, Observer, changes};
+use crate::tree::{Applied, changes};
 use CreateMode::{Ephemeral, EphemeralSequential, Persistent, PersistentSequential};
 
 const SESSION: SessionId = SessionId(0x0100_0000_0000_0001);
@@ -20,17 +21,8 @@ struct Bench {
     preparer: Preparer,
     records: Vec<Vec<u8>>,
     applied: usize,
-    told: Events,
-}
-
-/// What watchers are told.
-#[derive(Debug, Default, PartialEq)]
-struct Events(Vec<(EventType, String)>);
-
-impl Observer for Events {
-    fn changed(&mut self, event: EventType, path: &str, _: &AclList) {
-        self.0.push((event, path.to_owned()));
-    }
+    /// What watchers are told.
+    told: Vec<(EventType, String)>,
 }
 
 impl Bench {
@@ -53,7 +45,7 @@ impl Bench {
             preparer,
             records: Vec::new(),
             applied: 0,
-            told: Events::default(),
+            told: Vec::new(),
         };
         bench.internal(SESSION, ServerWrite::CreateSession(1000));
         bench
@@ -78,13 +70,27 @@ impl Bench {
 
     /// Prepares a request; answers the error of its transaction.
     fn write(&mut self, op: OpCode, request: &impl Encode) -> Result<(), ErrorCode> {
+        self.write_as(&[], op, request)
+    }
+
+    /// The same, for a client that has proved these identities.
+    fn write_as(
+        &mut self,
+        ids: &[Id<'static>],
+        op: OpCode,
+        request: &impl Encode,
+    ) -> Result<(), ErrorCode> {
         let mut out = Vec::new();
-        let requester = Self::requester(SESSION);
+        let requester = Requester {
+            ids,
+            ..Self::requester(SESSION)
+        };
         let zxid = self
             .preparer
             .prepare(&self.tree, requester, op, &request.to_vec(), &mut out)
             .ok_or(ErrorCode::MARSHALLING_ERROR)?;
         assert_eq!(zxid, Zxid(self.records.len() as i64 + 1));
+        assert!(record_body(&out).len() <= LONGEST);
         self.records.push(out);
         match self.last().txn {
             Txn::Error(err) => Err(err),
@@ -108,18 +114,15 @@ impl Bench {
     }
 
     fn set(&mut self, path: &str, version: i32) -> Result<(), ErrorCode> {
-        self.write(
-            OpCode::SetData,
-            &SetDataRequest {
-                path,
-                data: Some(b"new"),
-                version,
-            },
-        )
+        self.write(OpCode::SetData, &set(path, b"new", version))
     }
 
     fn delete(&mut self, path: &str) -> Result<(), ErrorCode> {
-        self.write(OpCode::Delete, &VersionRequest { path, version: -1 })
+        self.write(OpCode::Delete, &at(path, -1))
+    }
+
+    fn multi(&mut self, ops: Vec<MultiOp<'_>>) -> Result<(), ErrorCode> {
+        self.write(OpCode::Multi, &MultiRequest { ops })
     }
 
     /// Applies everything that is pending; each transaction must leave the digest it carries.
@@ -127,10 +130,8 @@ impl Bench {
         for record in &self.records[self.applied..] {
             let entry = TxnEntry::from_slice(record_body(record)).unwrap();
             let applied = self.tree.apply(&entry.header, &entry.txn, &mut self.told);
-            assert_eq!(
-                matches!(applied, Applied::Failed(_)),
-                matches!(entry.txn, Txn::Error(_))
-            );
+            let has_failed = matches!(applied, Applied::Failed(_));
+            assert_eq!(has_failed, matches!(entry.txn, Txn::Error(_)));
             if let Some(digest) = entry.digest {
                 assert_eq!(self.tree.digest(), digest, "behind {entry:?}");
             }
@@ -141,12 +142,18 @@ impl Bench {
 }
 
 fn create(path: &str, flags: i32) -> CreateRequest<'_> {
-    CreateRequest {
-        path,
-        data: Some(b"x"),
-        acl: Some(vec![Acl::world(Perms::ALL)]),
-        flags,
+    znode(path, b"x", flags)
+}
+
+fn set<'a>(path: &'a str, data: &'a [u8], version: i32) -> SetDataRequest<'a> {
+    SetDataRequest {
+        version,
+        ..raw::set(path, data)
     }
+}
+
+fn at(path: &str, version: i32) -> VersionRequest<'_> {
+    VersionRequest { path, version }
 }
 
 #[test]
@@ -159,10 +166,8 @@ fn pending_changes_count_as_done() {
     assert_eq!(bench.delete("/a"), Err(ErrorCode::NOT_EMPTY));
     assert_eq!(bench.set("/a", 0), Ok(()));
     assert_eq!(bench.set("/a", 0), Err(ErrorCode::BAD_VERSION));
-    assert_eq!(
-        bench.create("/a/b/c", Persistent),
-        Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS)
-    );
+    let refused = bench.create("/a/b/c", Persistent);
+    assert_eq!(refused, Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS));
     assert_eq!(bench.delete("/a/b"), Ok(()));
     assert_eq!(bench.delete("/a"), Ok(()));
     assert_eq!(bench.set("/a", -1), Err(ErrorCode::NO_NODE));
@@ -188,29 +193,17 @@ fn sequence_numbers_go_on_while_creates_are_pending() {
 fn a_multi_that_fails_leaves_nothing_pending() {
     let mut bench = Bench::new();
     bench.create("/a", Persistent).unwrap();
-    let check = VersionRequest {
-        path: "/a",
-        version: 7,
+    let clear = SetDataRequest {
+        data: None,
+        ..set("/a", b"", 0)
     };
-    let multi = MultiRequest {
-        ops: vec![
-            MultiOp::Create(create("/a/n", 2)),
-            MultiOp::SetData(SetDataRequest {
-                path: "/a",
-                data: None,
-                version: 0,
-            }),
-            MultiOp::Check(check),
-            MultiOp::Delete(VersionRequest {
-                path: "/a",
-                version: -1,
-            }),
-        ],
-    };
-    assert_eq!(
-        bench.write(OpCode::Multi, &multi),
-        Err(ErrorCode::BAD_VERSION)
-    );
+    let ops = vec![
+        MultiOp::Create(create("/a/n", 2)),
+        MultiOp::SetData(clear),
+        MultiOp::Check(at("/a", 7)),
+        MultiOp::Delete(at("/a", -1)),
+    ];
+    assert_eq!(bench.multi(ops), Err(ErrorCode::BAD_VERSION));
     let Txn::Multi(parts) = bench.last().txn else {
         panic!("no multi")
     };
@@ -225,23 +218,13 @@ fn a_multi_that_fails_leaves_nothing_pending() {
 #[test]
 fn a_multi_sees_its_own_changes() {
     let mut bench = Bench::new();
-    let set = |version| SetDataRequest {
-        path: "/m",
-        data: Some(b"y"),
-        version,
-    };
-    let multi = MultiRequest {
-        ops: vec![
-            MultiOp::Create2(create("/m", 0)),
-            MultiOp::SetData(set(0)),
-            MultiOp::SetData(set(1)),
-            MultiOp::Check(VersionRequest {
-                path: "/m",
-                version: 2,
-            }),
-        ],
-    };
-    assert_eq!(bench.write(OpCode::Multi, &multi), Ok(()));
+    let ops = vec![
+        MultiOp::Create2(create("/m", 0)),
+        MultiOp::SetData(set("/m", b"y", 0)),
+        MultiOp::SetData(set("/m", b"y", 1)),
+        MultiOp::Check(at("/m", 2)),
+    ];
+    assert_eq!(bench.multi(ops), Ok(()));
     bench.apply();
     assert_eq!(bench.tree.get("/m").unwrap().stat().version, 2);
 }
@@ -260,54 +243,33 @@ fn closing_a_session_takes_pending_ephemerals_along_and_ends_its_writes() {
     };
     paths.sort_unstable();
     assert_eq!(paths, ["/b", "/c"]);
-    assert_eq!(
-        bench.create("/d", Persistent),
-        Err(ErrorCode::SESSION_EXPIRED)
-    );
+    let refused = bench.create("/d", Persistent);
+    assert_eq!(refused, Err(ErrorCode::SESSION_EXPIRED));
     bench.apply();
-    assert_eq!(
-        bench.create("/d", Persistent),
-        Err(ErrorCode::SESSION_EXPIRED)
-    );
+    let refused = bench.create("/d", Persistent);
+    assert_eq!(refused, Err(ErrorCode::SESSION_EXPIRED));
     assert_eq!(bench.tree.len(), 4);
 }
 
 #[test]
 fn modes_and_opcodes_must_fit() {
     let mut bench = Bench::new();
-    let ttl = |flags, ttl| {
-        let CreateRequest {
-            path, data, acl, ..
-        } = create("/t", 0);
-        CreateTtlRequest {
-            path,
-            data,
-            acl,
-            flags,
-            ttl,
-        }
-    };
+    let ttl = |flags, ttl| mortal("/t", b"x", flags, ttl);
     for (flags, time) in [(5, 0), (5, -1), (5, MAX_TTL + 1), (0, -1), (0, 5), (9, 5)] {
         let refused = bench.write(OpCode::CreateTtl, &ttl(flags, time));
         assert_eq!(refused, Err(ErrorCode::BAD_ARGUMENTS), "{flags} {time}");
     }
     assert_eq!(bench.write(OpCode::CreateTtl, &ttl(5, MAX_TTL)), Ok(()));
-    assert_eq!(
-        bench.write(OpCode::Create, &create("/u", 5)),
-        Err(ErrorCode::BAD_ARGUMENTS)
-    );
-    assert_eq!(
-        bench.write(OpCode::CreateContainer, &create("/c", 0)),
-        Ok(())
-    );
+    let refused = bench.write(OpCode::Create, &create("/u", 5));
+    assert_eq!(refused, Err(ErrorCode::BAD_ARGUMENTS));
+    let taken = bench.write(OpCode::CreateContainer, &create("/c", 0));
+    assert_eq!(taken, Ok(()));
     assert_eq!(bench.write(OpCode::Create, &create("/p", 4)), Ok(()));
     bench.apply();
     assert_eq!(bench.tree.reapable_ids().len(), 2);
     bench.preparer.rules.ttl_nodes = false;
-    assert_eq!(
-        bench.write(OpCode::CreateTtl, &ttl(5, 1)),
-        Err(ErrorCode::UNIMPLEMENTED)
-    );
+    let refused = bench.write(OpCode::CreateTtl, &ttl(5, 1));
+    assert_eq!(refused, Err(ErrorCode::UNIMPLEMENTED));
 }
 
 #[test]
@@ -332,11 +294,8 @@ fn paths_are_refused_in_the_order_of_the_documentation() {
         "/zookeeper/config",
         "x",
     ] {
-        assert_eq!(
-            bench.delete(path),
-            Err(ErrorCode::BAD_ARGUMENTS),
-            "{path:?}"
-        );
+        let deleted = bench.delete(path);
+        assert_eq!(deleted, Err(ErrorCode::BAD_ARGUMENTS), "{path:?}");
     }
     assert_eq!(bench.create("/a/", PersistentSequential), Ok(()));
     bench.apply();
@@ -352,10 +311,8 @@ fn limits_of_nothing_are_refused() {
         let created = bench.create(&limits(parent), Persistent);
         assert_eq!(created, Err(ErrorCode::BAD_ARGUMENTS), "{parent}");
     }
-    assert_eq!(
-        bench.create(&limits("/zookeeper/quota/a"), Persistent),
-        Ok(())
-    );
+    let taken = bench.create(&limits("/zookeeper/quota/a"), Persistent);
+    assert_eq!(taken, Ok(()));
     assert_eq!(bench.create(&limits(""), Persistent), Ok(()));
 }
 
@@ -367,28 +324,16 @@ fn hard_quotas_are_enforced() {
     bench.create("/zookeeper/quota/q", Persistent).unwrap();
     for (name, data) in [("zookeeper_limits", &text[..]), ("zookeeper_stats", b"")] {
         let path = format!("/zookeeper/quota/q/{name}");
-        let request = CreateRequest {
-            data: Some(data),
-            ..create(&path, 0)
-        };
-        bench.write(OpCode::Create, &request).unwrap();
+        bench.write(OpCode::Create, &znode(&path, data, 0)).unwrap();
     }
     bench.apply();
     bench.create("/q/1", Persistent).unwrap();
     bench.apply();
-    assert_eq!(
-        bench.create("/q/2", Persistent),
-        Err(ErrorCode::QUOTA_EXCEEDED)
-    );
-    let big = SetDataRequest {
-        path: "/q/1",
-        data: Some(b"12345"),
-        version: -1,
-    };
-    assert_eq!(
-        bench.write(OpCode::SetData, &big),
-        Err(ErrorCode::QUOTA_EXCEEDED)
-    );
+    let refused = bench.create("/q/2", Persistent);
+    assert_eq!(refused, Err(ErrorCode::QUOTA_EXCEEDED));
+    let big = set("/q/1", b"12345", -1);
+    let refused = bench.write(OpCode::SetData, &big);
+    assert_eq!(refused, Err(ErrorCode::QUOTA_EXCEEDED));
     assert_eq!(bench.delete("/q/1"), Ok(()));
 }
 
@@ -402,15 +347,11 @@ fn bytes_that_make_no_request_get_no_number_unless_they_claim_to_be_a_multi() {
         child: vec![],
     };
     let last = bench.preparer.last_zxid();
-    assert_eq!(
-        bench.write(OpCode::SetAcl, &nonsense),
-        Err(ErrorCode::MARSHALLING_ERROR)
-    );
+    let refused = bench.write(OpCode::SetAcl, &nonsense);
+    assert_eq!(refused, Err(ErrorCode::MARSHALLING_ERROR));
     assert_eq!(bench.preparer.last_zxid(), last);
-    assert_eq!(
-        bench.write(OpCode::Multi, &nonsense),
-        Err(ErrorCode::MARSHALLING_ERROR)
-    );
+    let refused = bench.write(OpCode::Multi, &nonsense);
+    assert_eq!(refused, Err(ErrorCode::MARSHALLING_ERROR));
     assert_eq!(bench.preparer.last_zxid(), last.next().unwrap());
 }
 
@@ -430,10 +371,8 @@ fn a_server_that_stands_alone_has_no_members_to_change() {
     assert_eq!(bench.write(OpCode::Reconfig, &request), disabled);
     let mut nothing = Vec::new();
     let requester = Bench::requester(SESSION);
-    let prepared =
-        bench
-            .preparer
-            .prepare(&bench.tree, requester, OpCode::Reconfig, &[], &mut nothing);
+    let Bench { preparer, tree, .. } = &mut bench;
+    let prepared = preparer.prepare(tree, requester, OpCode::Reconfig, &[], &mut nothing);
     assert_eq!((prepared, nothing.len()), (None, 0), "it makes no request");
 }
 
@@ -450,32 +389,13 @@ fn what_followers_would_not_take_is_refused_and_leaves_nothing_pending() {
     let multi = |count| MultiRequest {
         ops: vec![MultiOp::Create(auth("/a/n")); count],
     };
-    let mut write = |op, request: &[u8]| {
-        let requester = Requester {
-            ids: &ids,
-            ..Bench::requester(SESSION)
-        };
-        let mut out = Vec::new();
-        let Bench { preparer, tree, .. } = &mut bench;
-        let zxid = preparer.prepare(tree, requester, op, request, &mut out);
-        assert_eq!(zxid, Some(Zxid(bench.records.len() as i64 + 1)));
-        assert!(record_body(&out).len() <= LONGEST);
-        bench.records.push(out);
-        match bench.last().txn {
-            Txn::Error(err) => Err(err),
-            _ => Ok(()),
-        }
-    };
     let refused = Err(ErrorCode::BAD_ARGUMENTS);
-    assert_eq!(write(OpCode::Multi, &multi(4).to_vec()), refused);
-    assert_eq!(write(OpCode::Multi, &multi(1000).to_vec()), refused);
-    assert_eq!(write(OpCode::Multi, &multi(3).to_vec()), Ok(()));
-    let long = SetDataRequest {
-        path: "/a",
-        data: Some(&[0; LONGEST]),
-        version: 0,
-    };
-    assert_eq!(write(OpCode::SetData, &long.to_vec()), refused);
+    for (count, outcome) in [(4, refused), (1000, refused), (3, Ok(()))] {
+        assert_eq!(bench.write_as(&ids, OpCode::Multi, &multi(count)), outcome);
+        assert_eq!(matches!(bench.last().txn, Txn::Error(_)), outcome.is_err());
+    }
+    let long = set("/a", &[0; LONGEST], 0);
+    assert_eq!(bench.write_as(&ids, OpCode::SetData, &long), refused);
     assert_eq!(bench.set("/a", 0), Ok(()));
     bench.apply();
     assert!(bench.tree.get("/a/n0000000002").is_some());
@@ -537,13 +457,12 @@ proptest! {
                 5 => bench.set(path, -1),
                 6 => bench.delete(path),
                 7 | 8 => {
-                    let delete = VersionRequest { path: other, version: -1 };
                     let ops = vec![
                         MultiOp::Create(create(path, CreateMode::Ephemeral.number())),
                         MultiOp::Create2(create(other, CreateMode::Persistent.number())),
-                        MultiOp::Delete(delete),
+                        MultiOp::Delete(at(other, -1)),
                     ];
-                    bench.write(OpCode::Multi, &MultiRequest { ops })
+                    bench.multi(ops)
                 }
                 _ => {
                     bench.internal(SESSION, ServerWrite::CloseSession);
@@ -556,10 +475,10 @@ proptest! {
             }
         }
         bench.apply();
-        let mut shown = Events::default();
+        let mut shown = Vec::new();
         for record in &bench.records {
             let entry = TxnEntry::from_slice(record_body(record)).unwrap();
-            let mut show = |event, path: &str| shown.0.push((event, path.to_owned()));
+            let mut show = |event, path: &str| shown.push((event, path.to_owned()));
             prop_assert!(changes(&entry.txn, &mut show));
         }
         prop_assert_eq!(shown, bench.told);

@@ -3,10 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 
-use quorate_proto::jute::Encode;
-use quorate_proto::{
-    CreateSessionTxn, CreateTxn, OpCode, SessionId, Txn, TxnEntry, TxnHeader, Zxid,
-};
+use quorate_proto::{CreateTxn, SessionId, Txn, Zxid};
 use quorate_testkit::{PATIENCE, until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -88,33 +85,8 @@ impl Bench {
     }
 }
 
-fn entry(counter: u32) -> Entry {
-    let (zxid, txn) = (Zxid::new(1, counter), CreateSessionTxn { timeout: 1 });
-    let header = TxnHeader {
-        session_id: SessionId(counter.into()),
-        cxid: 0,
-        zxid,
-        time: 1,
-        op: OpCode::CreateSession.number(),
-    };
-    logged(header, Txn::CreateSession(txn))
-}
-
-/// Returns what the log tells of a transaction.
-fn logged(header: TxnHeader, txn: Txn<'_>) -> Entry {
-    let (zxid, digest) = (header.zxid, None);
-    let entry = TxnEntry {
-        header,
-        txn,
-        digest,
-    };
-    let bytes = entry.to_vec().into();
-    Entry { zxid, bytes }
-}
-
 /// Applies the creation of a znode to a tree, and returns how the log tells of it.
 fn create(tree: &mut Tree, counter: u32, path: &str) -> Entry {
-    let zxid = Zxid::new(1, counter);
     let txn = Txn::Create(CreateTxn {
         path,
         data: None,
@@ -122,15 +94,9 @@ fn create(tree: &mut Tree, counter: u32, path: &str) -> Entry {
         ephemeral: false,
         parent_cversion: -1,
     });
-    let header = TxnHeader {
-        session_id: SessionId(1),
-        cxid: 0,
-        zxid,
-        time: 1,
-        op: OpCode::Create.number(),
-    };
-    tree.apply(&header, &txn, &mut ());
-    logged(header, txn)
+    let entry = Entry::logged(1, Zxid::new(1, counter), txn, None);
+    entry.apply_to(tree);
+    entry
 }
 
 #[tokio::test]
@@ -150,7 +116,7 @@ async fn nothing_is_committed_before_it_is_durable() {
 
 #[tokio::test]
 async fn a_truncation_takes_the_tree_back() {
-    let entries: Vec<Entry> = (1..=3).map(entry).collect();
+    let entries = [1, 2, 3].map(|n| Entry::opening(n.into(), Zxid::new(1, n), None));
     let bench = Bench::start(2, &entries).await;
     assert_eq!(bench.last_zxid(), Zxid::new(1, 3));
     let zxid = Zxid::new(1, 1);
@@ -162,8 +128,7 @@ async fn a_truncation_takes_the_tree_back() {
 #[tokio::test]
 async fn data_that_the_leader_has_lost_is_kept_before_it_is_replaced() {
     let mut tree = Tree::new();
-    let mut entries = vec![create(&mut tree, 1, "/kept")];
-    let bench = Bench::start(2, &entries).await;
+    let bench = Bench::start(2, &[create(&mut tree, 1, "/kept")]).await;
     let replaced = bench.service.config.data_dir.join("replaced");
     let install = async |tree: Tree| {
         let (zxid, link) = (tree.last_zxid(), Link(1));
@@ -171,7 +136,7 @@ async fn data_that_the_leader_has_lost_is_kept_before_it_is_replaced() {
         bench.quorum.io.disk.push(DiskWork::Install { link, tree });
         until("installed", async || bench.last_zxid() == zxid).await;
     };
-    entries.push(create(&mut tree, 2, "/more"));
+    create(&mut tree, 2, "/more");
     install(tree).await;
     assert!(!replaced.exists());
     let mut other = Tree::new();
@@ -195,15 +160,12 @@ async fn a_dump_waits_for_what_it_has_to_show() {
     let link = end(100, stream);
     let (learner, _) = listener.accept().await.unwrap();
     let learner = end(101, learner);
-    bench
-        .quorum
-        .member
-        .accepted(&bench.quorum, Arc::clone(&link));
+    let quorum = &bench.quorum;
+    quorum.member.accepted(quorum, Arc::clone(&link));
 
-    let epoch = bench.quorum.member.peer().epoch();
-    let zxid = Zxid::new(epoch, 1);
+    let zxid = Zxid::new(quorum.member.peer().epoch(), 1);
     assert!(bench.last_zxid() < zxid);
-    bench.quorum.dump(TreeOnItsWay::new(link, zxid));
+    quorum.dump(TreeOnItsWay::new(link, zxid));
     yield_now().await;
     bench.service.expire_session(SessionId(7));
 

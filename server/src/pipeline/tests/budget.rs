@@ -1,13 +1,8 @@
 //! Large requests and handshakes take turns, and keep nobody else waiting.
 
-use std::sync::atomic::Ordering::Relaxed;
+use quorate_proto::SessionId;
 
-use quorate_proto::jute::Encode;
-use quorate_proto::{ConnectRequest, ErrorCode, OpCode, SessionId, xid};
-use quorate_testkit::raw::{Nothing, RawClient, framed, read as unwatched, set as data_of};
-
-use super::hub::Ensemble;
-use super::{MOMENT, silent, until};
+use super::*;
 
 impl Ensemble {
     /// Waits until the first server has this many requests in work, and no more.
@@ -107,8 +102,7 @@ fn room_that_comes_too_late_is_given_back() {
 
 #[test]
 fn who_is_not_read_from_is_alive() {
-    let ensemble = Ensemble::with(1, |config| config.tick_time = MOMENT);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(1, |config| config.tick_time = MOMENT);
     let mut clients: Vec<RawClient> = (0..3).map(|_| ensemble.client(0)).collect();
     assert_eq!(clients[0].create("/n", b"", 0), ErrorCode::OK);
     ensemble.hold();
@@ -133,29 +127,20 @@ fn who_is_not_read_from_is_alive() {
 #[test]
 fn a_handshake_is_short() {
     let ensemble = Ensemble::led(1);
-    let mut client = RawClient::open(ensemble.address(0)).unwrap();
+    let mut client = ensemble.open(0);
     client.send(&1_000_000u32.to_be_bytes()).unwrap();
     assert_eq!(client.read_frame().unwrap(), None);
 }
 
 #[test]
 fn handshakes_take_turns() {
-    let ensemble = Ensemble::with(1, |config| config.max_client_cnxns = None);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(1, |config| config.max_client_cnxns = None);
     let mut calm = ensemble.client(0);
     ensemble.hold();
-    let hello = ConnectRequest {
-        protocol_version: 0,
-        last_zxid_seen: 0,
-        timeout: 10_000,
-        session_id: 0,
-        password: Some(&[0; 16]),
-        read_only: Some(false),
-    };
-    let hello = framed(&hello.to_vec());
+    let hello = hello(&Session::new(10_000), false);
     let connect = |_| {
-        let mut client = RawClient::open(ensemble.address(0)).unwrap();
-        client.send(&hello).unwrap();
+        let mut client = ensemble.open(0);
+        client.send_frame(&hello).unwrap();
         client
     };
     let mut clients: Vec<RawClient> = (0..100).map(connect).collect();

@@ -1,32 +1,15 @@
 //! How services end.
 
-use std::sync::Arc;
-
 use super::*;
-use crate::config::Config;
 use crate::error::ServerError;
 use crate::node::start_applier;
-use crate::pipeline::{Clock, Phase, QuorumHandle, Service};
-
-/// No way to other members.
-#[derive(Debug)]
-struct Nowhere;
-
-impl QuorumHandle for Nowhere {
-    fn proposals(&self) {}
-}
-
-fn service() -> Arc<Service> {
-    let config = Config::temporary().unwrap();
-    let (clock, quorum) = (Clock::system(), Arc::new(Nowhere));
-    Service::new(config, Tree::new(), clock, quorum, None)
-}
+use crate::pipeline::Phase;
 
 /// The threads of a service end each other: whichever is faster, what was the cause stays it.
 #[test]
 fn why_a_service_ends_is_not_lost() {
     for _ in 0..100 {
-        let service = service();
+        let service = lone_service();
         let applier = start_applier(&service).unwrap();
         service.stopped(Some(ServerError::Panicked));
         applier.join().unwrap();
@@ -38,7 +21,7 @@ fn why_a_service_ends_is_not_lost() {
 /// The thread that cuts the log or installs a tree waits for the applier, and would never end.
 #[test]
 fn nobody_waits_for_an_applier_that_has_ended() {
-    let service = service();
+    let service = lone_service();
     let applier = start_applier(&service).unwrap();
     service.stopped(None);
     applier.join().unwrap();

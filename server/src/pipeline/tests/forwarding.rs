@@ -56,11 +56,8 @@ impl Asker {
 /// Two clients have asked a follower; what one of them wants is in the hands of whoever sends it,
 /// what the other wants is queued behind that.
 fn about_to_send(ensemble: &Ensemble) -> [Asker; 2] {
-    let mut askers = [
-        Asker::new(ensemble, "/taken"),
-        Asker::new(ensemble, "/queued"),
-    ];
-    ensemble.forget_proposed();
+    let mut askers = ["/taken", "/queued"].map(|path| Asker::new(ensemble, path));
+    ensemble.settle();
     ensemble.stall(FOLLOWER);
     askers[0].ask();
     until("about to send", || ensemble.is_stalled(FOLLOWER));
@@ -83,7 +80,7 @@ fn a_hand_over_loses_doubles_and_reorders_nothing_that_is_being_sent() {
         for asker in &mut askers {
             asker.is_answered();
         }
-        ensemble.forget_proposed();
+        ensemble.settle();
         for server in 0..3 {
             assert!(askers.iter().all(|asker| asker.is_done(&ensemble, server)));
         }
@@ -96,9 +93,7 @@ fn nothing_that_is_being_sent_to_a_lost_leader_is_done_by_the_next() {
         let ensemble = Ensemble::led(3);
         let mut syncer = ensemble.client(FOLLOWER);
         let mut askers = about_to_send(&ensemble);
-        let mut both = request(1, OpCode::Sync, &PathRecord { path: "/" });
-        both.extend(request(2, OpCode::Exists, &unwatched("/none")));
-        syncer.send(&both).unwrap();
+        sync_and_look(&mut syncer, "/none");
         for leader in successors {
             ensemble.depose(false);
             ensemble.elect(*leader);
@@ -110,8 +105,7 @@ fn nothing_that_is_being_sent_to_a_lost_leader_is_done_by_the_next() {
         for asker in &mut askers {
             assert_eq!(asker.client.message(), Message::Closed);
             assert!(!asker.is_done(&ensemble, FOLLOWER));
-            let address = ensemble.address(FOLLOWER);
-            asker.client = RawClient::resume(address, asker.client.session());
+            asker.client = ensemble.resume(FOLLOWER, asker.client.session());
             asker.ask();
             asker.is_answered();
         }
@@ -127,22 +121,31 @@ fn about_to_leave(ensemble: &Ensemble) -> RawClient {
     client
 }
 
+/// A client whose write waits at a follower that stands still.
+fn leave_a_write_behind(ensemble: &Ensemble) -> RawClient {
+    let mut left = about_to_leave(ensemble);
+    ensemble.stall(FOLLOWER);
+    left.post(LEFT_BEHIND, OpCode::Create, &znode("/left-behind", b"", 0));
+    until("about to send", || ensemble.is_stalled(FOLLOWER));
+    left
+}
+
 /// The client goes on at another server: there it writes, also as its second request, and sees what
 /// was not done until then.
 fn moves_on(ensemble: &Ensemble, left: &RawClient) -> RawClient {
-    let mut client = RawClient::resume(ensemble.address(2), left.session());
+    let mut client = ensemble.resume(2, left.session());
     assert_eq!(client.session().id, left.session().id);
     assert!(client.exists("/n"));
     assert_eq!(client.set("/n", b"elsewhere"), ErrorCode::OK);
     assert!(!client.exists("/left-behind"));
-    ensemble.forget_proposed();
+    ensemble.settle();
     client
 }
 
 /// Whoever leads next, it does not do what the client has left behind at the follower.
 fn stays_undone(ensemble: &Ensemble, left: &mut RawClient) {
     assert_eq!(left.message(), Message::Closed);
-    let mut client = RawClient::resume(ensemble.address(0), left.session());
+    let mut client = ensemble.resume(0, left.session());
     assert_eq!(client.create("/after", b"", 0), ErrorCode::OK);
     assert!(!client.exists("/left-behind"));
 }
@@ -151,10 +154,7 @@ fn stays_undone(ensemble: &Ensemble, left: &mut RawClient) {
 fn what_a_client_has_left_behind_at_a_follower_is_not_asked_of_the_next_leader() {
     for successors in SUCCESSORS {
         let ensemble = Ensemble::led(3);
-        let mut left = about_to_leave(&ensemble);
-        ensemble.stall(FOLLOWER);
-        left.post(LEFT_BEHIND, OpCode::Create, &znode("/left-behind", b"", 0));
-        until("about to send", || ensemble.is_stalled(FOLLOWER));
+        let mut left = leave_a_write_behind(&ensemble);
         let _moved = moves_on(&ensemble, &left);
         for leader in successors {
             ensemble.hand_over();
@@ -165,30 +165,20 @@ fn what_a_client_has_left_behind_at_a_follower_is_not_asked_of_the_next_leader()
     }
 }
 
-/// A client whose write waits at a follower that stands still, and the same client at another one.
-fn leave_a_write_behind(ensemble: &Ensemble) -> (RawClient, RawClient) {
-    let mut left = about_to_leave(ensemble);
-    ensemble.stall(FOLLOWER);
-    left.post(LEFT_BEHIND, OpCode::Create, &znode("/left-behind", b"", 0));
-    until("about to send", || ensemble.is_stalled(FOLLOWER));
-    let moved = RawClient::resume(ensemble.address(2), left.session());
-    (left, moved)
-}
-
 /// What a client sees at its new server, it can rely on: nothing of the past changes that later.
 #[test]
 fn what_was_left_behind_is_fenced_off_once_the_client_is_elsewhere() {
     for writes in [true, false] {
         let ensemble = Ensemble::led(3);
-        let (mut left, mut moved) = leave_a_write_behind(&ensemble);
+        let mut left = leave_a_write_behind(&ensemble);
+        let mut moved = ensemble.resume(2, left.session());
         if writes {
-            let err = moved.ask(OpCode::Multi, &MultiHeader::END);
-            assert_eq!(err, ErrorCode::OK);
+            assert_eq!(moved.ask(OpCode::Multi, &MultiHeader::END), ErrorCode::OK);
         } else {
             moved.sync();
             assert!(!moved.exists("/left-behind"));
         }
-        ensemble.forget_proposed();
+        ensemble.settle();
         ensemble.hand_over();
         ensemble.elect(0);
         ensemble.go_on(FOLLOWER);
@@ -200,7 +190,8 @@ fn what_was_left_behind_is_fenced_off_once_the_client_is_elsewhere() {
 #[test]
 fn the_next_leader_fences_off_what_its_own_clients_have_left_behind() {
     let ensemble = Ensemble::led(3);
-    let (mut left, mut moved) = leave_a_write_behind(&ensemble);
+    let mut left = leave_a_write_behind(&ensemble);
+    let mut moved = ensemble.resume(2, left.session());
     ensemble.stall(2);
     moved.post(LEFT_BEHIND, OpCode::Multi, &MultiHeader::END);
     until("about to send", || ensemble.is_stalled(2));
@@ -208,8 +199,7 @@ fn the_next_leader_fences_off_what_its_own_clients_have_left_behind() {
     ensemble.elect(2);
     ensemble.go_on(FOLLOWER);
     ensemble.go_on(2);
-    let done = (LEFT_BEHIND, ErrorCode::OK);
-    assert_eq!(moved.message().outcome(), done);
+    assert_eq!(moved.message().outcome(), (LEFT_BEHIND, ErrorCode::OK));
     assert_eq!(left.message(), Message::Closed);
     assert!(!moved.exists("/left-behind"));
 }
@@ -236,7 +226,7 @@ fn a_client_that_has_come_back_stays_connected_under_the_next_leader() {
     let ensemble = Ensemble::led(3);
     let first = about_to_leave(&ensemble);
     let second = moves_on(&ensemble, &first);
-    let mut back = RawClient::resume(ensemble.address(FOLLOWER), second.session());
+    let mut back = ensemble.resume(FOLLOWER, second.session());
     assert_eq!(back.create("/back", b"", 0), ErrorCode::OK);
     ensemble.hand_over();
     ensemble.elect(2);

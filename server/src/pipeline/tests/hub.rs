@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use quorate_proto::jute::Decode;
 use quorate_proto::{Txn, TxnEntry, Zxid};
-use quorate_testkit::raw::RawClient;
+use quorate_testkit::raw::{RawClient, Session};
 use tokio::runtime::Runtime;
 use tokio::task::block_in_place;
 
@@ -100,15 +100,22 @@ impl QuorumHandle for Wire {
     }
 }
 
+/// What the driver lets a test see.
+#[derive(Default)]
+struct Progress {
+    term: AtomicUsize,
+    held: AtomicUsize,
+    committed: Mutex<Vec<Entry>>,
+}
+
+#[derive(Default)]
 struct Driver {
     services: Vec<Arc<Service>>,
-    term: Arc<AtomicUsize>,
+    progress: Arc<Progress>,
     leader: Option<usize>,
     epoch: u32,
     holding: bool,
     held: Vec<Entry>,
-    held_count: Arc<AtomicUsize>,
-    committed: Arc<Mutex<Vec<Entry>>>,
     syncs: Vec<Option<Link>>,
 }
 
@@ -119,7 +126,7 @@ impl Driver {
                 Event::Packet(link, packet) => {
                     let (term, at, _) = ends(link);
                     // The links of a term end with it.
-                    if term == self.term.load(SeqCst)
+                    if term == self.progress.term.load(SeqCst)
                         && let Some(service) = self.services.get(at)
                     {
                         let from = if self.leader == Some(at) {
@@ -167,12 +174,15 @@ impl Driver {
 
     fn commit(&mut self) {
         if self.holding {
-            self.held_count.store(self.held.len(), SeqCst);
+            self.progress.held.store(self.held.len(), SeqCst);
             return;
         }
         let entries = std::mem::take(&mut self.held);
-        self.committed.lock().extend(entries.iter().cloned());
-        self.held_count.store(0, SeqCst);
+        self.progress
+            .committed
+            .lock()
+            .extend(entries.iter().cloned());
+        self.progress.held.store(0, SeqCst);
         if !entries.is_empty() {
             for service in &self.services {
                 service.apply(entries.clone());
@@ -200,7 +210,7 @@ impl Driver {
             let from = Speaker::Leader(link(term, learner, leader));
             self.services[learner].deliver(vec![(from, Packet::Sync)]);
         }
-        self.held_count.store(0, SeqCst);
+        self.progress.held.store(0, SeqCst);
     }
 
     fn depose(&mut self, committed: bool, kindly: bool) {
@@ -210,7 +220,7 @@ impl Driver {
             self.services[leader].resign();
             self.propose(leader);
         }
-        self.term.fetch_add(1, SeqCst);
+        self.progress.term.fetch_add(1, SeqCst);
         for service in &self.services {
             if kindly {
                 service.await_successor();
@@ -221,7 +231,7 @@ impl Driver {
         self.syncs.clear();
         if !committed {
             self.held.clear();
-            self.held_count.store(0, SeqCst);
+            self.progress.held.store(0, SeqCst);
         }
     }
 
@@ -231,7 +241,7 @@ impl Driver {
         self.holding = false;
         self.commit();
         self.services[leader].lead(self.epoch);
-        let term = self.term.load(SeqCst);
+        let term = self.progress.term.load(SeqCst);
         for learner in (0..self.services.len()).filter(|learner| *learner != leader) {
             let (down, up) = (link(term, leader, learner), link(term, learner, leader));
             self.services[leader].learner_joined(down, ServerId(learner as i64 + 1), false);
@@ -246,9 +256,7 @@ pub(super) struct Ensemble {
     pub(super) services: Vec<Arc<Service>>,
     addresses: Vec<SocketAddr>,
     events: Sender<Event>,
-    term: Arc<AtomicUsize>,
-    held: Arc<AtomicUsize>,
-    committed: Arc<Mutex<Vec<Entry>>>,
+    progress: Arc<Progress>,
     stalls: Vec<Arc<Stall>>,
 }
 
@@ -259,7 +267,12 @@ impl Ensemble {
 
     /// `servers` of them, led by the first.
     pub(super) fn led(servers: usize) -> Self {
-        let ensemble = Self::start(servers);
+        Self::led_with(servers, |_| {})
+    }
+
+    /// The same, with settings that differ from the defaults.
+    pub(super) fn led_with(servers: usize, change: impl Fn(&mut Config)) -> Self {
+        let ensemble = Self::with(servers, change);
         ensemble.elect(0);
         ensemble
     }
@@ -269,16 +282,13 @@ impl Ensemble {
         let runtime = Runtime::new().unwrap();
         let entered = runtime.enter();
         let (events, todo) = mpsc::channel();
-        let term = Arc::new(AtomicUsize::new(0));
         let (mut services, mut addresses, mut stalls) = (Vec::new(), Vec::new(), Vec::new());
         for me in 0..servers {
             let mut config = Config::temporary().unwrap();
             config.tick_time = Duration::from_millis(500);
             config.four_letter_words = FourLetterWords::from_list("*");
-            config.ensemble = Some(config::Ensemble::new(
-                ServerId(me as i64 + 1),
-                Members::default(),
-            ));
+            let id = ServerId(me as i64 + 1);
+            config.ensemble = Some(config::Ensemble::new(id, Members::default()));
             change(&mut config);
             let stall = Arc::<Stall>::default();
             stalls.push(Arc::clone(&stall));
@@ -294,18 +304,11 @@ impl Ensemble {
             clients.open(ClientPort::Usual, listener, address).unwrap();
             services.push(service);
         }
-        let held = Arc::new(AtomicUsize::new(0));
-        let committed = Arc::<Mutex<Vec<Entry>>>::default();
+        let progress = Arc::<Progress>::default();
         let driver = Driver {
             services: services.clone(),
-            term: Arc::clone(&term),
-            leader: None,
-            epoch: 0,
-            holding: false,
-            held: Vec::new(),
-            held_count: Arc::clone(&held),
-            committed: Arc::clone(&committed),
-            syncs: Vec::new(),
+            progress: Arc::clone(&progress),
+            ..Driver::default()
         };
         std::thread::spawn(move || driver.run(&todo));
         drop(entered);
@@ -314,20 +317,23 @@ impl Ensemble {
             services,
             addresses,
             events,
-            term,
-            held,
-            committed,
+            progress,
             stalls,
         }
     }
 
-    /// What the members do by themselves, until it is dropped.
-    pub(super) fn background(&self) -> Vec<BackgroundTasks> {
-        let _entered = self.runtime.enter();
-        self.services
-            .iter()
-            .map(BackgroundTasks::of_sessions)
-            .collect()
+    /// `servers` of them, led by the first, and what they do by themselves until that is dropped.
+    pub(super) fn with_chores(
+        servers: usize,
+        change: impl Fn(&mut Config),
+    ) -> (Self, Vec<BackgroundTasks>) {
+        let ensemble = Self::with(servers, change);
+        let entered = ensemble.runtime.enter();
+        let chores = ensemble.services.iter().map(BackgroundTasks::of_sessions);
+        let chores = chores.collect();
+        drop(entered);
+        ensemble.elect(0);
+        (ensemble, chores)
     }
 
     pub(super) fn address(&self, server: usize) -> SocketAddr {
@@ -339,12 +345,32 @@ impl Ensemble {
         RawClient::connect(self.addresses[server], 10_000)
     }
 
+    /// Opens a connection, and says nothing yet.
+    pub(super) fn open(&self, server: usize) -> RawClient {
+        RawClient::open(self.addresses[server]).unwrap()
+    }
+
+    pub(super) fn resume(&self, server: usize, session: &Session) -> RawClient {
+        RawClient::resume(self.addresses[server], session)
+    }
+
+    /// Is whoever comes with this session told that it has expired?
+    pub(super) fn has_expired(&self, server: usize, session: &Session) -> bool {
+        *self.resume(server, session).session() == Session::new(0)
+    }
+
+    /// Is a new client that has seen this zxid left without an answer?
+    pub(super) fn sends_away(&self, server: usize, seen: i64) -> bool {
+        let answer = self.open(server).handshake(&Session::new(5000), seen);
+        answer.is_none()
+    }
+
     fn tell(&self, event: Event) {
         assert!(self.events.send(event).is_ok(), "the driver has panicked");
     }
 
     /// Waits until everything that was told the driver is done.
-    pub(super) fn forget_proposed(&self) {
+    pub(super) fn settle(&self) {
         let (done, heard) = mpsc::channel();
         self.tell(Event::Settle(done));
         heard.recv().unwrap();
@@ -362,19 +388,16 @@ impl Ensemble {
 
     /// Ends the epoch: what is not committed yet will be, or never will.
     pub(super) fn depose(&self, committed: bool) {
-        let kindly = false;
-        self.tell(Event::Depose { committed, kindly });
-        self.pauses();
+        self.end_roles(committed, false);
     }
 
     /// Ends the epoch in order: what is not proposed by now waits for the next leader.
     pub(super) fn hand_over(&self) {
-        let (committed, kindly) = (true, true);
-        self.tell(Event::Depose { committed, kindly });
-        self.pauses();
+        self.end_roles(true, true);
     }
 
-    fn pauses(&self) {
+    fn end_roles(&self, committed: bool, kindly: bool) {
+        self.tell(Event::Depose { committed, kindly });
         let serves = |service: &Arc<Service>| !matches!(service.mode(), Mode::Paused(_));
         until("all pause", || !self.services.iter().any(serves));
     }
@@ -391,12 +414,12 @@ impl Ensemble {
 
     /// How many proposals are held back.
     pub(super) fn held(&self) -> usize {
-        self.held.load(SeqCst)
+        self.progress.held.load(SeqCst)
     }
 
     /// All transactions, as members log them.
     pub(super) fn committed(&self) -> Vec<Entry> {
-        self.committed.lock().clone()
+        self.progress.committed.lock().clone()
     }
 
     /// Holds up whoever sends something for a member, from the next one on. Only on a runtime with
@@ -417,13 +440,13 @@ impl Ensemble {
 
     /// Sends a packet as if the leader had.
     pub(super) fn deliver_down(&self, leader: usize, learner: usize, packet: Packet) {
-        let link = link(self.term.load(SeqCst), learner, leader);
+        let link = link(self.progress.term.load(SeqCst), learner, leader);
         self.services[learner].deliver(vec![(Speaker::Leader(link), packet)]);
     }
 
     /// Sends a packet as if a learner had.
     pub(super) fn deliver_up(&self, learner: usize, leader: usize, packet: Packet) {
-        let link = link(self.term.load(SeqCst), leader, learner);
+        let link = link(self.progress.term.load(SeqCst), leader, learner);
         self.services[leader].deliver(vec![(Speaker::Learner(link), packet)]);
     }
 
@@ -431,9 +454,12 @@ impl Ensemble {
         self.services[server].tree().last_zxid()
     }
 
-    pub(super) fn digest(&self, server: usize) -> (Zxid, u64) {
-        let tree = self.services[server].tree();
-        (tree.last_zxid(), tree.digest().digest)
+    #[track_caller]
+    pub(super) fn assert_same_trees(&self) {
+        let digest = |tree: &Tree| (tree.last_zxid(), tree.digest());
+        let services = self.services.iter();
+        let digests: Vec<_> = services.map(|service| digest(&service.tree())).collect();
+        assert_eq!(digests, vec![digests[0]; digests.len()]);
     }
 }
 

@@ -8,7 +8,6 @@ mod hub;
 mod older_members;
 mod reconfig;
 mod roles;
-
 mod sessions;
 
 use std::io::ErrorKind;
@@ -17,16 +16,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_proto::{ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid};
+use parking_lot::Mutex;
+use quorate_proto::jute::Encode;
+use quorate_proto::{
+    ConnectRequest, ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid,
+};
 use quorate_testkit::PATIENCE;
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, znode,
 };
 
+use crate::config::Config;
 use crate::operators::words;
 use crate::pipeline::exchange::Exchange;
-use crate::pipeline::{ClientPort, Service};
+use crate::pipeline::{ClientPort, Clock, QuorumHandle, Service};
 use crate::tree::Tree;
+use crate::zab::{Link, Packet};
 use hub::Ensemble;
 
 /// How long is waited for what is not to happen.
@@ -49,6 +54,37 @@ impl Service {
     }
 }
 
+/// What a member sends to others, which are not there.
+#[derive(Debug, Default)]
+struct Sent(Mutex<Vec<Packet>>);
+
+impl QuorumHandle for Sent {
+    fn send(&self, _: Link, packets: &[Packet]) {
+        self.0.lock().extend_from_slice(packets);
+    }
+
+    fn proposals(&self) {}
+}
+
+/// A service without a role, an applier or a port.
+fn lone_service() -> Arc<Service> {
+    let (config, sent) = (Config::temporary().unwrap(), Arc::<Sent>::default());
+    Service::new(config, Tree::new(), Clock::system(), sent, None)
+}
+
+/// The handshake of a client that has seen nothing.
+fn hello(session: &Session, read_only: bool) -> Vec<u8> {
+    let request = ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout: session.timeout,
+        session_id: session.id,
+        password: Some(&session.password),
+        read_only: Some(read_only),
+    };
+    request.to_vec()
+}
+
 /// Waits until `reached`.
 fn until(what: &str, mut reached: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
@@ -66,6 +102,13 @@ fn silent(client: &mut RawClient) {
     client.set_patience(PATIENCE);
 }
 
+/// Sends a `sync` as request 1 and, in the same piece, asks as request 2 whether a znode exists.
+fn sync_and_look(client: &mut RawClient, path: &str) {
+    let mut both = request(1, OpCode::Sync, &PathRecord { path: "/" });
+    both.extend(request(2, OpCode::Exists, &unwatched(path)));
+    client.send(&both).unwrap();
+}
+
 #[test]
 fn every_server_answers_writes_and_shows_them() {
     let ensemble = Ensemble::led(3);
@@ -74,19 +117,14 @@ fn every_server_answers_writes_and_shows_them() {
         let path = format!("/by{server}");
         assert_eq!(client.create(&path, b"x", 0), ErrorCode::OK);
         assert!(client.exists(&path));
-        let err = client.ask(OpCode::Create, &znode(&path, b"", 0));
-        assert_eq!(err, ErrorCode::NODE_EXISTS);
+        assert_eq!(client.create(&path, b"", 0), ErrorCode::NODE_EXISTS);
         assert_eq!(client.set("/nowhere", b""), ErrorCode::NO_NODE);
         client.post(77, OpCode::CloseSession, &Nothing);
         assert_eq!(client.message().outcome(), (77, ErrorCode::OK));
         assert_eq!(client.message(), Message::Closed);
     }
-    ensemble.forget_proposed();
-    let digests: Vec<_> = (0..3).map(|server| ensemble.digest(server)).collect();
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    ensemble.settle();
+    ensemble.assert_same_trees();
 }
 
 #[test]
@@ -142,19 +180,12 @@ fn who_leaves_most_unread_goes_if_it_is_too_much_for_all() {
     let mut greedy = ensemble.client(0);
     // The system's buffers take some of them.
     for xid in 1..100 {
-        let read = request(xid, OpCode::GetData, &unwatched("/large"));
-        greedy.send(&read).unwrap();
+        greedy.post(xid, OpCode::GetData, &unwatched("/large"));
     }
-    let backlog = || {
-        service
-            .connections
-            .all()
-            .iter()
-            .map(|one| one.backlog())
-            .sum::<usize>()
-    };
+    let connections = || service.connections.all();
+    let has_backlog = || connections().iter().any(|one| one.backlog() > 0);
     let counted = || service.stats.unread.load(Relaxed);
-    until("something is unread", || backlog() > 0 && counted() > 0);
+    until("something is unread", || has_backlog() && counted() > 0);
     service.connections.shed_unread(usize::MAX);
     assert_eq!(service.connections.len(), 2);
     service.connections.shed_unread(0);
@@ -183,29 +214,23 @@ fn each_port_has_limits_of_its_own() {
     let service = &ensemble.services[0];
     let open = |port, host| Exchange::on(port, service, ([10, 0, 0, host], 1).into(), words::read);
     let is_served = |exchange: &Exchange| !exchange.connection().is_for_words;
-    let clients = [ClientPort::Usual, ClientPort::Secure]
-        .map(|port| [1, 1, 2, 3].map(|host| open(port, host)));
-    let served = clients
-        .each_ref()
-        .map(|on_port| on_port.each_ref().map(is_served));
-    assert_eq!(served, [[true, false, true, false]; 2]);
+    let ports = [ClientPort::Usual, ClientPort::Secure];
+    for clients in &ports.map(|port| [1, 1, 2, 3].map(|host| open(port, host))) {
+        let served = clients.each_ref().map(is_served);
+        assert_eq!(served, [true, false, true, false]);
+    }
 }
 
 #[test]
 fn a_sync_waits_for_what_was_proposed_before_it() {
     let ensemble = Ensemble::led(3);
     let mut writer = ensemble.client(2);
-    let mut readers = Vec::new();
-    for server in [0, 1] {
-        readers.push(ensemble.client(server));
-    }
+    let mut readers = [0, 1].map(|server| ensemble.client(server));
     ensemble.hold();
     writer.post(1, OpCode::Create, &znode("/n", b"", 0));
     until("proposed", || ensemble.held() > 0);
     for reader in &mut readers {
-        let mut both = request(1, OpCode::Sync, &PathRecord { path: "/" });
-        both.extend(request(2, OpCode::Exists, &unwatched("/n")));
-        reader.send(&both).unwrap();
+        sync_and_look(reader, "/n");
         silent(reader);
     }
     ensemble.release();
@@ -219,7 +244,7 @@ fn a_sync_waits_for_what_was_proposed_before_it() {
 fn a_learner_forwards_nothing_that_makes_no_sense() {
     let ensemble = Ensemble::led(2);
     let mut client = ensemble.client(1);
-    ensemble.forget_proposed();
+    ensemble.settle();
     let before = ensemble.last_zxid(0);
     let path = PathRecord { path: "/n" };
     for op in [
@@ -233,8 +258,7 @@ fn a_learner_forwards_nothing_that_makes_no_sense() {
     }
     let err = client.ask(OpCode::Sync, &Nothing);
     assert_eq!(err, ErrorCode::MARSHALLING_ERROR);
-    let err = client.ask(OpCode::Create, &znode("/n", b"", 99));
-    assert_eq!(err, ErrorCode::BAD_ARGUMENTS);
+    assert_eq!(client.create("/n", b"", 99), ErrorCode::BAD_ARGUMENTS);
     assert_eq!(ensemble.last_zxid(0), before, "no transaction was made");
     client.post(9, OpCode::Check, &path);
     assert_eq!(client.message().outcome(), (9, ErrorCode::UNIMPLEMENTED));
@@ -246,8 +270,8 @@ fn mntr_tells_how_long_things_take() {
     let ensemble = Ensemble::led(2);
     let mut client = ensemble.client(0);
     assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
-    ensemble.forget_proposed();
-    for server in [0, 1] {
+    ensemble.settle();
+    for (server, updates, elections, syncs) in [(0, "2", "1", Some("0")), (1, "0", "0", None)] {
         let metrics = words::answer("mntr", &[], &ensemble.services[server]).unwrap();
         let metric = |key: &str| {
             let mut lines = metrics.lines().filter_map(|line| line.split_once('\t'));
@@ -255,14 +279,9 @@ fn mntr_tells_how_long_things_take() {
         };
         // The session and the znode.
         assert_eq!(metric("zk_cnt_propagation_latency"), Some("2"));
-        let leads = server == 0;
-        assert_eq!(
-            metric("zk_cnt_updatelatency"),
-            Some(if leads { "2" } else { "0" })
-        );
-        assert_eq!(metric("zk_pending_syncs"), leads.then_some("0"));
-        let unavailable = metric("zk_cnt_leader_unavailable_time");
-        assert_eq!(unavailable, Some(if leads { "1" } else { "0" }));
+        assert_eq!(metric("zk_cnt_updatelatency"), Some(updates));
+        assert_eq!(metric("zk_pending_syncs"), syncs);
+        assert_eq!(metric("zk_cnt_leader_unavailable_time"), Some(elections));
     }
 }
 

@@ -3,12 +3,12 @@
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
     Acl, Create2Response, CreateMode, CreateResponse, CreateTxn, MultiOp, MultiRequest,
-    MultiResponse, MultiResult, Perms, SessionId, Txn, TxnEntry, TxnHeader, Zxid,
+    MultiResponse, MultiResult, Perms, SessionId, Txn, TxnEntry, Zxid,
 };
 use quorate_testkit::raw::mortal;
 
 use super::*;
-use crate::zab::{Packet, Request, ServerId};
+use crate::zab::{Entry, Packet, Request, ServerId};
 
 /// The types of all transactions that create znodes, those within others included.
 fn types_of_creates(ensemble: &Ensemble) -> Vec<OpCode> {
@@ -77,15 +77,14 @@ fn what_learners_of_apaches_ask_for_keeps_its_type_where_all_members_know_it() {
     ] {
         ensemble.deliver_up(1, 0, Packet::Request(request));
     }
-    ensemble.forget_proposed();
+    ensemble.settle();
     let types = types_of_creates(&ensemble);
     assert_eq!(types, [OpCode::Create2, OpCode::Create]);
 }
 
 #[test]
 fn what_a_member_of_version_3_4_could_not_read_is_refused_while_it_is_there() {
-    let ensemble = Ensemble::with(3, |config| config.extended_types_enabled = true);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(3, |config| config.extended_types_enabled = true);
     let old = ServerId(3);
     let container = CreateMode::Container.number();
     let ttl = CreateMode::PersistentWithTtl.number();
@@ -95,15 +94,11 @@ fn what_a_member_of_version_3_4_could_not_read_is_refused_while_it_is_there() {
             ensemble.services[server].note_version(old, is_3_4);
             let mut client = ensemble.client(server);
             let path = |kind: &str| format!("/{kind}-{server}");
-            assert_eq!(
-                client.ask(OpCode::Create2, &znode(&path("plain"), b"", 0)),
-                ErrorCode::OK
-            );
-            assert_eq!(client.delete(&path("plain")), ErrorCode::OK);
-            outcomes.push(client.ask(
-                OpCode::CreateContainer,
-                &znode(&path("container"), b"", container),
-            ));
+            let (plain, holder) = (path("plain"), path("container"));
+            let err = client.ask(OpCode::Create2, &znode(&plain, b"", 0));
+            assert_eq!(err, ErrorCode::OK);
+            assert_eq!(client.delete(&plain), ErrorCode::OK);
+            outcomes.push(client.ask(OpCode::CreateContainer, &znode(&holder, b"", container)));
             outcomes.push(client.ask(OpCode::CreateTtl, &mortal(&path("ttl"), b"", ttl, 1000)));
             let (multi_container, multi_plain) = (path("multi-container"), path("multi-plain"));
             let ops = vec![
@@ -130,22 +125,9 @@ fn creates_of_the_other_type_are_still_read_within_a_multi() {
             parent_cversion: 1,
         })
     };
-    let header = TxnHeader {
-        session_id: SessionId(1),
-        cxid: 1,
-        zxid: Zxid(1),
-        time: 1,
-        op: OpCode::Multi.number(),
-    };
-    let logged = TxnEntry {
-        header,
-        txn: Txn::Multi(vec![create("/a"), create("/a/b")]),
-        digest: None,
-    };
-    let logged = logged.to_vec();
-    let read = TxnEntry::from_slice(&logged).unwrap();
+    let multi = Txn::Multi(vec![create("/a"), create("/a/b")]);
     let mut tree = Tree::new();
-    tree.apply(&read.header, &read.txn, &mut ());
+    Entry::logged(1, Zxid(1), multi, None).apply_to(&mut tree);
     for path in ["/a", "/a/b"] {
         assert_eq!(tree.get(path).unwrap().data(), Some(&b"data"[..]));
     }

@@ -20,14 +20,17 @@ fn with_members(config: &mut Config) {
     config.skip_acl = true;
 }
 
-fn change(client: &mut RawClient, joining: &str, config_id: i64) -> (ErrorCode, String, i64) {
-    let request = ReconfigRequest {
+fn to_join(joining: &str, config_id: i64) -> ReconfigRequest<'_> {
+    ReconfigRequest {
         joining: Some(joining),
         leaving: None,
         new_members: None,
         config_id,
-    };
-    let (header, body) = client.call(OpCode::Reconfig, &request);
+    }
+}
+
+fn change(client: &mut RawClient, joining: &str, config_id: i64) -> (ErrorCode, String, i64) {
+    let (header, body) = client.call(OpCode::Reconfig, &to_join(joining, config_id));
     if header.err != ErrorCode::OK {
         return (header.err, String::new(), 0);
     }
@@ -40,22 +43,17 @@ fn change(client: &mut RawClient, joining: &str, config_id: i64) -> (ErrorCode, 
 }
 
 fn shown(client: &mut RawClient) -> String {
-    let config = unwatched("/zookeeper/config");
-    let (header, body) = client.call(OpCode::GetData, &config);
-    assert_eq!(header.err, ErrorCode::OK);
-    let data: &[u8] = Reader::new(&body).read().unwrap();
-    String::from_utf8(data.to_vec()).unwrap()
+    let (err, data) = client.get("/zookeeper/config");
+    assert_eq!(err, ErrorCode::OK);
+    String::from_utf8(data).unwrap()
 }
 
 #[test]
 fn members_change_by_a_request_to_any_server() {
-    let ensemble = Ensemble::with(3, with_members);
-    ensemble.elect(0);
-    let mut others = Vec::new();
-    for server in 0..3 {
-        let mut client = ensemble.client(server);
-        assert!(shown(&mut client).ends_with("\nversion=0"));
-        others.push(client);
+    let ensemble = Ensemble::led_with(3, with_members);
+    let mut others = [0, 1, 2].map(|server| ensemble.client(server));
+    for other in &mut others {
+        assert!(shown(other).ends_with("\nversion=0"));
     }
     let mut version = 0;
     for server in 0..3 {
@@ -68,22 +66,20 @@ fn members_change_by_a_request_to_any_server() {
         assert!(text.contains(&format!("server.2=b{server}:")), "{text}");
         assert!(text.ends_with(&format!("version={zxid:x}")), "{text}");
         version = zxid;
-        ensemble.forget_proposed();
+        ensemble.settle();
         for other in &mut others {
             assert_eq!(shown(other), text);
         }
-        let digests = [0, 1, 2].map(|server| ensemble.digest(server));
-        assert!(digests.iter().all(|digest| *digest == digests[0]));
+        ensemble.assert_same_trees();
     }
 }
 
 #[test]
 fn a_mistake_in_a_change_is_told_before_who_may_make_it() {
-    let ensemble = Ensemble::with(3, |config| {
+    let ensemble = Ensemble::led_with(3, |config| {
         with_members(config);
         config.skip_acl = false;
     });
-    ensemble.elect(0);
     let mut stranger = ensemble.client(0);
     for (joining, config_id, refusal) in [
         ("server.2=b:1:2;4", 99, ErrorCode::BAD_VERSION),
@@ -97,21 +93,12 @@ fn a_mistake_in_a_change_is_told_before_who_may_make_it() {
 
 #[test]
 fn one_change_has_to_end_before_the_next() {
-    let ensemble = Ensemble::with(3, with_members);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(3, with_members);
     let mut clients = [0, 1].map(|server| ensemble.client(server));
     ensemble.hold();
-    let request_of = |joining| ReconfigRequest {
-        joining: Some(joining),
-        leaving: None,
-        new_members: None,
-        config_id: -1,
-    };
-    let first = request_of("server.3=x:1:2;3");
-    clients[0].post(1, OpCode::Reconfig, &first);
+    clients[0].post(1, OpCode::Reconfig, &to_join("server.3=x:1:2;3", -1));
     until("proposed", || ensemble.held() > 0);
-    let second = request_of("server.3=y:1:2;3");
-    clients[1].post(1, OpCode::Reconfig, &second);
+    clients[1].post(1, OpCode::Reconfig, &to_join("server.3=y:1:2;3", -1));
     until("proposed", || ensemble.held() > 1);
     ensemble.release();
     assert_eq!(clients[0].message().outcome(), (1, ErrorCode::OK));

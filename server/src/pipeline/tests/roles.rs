@@ -1,30 +1,23 @@
 //! Changes of leader, as the clients of a member see them.
 
 use bytes::Bytes;
-use quorate_proto::jute::Encode;
-use quorate_proto::{CreateSessionTxn, SessionId, Txn, TxnDigest, TxnEntry, TxnHeader, Zxid};
+use quorate_proto::Zxid;
 use tokio::time::timeout;
 
 use super::*;
 use crate::pipeline::Mode;
 use crate::pipeline::request_queue::QueueRole;
-use crate::tree::Tree;
 use crate::zab::{Entry, Features, Link};
 
 #[test]
 fn only_writes_of_unknown_outcome_cost_a_connection() {
     for (server, committed) in [(0, true), (0, false), (1, true), (1, false)] {
         let ensemble = Ensemble::led(3);
-        let address = ensemble.address(server);
-        let mut idle = RawClient::connect(address, 10_000);
-        let mut writer = RawClient::connect(address, 10_000);
-        let mut syncer = RawClient::connect(address, 10_000);
+        let [mut idle, mut writer, mut syncer] = [server; 3].map(|server| ensemble.client(server));
         ensemble.hold();
         writer.post(1, OpCode::Create, &znode("/n", b"", 0));
         until("proposed", || ensemble.held() > 0);
-        let mut both = request(1, OpCode::Sync, &PathRecord { path: "/" });
-        both.extend(request(2, OpCode::Exists, &unwatched("/n")));
-        syncer.send(&both).unwrap();
+        sync_and_look(&mut syncer, "/n");
         silent(&mut syncer);
         ensemble.depose(committed);
         assert_eq!(writer.message(), Message::Closed);
@@ -41,13 +34,9 @@ fn only_writes_of_unknown_outcome_cost_a_connection() {
             ErrorCode::NO_NODE
         };
         assert_eq!(syncer.message().outcome(), (2, expected));
-        ensemble.forget_proposed();
-        let back = RawClient::resume(ensemble.address(1), writer.session());
-        assert_eq!(
-            back.session().id,
-            writer.session().id,
-            "its session lives on"
-        );
+        ensemble.settle();
+        let back = ensemble.resume(1, writer.session());
+        assert_eq!(back.session().id, writer.session().id, "it lives on");
     }
 }
 
@@ -73,7 +62,7 @@ fn a_hand_over_costs_nobody_anything() {
             }
         }
     }
-    ensemble.forget_proposed();
+    ensemble.settle();
     let children = ensemble.services[0].tree().len() - Tree::new().len();
     assert_eq!(children, written);
 }
@@ -99,22 +88,19 @@ fn a_client_that_comes_between_leaders_waits_for_the_next() {
 #[test]
 fn a_server_that_is_cut_off_for_long_sends_clients_away() {
     let ensemble = Ensemble::start(3);
-    let mut client = RawClient::open(ensemble.address(0)).unwrap();
-    assert_eq!(client.handshake(&Session::new(5000), 0), None);
+    assert!(ensemble.sends_away(0, 0));
 }
 
 #[test]
 fn a_server_that_is_cut_off_for_long_sends_those_away_that_it_has() {
-    let ensemble = Ensemble::with(3, |config| {
+    let (ensemble, _chores) = Ensemble::with_chores(3, |config| {
         config.sessionless_cnxn_timeout = 2 * PATIENCE;
     });
-    let _chores = ensemble.background();
-    ensemble.elect(0);
     let mut idle = ensemble.client(1);
     // The leader never hears that this one wants to go on with its session here.
     let elsewhere = ensemble.client(2);
     ensemble.stall(1);
-    let mut resuming = RawClient::open(ensemble.address(1)).unwrap();
+    let mut resuming = ensemble.open(1);
     let answer = thread::spawn(move || resuming.handshake(elsewhere.session(), 0));
     until("about to ask", || ensemble.is_stalled(1));
     // One role may end behind the other, without a leader that serves in between.
@@ -148,10 +134,8 @@ fn only_a_leader_resigns_and_only_once() {
 
 #[test]
 fn a_leader_that_does_not_serve_sends_clients_away() {
-    let ensemble = Ensemble::with(3, |config| config.leader_serves = false);
-    ensemble.elect(0);
-    let mut client = RawClient::open(ensemble.address(0)).unwrap();
-    assert_eq!(client.handshake(&Session::new(5000), 0), None);
+    let ensemble = Ensemble::led_with(3, |config| config.leader_serves = false);
+    assert!(ensemble.sends_away(0, 0));
     let mut client = ensemble.client(1);
     assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
     ensemble.depose(true);
@@ -162,27 +146,21 @@ fn a_leader_that_does_not_serve_sends_clients_away() {
 #[test]
 fn a_client_that_has_seen_more_is_sent_away() {
     let ensemble = Ensemble::led(2);
-    let mut client = RawClient::open(ensemble.address(1)).unwrap();
     // What a leader of another make says before its first transaction.
-    let seen = client.handshake(&Session::new(5000), 1 << 32);
-    assert!(seen.is_some());
-    let mut client = RawClient::open(ensemble.address(1)).unwrap();
-    let seen = client.handshake(&Session::new(5000), (1 << 32) + 1000);
-    assert_eq!(seen, None);
+    assert!(!ensemble.sends_away(1, 1 << 32));
+    assert!(ensemble.sends_away(1, (1 << 32) + 1000));
 }
 
 #[test]
 fn a_server_that_is_far_behind_disconnects_who_watches() {
     const WRITES: i32 = 3000;
-    let ensemble = Ensemble::with(2, |config| config.global_outstanding_limit = 10_000);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(2, |config| config.global_outstanding_limit = 10_000);
     let mut watcher = ensemble.client(1);
     let watch = WatchRequest { path: "/", kind: 1 };
-    let err = watcher.ask(OpCode::AddWatch, &watch);
-    assert_eq!(err, ErrorCode::OK);
+    assert_eq!(watcher.ask(OpCode::AddWatch, &watch), ErrorCode::OK);
     let mut idle = ensemble.client(1);
     let mut writer = ensemble.client(0);
-    ensemble.forget_proposed();
+    ensemble.settle();
 
     ensemble.hold();
     let paths: Vec<String> = (0..WRITES).map(|n| format!("/n{n}")).collect();
@@ -209,10 +187,8 @@ fn a_server_that_is_far_behind_disconnects_who_watches() {
     }
     assert!(heard.len() > 0, "it was told of all");
     ensemble.elect(1);
-    assert!(
-        idle.exists(&paths[WRITES as usize - 1]),
-        "who watches nothing stays"
-    );
+    let last = paths.last().unwrap();
+    assert!(idle.exists(last), "who watches nothing stays");
 }
 
 #[test]
@@ -226,12 +202,8 @@ fn whoever_brings_more_waits_for_a_tree_that_is_far_behind() {
     assert!(room_within(PATIENCE));
     let held = service.hold_applier();
     // Transactions that the tree has already, and which share their bytes.
-    let bytes = Bytes::from(vec![0; 1 << 20]);
-    let entry = Entry {
-        zxid: Zxid(0),
-        bytes,
-    };
-    service.apply(vec![entry; 65]);
+    let (zxid, bytes) = (Zxid(0), Bytes::from(vec![0; 1 << 20]));
+    service.apply(vec![Entry { zxid, bytes }; 65]);
     service.apply_queue.wake();
     assert!(!room_within(MOMENT));
     drop(held);
@@ -243,24 +215,7 @@ fn a_tree_that_changed_while_it_was_sent_is_not_compared_before_it_has_caught_up
     let ensemble = Ensemble::start(1);
     let service = &ensemble.services[0];
     let mismatches_after = |zxid| {
-        let zxid = Zxid(zxid);
-        let header = TxnHeader {
-            session_id: SessionId(1),
-            cxid: 0,
-            zxid,
-            time: 0,
-            op: OpCode::CreateSession.number(),
-        };
-        let txn = Txn::CreateSession(CreateSessionTxn { timeout: 6000 });
-        let (version, digest) = (2, 1);
-        let digest = Some(TxnDigest { version, digest });
-        let entry = TxnEntry {
-            header,
-            txn,
-            digest,
-        };
-        let bytes = entry.to_vec().into();
-        service.apply(vec![Entry { zxid, bytes }]);
+        service.apply(vec![Entry::opening(1, Zxid(zxid), Some(1))]);
         service.apply_queue.catch_up();
         service.metrics.digest_mismatches_count.get()
     };

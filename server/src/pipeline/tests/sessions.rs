@@ -1,28 +1,27 @@
 //! Sessions that are known to a whole ensemble (spec: quorum protocol, section 8).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_proto::jute::Encode;
-use quorate_proto::{
-    ConnectRequest, CreateMode, CreateSessionTxn, SessionId, Txn, TxnHeader, Zxid,
-};
+use quorate_proto::{CreateMode, SessionId, Zxid};
 use quorate_testkit::process::word;
 
 use super::*;
 use crate::config::{self, Config, FourLetterWords};
 use crate::node::start_applier;
 use crate::pipeline::sessions::expire;
-use crate::pipeline::{Clock, Mode, QuorumHandle, Service};
-use crate::zab::{Features, Link, Packet, Request, ServerId, Speaker};
+use crate::pipeline::{Clock, Mode};
+use crate::zab::{Entry, Features, Link, Packet, Request, ServerId, Speaker};
+
+fn create_ephemeral(client: &mut RawClient, path: &str) -> ErrorCode {
+    client.create(path, b"", CreateMode::Ephemeral.number())
+}
 
 #[test]
 fn a_session_moves_between_servers_and_writes_at_one_of_them() {
     let ensemble = Ensemble::led(3);
     let mut last = ensemble.client(1);
     for (n, server) in [2, 0, 1, 0, 2].into_iter().enumerate() {
-        let mut next = RawClient::resume(ensemble.address(server), last.session());
+        let mut next = ensemble.resume(server, last.session());
         assert_eq!(next.session().id, last.session().id);
         let path = format!("/left{n}");
         let _ = last.send(&request(5, OpCode::Create, &znode(&path, b"", 0)));
@@ -42,14 +41,13 @@ fn a_session_that_nobody_has_is_not_resumed_anywhere() {
             password: crate::session::password(SessionId(0x0100_0000_1234_0000)).to_vec(),
             timeout: 5000,
         };
-        let mut client = RawClient::resume(ensemble.address(server), &stranger);
+        let mut client = ensemble.resume(server, &stranger);
         assert_eq!(*client.session(), Session::new(0));
         assert_eq!(client.message(), Message::Closed);
         let mut holder = ensemble.client(server);
         let mut forged = holder.session().clone();
         forged.password = vec![7; 16];
-        let thief = RawClient::resume(ensemble.address(server), &forged);
-        assert_eq!(*thief.session(), Session::new(0));
+        assert!(ensemble.has_expired(server, &forged));
         assert_eq!(holder.message(), Message::Closed);
     }
 }
@@ -67,13 +65,10 @@ fn ping(zxid: Zxid, sessions: Bytes) -> Packet {
 
 #[test]
 fn the_leader_expires_sessions_and_hears_of_those_elsewhere() {
-    let ensemble = Ensemble::start(3);
-    let _chores = ensemble.background();
-    ensemble.elect(0);
+    let (ensemble, _chores) = Ensemble::with_chores(3, |_| {});
     let mut alive = RawClient::connect(ensemble.address(1), 1000);
     let mut dead = RawClient::connect(ensemble.address(1), 1000);
-    let ephemeral = znode("/mine", b"", CreateMode::Ephemeral.number());
-    assert_eq!(dead.ask(OpCode::Create, &ephemeral), ErrorCode::OK);
+    assert_eq!(create_ephemeral(&mut dead, "/mine"), ErrorCode::OK);
     for _ in 0..20 {
         alive.post(xid::PING, OpCode::Ping, &Nothing);
         assert_eq!(alive.message().outcome(), (xid::PING, ErrorCode::OK));
@@ -82,15 +77,12 @@ fn the_leader_expires_sessions_and_hears_of_those_elsewhere() {
     }
     assert_eq!(dead.message(), Message::Closed);
     assert!(!alive.exists("/mine"));
-    let late = RawClient::resume(ensemble.address(2), dead.session());
-    assert_eq!(*late.session(), Session::new(0));
+    assert!(ensemble.has_expired(2, dead.session()));
 }
 
 #[test]
 fn a_sync_at_a_learner_keeps_its_session_alive_without_any_report() {
-    let ensemble = Ensemble::start(3);
-    let _chores = ensemble.background();
-    ensemble.elect(0);
+    let (ensemble, _chores) = Ensemble::with_chores(3, |_| {});
     let mut silent = RawClient::connect(ensemble.address(1), 1000);
     let mut holder = RawClient::connect(ensemble.address(1), 1000);
     silent.set_patience(Duration::from_millis(100));
@@ -103,37 +95,27 @@ fn a_sync_at_a_learner_keeps_its_session_alive_without_any_report() {
 
 #[test]
 fn sessions_outlive_their_leader() {
-    let ensemble = Ensemble::start(3);
-    let _chores = ensemble.background();
-    ensemble.elect(0);
-    let mut clients = Vec::new();
-    for n in 0..12 {
-        clients.push(RawClient::connect(ensemble.address(n % 3), 3000));
-    }
+    let (ensemble, _chores) = Ensemble::with_chores(3, |_| {});
+    let connect = |n: usize| RawClient::connect(ensemble.address(n % 3), 3000);
+    let mut clients: Vec<_> = (0..12).map(connect).collect();
     // Nobody has a leader for longer than a session lasts.
     ensemble.depose(true);
     thread::sleep(Duration::from_millis(4000));
     ensemble.elect(1);
     for (n, client) in clients.iter_mut().enumerate() {
         assert_eq!(client.message(), Message::Closed);
-        let mut back = RawClient::resume(ensemble.address(n % 3), client.session());
+        let mut back = ensemble.resume(n % 3, client.session());
         assert_eq!(back.session().id, client.session().id);
         back.sync();
     }
-    let (sessions, known) = (clients.len(), |server: usize| {
-        ensemble.services[server].tree().sessions().len()
-    });
-    assert_eq!(
-        (known(0), known(1), known(2)),
-        (sessions, sessions, sessions)
-    );
+    for service in &ensemble.services {
+        assert_eq!(service.tree().sessions().len(), clients.len());
+    }
 }
 
 #[test]
 fn time_in_which_the_server_stood_still_does_not_count() {
-    let config = Config::temporary().unwrap();
-    let sent = Arc::<Sent>::default();
-    let service = Service::new(config, Tree::new(), Clock::system(), sent, None);
+    let service = lone_service();
     service.lead(0);
     service.apply_queue.catch_up();
     let (global, local) = (SessionId(7), SessionId(8));
@@ -150,36 +132,14 @@ fn time_in_which_the_server_stood_still_does_not_count() {
     assert!(service.sessions.get(global).is_none() && service.sessions.get(local).is_none());
 }
 
-/// What a member sends to its leader.
-#[derive(Debug, Default)]
-struct Sent(Mutex<Vec<Packet>>);
-
-impl QuorumHandle for Sent {
-    fn send(&self, _: Link, packets: &[Packet]) {
-        self.0.lock().extend_from_slice(packets);
-    }
-
-    fn proposals(&self) {}
-}
-
 /// Else no session would ever expire while a member starts again and again.
 #[test]
 fn a_member_that_starts_has_heard_from_no_session() {
     let mut config = Config::temporary().unwrap();
-    config.ensemble = Some(config::Ensemble::new(
-        ServerId(1),
-        config::Members::default(),
-    ));
-    let header = TxnHeader {
-        session_id: SessionId(7),
-        cxid: 0,
-        zxid: Zxid(1),
-        time: 1,
-        op: OpCode::CreateSession.number(),
-    };
-    let open = Txn::CreateSession(CreateSessionTxn { timeout: 6000 });
+    let members = config::Members::default();
+    config.ensemble = Some(config::Ensemble::new(ServerId(1), members));
     let mut tree = Tree::new();
-    tree.apply(&header, &open, &mut ());
+    Entry::opening(7, Zxid(1), None).apply_to(&mut tree);
     assert_eq!(tree.sessions().len(), 1);
 
     let sent = Arc::<Sent>::default();
@@ -226,10 +186,11 @@ fn a_leader_answers_in_bulk_which_sessions_there_are() {
 fn a_leader_survives_whatever_learners_send() {
     let ensemble = Ensemble::led(2);
     let mut client = ensemble.client(1);
+    let (leader, session) = (&ensemble.services[0], SessionId(client.session().id));
     let junk = Bytes::from_static(&[0xff; 37]);
     for op in -12..120 {
         let request = Request {
-            session: SessionId(client.session().id),
+            session,
             cxid: -5,
             op,
             body: junk.clone(),
@@ -252,37 +213,30 @@ fn a_leader_survives_whatever_learners_send() {
         // From a leader whom this one followed.
         ensemble.deliver_down(1, 0, packet);
     }
-    let is_tracked = || {
-        let tracker = ensemble.services[0].sessions.global();
-        tracker.get(SessionId(client.session().id)).is_some()
-    };
-    assert!(is_tracked(), "the leader has forgotten a session");
+    let tracked = leader.sessions.global().get(session).is_some();
+    assert!(tracked, "the leader has forgotten a session");
     assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
     client.sync();
 }
 
 #[test]
 fn a_local_session_costs_no_transaction_and_stays_where_it_is() {
-    let ensemble = Ensemble::with(3, |config| config.local_sessions_enabled = true);
-    ensemble.elect(0);
+    let ensemble = Ensemble::led_with(3, |config| config.local_sessions_enabled = true);
     let before = ensemble.last_zxid(0);
     for server in 0..2 {
         let mut client = ensemble.client(server);
         let path = format!("/of{server}");
         assert_eq!(client.create(&path, b"", 0), ErrorCode::OK);
-        let ephemeral = znode("/mine", b"", CreateMode::Ephemeral.number());
-        let err = client.ask(OpCode::Create, &ephemeral);
+        let err = create_ephemeral(&mut client, "/mine");
         assert_eq!(err, ErrorCode::EPHEMERAL_ON_LOCAL_SESSION);
-        let elsewhere = RawClient::resume(ensemble.address(2), client.session());
-        assert_eq!(*elsewhere.session(), Session::new(0));
-        let mut back = RawClient::resume(ensemble.address(server), client.session());
+        assert!(ensemble.has_expired(2, client.session()));
+        let mut back = ensemble.resume(server, client.session());
         assert_eq!(client.message(), Message::Closed);
         assert!(back.exists(&path));
         back.post(9, OpCode::CloseSession, &Nothing);
         assert_eq!(back.message().outcome(), (9, ErrorCode::OK));
         assert_eq!(back.message(), Message::Closed);
-        let late = RawClient::resume(ensemble.address(server), client.session());
-        assert_eq!(*late.session(), Session::new(0));
+        assert!(ensemble.has_expired(server, client.session()));
     }
     assert_eq!(ensemble.last_zxid(0).0 - before.0, (1 << 32) + 2);
     assert_eq!(ensemble.services[0].tree().sessions().len(), 0);
@@ -290,95 +244,70 @@ fn a_local_session_costs_no_transaction_and_stays_where_it_is() {
 
 #[test]
 fn a_local_session_becomes_known_to_all_with_its_first_ephemeral() {
-    let ensemble = Ensemble::with(3, |config| {
+    let ensemble = Ensemble::led_with(3, |config| {
         config.local_sessions_enabled = true;
         config.local_sessions_upgrading_enabled = true;
     });
-    ensemble.elect(0);
     for server in 0..2 {
         let mut client = ensemble.client(server);
         let path = format!("/of{server}");
-        let ephemeral = znode(&path, b"", CreateMode::Ephemeral.number());
-        let err = client.ask(OpCode::Create, &ephemeral);
-        assert_eq!(err, ErrorCode::OK);
-        ensemble.forget_proposed();
+        assert_eq!(create_ephemeral(&mut client, &path), ErrorCode::OK);
+        ensemble.settle();
+        let session = SessionId(client.session().id);
         for service in &ensemble.services {
-            assert!(
-                service
-                    .tree()
-                    .session_timeout(SessionId(client.session().id))
-                    .is_some()
-            );
+            assert!(service.tree().session_timeout(session).is_some());
         }
-        let mut moved = RawClient::resume(ensemble.address(2), client.session());
+        let mut moved = ensemble.resume(2, client.session());
         assert!(moved.exists(&path));
         moved.post(9, OpCode::CloseSession, &Nothing);
         assert_eq!(moved.message().outcome(), (9, ErrorCode::OK));
-        ensemble.forget_proposed();
+        ensemble.settle();
         assert!(ensemble.services[server].tree().get(&path).is_none());
     }
 }
 
 #[test]
 fn local_sessions_expire_where_they_are_but_not_between_leaders() {
-    let ensemble = Ensemble::with(2, |config| config.local_sessions_enabled = true);
-    let _chores = ensemble.background();
-    ensemble.elect(0);
+    let (ensemble, _chores) =
+        Ensemble::with_chores(2, |config| config.local_sessions_enabled = true);
     let mut client = RawClient::connect(ensemble.address(1), 1000);
     ensemble.depose(true);
     thread::sleep(Duration::from_millis(2000));
     ensemble.elect(0);
     assert_eq!(client.message(), Message::Closed);
-    client = RawClient::resume(ensemble.address(1), client.session());
+    client = ensemble.resume(1, client.session());
     client.sync();
     assert_eq!(client.message(), Message::Closed);
-    let late = RawClient::resume(ensemble.address(1), client.session());
-    assert_eq!(*late.session(), Session::new(0));
+    assert!(ensemble.has_expired(1, client.session()));
 }
 
 #[test]
 fn a_server_that_is_cut_off_can_be_read() {
-    let ensemble = Ensemble::with(2, |config| {
+    let (ensemble, _chores) = Ensemble::with_chores(2, |config| {
         config.read_only_mode_enabled = true;
         // Clients ask the others whether they write, and need no permission for it.
         config.four_letter_words = FourLetterWords::from_list("");
     });
-    let says = |answer: &str| {
-        until(answer, || {
-            word(ensemble.address(1), "isro").unwrap() == answer
-        });
-    };
-    let _chores = ensemble.background();
-    ensemble.elect(0);
+    let isro = || word(ensemble.address(1), "isro").unwrap();
     let mut client = ensemble.client(1);
     assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
-    ensemble.forget_proposed();
+    ensemble.settle();
     ensemble.depose(true);
-    let mut strict = RawClient::open(ensemble.address(1)).unwrap();
-    assert_eq!(strict.handshake(&Session::new(5000), 0), None);
+    assert!(ensemble.sends_away(1, 0));
     let read_only = |session: &Session| {
-        let mut client = RawClient::open(ensemble.address(1)).unwrap();
-        let request = ConnectRequest {
-            protocol_version: 0,
-            last_zxid_seen: 0,
-            timeout: session.timeout,
-            session_id: session.id,
-            password: Some(&session.password),
-            read_only: Some(true),
-        };
-        client.send_frame(&request.to_vec()).unwrap();
+        let mut client = ensemble.open(1);
+        client.send_frame(&hello(session, true)).unwrap();
         let answer = client.read_frame().unwrap();
         answer.map(|_| client)
     };
     let mut reader = read_only(&Session::new(5000)).unwrap();
-    says("ro");
+    until("ro", || isro() == "ro");
     assert!(reader.exists("/n"));
     assert_eq!(reader.create("/m", b"", 0), ErrorCode::NOT_READ_ONLY);
     let root = PathRecord { path: "/" };
-    let err = reader.ask(OpCode::Sync, &root);
-    assert_eq!(err, ErrorCode::NOT_READ_ONLY);
+    assert_eq!(reader.ask(OpCode::Sync, &root), ErrorCode::NOT_READ_ONLY);
     assert!(read_only(client.session()).is_none(), "known elsewhere");
     ensemble.elect(1);
-    says("rw");
+    until("rw", || isro() == "rw");
     assert_eq!(reader.message(), Message::Closed);
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quorate_proto::Zxid;
 
 use super::*;
-use crate::zab::tests::cluster::settings;
+use crate::zab::tests::cluster::{settings, vote};
 
 const WAIT: Millis = 200;
 
@@ -14,10 +14,9 @@ fn membership(text: &str) -> Membership {
 
 /// Returns a configuration with voters 1 to `count` and these observers.
 fn ensemble(count: i64, observers: &[i64]) -> Membership {
-    let voters = (1..=count).map(|sid| format!("server.{sid}=h{sid}:1:2:participant\n"));
-    let observers = observers
-        .iter()
-        .map(|sid| format!("server.{sid}=h{sid}:1:2:observer\n"));
+    let line = |sid: i64, role| format!("server.{sid}=h{sid}:1:2:{role}\n");
+    let voters = (1..=count).map(|sid| line(sid, "participant"));
+    let observers = observers.iter().map(|sid| line(*sid, "observer"));
     membership(&voters.chain(observers).collect::<String>())
 }
 
@@ -32,10 +31,8 @@ fn having(last_zxid: i64, current_epoch: u32) -> Candidacy {
 
 /// Returns the configuration with another version.
 fn versioned(version: i64, config: Membership) -> Membership {
-    Membership {
-        version: Zxid(version),
-        ..config
-    }
+    let version = Zxid(version);
+    Membership { version, ..config }
 }
 
 /// The elections of several members, and the network between them.
@@ -63,6 +60,23 @@ impl Net {
         net
     }
 
+    /// Creates these members, and starts them without a history.
+    fn started(config: &Membership, sids: impl IntoIterator<Item = i64> + Clone) -> Net {
+        let mut net = Net::of(config, sids.clone());
+        net.start_new(sids);
+        net
+    }
+
+    /// Starts three voters with these histories, and delivers their votes.
+    fn settled(candidacies: [Candidacy; 3]) -> Net {
+        let mut net = Net::of(&ensemble(3, &[]), 1..=3);
+        for (sid, candidacy) in (1..).zip(candidacies) {
+            net.start(sid, candidacy);
+        }
+        net.settle();
+        net
+    }
+
     fn add(&mut self, sid: i64, config: &Membership) {
         let settings = Settings {
             reconfig: true,
@@ -70,6 +84,14 @@ impl Net {
         };
         let election = Election::new(&settings, config.clone(), None);
         self.members.insert(sid, election);
+    }
+
+    /// Lets members know of a change that is not committed.
+    fn propose(&mut self, sids: impl IntoIterator<Item = i64>, old: &Membership, new: &Membership) {
+        for sid in sids {
+            self.member(sid)
+                .set_membership(old.clone(), Some(new.clone()));
+        }
     }
 
     fn member(&mut self, sid: i64) -> &mut Election {
@@ -123,8 +145,12 @@ impl Net {
     fn give(&mut self, to: i64, from: i64, notification: &Notification) {
         // Over the wire, so that what is decided is decided by what is sent.
         let notification = Notification::decode(notification.encode()).unwrap();
+        self.give_as_it_is(to, from, &notification);
+    }
+
+    fn give_as_it_is(&mut self, to: i64, from: i64, notification: &Notification) {
         self.step(to, |member, now, out| {
-            member.receive(now, ServerId(from), &notification, out)
+            member.receive(now, ServerId(from), notification, out)
         });
     }
 
@@ -193,20 +219,6 @@ impl Net {
     }
 }
 
-fn vote(state: Role, leader: i64, zxid: i64, round: i64, epoch: i64) -> Notification {
-    Notification {
-        state,
-        leader: ServerId(leader),
-        zxid: Zxid(zxid),
-        round,
-        epoch,
-        format: 2,
-        config: Bytes::new(),
-        proposed: Bytes::new(),
-        features: Features::ALL,
-    }
-}
-
 fn all(sids: impl IntoIterator<Item = i64>, leader: i64) -> Vec<(i64, Option<i64>)> {
     sids.into_iter().map(|sid| (sid, Some(leader))).collect()
 }
@@ -231,8 +243,7 @@ fn a_member_offers_no_history_that_it_has_lost() {
 /// The same of one whose disk was replaced, once everybody has voted.
 #[test]
 fn a_member_without_data_does_not_offer_what_it_had() {
-    let mut net = Net::of(&ensemble(3, &[]), [3]);
-    net.start_new([3]);
+    let mut net = Net::started(&ensemble(3, &[]), [3]);
     for from in [1, 2] {
         net.give(3, from, &vote(Role::Looking, 3, 102, 1, 1));
     }
@@ -244,8 +255,7 @@ fn a_member_without_data_does_not_offer_what_it_had() {
 
 #[test]
 fn a_voter_alone_leads_at_once() {
-    let mut net = Net::of(&ensemble(1, &[]), [1]);
-    net.start_new([1]);
+    let net = Net::started(&ensemble(1, &[]), [1]);
     assert_eq!(net.leaders(), all([1], 1));
     assert_eq!(net.role(1), Role::Leading);
     assert_eq!(net.members[&1].deadline(), None);
@@ -253,16 +263,10 @@ fn a_voter_alone_leads_at_once() {
 
 #[test]
 fn three_that_agree_do_not_wait() {
-    let mut net = Net::of(&ensemble(3, &[]), 1..=3);
-    for sid in 1..=3 {
-        net.start(sid, having(7, 1));
-    }
-    net.settle();
+    let net = Net::settled([having(7, 1); 3]);
     assert_eq!(net.leaders(), all(1..=3, 3));
-    assert_eq!(
-        (net.role(1), net.role(2), net.role(3)),
-        (Role::Following, Role::Following, Role::Leading)
-    );
+    let roles = [1, 2, 3].map(|sid| net.role(sid));
+    assert_eq!(roles, [Role::Following, Role::Following, Role::Leading]);
 }
 
 #[test]
@@ -288,12 +292,7 @@ fn the_newest_epoch_then_the_longest_log_then_the_largest_id_wins() {
         ([having(9, 1), having(8, 1), having(8, 1)], 1),
         ([having(9, 1), having(9, 1), having(8, 1)], 2),
     ] {
-        let mut net = Net::of(&ensemble(3, &[]), 1..=3);
-        for (sid, candidacy) in (1..).zip(candidacy) {
-            net.start(sid, candidacy);
-        }
-        net.settle();
-        assert_eq!(net.leaders(), all(1..=3, winner));
+        assert_eq!(Net::settled(candidacy).leaders(), all(1..=3, winner));
     }
 }
 
@@ -301,7 +300,6 @@ fn the_newest_epoch_then_the_longest_log_then_the_largest_id_wins() {
 fn a_quorum_waits_for_a_voter_that_may_be_there() {
     let mut net = Net::of(&ensemble(3, &[]), 1..=2);
     net.start_new([1, 2]);
-    net.queue.retain(|(_, to, _)| *to != 3);
     while let Some((from, to, notification)) = net.queue.pop_front() {
         if to != 3 {
             net.give(to, from, &notification);
@@ -321,16 +319,14 @@ fn a_quorum_waits_for_a_voter_that_may_be_there() {
 
 #[test]
 fn a_voter_found_gone_is_not_waited_for() {
-    let mut net = Net::of(&ensemble(3, &[]), [2]);
-    net.start_new([2]);
+    let mut net = Net::started(&ensemble(3, &[]), [2]);
     net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
     assert_eq!(net.leader(2), None);
     net.report(2, 3, false);
     assert_eq!(net.leader(2), Some(2));
 
     // It may be back where that was found out long ago.
-    let mut net = Net::of(&ensemble(3, &[]), [2]);
-    net.start_new([2]);
+    let mut net = Net::started(&ensemble(3, &[]), [2]);
     net.report(2, 3, false);
     net.now = WAIT;
     net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
@@ -352,8 +348,7 @@ fn a_leader_that_has_fallen_silent_is_not_waited_for() {
 
 #[test]
 fn whether_others_than_voters_can_be_reached_does_not_matter() {
-    let mut net = Net::of(&ensemble(3, &[4]), [2]);
-    net.start_new([2]);
+    let mut net = Net::started(&ensemble(3, &[4]), [2]);
     net.queue.clear();
     for sid in [4, 9] {
         net.report(2, sid, true);
@@ -365,9 +360,7 @@ fn whether_others_than_voters_can_be_reached_does_not_matter() {
 
 #[test]
 fn a_leader_lost_is_replaced_at_once() {
-    let mut net = Net::of(&ensemble(3, &[]), 1..=3);
-    net.start_new(1..=3);
-    net.settle();
+    let mut net = Net::settled([having(0, 0); 3]);
     net.members.remove(&3);
     // One notices first, and asks the other while that still follows.
     net.start(2, having(Zxid::new(1, 4).0, 1));
@@ -388,11 +381,10 @@ fn a_later_round_wins_and_an_earlier_one_is_told() {
         net.settle();
     }
     assert_eq!(net.leaders(), all(1..=3, 3));
-    assert!(net.decided.values().all(|decision| *decision
-        == Decision::Elected {
-            leader: ServerId(3),
-            round: 7
-        }));
+    let (leader, round) = (ServerId(3), 7);
+    for decision in net.decided.values() {
+        assert_eq!(*decision, Decision::Elected { leader, round });
+    }
 }
 
 #[test]
@@ -416,14 +408,9 @@ fn a_newcomer_joins_an_ensemble_that_has_a_leader() {
 #[test]
 fn one_follower_or_a_leader_that_does_not_say_so_is_not_enough() {
     let config = ensemble(5, &[]);
-    let mut net = Net::of(&config, [1]);
-    net.start_new([1]);
-    for (from, state) in [
-        (2, Role::Following),
-        (3, Role::Following),
-        (4, Role::Following),
-    ] {
-        net.give(1, from, &vote(state, 5, 9, 3, 1));
+    let mut net = Net::started(&config, [1]);
+    for from in 2..=4 {
+        net.give(1, from, &vote(Role::Following, 5, 9, 3, 1));
     }
     assert_eq!(net.leader(1), None, "5 itself has not said that it leads");
     net.give(1, 5, &vote(Role::Observing, 5, 9, 3, 1));
@@ -431,8 +418,7 @@ fn one_follower_or_a_leader_that_does_not_say_so_is_not_enough() {
     net.give(1, 5, &vote(Role::Leading, 5, 9, 3, 1));
     assert_eq!(net.leader(1), Some(5));
 
-    let mut net = Net::of(&config, [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&config, [1]);
     net.give(1, 5, &vote(Role::Leading, 5, 9, 3, 1));
     net.give(1, 4, &vote(Role::Following, 5, 9, 3, 1));
     net.give(1, 3, &vote(Role::Following, 5, 9, 3, 0));
@@ -443,8 +429,7 @@ fn one_follower_or_a_leader_that_does_not_say_so_is_not_enough() {
 
 #[test]
 fn within_a_round_followers_count_beside_those_who_search() {
-    let mut net = Net::of(&ensemble(5, &[]), [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&ensemble(5, &[]), [1]);
     net.give(1, 2, &vote(Role::Looking, 5, 9, 1, 0));
     net.give(1, 3, &vote(Role::Following, 5, 9, 1, 0));
     assert_eq!(net.leader(1), None);
@@ -478,29 +463,22 @@ fn votes_of_old_formats_count() {
 
     let mut net = Net::of(&ensemble(3, &[]), [1, 2]);
     net.start(2, having(Zxid::new(3, 9).0, 3));
-    net.step(2, |member, now, out| {
-        member.receive(now, ServerId(1), &of_28, out)
-    });
-    net.step(2, |member, now, out| {
-        member.receive(now, ServerId(3), &of_40, out)
-    });
+    net.give_as_it_is(2, 1, &of_28);
+    net.give_as_it_is(2, 3, &of_40);
     assert_eq!(net.leader(2), Some(2));
 
     // Beside a vote of an old format only the leaders are compared.
     net.start_new([1]);
     let mut following = vote(Role::Following, 3, 9, 5, 1);
     following.format = 0;
-    net.step(1, |member, now, out| {
-        member.receive(now, ServerId(2), &following, out)
-    });
+    net.give_as_it_is(1, 2, &following);
     net.give(1, 3, &vote(Role::Leading, 3, 9, 5, 2));
     assert_eq!(net.leader(1), Some(3));
 }
 
 #[test]
 fn votes_sent_again_change_nothing() {
-    let mut net = Net::of(&ensemble(3, &[]), 1..=3);
-    net.start_new(1..=3);
+    let mut net = Net::started(&ensemble(3, &[]), 1..=3);
     let first: Vec<_> = net.queue.iter().cloned().collect();
     net.settle();
     for (from, to, notification) in first {
@@ -532,13 +510,9 @@ fn observers_follow_and_are_never_counted() {
     net.start(5, having(1000, 9));
     net.settle();
     assert_eq!(net.leaders(), all(1..=5, 3));
-    assert_eq!(
-        (net.role(4), net.role(5)),
-        (Role::Observing, Role::Observing)
-    );
+    assert_eq!([net.role(4), net.role(5)], [Role::Observing; 2]);
 
-    let mut net = Net::of(&ensemble(3, &[4, 5]), [1, 4, 5]);
-    net.start_new([1, 4, 5]);
+    let mut net = Net::started(&ensemble(3, &[4, 5]), [1, 4, 5]);
     net.pass(100_000);
     assert!(net.leaders().iter().all(|(_, leader)| leader.is_none()));
 }
@@ -556,8 +530,7 @@ fn a_server_in_no_configuration_joins_and_is_never_elected() {
 
 #[test]
 fn who_only_asks_is_answered_on_each_connection() {
-    let mut net = Net::of(&ensemble(3, &[]), [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&ensemble(3, &[]), [1]);
     for _ in 0..2 {
         net.report(1, 99, true);
         assert_eq!(net.vote_of(1).state, Role::Looking);
@@ -567,8 +540,7 @@ fn who_only_asks_is_answered_on_each_connection() {
 
 #[test]
 fn votes_for_servers_that_do_not_vote_are_ignored() {
-    let mut net = Net::of(&ensemble(3, &[4]), [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&ensemble(3, &[4]), [1]);
     net.give(1, 2, &vote(Role::Looking, 4, 99, 5, 9));
     net.give(1, 3, &vote(Role::Leading, 9, 99, 1, 9));
     assert_eq!(net.members[&1].round, 1);
@@ -623,11 +595,8 @@ fn a_proposed_configuration_keeps_nobody_from_electing() {
     let proposed = versioned(2, ensemble(5, &[]));
     let committed = versioned(1, ensemble(3, &[]));
     let mut net = Net::of(&committed, [2, 3]);
-    for sid in [2, 3] {
-        let member = net.member(sid);
-        member.set_membership(committed.clone(), Some(proposed.clone()));
-        net.start(sid, having(0, 0));
-    }
+    net.propose([2, 3], &committed, &proposed);
+    net.start_new([2, 3]);
     net.pass(1000);
     assert_eq!(net.leaders(), all(2..=3, 3));
     net.add(4, &proposed);
@@ -640,11 +609,6 @@ fn a_proposed_configuration_keeps_nobody_from_electing() {
 fn who_is_needed_and_ahead_is_voted_for_without_standing() {
     let proposed = versioned(2, ensemble(5, &[]));
     let committed = versioned(1, ensemble(2, &[]));
-    let both = |net: &mut Net, sid| {
-        net.add(sid, &committed);
-        let member = net.member(sid);
-        member.set_membership(committed.clone(), Some(proposed.clone()));
-    };
     for (zxids, able) in [
         // 3 and 4 are ahead, and a quorum of the new members does without them.
         ([6, 6, 7, 7, 6], vec![2]),
@@ -655,10 +619,8 @@ fn who_is_needed_and_ahead_is_voted_for_without_standing() {
         ([7, 6, 7, 7, 7], vec![1, 5]),
     ] {
         for first in 1..=5 {
-            let mut net = Net::default();
-            for sid in 1..=5 {
-                both(&mut net, sid);
-            }
+            let mut net = Net::of(&committed, 1..=5);
+            net.propose(1..=5, &committed, &proposed);
             for sid in (first..=5).chain(1..first) {
                 net.start(sid, having(zxids[(sid - 1) as usize], 0));
                 if sid >= 3 && first > 2 {
@@ -682,10 +644,8 @@ fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
     for ignorant in 1..=2 {
         for first in 1..=4 {
             let mut net = Net::of(&committed, 1..=4);
-            for sid in (1..=4).filter(|sid| *sid != ignorant) {
-                let member = net.member(sid);
-                member.set_membership(committed.clone(), Some(proposed.clone()));
-            }
+            let knowing = (1..=4).filter(|sid| *sid != ignorant);
+            net.propose(knowing, &committed, &proposed);
             for sid in (first..=4).chain(1..first) {
                 let zxid = match sid {
                     3.. => 7,
@@ -699,32 +659,26 @@ fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
             assert_eq!(net.heard, [(ignorant, Zxid(2))]);
         }
     }
+    let carrying = |leader, zxid| Notification {
+        proposed: Bytes::from(proposed.to_string()),
+        ..vote(Role::Looking, leader, zxid, 1, 0)
+    };
     // It may be the one that would have a vote, and there may be older votes for it.
     let mut net = Net::of(&ensemble(2, &[3]), [3]);
     net.start(3, having(7, 0));
-    let mut carrying = vote(Role::Looking, 3, 5, 1, 0);
-    carrying.proposed = Bytes::from(proposed.to_string());
-    net.give(3, 2, &carrying);
-    let search = net.search(3);
-    assert_eq!(
-        (search.proposal.leader, search.proposal.zxid),
-        (NOBODY, Zxid(7))
-    );
+    net.give(3, 2, &carrying(3, 5));
+    let proposal = &net.search(3).proposal;
+    assert_eq!((proposal.leader, proposal.zxid), (NOBODY, Zxid(7)));
     // What is said by one that does not vote counts for nothing.
-    let mut net = Net::of(&committed, [1]);
-    net.start_new([1]);
-    let mut carrying = vote(Role::Looking, 3, 9, 1, 0);
-    carrying.proposed = Bytes::from(proposed.to_string());
-    net.give(1, 3, &carrying);
+    let mut net = Net::started(&committed, [1]);
+    net.give(1, 3, &carrying(3, 9));
     assert_eq!(net.heard, []);
     assert_eq!(net.vote_of(1).leader, ServerId(1));
     // Nor does a change that the epochs since then have passed over.
     for (epoch, heard) in [(0, vec![(1, Zxid(2))]), (1, vec![])] {
         let mut net = Net::of(&committed, [1]);
         net.start(1, having(9, epoch));
-        let mut carrying = vote(Role::Looking, 2, 7, 1, 0);
-        carrying.proposed = Bytes::from(proposed.to_string());
-        net.give(1, 2, &carrying);
+        net.give(1, 2, &carrying(2, 7));
         assert_eq!(net.heard, heard);
     }
 }
@@ -732,8 +686,7 @@ fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
 #[test]
 fn a_newer_configuration_is_adopted_and_reported() {
     let mut newer = versioned(0x1_0000_0000, ensemble(3, &[]));
-    let mut net = Net::of(&ensemble(4, &[]), [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&ensemble(4, &[]), [1]);
     net.queue.clear();
     let mut carrying = vote(Role::Looking, 2, 0, 1, 0);
     carrying.config = Bytes::from("server.2=h:1:2:observer\nversion=5");
@@ -742,14 +695,11 @@ fn a_newer_configuration_is_adopted_and_reported() {
     assert_eq!(net.search(1).proposal.leader, ServerId(2));
 
     // The member may know it already, and not that it is committed.
-    let member = net.member(1);
-    member.set_membership(ensemble(4, &[]), Some(newer.clone()));
+    net.propose([1], &ensemble(4, &[]), &newer);
     carrying.config = Bytes::from(newer.to_string());
     net.give(1, 2, &carrying);
-    assert_eq!(
-        net.decided.remove(&1),
-        Some(Decision::Reconfigured(newer.clone()))
-    );
+    let decided = net.decided.remove(&1);
+    assert_eq!(decided, Some(Decision::Reconfigured(newer.clone())));
     assert_eq!(net.members[&1].deadline(), Some(net.now));
     net.pass(0);
     assert_eq!(net.members[&1].round, 2);
@@ -759,14 +709,8 @@ fn a_newer_configuration_is_adopted_and_reported() {
     carrying.config = Bytes::from(ensemble(2, &[]).to_string());
     net.give(1, 2, &carrying);
     assert_eq!(net.decided.get(&1), None);
-    for from in 2..=3 {
-        let state = if from == 3 {
-            Role::Leading
-        } else {
-            Role::Following
-        };
-        net.give(1, from, &vote(state, 3, 0, 9, 0));
-    }
+    net.give(1, 2, &vote(Role::Following, 3, 0, 9, 0));
+    net.give(1, 3, &vote(Role::Leading, 3, 0, 9, 0));
     assert_eq!(net.leader(1), Some(3));
     newer.version.0 += 1;
     carrying.config = Bytes::from(newer.to_string());
@@ -776,11 +720,7 @@ fn a_newer_configuration_is_adopted_and_reported() {
 
 #[test]
 fn who_has_a_leader_answers_only_those_who_search() {
-    let mut net = Net::of(&ensemble(3, &[]), 1..=3);
-    for sid in 1..=3 {
-        net.start(sid, having(8, 1));
-    }
-    net.settle();
+    let mut net = Net::settled([having(8, 1); 3]);
     net.member(1).set_epoch(2);
     net.give(1, 2, &vote(Role::Following, 3, Zxid(8).0, 1, 2));
     assert!(net.queue.is_empty());
@@ -788,15 +728,10 @@ fn who_has_a_leader_answers_only_those_who_search() {
     let (from, to, answer) = net.queue.pop_front().unwrap();
     assert_eq!((from, to), (1, 2));
     assert_eq!(
-        (
-            answer.state,
-            answer.leader,
-            answer.zxid,
-            answer.round,
-            answer.epoch
-        ),
-        (Role::Following, ServerId(3), Zxid(8), 1, 2)
+        (answer.state, answer.leader),
+        (Role::Following, ServerId(3))
     );
+    assert_eq!((answer.zxid, answer.round, answer.epoch), (Zxid(8), 1, 2));
     assert_eq!(answer.config, ensemble(3, &[]).to_string());
 
     // A leader that was named is told of like one that was elected.
@@ -814,8 +749,7 @@ fn who_has_a_leader_answers_only_those_who_search() {
 
 #[test]
 fn votes_are_sent_again_after_growing_pauses() {
-    let mut net = Net::of(&ensemble(3, &[]), [1]);
-    net.start_new([1]);
+    let mut net = Net::started(&ensemble(3, &[]), [1]);
     let mut sent = Vec::new();
     for _ in 0..11 {
         net.now = net.members[&1].deadline().unwrap();
@@ -849,10 +783,8 @@ fn bytes_that_are_no_vote_are_refused() {
     for length in known..longer.len() {
         let cut = Notification::decode(longer.slice(..length)).unwrap();
         assert_eq!(cut.features, Features::default(), "{length}");
-        assert!(
-            cut.proposed.is_empty() || length >= longer.len() - 4,
-            "{length}"
-        );
+        let has_all_of_it = length >= longer.len() - 4;
+        assert!(cut.proposed.is_empty() || has_all_of_it, "{length}");
     }
     let mut claiming = bytes.to_vec();
     for length in [i32::MAX, -1, 23] {
@@ -861,17 +793,12 @@ fn bytes_that_are_no_vote_are_refused() {
     }
     let mut first_format = bytes.to_vec();
     first_format[36..40].copy_from_slice(&1_i32.to_be_bytes());
-    let first_format = Notification::decode(first_format.into()).unwrap();
-    assert_eq!(
-        (first_format.format, first_format.config),
-        (1, Bytes::new())
-    );
+    let read = Notification::decode(first_format.into()).unwrap();
+    assert_eq!((read.format, read.config), (1, Bytes::new()));
     let mut nobody = bytes.to_vec();
     nobody[3] = 4;
-    assert_eq!(
-        Notification::decode(nobody.into()),
-        Err(BadNotification::State(4))
-    );
+    let read = Notification::decode(nobody.into());
+    assert_eq!(read, Err(BadNotification::State(4)));
 }
 
 proptest! {

@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use parking_lot::MappedMutexGuard;
-use quorate_proto::jute::Encode;
-use quorate_proto::{
-    CreateSessionTxn, OpCode, SessionId, SetDataTxn, Txn, TxnDigest, TxnEntry, TxnHeader, Zxid,
-};
+use quorate_proto::{SetDataTxn, Txn, Zxid};
 
 use super::around::{Around, Deed};
 use crate::member::{DiskWork, Member};
 use crate::membership::PeerType;
 use crate::storage::epoch::{EpochFile, Epochs};
+use crate::zab::election::Notification;
 use crate::zab::*;
 
 /// One member, and what a test can inspect and change.
@@ -35,6 +33,7 @@ pub(super) struct Node {
 }
 
 /// An ensemble.
+#[derive(Default)]
 pub(super) struct Cluster {
     pub(super) now: Millis,
     pub(super) members: Membership,
@@ -84,17 +83,14 @@ pub(in crate::zab) fn settings(id: i64) -> Settings {
 }
 
 pub(super) fn entry(zxid: Zxid) -> Entry {
-    let bytes = Bytes::from(format!(
-        "transaction {zxid:x}, and some bytes to make it longer"
-    ));
+    let text = format!("transaction {zxid:x}, and some bytes to make it longer");
+    let bytes = Bytes::from(text);
     Entry { zxid, bytes }
 }
 
 pub(super) fn entries(epoch: u32, counters: impl IntoIterator<Item = u32>) -> Vec<Entry> {
-    let zxids = counters
-        .into_iter()
-        .map(|counter| Zxid::new(epoch, counter));
-    zxids.map(entry).collect()
+    let numbered = |counter| entry(Zxid::new(epoch, counter));
+    counters.into_iter().map(numbered).collect()
 }
 
 pub(super) fn zxids(entries: &[Entry]) -> Vec<Zxid> {
@@ -120,66 +116,57 @@ fn reachable(sid: i64, reachable: bool) -> Input {
     Input::Reachable { sid, reachable }
 }
 
-/// Returns a transaction that says which tree it has left.
-pub(super) fn with_digest(zxid: Zxid, digest: u64) -> Entry {
-    let entry = TxnEntry {
-        header: TxnHeader {
-            session_id: SessionId(1),
-            cxid: 1,
-            zxid,
-            time: 1,
-            op: OpCode::CreateSession.number(),
-        },
-        txn: Txn::CreateSession(CreateSessionTxn { timeout: 1 }),
-        digest: Some(TxnDigest { version: 2, digest }),
-    };
-    let bytes = entry.to_vec().into();
-    Entry { zxid, bytes }
+/// Returns the configuration of [`text`] with a version.
+pub(super) fn config(roles: &str, version: Zxid) -> Membership {
+    let text = text(roles) + &format!("version={version:x}");
+    text.parse().unwrap()
+}
+
+pub(in crate::zab) fn vote(
+    state: Role,
+    leader: i64,
+    zxid: i64,
+    round: i64,
+    epoch: i64,
+) -> Notification {
+    Notification {
+        state,
+        leader: ServerId(leader),
+        zxid: Zxid(zxid),
+        round,
+        epoch,
+        format: 2,
+        config: Bytes::new(),
+        proposed: Bytes::new(),
+        features: Features::ALL,
+    }
+}
+
+/// Returns the voters of an ensemble of three but one.
+pub(super) fn others(than: i64) -> Vec<i64> {
+    (1..=3).filter(|sid| *sid != than).collect()
 }
 
 /// Returns the transaction that changes the members.
 pub(super) fn change(zxid: Zxid, servers: &str) -> Entry {
-    let header = TxnHeader {
-        session_id: SessionId(1),
-        cxid: 1,
-        zxid,
-        time: 1,
-        op: OpCode::Reconfig.number(),
-    };
     let text = format!("{servers}version={zxid:x}");
     let body = SetDataTxn {
         path: "/zookeeper/config",
         data: Some(text.as_bytes()),
         version: -1,
     };
-    let mut bytes = Vec::new();
-    header.encode(&mut bytes);
-    body.encode(&mut bytes);
-    let bytes = Bytes::from(bytes);
-    Entry { zxid, bytes }
+    Entry::logged(1, zxid, Txn::Reconfig(body), None)
 }
 
 impl Cluster {
     /// Creates voters 1 to `voters` and then observers, with empty disks and not started.
     pub(super) fn new(voters: i64, observers: i64) -> Self {
-        let roles = [vec!["v"; voters as usize], vec!["o"; observers as usize]].concat();
+        let roles = "v".repeat(voters as usize) + &"o".repeat(observers as usize);
         Cluster {
             now: 1_000,
-            members: (text(&roles.concat()) + "version=0").parse().unwrap(),
-            nodes: BTreeMap::new(),
-            queue: VecDeque::new(),
-            links: BTreeMap::new(),
+            members: config(&roles, Zxid(0)),
             next_link: 1,
-            plain: BTreeSet::new(),
-            seen: Vec::new(),
-            clogged: BTreeSet::new(),
-            deaf: BTreeSet::new(),
-            unplugged: BTreeSet::new(),
-            narrow: BTreeSet::new(),
-            stuck: BTreeSet::new(),
-            mute: BTreeSet::new(),
-            votes: 0,
-            reconfig: false,
+            ..Cluster::default()
         }
     }
 
@@ -188,6 +175,31 @@ impl Cluster {
         let mut cluster = Cluster::new(voters, observers);
         cluster.start_new(1..=voters + observers);
         cluster.advance(500);
+        cluster
+    }
+
+    /// Starts voters 1 to 3, and says who leads.
+    pub(super) fn of_three() -> (Self, i64) {
+        let cluster = Cluster::all(3, 0);
+        let leader = cluster.leader();
+        (cluster, leader)
+    }
+
+    /// Starts voters 2 and 3 of three with this epoch and log, and lets them find a leader.
+    pub(super) fn without_the_first(epoch: u32, log: &[Entry]) -> Self {
+        let mut cluster = Cluster::new(3, 0);
+        for sid in 2..=3 {
+            cluster.start(sid, (epoch, epoch), log.to_vec());
+        }
+        cluster.advance(300);
+        cluster
+    }
+
+    /// Starts voter 2 of three, which searches in vain.
+    pub(super) fn second_alone() -> Self {
+        let mut cluster = Cluster::new(3, 0);
+        cluster.start_new([2]);
+        cluster.run();
         cluster
     }
 
@@ -209,23 +221,9 @@ impl Cluster {
 
     /// Starts a member with these epochs and this log.
     pub(super) fn start(&mut self, sid: i64, (accepted, current): (u32, u32), log: Vec<Entry>) {
-        self.start_from(sid, (accepted, current), Vec::new(), log);
-    }
-
-    /// Starts a member whose log begins after a snapshot.
-    pub(super) fn start_from(
-        &mut self,
-        sid: i64,
-        epochs: (u32, u32),
-        base: Vec<Entry>,
-        log: Vec<Entry>,
-    ) {
-        let epochs = Epochs {
-            accepted: epochs.0,
-            current: epochs.1,
-        };
         let members = (self.members.clone(), None);
-        self.start_with(sid, epochs, (base, log), members);
+        let epochs = Epochs { accepted, current };
+        self.start_with(sid, epochs, (Vec::new(), log), members);
     }
 
     /// Starts a member with the disk of a killed one.
@@ -312,27 +310,46 @@ impl Cluster {
     pub(super) fn isolate(&mut self, sid: i64) {
         self.deaf.insert(sid);
         for end in self.links_of(sid) {
-            if let Some(other) = self.links.remove(&end) {
-                self.links.remove(&other);
-                self.queue
-                    .push_back((other.0, Input::Closed { link: other.1 }));
+            if let Some((sid, link)) = self.links.remove(&end) {
+                self.links.remove(&(sid, link));
+                self.queue.push_back((sid, Input::Closed { link }));
             }
         }
     }
 
+    pub(super) fn has_link(&self, sid: i64, link: Link) -> bool {
+        self.links.contains_key(&(sid, link))
+    }
+
     /// Returns the links of a member.
     pub(super) fn links_of(&self, sid: i64) -> Vec<(i64, Link)> {
-        self.links
-            .keys()
-            .copied()
-            .filter(|end| end.0 == sid)
-            .collect()
+        let ends = self.links.keys().copied();
+        ends.filter(|end| end.0 == sid).collect()
     }
 
     /// Sends a `sync` of a learner, or of a client of the leader.
     pub(super) fn ask_sync(&mut self, leader: i64, link: Option<Link>) {
         let epoch = self.nodes[&leader].epoch();
         self.queue.push_back((leader, Input::Sync { epoch, link }));
+    }
+
+    /// Sends a `sync` of a client of the leader, runs, and returns how many are answered by then.
+    pub(super) fn sync(&mut self, leader: i64) -> usize {
+        self.ask_sync(leader, None);
+        self.run();
+        self.synced(leader)
+    }
+
+    pub(super) fn hand_over(&mut self, leader: i64, to: Option<i64>) {
+        let to = to.map(ServerId);
+        self.give(leader, Input::HandOver { to });
+    }
+
+    /// Holds back what the disks of these members report.
+    pub(super) fn hold_disks(&mut self, sids: impl IntoIterator<Item = i64>) {
+        for sid in sids {
+            self.node(sid).slow_disk = true;
+        }
     }
 
     /// Returns how many `sync`s of its clients a leader has answered.
@@ -360,6 +377,15 @@ impl Cluster {
             steps += 1;
             assert!(steps < 1_000_000, "it never comes to rest");
             self.step(sid, input);
+        }
+    }
+
+    /// Takes up to `count` of the steps that are due.
+    pub(super) fn take_steps(&mut self, count: usize) {
+        for _ in 0..count {
+            if let Some((sid, input)) = self.queue.pop_front() {
+                self.step(sid, input);
+            }
         }
     }
 
@@ -402,10 +428,8 @@ impl Cluster {
         let end = self.now + span;
         loop {
             self.run();
-            let due = self
-                .nodes
-                .iter()
-                .filter_map(|(sid, n)| Some((n.deadline()?, *sid)));
+            let nodes = self.nodes.iter();
+            let due = nodes.filter_map(|(sid, node)| Some((node.deadline()?, *sid)));
             let Some((at, sid)) = due.min().filter(|(at, _)| *at <= end) else {
                 break;
             };
@@ -474,10 +498,8 @@ impl Cluster {
         let node = self.node(sid);
         let done = match work {
             DiskWork::Append { entries, position } => {
-                assert!(
-                    history::follows(node.last(), entries[0].zxid),
-                    "a gap in the log"
-                );
+                let follows = history::follows(node.last(), entries[0].zxid);
+                assert!(follows, "a gap in the log");
                 node.log.extend(entries);
                 Input::Durable { position }
             }
@@ -553,10 +575,8 @@ impl Cluster {
     }
 
     pub(super) fn leader(&self) -> i64 {
-        let mut leaders = self
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.is_active_leader());
+        let nodes = self.nodes.iter();
+        let mut leaders = nodes.filter(|(_, node)| node.is_active_leader());
         let (sid, _) = leaders.next().expect("nobody leads");
         assert!(leaders.next().is_none(), "two lead");
         *sid
@@ -636,6 +656,15 @@ impl Node {
         (committed.clone(), proposed.cloned())
     }
 
+    /// Ends its role, so that it connects to this leader without a search.
+    pub(super) fn turn_to(&self, leader: i64, reason: &'static str) {
+        self.peer().end_role(member_state::RoleEnded {
+            reason,
+            next_leader: Some(ServerId(leader)),
+            handed_over: false,
+        });
+    }
+
     /// Takes note of what its peer has decided.
     fn note(&mut self, output: Output) {
         match output {
@@ -655,10 +684,7 @@ impl Node {
     }
 
     pub(super) fn all(&self) -> Vec<Zxid> {
-        zxids(&self.base)
-            .into_iter()
-            .chain(zxids(&self.log))
-            .collect()
+        [zxids(&self.base), zxids(&self.log)].concat()
     }
 
     pub(super) fn truncate(&mut self, zxid: Zxid) -> Option<Zxid> {
@@ -673,10 +699,8 @@ impl Node {
     pub(super) fn read_log(&self, after: Zxid, upto: Zxid) -> LogRead {
         let base = self.base.last().map_or(0, |entry| entry.zxid.0);
         let begins = after == Zxid(base) || self.log.iter().any(|entry| entry.zxid == after);
-        let wanted = self
-            .log
-            .iter()
-            .filter(|entry| entry.zxid > after && entry.zxid <= upto);
+        let newer = self.log.iter().filter(|entry| entry.zxid > after);
+        let wanted = newer.filter(|entry| entry.zxid <= upto);
         let entries: Vec<Entry> = wanted.take(100).cloned().collect();
         let mut before = self.log.iter().rev().map(|entry| entry.zxid);
         match before.find(|zxid| *zxid < after) {

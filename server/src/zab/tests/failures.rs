@@ -1,14 +1,11 @@
 //! When a leader steps down, or is given up by the others.
 
-use quorate_proto::Zxid;
-
 use super::*;
 
 #[test]
 fn a_leader_whose_disk_hangs_gives_up() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
-    cluster.node(leader).slow_disk = true;
+    let (mut cluster, leader) = Cluster::of_three();
+    cluster.hold_disks([leader]);
     cluster.propose(3);
     let votes = cluster.votes;
     cluster.advance(1100);
@@ -22,11 +19,8 @@ fn a_leader_whose_disk_hangs_gives_up() {
 
 #[test]
 fn a_leader_whose_disk_is_no_slower_than_others_stays() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
-    for node in cluster.nodes.values_mut() {
-        node.slow_disk = true;
-    }
+    let (mut cluster, leader) = Cluster::of_three();
+    cluster.hold_disks(1..=3);
     cluster.propose(3);
     cluster.advance(3000);
     assert_eq!(cluster.leader(), leader);
@@ -53,10 +47,9 @@ fn a_silent_leader_is_replaced_within_a_second() {
 
 #[test]
 fn a_member_that_hears_nothing_disturbs_no_other() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::of_three();
     let epoch = cluster.nodes[&leader].epoch();
-    let follower = (1..=3).find(|sid| *sid != leader).unwrap();
+    let follower = others(leader)[0];
     cluster.deaf.insert(follower);
     cluster.advance(5000);
     assert!(!cluster.nodes[&follower].is_serving());
@@ -69,9 +62,8 @@ fn a_member_that_hears_nothing_disturbs_no_other() {
 
 #[test]
 fn a_leader_without_a_quorum_gives_up() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
-    for sid in (1..=3).filter(|sid| *sid != leader) {
+    let (mut cluster, leader) = Cluster::of_three();
+    for sid in others(leader) {
         cluster.kill(sid);
     }
     cluster.advance(5000);
@@ -80,8 +72,7 @@ fn a_leader_without_a_quorum_gives_up() {
 
 #[test]
 fn a_leader_that_hears_nothing_is_not_elected_again() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::of_three();
     cluster.deaf.insert(leader);
     while cluster.nodes[&leader].role() == Role::Leading {
         cluster.advance(100);
@@ -95,22 +86,10 @@ fn a_leader_that_hears_nothing_is_not_elected_again() {
 
 #[test]
 fn a_leader_whose_voters_have_gone_to_another_gives_up_soon() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start_new([2]);
-    cluster.run();
+    let mut cluster = Cluster::second_alone();
     let vote_in = |round, from, leader| Input::Notified {
         from: ServerId(from),
-        notification: Notification {
-            state: Role::Looking,
-            leader: ServerId(leader),
-            zxid: Zxid(0),
-            round,
-            epoch: 0,
-            format: 2,
-            config: Bytes::new(),
-            proposed: Bytes::new(),
-            features: Features::ALL,
-        },
+        notification: vote(Role::Looking, leader, 0, round, 0),
     };
     let vote = |from, leader| vote_in(1, from, leader);
     let role = |cluster: &Cluster| cluster.nodes[&2].role();
@@ -138,8 +117,7 @@ fn a_leader_whose_voters_have_gone_to_another_gives_up_soon() {
 /// Lets `deaf` members hear nothing of packets but that some are still arriving, for five seconds.
 /// Nobody may be given up meanwhile.
 fn nobody_is_given_up_while_busy(deaf: impl Fn(i64, i64) -> bool) {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::of_three();
     let epoch = cluster.nodes[&leader].epoch();
     cluster.deaf = (1..=3).filter(|sid| deaf(*sid, leader)).collect();
     for _ in 0..50 {
@@ -167,19 +145,15 @@ fn a_leader_that_receives_long_packets_stays() {
 
 #[test]
 fn a_follower_that_stood_still_first_reads_what_has_come() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
-    let follower = (1..=3).find(|sid| *sid != leader).unwrap();
+    let (mut cluster, leader) = Cluster::of_three();
+    let follower = others(leader)[0];
     cluster.deaf.insert(follower);
     let deadline = cluster.nodes[&follower].deadline().unwrap();
     cluster.advance(deadline - cluster.now);
     cluster.deaf.clear();
     let (_, link) = cluster.links_of(follower)[0];
-    let (zxid, sessions) = (0, Bytes::from_static(NEXT_PING_SOON));
-    let packet = Packet::Ping {
-        zxid: Zxid(zxid),
-        sessions,
-    };
+    let (zxid, sessions) = (Zxid(0), Bytes::from_static(NEXT_PING_SOON));
+    let packet = Packet::Ping { zxid, sessions };
     cluster.step(follower, Input::Received { link, packet });
     cluster.advance(300);
     assert!(cluster.nodes[&follower].is_serving());
@@ -187,9 +161,8 @@ fn a_follower_that_stood_still_first_reads_what_has_come() {
 
 #[test]
 fn a_leader_whose_followers_were_only_slow_waits_longer_afterwards() {
-    let mut cluster = Cluster::all(3, 0);
-    let old = cluster.leader();
-    cluster.mute = (1..=3).filter(|sid| *sid != old).collect();
+    let (mut cluster, old) = Cluster::of_three();
+    cluster.mute.extend(others(old));
     while cluster.nodes[&old].role() == Role::Leading {
         cluster.advance(10);
     }
@@ -212,13 +185,12 @@ fn a_leader_whose_long_packets_get_lost_is_replaced() {
     cluster.propose(5);
     // The others notice at different times.
     cluster.advance(600);
-    let follower = (1..=3).find(|sid| *sid != old).unwrap();
+    let follower = others(old)[0];
     let end = cluster.links_of(follower)[0];
     cluster.cut(end);
     cluster.advance(6_000);
-    let others = (1..=3).filter(|sid| *sid != old);
-    let leads = others.map(|sid| cluster.nodes[&sid].is_active_leader());
-    assert_eq!(leads.filter(|leads| *leads).count(), 1);
+    let leads = |sid: &i64| cluster.nodes[sid].is_active_leader();
+    assert_eq!(others(old).into_iter().filter(leads).count(), 1);
     cluster.narrow.clear();
     cluster.stuck.clear();
     cluster.advance(2_000);

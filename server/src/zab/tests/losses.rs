@@ -1,7 +1,5 @@
 //! Members that come back with less than they had, or that others take for having more.
 
-use quorate_proto::Zxid;
-
 use super::*;
 
 /// Leaves member 1 behind while 2 and 3 commit five transactions, and returns what 2 had on its disk before that.
@@ -18,31 +16,22 @@ fn with_one_behind() -> (Cluster, Vec<Entry>) {
 }
 
 #[test]
-fn a_member_without_data_does_not_help_one_that_is_behind_to_lead() {
-    for pause in [0, 100, 1_000] {
-        let (mut cluster, _) = with_one_behind();
-        cluster.deaf.clear();
-        cluster.kill(2);
-        cluster.advance(pause);
-        cluster.start_new([2]);
-        cluster.advance(1_500);
-        cluster.assert_same();
-        assert_eq!(cluster.nodes[&2].tree.len(), 8, "after {pause} ms");
-    }
-}
-
-#[test]
-fn a_member_with_an_older_copy_of_its_data_does_not_help_one_that_is_behind_to_lead() {
-    for pause in [0, 100, 1_000] {
-        let (mut cluster, older) = with_one_behind();
-        cluster.deaf.clear();
-        let node = cluster.kill(2);
-        cluster.advance(pause);
-        let epochs = (node.epochs.accepted, node.epochs.current);
-        cluster.start(2, epochs, older);
-        cluster.advance(1_500);
-        cluster.assert_same();
-        assert_eq!(cluster.nodes[&2].tree.len(), 8, "after {pause} ms");
+fn a_member_with_no_data_or_an_older_copy_does_not_help_one_that_is_behind_to_lead() {
+    for has_copy in [false, true] {
+        for pause in [0, 100, 1_000] {
+            let (mut cluster, older) = with_one_behind();
+            cluster.deaf.clear();
+            let epochs = cluster.kill(2).epochs;
+            cluster.advance(pause);
+            if has_copy {
+                cluster.start(2, (epochs.accepted, epochs.current), older);
+            } else {
+                cluster.start_new([2]);
+            }
+            cluster.advance(1_500);
+            cluster.assert_same();
+            assert_eq!(cluster.nodes[&2].tree.len(), 8, "{has_copy}, {pause} ms");
+        }
     }
 }
 
@@ -54,11 +43,8 @@ fn a_member_without_data_waits_for_the_one_that_may_have_it() {
     cluster.start_new([2]);
     cluster.deaf.clear();
     cluster.advance(20_000);
-    let leads = |node: &Node| node.is_active_leader();
-    assert!(
-        !cluster.nodes.values().any(leads),
-        "3 has what nobody else has"
-    );
+    let is_led = cluster.nodes.values().any(Node::is_active_leader);
+    assert!(!is_led, "3 has what nobody else has");
     cluster.revive(3, newest);
     cluster.advance(2_000);
     cluster.assert_same();
@@ -91,13 +77,10 @@ fn a_server_that_stood_alone_and_a_new_one_are_enough_to_begin() {
 /// Some of Apache's servers log what they are sent and acknowledge NEWLEADER at the same time.
 #[test]
 fn a_follower_may_acknowledge_proposals_before_the_leader() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start(2, (1, 1), entries(1, 1..=9));
-    cluster.start(3, (1, 1), entries(1, 1..=9));
-    cluster.advance(300);
+    let mut cluster = Cluster::without_the_first(1, &entries(1, 1..=9));
     cluster.plain.insert(1);
     cluster.start_new([1]);
-    cluster.node(1).slow_disk = true;
+    cluster.hold_disks([1]);
     cluster.run();
     while !cluster.nodes[&1].held.is_empty() {
         let input = cluster.node(1).held.remove(0);
@@ -110,19 +93,12 @@ fn a_follower_may_acknowledge_proposals_before_the_leader() {
     }
     let (_, link) = cluster.links_of(1)[0];
     cluster.propose(2);
-    for zxid in [
-        Zxid::new(1, 9),
-        Zxid::new(2, 1),
-        Zxid::new(2, 1),
-        Zxid::new(2, 2),
-    ] {
+    for (epoch, counter) in [(1, 9), (2, 1), (2, 1), (2, 2)] {
+        let zxid = Zxid::new(epoch, counter);
         cluster.send(1, link, Packet::Ack { zxid });
     }
     cluster.run();
-    assert!(
-        cluster.links.contains_key(&(1, link)),
-        "it is not turned away"
-    );
+    assert!(cluster.has_link(1, link), "it is not turned away");
     cluster.release(1);
     cluster.advance(100);
     cluster.assert_same();
@@ -135,17 +111,12 @@ fn a_follower_may_acknowledge_proposals_before_the_leader() {
 /// A server of Apache that was once sent a whole tree has a gap in its log, and sends others what is there.
 #[test]
 fn a_gap_in_what_a_leader_sends_is_closed_by_its_tree() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start(2, (1, 1), entries(1, 1..=9));
-    cluster.start(3, (1, 1), entries(1, 1..=9));
-    cluster.advance(300);
+    let mut cluster = Cluster::without_the_first(1, &entries(1, 1..=9));
     cluster.start(1, (1, 1), entries(1, 1..=3));
     let mut gaps = 0;
     while let Some((sid, input)) = cluster.queue.pop_front() {
-        if let Input::Received {
-            packet: Packet::Proposal(entry),
-            ..
-        } = &input
+        if let Input::Received { packet, .. } = &input
+            && let Packet::Proposal(entry) = packet
             && sid == 1
             && entry.zxid == Zxid::new(1, 5)
         {
@@ -182,11 +153,7 @@ fn a_leader_that_falls_silent_at_any_moment_is_replaced_within_two_seconds() {
             let (sid, input) = cluster.queue.pop_front().expect("3 is elected");
             cluster.step(sid, input);
         }
-        for _ in 0..steps {
-            if let Some((sid, input)) = cluster.queue.pop_front() {
-                cluster.step(sid, input);
-            }
-        }
+        cluster.take_steps(steps);
         cluster.unplugged.insert(3);
         cluster.advance(2_000);
         let serve = (1..=2).all(|sid| cluster.nodes[&sid].is_serving());
@@ -199,13 +166,10 @@ fn a_leader_that_falls_silent_at_any_moment_is_replaced_within_two_seconds() {
 fn another_history_under_the_same_numbers_is_found_at_once() {
     let history = |last| {
         let older = entries(1, 1..=2);
-        [older, vec![with_digest(Zxid::new(1, 3), last)]].concat()
+        [older, vec![Entry::opening(1, Zxid::new(1, 3), Some(last))]].concat()
     };
     for (theirs, differs) in [(7, false), (8, true)] {
-        let mut cluster = Cluster::new(3, 0);
-        cluster.start(2, (1, 1), history(7));
-        cluster.start(3, (1, 1), history(7));
-        cluster.advance(300);
+        let mut cluster = Cluster::without_the_first(1, &history(7));
         cluster.start(1, (1, 1), history(theirs));
         cluster.advance(300);
         let is_told = |event: &Output| matches!(event, Output::Differs { sid, .. } if sid.0 == 1);

@@ -6,16 +6,15 @@ pub(super) mod cluster;
 mod failures;
 mod losses;
 mod reconfiguration;
+mod transactions;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-
-use self::cluster::*;
 use quorate_proto::Zxid;
 
-use super::election::Notification;
+use self::cluster::*;
 use super::*;
 use crate::storage::epoch::Epochs;
 
@@ -33,15 +32,14 @@ fn an_ensemble_begins_proposes_and_commits() {
 
 /// Returns the first packet of the synchronisation that a leader with the history `ours` sends to a
 /// member that returns with `theirs`.
-fn sync(ours: Vec<Entry>, base: Vec<Entry>, theirs: Vec<Entry>) -> Packet {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start(2, (3, 3), ours.clone());
-    cluster.start(3, (3, 3), ours);
-    cluster.advance(300);
+fn sync(ours: &[Entry], base: Vec<Entry>, theirs: Vec<Entry>) -> Packet {
+    let mut cluster = Cluster::without_the_first(3, ours);
     assert_eq!(cluster.leader(), 3);
     cluster.seen.clear();
     let epoch = theirs.last().map_or(0, |entry| entry.zxid.epoch());
-    cluster.start_from(1, (epoch, epoch), base, theirs);
+    let (accepted, current) = (epoch, epoch);
+    let members = (cluster.members.clone(), None);
+    cluster.start_with(1, Epochs { accepted, current }, (base, theirs), members);
     cluster.advance(1000);
     cluster.assert_same();
     cluster.propose(3);
@@ -64,8 +62,8 @@ fn a_sync_is_answered_before_what_is_proposed_behind_it() {
     cluster.plain.insert(1);
     cluster.start_new(1..=2);
     cluster.run();
-    let (_, link) = *cluster.links.keys().find(|(sid, _)| *sid == 2).unwrap();
-    cluster.node(2).slow_disk = true;
+    let (_, link) = cluster.links_of(2)[0];
+    cluster.hold_disks([2]);
     cluster.propose(1);
     cluster.ask_sync(2, Some(link));
     cluster.propose(1);
@@ -89,17 +87,14 @@ fn a_leader_that_was_cut_off_answers_no_sync() {
     cluster.isolate(old);
     cluster.advance(500);
     let newest = cluster.nodes.values().max_by_key(|node| node.epoch());
-    let (new, epoch) = newest
-        .map(|node| (node.leader().unwrap(), node.epoch()))
-        .unwrap();
+    let newest = newest.unwrap();
+    let (new, epoch) = (newest.leader().unwrap(), newest.epoch());
     assert_ne!(new, old);
     let entries = entries(epoch, [1]);
     cluster.give(new, Input::Propose { epoch, entries });
     assert_eq!(cluster.nodes[&new].tree.len(), 2, "another leader commits");
-    assert!(
-        cluster.nodes[&old].is_active_leader(),
-        "it does not know of that"
-    );
+    let still_leads = cluster.nodes[&old].is_active_leader();
+    assert!(still_leads, "it does not know of that");
     cluster.ask_sync(old, None);
     cluster.advance(3 * settings(old).sync_limit);
     assert!(!cluster.nodes[&old].is_active_leader());
@@ -108,8 +103,7 @@ fn a_leader_that_was_cut_off_answers_no_sync() {
 
 #[test]
 fn a_sync_is_answered_once_a_quorum_has_answered_what_was_sent_behind_it() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::of_three();
     cluster.seen.clear();
     // One round under way, and one more for all that come meanwhile.
     for _ in 0..4 {
@@ -120,20 +114,13 @@ fn a_sync_is_answered_once_a_quorum_has_answered_what_was_sent_behind_it() {
     }
     cluster.run();
     assert_eq!(cluster.synced(leader), 4);
-    let pings = |cluster: &Cluster| {
-        let pings = cluster
-            .seen
-            .iter()
-            .filter(|(_, packet)| matches!(packet, Packet::Ping { .. }));
-        pings.filter(|(sid, _)| *sid != leader).count()
-    };
-    assert_eq!(pings(&cluster), 4, "two to each follower");
+    let to_followers = cluster.seen.iter().filter(|(sid, _)| *sid != leader);
+    let pings = to_followers.filter(|(_, packet)| matches!(packet, Packet::Ping { .. }));
+    assert_eq!(pings.count(), 4, "two to each follower");
     // One follower is enough, and none is not.
-    for follower in (1..=3).filter(|sid| *sid != leader) {
+    for follower in others(leader) {
         cluster.mute.insert(follower);
-        cluster.ask_sync(leader, None);
-        cluster.run();
-        assert_eq!(cluster.synced(leader), 5);
+        assert_eq!(cluster.sync(leader), 5);
     }
     // Part of an answer is none.
     let links: Vec<_> = cluster.links.keys().copied().collect();
@@ -145,11 +132,8 @@ fn a_sync_is_answered_once_a_quorum_has_answered_what_was_sent_behind_it() {
     assert_eq!(cluster.synced(leader), 5);
     cluster.mute.clear();
     cluster.advance(settings(leader).tick);
-    assert_eq!(
-        cluster.synced(leader),
-        6,
-        "followers are asked again at each beat"
-    );
+    let synced = cluster.synced(leader);
+    assert_eq!(synced, 6, "followers are asked again at each beat");
 }
 
 #[test]
@@ -157,9 +141,7 @@ fn a_sync_needs_nobody_where_one_votes() {
     for observers in [0, 1] {
         let mut cluster = Cluster::all(1, observers);
         cluster.deaf.insert(2);
-        cluster.ask_sync(1, None);
-        cluster.run();
-        assert_eq!(cluster.synced(1), 1);
+        assert_eq!(cluster.sync(1), 1);
     }
 }
 
@@ -167,27 +149,19 @@ fn a_sync_needs_nobody_where_one_votes() {
 fn a_sync_needs_a_quorum_of_the_members_in_force() {
     let mut cluster = Cluster::changeable();
     let leader = cluster.leader();
-    cluster.mute.insert(if leader == 1 { 2 } else { 1 });
-    let ask = |cluster: &mut Cluster| {
-        cluster.ask_sync(leader, None);
-        cluster.run();
-        cluster.synced(leader)
-    };
-    assert_eq!(ask(&mut cluster), 1, "two of three");
+    cluster.mute.insert(others(leader)[0]);
+    assert_eq!(cluster.sync(leader), 1, "two of three");
     cluster.reconfigure("vvvvv");
-    assert_eq!(ask(&mut cluster), 1, "two of five");
+    assert_eq!(cluster.sync(leader), 1, "two of five");
     cluster.reconfigure("vvv");
-    assert_eq!(ask(&mut cluster), 3, "two of three again");
+    assert_eq!(cluster.sync(leader), 3, "two of three again");
 }
 
 #[test]
 fn a_sync_is_confirmed_by_what_is_committed_behind_it() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::of_three();
     cluster.mute.extend(1..=3);
-    cluster.ask_sync(leader, None);
-    cluster.run();
-    assert_eq!(cluster.synced(leader), 0);
+    assert_eq!(cluster.sync(leader), 0);
     cluster.propose(1);
     assert_eq!(cluster.synced(leader), 1);
 }
@@ -201,25 +175,19 @@ fn a_learner_is_sent_what_it_lacks() {
     let cut = |epoch, counter| Packet::Truncate {
         zxid: Zxid::new(epoch, counter),
     };
+    let longer = [ours(), entries(3, 5..=9)].concat();
+    let astray = [entries(1, 1..=5), entries(2, 1..=2)].concat();
     let cases = [
         ("the same", ours(), diff.clone()),
         ("nothing", Vec::new(), diff.clone()),
         ("a part", entries(1, 1..=3), diff.clone()),
         ("all of an older epoch", entries(1, 1..=5), diff),
         ("more of an older epoch", entries(1, 1..=8), cut(1, 5)),
-        (
-            "more of the newest",
-            [ours(), entries(3, 5..=9)].concat(),
-            cut(3, 4),
-        ),
-        (
-            "an epoch of which nothing was kept",
-            [entries(1, 1..=5), entries(2, 1..=2)].concat(),
-            tree,
-        ),
+        ("more of the newest", longer, cut(3, 4)),
+        ("an epoch of which nothing was kept", astray, tree),
     ];
     for (case, theirs, expected) in cases {
-        assert_eq!(sync(ours(), Vec::new(), theirs), expected, "{case}");
+        assert_eq!(sync(&ours(), Vec::new(), theirs), expected, "{case}");
     }
 }
 
@@ -227,16 +195,16 @@ fn a_learner_is_sent_what_it_lacks() {
 fn a_learner_that_lags_is_served_from_the_log_on_disk() {
     let ours = || entries(3, 1..=1234);
     let zxid = Zxid::new(3, 1234);
-    let first = sync(ours(), Vec::new(), entries(3, 1..=7));
+    let first = sync(&ours(), Vec::new(), entries(3, 1..=7));
     assert_eq!(first, Packet::Diff { zxid });
-    let first = sync(ours(), Vec::new(), Vec::new());
+    let first = sync(&ours(), Vec::new(), Vec::new());
     assert_eq!(first, Packet::Diff { zxid });
     // It has what never was in the log.
-    let theirs = [entries(1, 1..=2)].concat();
-    assert_eq!(sync(ours(), Vec::new(), theirs), Packet::Snapshot { zxid });
+    let first = sync(&ours(), Vec::new(), entries(1, 1..=2));
+    assert_eq!(first, Packet::Snapshot { zxid });
     // It has led, and nobody else had the last of what it wrote.
     let ours = [entries(1, 1..=5), ours()].concat();
-    let first = sync(ours, Vec::new(), entries(1, 1..=8));
+    let first = sync(&ours, Vec::new(), entries(1, 1..=8));
     let zxid = Zxid::new(1, 5);
     assert_eq!(first, Packet::Truncate { zxid });
 }
@@ -244,7 +212,7 @@ fn a_learner_that_lags_is_served_from_the_log_on_disk() {
 #[test]
 fn a_log_that_cannot_be_cut_is_replaced_by_the_tree() {
     let ours = entries(1, 1..=5);
-    let first = sync(ours, entries(1, 1..=8), Vec::new());
+    let first = sync(&ours, entries(1, 1..=8), Vec::new());
     let zxid = Zxid::new(1, 5);
     assert_eq!(first, Packet::Truncate { zxid });
 }
@@ -280,8 +248,8 @@ fn leaders_come_and_go() {
         cluster.assert_same();
         cluster.propose(2);
         count += 2;
-        let epochs = (node.epochs.accepted, node.epochs.current);
-        cluster.start_from(leader, epochs, node.base, node.log);
+        let members = (cluster.members.clone(), None);
+        cluster.start_with(leader, node.epochs, (node.base, node.log), members);
         cluster.advance(1000);
         cluster.assert_same();
         assert_eq!(cluster.nodes[&1].tree.len(), count, "round {round}");
@@ -290,17 +258,14 @@ fn leaders_come_and_go() {
 
 #[test]
 fn nothing_is_acknowledged_before_it_is_durable() {
-    let mut cluster = Cluster::all(3, 0);
-    let leader = cluster.leader();
-    for sid in 1..=3 {
-        cluster.node(sid).slow_disk = true;
-    }
+    let (mut cluster, leader) = Cluster::of_three();
+    cluster.hold_disks(1..=3);
     cluster.propose(3);
     let applied = |cluster: &Cluster| cluster.nodes[&leader].tree.len();
     assert_eq!(applied(&cluster), 0);
     cluster.release(leader);
     assert_eq!(applied(&cluster), 0);
-    let follower = if leader == 1 { 2 } else { 1 };
+    let follower = others(leader)[0];
     cluster.release(follower);
     assert_eq!(applied(&cluster), 3);
     for sid in 1..=3 {
@@ -311,12 +276,9 @@ fn nothing_is_acknowledged_before_it_is_durable() {
 
 #[test]
 fn a_new_leader_is_acknowledged_behind_the_history_and_the_epoch_and_before_proposals() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start(2, (1, 1), entries(1, 1..=9));
-    cluster.start(3, (1, 1), entries(1, 1..=9));
-    cluster.advance(300);
+    let mut cluster = Cluster::without_the_first(1, &entries(1, 1..=9));
     cluster.start_new([1]);
-    cluster.node(1).slow_disk = true;
+    cluster.hold_disks([1]);
     cluster.advance(300);
     let mut said = Vec::new();
     while cluster.nodes[&1].epochs.current < 2 || !cluster.nodes[&1].held.is_empty() {
@@ -351,13 +313,7 @@ fn a_learner_whose_link_is_clogged_catches_up_later() {
         cluster.propose(500);
     }
     cluster.clogged.clear();
-    let links: Vec<Link> = cluster
-        .links
-        .keys()
-        .filter(|e| e.0 == leader)
-        .map(|e| e.1)
-        .collect();
-    for link in links {
+    for (_, link) in cluster.links_of(leader) {
         cluster.queue.push_back((leader, Input::Drained { link }));
     }
     cluster.run();
@@ -367,35 +323,28 @@ fn a_learner_whose_link_is_clogged_catches_up_later() {
 
 #[test]
 fn a_learner_that_has_decided_for_a_follower_is_sent_away() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start_new([2]);
-    cluster.run();
+    let mut cluster = Cluster::second_alone();
     let link = Link(u64::MAX);
     cluster.connect(1, link, 2);
     cluster.run();
-    assert!(
-        cluster.links.contains_key(&(1, link)),
-        "it may come to lead"
-    );
+    assert!(cluster.has_link(1, link), "it may come to lead");
     cluster.start_new([3]);
     cluster.advance(300);
     assert_eq!(cluster.leader(), 3);
-    assert!(!cluster.links.contains_key(&(1, link)));
+    assert!(!cluster.has_link(1, link));
 }
 
 #[test]
 fn a_learner_that_has_decided_before_its_leader_is_kept_until_the_search_is_over() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.start_new([2]);
-    cluster.run();
+    let mut cluster = Cluster::second_alone();
     // The search takes longer than a tick.
     cluster.node(2).peer().member.settings.tick = 50;
     let link = Link(u64::MAX);
     cluster.connect(1, link, 2);
     cluster.advance(250);
-    assert!(cluster.links.contains_key(&(1, link)));
+    assert!(cluster.has_link(1, link));
     cluster.advance(250);
-    assert!(!cluster.links.contains_key(&(1, link)));
+    assert!(!cluster.has_link(1, link));
 }
 
 #[test]
@@ -405,8 +354,7 @@ fn a_leader_hands_over_to_a_follower_that_has_everything() {
         assert_eq!(cluster.leader(), 3);
         let votes = cluster.votes;
         cluster.propose(5);
-        let heir = to.map(ServerId);
-        cluster.give(3, Input::HandOver { to: heir });
+        cluster.hand_over(3, to);
         assert_ne!(cluster.leader(), 3);
         assert!(to.is_none_or(|to| cluster.leader() == to));
         assert_eq!(cluster.votes, votes, "nobody had to search");
@@ -419,16 +367,9 @@ fn a_leader_hands_over_to_a_follower_that_has_everything() {
 #[test]
 fn a_leader_waits_for_what_it_has_proposed_before_it_hands_over() {
     let mut cluster = Cluster::all(3, 0);
-    for sid in 1..=2 {
-        cluster.node(sid).slow_disk = true;
-    }
+    cluster.hold_disks(1..=2);
     cluster.propose(5);
-    cluster.give(
-        3,
-        Input::HandOver {
-            to: Some(ServerId(1)),
-        },
-    );
+    cluster.hand_over(3, Some(1));
     assert_eq!(cluster.leader(), 3);
     cluster.release(2);
     assert_eq!(cluster.leader(), 3, "2 has everything, and 1 has not");
@@ -458,16 +399,10 @@ fn a_leader_is_dispensable_where_those_who_stay_understand_who_takes_over() {
 fn a_leader_that_cannot_hand_over_gives_up() {
     let mut cluster = Cluster::all(3, 0);
     cluster.plain = BTreeSet::from([1, 2]);
-    cluster.give(
-        3,
-        Input::HandOver {
-            to: Some(ServerId(7)),
-        },
-    );
+    cluster.hand_over(3, Some(7));
     cluster.advance(300);
     cluster.assert_same();
-    let leader = cluster.leader();
-    cluster.give(leader, Input::HandOver { to: None });
+    cluster.hand_over(cluster.leader(), None);
     cluster.advance(300);
     cluster.assert_same();
 }
@@ -478,12 +413,10 @@ fn an_epoch_whose_numbers_run_out_is_followed_by_another_of_the_same_leader() {
         let mut cluster = Cluster::all(voters, 0);
         let (leader, epoch) = (voters, cluster.nodes[&voters].epoch());
         // So that the numbers do not have to be used up.
+        let late = Zxid::new(epoch, 0xfffe_fff0);
         for node in cluster.nodes.values_mut() {
-            node.peer()
-                .member
-                .history
-                .reset_to(Zxid::new(epoch, 0xfffe_fff0));
-            node.base = vec![entry(Zxid::new(epoch, 0xfffe_fff0))];
+            node.peer().member.history.reset_to(late);
+            node.base = vec![entry(late)];
             node.tree = node.base.clone();
         }
         cluster.propose(1);
@@ -611,11 +544,7 @@ proptest! {
         let mut cluster = Cluster::new(3, 1);
         cluster.start_new(1..=4);
         for (which, pause, packet) in packets {
-            for _ in 0..pause {
-                if let Some((sid, input)) = cluster.queue.pop_front() {
-                    cluster.step(sid, input);
-                }
-            }
+            cluster.take_steps(pause);
             let ends: Vec<(i64, Link)> = cluster.links.keys().copied().collect();
             if let Some((sid, link)) = ends.get(which) {
                 let input = Input::Received { link: *link, packet };
@@ -637,11 +566,7 @@ fn a_leader_that_cannot_be_reached_is_not_waited_for() {
     let (now, node) = (cluster.now, cluster.node(1));
     let mut out = Vec::new();
     node.peer().step(now, Input::Wake, &mut out);
-    node.peer().end_role(member_state::RoleEnded {
-        reason: "another is to lead",
-        next_leader: Some(ServerId(2)),
-        handed_over: false,
-    });
+    node.turn_to(2, "another is to lead");
     cluster.give(1, Input::Wake);
     assert_eq!(cluster.nodes[&1].leader(), Some(2));
     cluster.advance(1000);

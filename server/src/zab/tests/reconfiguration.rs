@@ -1,7 +1,5 @@
 //! How the members of an ensemble change.
 
-use quorate_proto::Zxid;
-
 use super::*;
 
 /// Apache's servers vote with no member whose configuration has a newer number than theirs.
@@ -44,7 +42,7 @@ fn the_members_change_without_an_election() {
     let epoch = cluster.nodes[&3].epoch();
     let version = cluster.nodes[&1].membership().0.version;
     assert_eq!(version, Zxid::new(epoch, 0));
-    cluster.members = (text("vvvvv") + "version=0").parse().unwrap();
+    cluster.members = config("vvvvv", Zxid(0));
     cluster.start_new(4..=5);
     cluster.advance(300);
     cluster.propose(2);
@@ -60,12 +58,8 @@ fn the_members_change_without_an_election() {
             let known = (committed.version, proposed);
             assert_eq!(known, (version, None), "{roles} at {sid}");
         }
-        assert!(
-            cluster.nodes[&4]
-                .committed
-                .is_voter(ServerId(cluster.leader())),
-            "{roles}"
-        );
+        let leader = ServerId(cluster.leader());
+        assert!(cluster.nodes[&4].committed.is_voter(leader), "{roles}");
         cluster.assert_same();
     }
     assert_eq!(cluster.votes, votes, "nobody had to search");
@@ -84,7 +78,7 @@ fn a_change_of_the_members_needs_a_quorum_of_the_old_and_of_the_new_ones() {
     let node = cluster.kill(3);
     cluster.advance(1000);
     cluster.revive(3, node);
-    cluster.members = (text("vvvvv") + "version=0").parse().unwrap();
+    cluster.members = config("vvvvv", Zxid(0));
     cluster.start_new([4]);
     cluster.advance(3000);
     let (committed, proposed) = cluster.nodes[&3].membership();
@@ -98,13 +92,13 @@ fn a_change_of_the_members_needs_a_quorum_of_the_old_and_of_the_new_ones() {
 fn a_change_of_the_members_that_reached_nobody_is_forgotten() {
     let mut cluster = Cluster::changeable();
     cluster.propose(2);
-    let mut others = vec![(1, cluster.kill(1)), (2, cluster.kill(2))];
+    let others = [1, 2].map(|sid| (sid, cluster.kill(sid)));
     cluster.queue.retain(|(sid, _)| *sid != 3);
     cluster.reconfigure("--vvv");
     let node = cluster.kill(3);
     assert!(node.proposed.is_some());
     cluster.run();
-    for (sid, node) in others.drain(..) {
+    for (sid, node) in others {
         cluster.revive(sid, node);
     }
     cluster.advance(1000);
@@ -120,10 +114,8 @@ fn a_change_of_the_members_that_reached_nobody_is_forgotten() {
 #[test]
 fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
     let change = change(Zxid::new(1, 1), &text("vvvvv"));
-    let config = |roles: &str, zxid: Zxid| -> Membership {
-        let text = text(roles) + &format!("version={zxid:x}");
-        text.parse().unwrap()
-    };
+    let (accepted, current) = (1, 1);
+    let epochs = Epochs { accepted, current };
     let newer = [vec![change.clone()], entries(1, 2..=4)].concat();
     for (committed, behind) in [("v", vec![1]), ("vooov", vec![1, 5]), ("vv", vec![1, 2])] {
         let mut cluster = Cluster::new(1, 0);
@@ -134,14 +126,8 @@ fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
             } else {
                 newer.clone()
             };
-            let members = (
-                config(committed, Zxid::new(1, 0)),
-                Some(config("vvvvv", change.zxid)),
-            );
-            let epochs = Epochs {
-                accepted: 1,
-                current: 1,
-            };
+            let old = config(committed, Zxid::new(1, 0));
+            let members = (old, Some(config("vvvvv", change.zxid)));
             cluster.start_with(sid, epochs, (Vec::new(), log), members);
         }
         cluster.advance(1000);
@@ -157,19 +143,13 @@ fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
 /// As after a loss of the disks but not of the configuration files.
 #[test]
 fn a_configuration_of_an_epoch_to_come_is_completed() {
-    let config = |roles: &str, epoch| -> Membership {
-        let text = text(roles) + &format!("version={:x}", Zxid::new(epoch, 0));
-        text.parse().unwrap()
-    };
     let mut cluster = Cluster::new(2, 0);
     cluster.reconfig = true;
-    let epochs = Epochs {
-        accepted: 0,
-        current: 0,
-    };
-    let next = config("vvv", 2);
+    let (accepted, current) = (0, 0);
+    let epochs = Epochs { accepted, current };
+    let next = config("vvv", Zxid::new(2, 0));
     for sid in 1..=2 {
-        let members = (config("vv", 1), Some(next.clone()));
+        let members = (config("vv", Zxid::new(1, 0)), Some(next.clone()));
         cluster.start_with(sid, epochs, Default::default(), members);
     }
     cluster.advance(1000);
@@ -186,8 +166,7 @@ fn a_configuration_of_an_epoch_to_come_is_completed() {
 #[test]
 fn a_leader_that_keeps_no_configurations_is_followed() {
     let mut cluster = Cluster::changeable();
-    let mut nodes = [1, 2, 3].map(|sid| cluster.kill(sid)).into_iter();
-    let follower = nodes.next().unwrap();
+    let [follower, ..] = [1, 2, 3].map(|sid| cluster.kill(sid));
     assert_ne!(follower.committed.version, Zxid(0));
     cluster.queue.clear();
     cluster.reconfig = false;
@@ -235,7 +214,7 @@ fn nobody_begins_an_epoch_for_a_server_that_is_no_member() {
 fn a_tree_that_comes_brings_its_configuration_with_it() {
     let mut cluster = Cluster::changeable();
     let old = cluster.nodes[&2].committed.clone();
-    cluster.members = (text("vvvvv") + "version=0").parse().unwrap();
+    cluster.members = config("vvvvv", Zxid(0));
     cluster.start_new(4..=5);
     cluster.advance(300);
     let stale = cluster.kill(1);
@@ -254,11 +233,7 @@ fn a_tree_that_comes_brings_its_configuration_with_it() {
     cluster.queue.clear();
     cluster.step(2, Input::Wake);
     // It connects again to a leader that it has, and hears no votes.
-    cluster.node(2).peer().end_role(member_state::RoleEnded {
-        reason: "the tree is needed",
-        next_leader: Some(ServerId(leader)),
-        handed_over: false,
-    });
+    cluster.node(2).turn_to(leader, "the tree is needed");
     cluster.queue.push_back((2, Input::Wake));
     let mut over = false;
     while !over {
@@ -276,9 +251,6 @@ fn a_tree_that_comes_brings_its_configuration_with_it() {
     cluster.revive(1, stale);
     cluster.revive(2, node);
     cluster.advance(30_000);
-    let leads = |sid| cluster.nodes[&sid].is_active_leader();
-    assert!(
-        !leads(1) && !leads(2),
-        "the new members may go on elsewhere"
-    );
+    let is_led = cluster.nodes.values().any(Node::is_active_leader);
+    assert!(!is_led, "the new members may go on elsewhere");
 }

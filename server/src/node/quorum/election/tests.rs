@@ -3,6 +3,7 @@ use std::time::Instant;
 
 use proptest::prelude::*;
 use quorate_proto::Zxid;
+use quorate_testkit::raw::framed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -21,7 +22,7 @@ struct Node {
 }
 
 /// Members on ports that are open already, so that all know where all are.
-async fn nodes(sids: &[i64]) -> Vec<Node> {
+async fn nodes<const N: usize>(sids: [i64; N]) -> [Node; N] {
     let mut listeners = Vec::new();
     let mut text = String::new();
     for sid in sids {
@@ -31,10 +32,8 @@ async fn nodes(sids: &[i64]) -> Vec<Node> {
         listeners.push(listener);
     }
     let membership: Membership = text.parse().unwrap();
-    let pairs = sids.iter().zip(listeners);
-    pairs
-        .map(|(sid, listener)| Node::start(*sid, &membership, listener))
-        .collect()
+    let mut listeners = listeners.into_iter();
+    sids.map(|sid| Node::start(sid, &membership, listeners.next().unwrap()))
 }
 
 fn config(id: i64, membership: &Membership) -> Config {
@@ -53,13 +52,8 @@ impl Node {
         let on_event = move |event| {
             let _ = told.send(event);
         };
-        let port = ElectionPort::start(
-            &config,
-            &[membership.clone().into()],
-            &Arc::default(),
-            faults.clone(),
-            on_event,
-        );
+        let (members, security) = ([membership.clone().into()], Arc::default());
+        let port = ElectionPort::start(&config, &members, &security, faults.clone(), on_event);
         port.open(listener);
         Node {
             id,
@@ -72,6 +66,19 @@ impl Node {
     fn address(&self) -> SocketAddr {
         let addresses = self.port.port.addresses.read();
         SocketAddr::new([127, 0, 0, 1].into(), addresses[&ServerId(self.id)][0].port)
+    }
+
+    /// Sends a vote, and sees that it is the next to arrive.
+    async fn tells(&self, other: &mut Node, round: i64) {
+        self.send(other.id, round);
+        assert_eq!(other.next_vote().await, (self.id, round));
+    }
+
+    /// Ends the member, and listens where it did.
+    async fn make_way(self) -> TcpListener {
+        let address = self.address();
+        self.port.shutdown().await;
+        TcpListener::bind(address).await.unwrap()
     }
 
     fn send(&self, to: i64, round: i64) {
@@ -117,11 +124,6 @@ fn vote(round: i64) -> Notification {
     }
 }
 
-fn frame(payload: &[u8]) -> Vec<u8> {
-    let length = i32::try_from(payload.len()).unwrap();
-    [&length.to_be_bytes(), payload].concat()
-}
-
 /// A server that is no node: connects, and says that it is `sid` and listens at `address`.
 async fn call(node: &Node, sid: i64, address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(node.address()).await.unwrap();
@@ -132,6 +134,13 @@ async fn call(node: &Node, sid: i64, address: &str) -> TcpStream {
     greeting.put_slice(address.as_bytes());
     stream.write_all(&greeting).await.unwrap();
     stream
+}
+
+/// Waits for a node to connect, and reads who it is.
+async fn answer(listener: &TcpListener) -> (TcpStream, Greeting) {
+    let (mut stream, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let greeting = Greeting::read(&mut stream).await.unwrap();
+    (stream, greeting)
 }
 
 async fn read_vote(stream: &mut TcpStream) -> Notification {
@@ -146,46 +155,33 @@ async fn read_vote(stream: &mut TcpStream) -> Notification {
 
 async fn await_closed(mut stream: TcpStream) {
     let mut rest = Vec::new();
+    let end = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
     // A reset is an end as well.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut rest))
-        .await
-        .unwrap();
+    let _ = end.unwrap();
 }
 
 #[tokio::test]
 async fn votes_go_both_ways_whoever_begins() {
-    for first in [1, 2] {
-        let mut nodes = nodes(&[1, 2]).await;
-        let (one, two) = nodes.split_at_mut(1);
-        let (one, two) = (&mut one[0], &mut two[0]);
-        if first == 1 {
-            one.send(2, 7);
-            assert_eq!(two.next_vote().await, (1, 7));
-            two.send(1, 8);
-            assert_eq!(one.next_vote().await, (2, 8));
-        } else {
-            two.send(1, 8);
-            assert_eq!(one.next_vote().await, (2, 8));
-            one.send(2, 7);
-            assert_eq!(two.next_vote().await, (1, 7));
-        }
+    for sids in [[1, 2], [2, 1]] {
+        let [mut first, mut second] = nodes(sids).await;
+        first.tells(&mut second, 7).await;
+        second.tells(&mut first, 8).await;
     }
 }
 
 #[tokio::test]
 async fn any_thread_may_send() {
-    let mut nodes = nodes(&[1, 2]).await;
-    let two = nodes.pop().unwrap();
+    let [mut one, two] = nodes([1, 2]).await;
     std::thread::scope(|scope| {
         scope.spawn(|| two.send(1, 3));
     });
-    assert_eq!(nodes[0].next_vote().await, (2, 3));
+    assert_eq!(one.next_vote().await, (2, 3));
 }
 
 #[tokio::test]
 async fn many_find_each_other_at_once() {
     let sids = [1, 2, 3, 4, 5];
-    let mut nodes = nodes(&sids).await;
+    let mut nodes = nodes(sids).await;
     for node in &nodes {
         for to in sids.into_iter().filter(|to| *to != node.id) {
             node.send(to, node.id);
@@ -203,34 +199,31 @@ async fn many_find_each_other_at_once() {
 
 #[tokio::test]
 async fn only_the_newest_vote_waits() {
-    let mut nodes = nodes(&[1, 2]).await;
-    nodes[1].send(1, 1);
-    assert_eq!(nodes[0].next_vote().await, (2, 1));
-    nodes[1].faults.cut_to(ServerId(1));
+    let [mut one, two] = nodes([1, 2]).await;
+    two.tells(&mut one, 1).await;
+    two.faults.cut_to(ServerId(1));
     for round in 2..10 {
-        nodes[1].send(1, round);
+        two.send(1, round);
     }
-    nodes[1].faults.heal();
-    nodes[1].send(1, 10);
-    let (_, first) = nodes[0].next_vote().await;
+    two.faults.heal();
+    two.send(1, 10);
+    let (_, first) = one.next_vote().await;
     assert!(first == 9 || first == 10, "{first}");
 }
 
 #[tokio::test]
 async fn the_last_vote_is_sent_again_on_a_new_connection() {
-    let mut nodes = nodes(&[1, 2]).await;
-    nodes[0].send(2, 5);
-    assert_eq!(nodes[1].next_vote().await, (1, 5));
-    let before = nodes.pop().unwrap();
-    let address = before.address();
-    before.port.shutdown().await;
-    nodes[0].await_reachable(2, false).await;
+    let [mut one, mut two] = nodes([1, 2]).await;
+    one.tells(&mut two, 5).await;
+    let address = two.address();
+    two.port.shutdown().await;
+    one.await_reachable(2, false).await;
     let listener = TcpListener::bind(address).await.unwrap();
-    let membership = membership_of(&nodes[0]);
+    let membership = membership_of(&one);
     let mut again = Node::start(2, &membership, listener);
     again.send(1, 6);
     assert_eq!(again.next_vote().await, (1, 5));
-    assert_eq!(nodes[0].next_vote().await, (2, 6));
+    assert_eq!(one.next_vote().await, (2, 6));
 }
 
 /// The members as a node knows them.
@@ -244,13 +237,11 @@ fn membership_of(node: &Node) -> Membership {
 
 #[tokio::test]
 async fn a_server_that_ends_is_known_to_be_gone_at_once() {
-    for gone in [0, 1] {
-        let mut nodes = nodes(&[1, 2]).await;
-        nodes[0].send(2, 1);
-        assert_eq!(nodes[1].next_vote().await, (1, 1));
+    for is_the_first in [true, false] {
+        let [one, mut two] = nodes([1, 2]).await;
+        one.tells(&mut two, 1).await;
         tokio::time::sleep(peer_task::MIN_CONNECTION_LIFE).await;
-        let gone = nodes.remove(gone);
-        let left = &mut nodes[0];
+        let (gone, mut left) = if is_the_first { (one, two) } else { (two, one) };
         let since = Instant::now();
         drop(gone.port);
         left.await_reachable(gone.id, false).await;
@@ -260,109 +251,98 @@ async fn a_server_that_ends_is_known_to_be_gone_at_once() {
 
 #[tokio::test]
 async fn a_connection_that_breaks_is_made_again_at_once() {
-    let mut nodes = nodes(&[1]).await;
-    let mut stream = call(&nodes[0], 9, "127.0.0.1:9").await;
-    nodes[0].await_reachable(9, true).await;
-    nodes[0].send(9, 4);
+    let [mut node] = nodes([1]).await;
+    let mut stream = call(&node, 9, "127.0.0.1:9").await;
+    node.await_reachable(9, true).await;
+    node.send(9, 4);
     assert_eq!(read_vote(&mut stream).await.round, 4);
     drop(stream);
     // It is in no configuration, so that nobody connects to it, and it is forgotten.
-    nodes[0].await_reachable(9, false).await;
-    assert!(nodes[0].port.port.peers.lock().is_empty());
+    node.await_reachable(9, false).await;
+    assert!(node.port.port.peers.lock().is_empty());
 
-    let mut pair = self::nodes(&[1, 2]).await;
-    let two = pair.pop().unwrap();
-    let listener = two.address();
-    two.port.shutdown().await;
-    let listener = TcpListener::bind(listener).await.unwrap();
-    let mut stream = call(&pair[0], 2, "127.0.0.1:9").await;
-    pair[0].await_reachable(2, true).await;
-    pair[0].send(2, 4);
+    let [mut one, two] = nodes([1, 2]).await;
+    let listener = two.make_way().await;
+    let mut stream = call(&one, 2, "127.0.0.1:9").await;
+    one.await_reachable(2, true).await;
+    one.send(2, 4);
     assert_eq!(read_vote(&mut stream).await.round, 4);
     tokio::time::sleep(peer_task::MIN_CONNECTION_LIFE).await;
     drop(stream);
-    let (mut again, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-    let greeting = Greeting::read(&mut again).await.unwrap();
+    let (again, greeting) = answer(&listener).await;
     assert_eq!(greeting.sid, ServerId(1));
-    assert_eq!(greeting.addresses[0].port, pair[0].address().port());
+    assert_eq!(greeting.addresses[0].port, one.address().port());
     await_closed(again).await;
 }
 
 #[tokio::test]
 async fn a_server_that_is_to_be_added_says_where_it_is() {
-    let nodes = nodes(&[1]).await;
+    let [node] = nodes([1]).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let others = format!("server.2=127.0.0.1:1:{port}\n").parse().unwrap();
-    nodes[0].port.set_members(&[Arc::new(others)]);
-    nodes[0].send(2, 1);
-    let (mut stream, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-    let greeting = Greeting::read(&mut stream).await.unwrap();
-    assert_eq!(greeting.addresses[0].port, nodes[0].address().port());
+    node.port.set_members(&[Arc::new(others)]);
+    node.send(2, 1);
+    let (_stream, greeting) = answer(&listener).await;
+    assert_eq!(greeting.addresses[0].port, node.address().port());
 }
 
 #[tokio::test]
 async fn servers_in_no_configuration_are_answered() {
-    let mut nodes = nodes(&[5]).await;
-    let mut larger = call(&nodes[0], 9, "0.0.0.0:1").await;
-    larger.write_all(&frame(&vote(3).encode())).await.unwrap();
-    assert_eq!(nodes[0].next_vote().await, (9, 3));
-    nodes[0].send(9, 4);
+    let [mut node] = nodes([5]).await;
+    let mut larger = call(&node, 9, "0.0.0.0:1").await;
+    larger.write_all(&framed(&vote(3).encode())).await.unwrap();
+    assert_eq!(node.next_vote().await, (9, 3));
+    node.send(9, 4);
     assert_eq!(read_vote(&mut larger).await.round, 4);
 
     // One with a smaller id is called back where it says that it is.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = listener.local_addr().unwrap().to_string();
-    await_closed(call(&nodes[0], 2, &own).await).await;
-    let (mut back, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-    assert_eq!(Greeting::read(&mut back).await.unwrap().sid, ServerId(5));
-    back.write_all(&frame(&vote(6).encode())).await.unwrap();
-    assert_eq!(nodes[0].next_vote().await, (2, 6));
-    nodes[0].send(2, 7);
+    await_closed(call(&node, 2, &own).await).await;
+    let (mut back, greeting) = answer(&listener).await;
+    assert_eq!(greeting.sid, ServerId(5));
+    back.write_all(&framed(&vote(6).encode())).await.unwrap();
+    assert_eq!(node.next_vote().await, (2, 6));
+    node.send(2, 7);
     assert_eq!(read_vote(&mut back).await.round, 7);
 
     // Nobody knows where this one is.
-    nodes[0].send(77, 1);
-    assert!(!nodes[0].port.port.peers.lock().contains_key(&ServerId(77)));
+    node.send(77, 1);
+    assert!(!node.port.port.peers.lock().contains_key(&ServerId(77)));
 }
 
 #[tokio::test]
 async fn a_newer_connection_takes_the_place_of_an_older() {
-    let mut nodes = nodes(&[1, 2]).await;
-    nodes.pop();
-    let older = call(&nodes[0], 2, "127.0.0.1:9").await;
-    nodes[0].await_reachable(2, true).await;
-    let mut newer = call(&nodes[0], 2, "127.0.0.1:9").await;
+    let [mut one, two] = nodes([1, 2]).await;
+    drop(two);
+    let older = call(&one, 2, "127.0.0.1:9").await;
+    one.await_reachable(2, true).await;
+    let mut newer = call(&one, 2, "127.0.0.1:9").await;
     await_closed(older).await;
-    nodes[0].send(2, 3);
+    one.send(2, 3);
     assert_eq!(read_vote(&mut newer).await.round, 3);
 }
 
 #[tokio::test]
 async fn a_server_that_has_lost_its_connection_gets_another() {
-    let mut nodes = nodes(&[1, 2]).await;
-    let one = nodes.remove(0);
-    let address = one.address();
-    one.port.shutdown().await;
-    let listener = TcpListener::bind(address).await.unwrap();
-    nodes[0].send(1, 3);
-    let (mut first, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-    Greeting::read(&mut first).await.unwrap();
+    let [one, two] = nodes([1, 2]).await;
+    let listener = one.make_way().await;
+    two.send(1, 3);
+    let (mut first, _) = answer(&listener).await;
     assert_eq!(read_vote(&mut first).await.round, 3);
     // It asks to be called, though this end of the connection is whole.
     tokio::time::sleep(peer_task::MIN_CONNECTION_LIFE).await;
-    await_closed(call(&nodes[0], 1, "127.0.0.1:9").await).await;
-    let (mut second, _) = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-    Greeting::read(&mut second).await.unwrap();
+    await_closed(call(&two, 1, "127.0.0.1:9").await).await;
+    let (mut second, _) = answer(&listener).await;
     await_closed(first).await;
     assert_eq!(read_vote(&mut second).await.round, 3);
 }
 
 #[tokio::test]
 async fn strangers_are_refused_and_disturb_nobody() {
-    let mut nodes = nodes(&[1, 2]).await;
-    nodes[1].send(1, 1);
-    assert_eq!(nodes[0].next_vote().await, (2, 1));
+    let [mut one, two] = nodes([1, 2]).await;
+    two.tells(&mut one, 1).await;
     let long = [&(-65536_i64).to_be_bytes()[..], &[0; 8], &[0x7f; 4]].concat();
     let binary = [&(-65536_i64).to_be_bytes()[..], &[0; 11], &[1, 0xff]].concat();
     let no_port = [&(-65536_i64).to_be_bytes()[..], &[0; 11], &[1], b"h"].concat();
@@ -378,76 +358,74 @@ async fn strangers_are_refused_and_disturb_nobody() {
         b"ruok",
     ];
     for bytes in cases {
-        let mut stream = TcpStream::connect(nodes[0].address()).await.unwrap();
+        let mut stream = TcpStream::connect(one.address()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         await_closed(stream).await;
     }
-    let told = nodes[0].port.port.refusals.count();
+    let told = one.port.port.refusals.count();
     assert_eq!(told, 4, "garbage, anonymous, own id and silence, once each");
-    nodes[1].send(1, 2);
-    assert_eq!(nodes[0].next_vote().await, (2, 2));
-    assert_eq!(nodes[0].port.port.peers.lock().len(), 1);
+    two.tells(&mut one, 2).await;
+    assert_eq!(one.port.port.peers.lock().len(), 1);
 }
 
 #[tokio::test]
 async fn what_is_no_vote_is_dropped_and_what_is_no_frame_ends_the_connection() {
-    let mut nodes = nodes(&[1]).await;
+    let [mut node] = nodes([1]).await;
     for end in [0_i32, -1, 512 * 1024 + 1] {
-        let mut stream = call(&nodes[0], 9, "h:1").await;
-        let good = frame(&vote(3).encode());
-        let bytes = [&frame(b"no vote")[..], &good, &end.to_be_bytes(), &good].concat();
+        let mut stream = call(&node, 9, "h:1").await;
+        let good = framed(&vote(3).encode());
+        let bytes = [&framed(b"no vote")[..], &good, &end.to_be_bytes(), &good].concat();
         stream.write_all(&bytes).await.unwrap();
-        assert_eq!(nodes[0].next_vote().await, (9, 3));
+        assert_eq!(node.next_vote().await, (9, 3));
         await_closed(stream).await;
-        nodes[0].await_reachable(9, false).await;
+        node.await_reachable(9, false).await;
     }
 }
 
 #[tokio::test]
 async fn a_member_that_uses_tls_is_an_obstacle_until_it_votes() {
-    let mut nodes = nodes(&[1, 2]).await;
-    let security = Arc::clone(&nodes[0].port.port.security);
-    let mut stream = call(&nodes[0], 2, "127.0.0.1:1").await;
+    let [mut one, _two] = nodes([1, 2]).await;
+    let security = Arc::clone(&one.port.port.security);
+    let mut stream = call(&one, 2, "127.0.0.1:1").await;
     stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.unwrap();
-    nodes[0].await_reachable(2, false).await;
+    one.await_reachable(2, false).await;
     assert!(security.obstacles()[0].starts_with("server 2: it uses TLS"));
-    let mut stream = call(&nodes[0], 2, "127.0.0.1:1").await;
-    stream.write_all(&frame(&vote(1).encode())).await.unwrap();
-    assert_eq!(nodes[0].next_vote().await, (2, 1));
+    let mut stream = call(&one, 2, "127.0.0.1:1").await;
+    stream.write_all(&framed(&vote(1).encode())).await.unwrap();
+    assert_eq!(one.next_vote().await, (2, 1));
     assert!(security.obstacles().is_empty());
 }
 
 #[tokio::test]
 async fn a_name_that_does_not_resolve_is_tried_again() {
-    let mut nodes = nodes(&[1, 2]).await;
-    let right = membership_of(&nodes[0]);
+    let [mut one, mut two] = nodes([1, 2]).await;
+    let right = membership_of(&one);
     let text = right.to_string();
     let wrong = text.replace("server.2=127.0.0.1", "server.2=nowhere.invalid");
     let wrong: Arc<Membership> = Arc::new(wrong.parse().unwrap());
-    nodes[0].port.set_members(&[Arc::clone(&wrong)]);
-    nodes[0].send(2, 1);
-    nodes[0].await_reachable(2, false).await;
+    one.port.set_members(&[Arc::clone(&wrong)]);
+    one.send(2, 1);
+    one.await_reachable(2, false).await;
     // A configuration that is only proposed counts as well.
-    nodes[0].port.set_members(&[wrong, right.into()]);
-    assert_eq!(nodes[1].next_vote().await, (1, 1));
+    one.port.set_members(&[wrong, right.into()]);
+    assert_eq!(two.next_vote().await, (1, 1));
 }
 
 #[tokio::test]
 async fn links_can_be_cut_and_slowed() {
-    let mut nodes = nodes(&[1, 2]).await;
-    nodes[0].faults.cut_from(ServerId(2));
-    nodes[1].send(1, 1);
-    nodes[0].send(2, 2);
-    let nothing = timeout(Duration::from_millis(100), nodes[0].events.recv()).await;
+    let [mut one, mut two] = nodes([1, 2]).await;
+    one.faults.cut_from(ServerId(2));
+    two.send(1, 1);
+    one.send(2, 2);
+    let nothing = timeout(Duration::from_millis(100), one.events.recv()).await;
     assert!(nothing.is_err());
-    nodes[0].faults.heal();
-    assert_eq!(nodes[0].next_vote().await, (2, 1));
-    assert_eq!(nodes[1].next_vote().await, (1, 2));
+    one.faults.heal();
+    assert_eq!(one.next_vote().await, (2, 1));
+    assert_eq!(two.next_vote().await, (1, 2));
     let delay = Duration::from_millis(100);
-    nodes[0].faults.delay_to(ServerId(2), delay);
+    one.faults.delay_to(ServerId(2), delay);
     let since = Instant::now();
-    nodes[0].send(2, 3);
-    assert_eq!(nodes[1].next_vote().await, (1, 3));
+    one.tells(&mut two, 3).await;
     assert!(since.elapsed() >= delay);
 }
 
@@ -457,48 +435,33 @@ fn outbox_of(node: &Node, sid: i64) -> Arc<VoteOutbox> {
 
 #[tokio::test]
 async fn a_server_says_who_it_is_to_one_who_asks() {
-    let mut nodes = nodes(&[1, 2]).await;
-    let asker = Arc::new(config(1, &membership_of(&nodes[0])));
-    let address = nodes[1].address();
+    let [one, mut two] = nodes([1, 2]).await;
+    let asker = Arc::new(config(1, &membership_of(&one)));
+    let address = two.address();
     let ask = move |asker: Arc<Config>| async move {
         probe::ask(&asker, "localhost", address, PATIENCE).await
     };
     let asking = tokio::spawn(ask(Arc::clone(&asker)));
-    let asked = nodes[1].next_vote().await;
-    assert_eq!(asked, (0, 0));
-    nodes[1].send(0, 4);
-    while !outbox_of(&nodes[1], 0).is_empty() {
+    assert_eq!(two.next_vote().await, (0, 0));
+    two.send(0, 4);
+    while !outbox_of(&two, 0).is_empty() {
         tokio::task::yield_now().await;
     }
-    nodes[1].send(0, 5);
+    two.send(0, 5);
     let answer = asking.await.unwrap().unwrap();
     assert_eq!(answer.sid, Some(ServerId(2)));
     assert_eq!(answer.vote, Some(vote(5)));
 
-    let closed = nodes.pop().unwrap();
-    closed.port.shutdown().await;
-    let refused = ask(asker).await;
-    assert_eq!(
-        refused.unwrap_err().kind(),
-        std::io::ErrorKind::ConnectionRefused
-    );
+    two.port.shutdown().await;
+    let refused = ask(asker).await.unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
 }
 
 #[tokio::test]
 async fn greetings_of_all_versions_are_read() {
-    let addresses = vec![
-        HostPort {
-            host: "::1".to_owned(),
-            port: 3888,
-        },
-        HostPort {
-            host: "h".to_owned(),
-            port: 1,
-        },
-    ];
     let greeting = Greeting {
         sid: ServerId(3),
-        addresses,
+        addresses: vec![HostPort::new("::1", 3888), HostPort::new("h", 1)],
     };
     let both = greeting.encode(true);
     assert_eq!(Greeting::read(&mut &both[..]).await.unwrap(), greeting);

@@ -1,0 +1,41 @@
+//! Transactions as members log them, for the tests of all folders.
+
+use quorate_proto::jute::{Decode, Encode};
+use quorate_proto::{CreateSessionTxn, SessionId, Txn, TxnDigest, TxnEntry, TxnHeader, Zxid};
+
+use crate::tree::Tree;
+use crate::zab::Entry;
+
+impl Entry {
+    /// Returns a transaction of a session. With a `digest` it says which tree it has left.
+    pub(crate) fn logged(session: i64, zxid: Zxid, txn: Txn<'_>, digest: Option<u64>) -> Entry {
+        let header = TxnHeader {
+            session_id: SessionId(session),
+            cxid: 1,
+            zxid,
+            time: 1,
+            op: txn.op().number(),
+        };
+        let digest = digest.map(|digest| TxnDigest { version: 2, digest });
+        let bytes = TxnEntry {
+            header,
+            txn,
+            digest,
+        }
+        .to_vec()
+        .into();
+        Entry { zxid, bytes }
+    }
+
+    /// Returns the transaction that opens a session.
+    pub(crate) fn opening(session: i64, zxid: Zxid, digest: Option<u64>) -> Entry {
+        let txn = Txn::CreateSession(CreateSessionTxn { timeout: 6000 });
+        Entry::logged(session, zxid, txn, digest)
+    }
+
+    /// Reads the transaction, and applies it.
+    pub(crate) fn apply_to(&self, tree: &mut Tree) {
+        let read = TxnEntry::from_slice(&self.bytes).unwrap();
+        tree.apply(&read.header, &read.txn, &mut ());
+    }
+}
