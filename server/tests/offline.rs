@@ -31,6 +31,15 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
+/// The snapshots in a data directory.
+fn snapshots(data: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(data.join("version-2")).unwrap();
+    let files = files.map(|file| file.unwrap().path());
+    files
+        .filter(|file| text(file).contains("snapshot."))
+        .collect()
+}
+
 /// The JSON objects that a command printed, one a line.
 fn objects(said: &Said) -> Vec<Value> {
     let lines = said.out.lines();
@@ -131,20 +140,13 @@ fn snapshots_are_dumped_and_verified_however_they_are_compressed() {
         run(&["snapshot", "verify", text(&data)])
             .ends_with(0)
             .has("0 errors");
-        let files = fs::read_dir(data.join("version-2")).unwrap();
-        let mut files = files.map(|file| file.unwrap().path());
-        let is_snapshot =
-            |file: &PathBuf| text(file).contains("snapshot.") && text(file).contains(newest);
-        let file = files.find(is_snapshot).unwrap();
+        let mut files = snapshots(&data).into_iter();
+        let file = files.find(|file| text(file).contains(newest)).unwrap();
         let said = run(&["snapshot", "dump", "--json", "--data", text(&file)]);
         let objects = objects(said.ends_with(0));
-        let root = objects.iter().find(|object| object["path"] == "/").unwrap();
-        assert_eq!(root["czxid"], 0);
-        assert!(
-            objects
-                .iter()
-                .any(|object| object["path"] == "/zookeeper/quota")
-        );
+        let znode = |path: &str| objects.iter().find(|object| object["path"] == path);
+        assert_eq!(znode("/").unwrap()["czxid"], 0);
+        assert!(znode("/zookeeper/quota").is_some());
         run(&["snapshot", "dump", text(&file)])
             .ends_with(0)
             .has("\n/zookeeper acl=");
@@ -170,28 +172,21 @@ fn a_damaged_snapshot_is_told() {
 #[test]
 fn two_snapshots_are_compared() {
     let (data, _) = fixture("standalone-plain");
-    let mut snapshots: Vec<PathBuf> = fs::read_dir(data.join("version-2"))
-        .unwrap()
-        .map(|file| file.unwrap().path())
-        .filter(|file| text(file).contains("snapshot."))
-        .collect();
+    let mut snapshots = snapshots(&data);
     snapshots.sort_by_key(|file| fs::metadata(file).unwrap().len());
     let (first, last) = (text(&snapshots[0]), text(snapshots.last().unwrap()));
     let grown = run(&["snapshot", "diff", first, last]);
     grown.ends_with(1).has("\n= / znodes=4->");
-    let created = grown
-        .out
-        .lines()
-        .filter(|line| line.starts_with("+ "))
-        .count();
+    let count = |said: &Said, sign: &str| {
+        said.out
+            .lines()
+            .filter(|line| line.starts_with(sign))
+            .count()
+    };
+    let created = count(&grown, "+ ");
     assert!(created > 10);
     let shrunk = run(&["snapshot", "diff", last, first]);
-    let deleted = shrunk
-        .out
-        .lines()
-        .filter(|line| line.starts_with("- "))
-        .count();
-    assert_eq!(deleted, created);
+    assert_eq!(count(&shrunk, "- "), created);
     let same = run(&["snapshot", "diff", last, last]);
     assert_eq!(same.ends_with(0).out, "");
     run(&["snapshot", "sizes", last])

@@ -6,19 +6,18 @@ use std::path::Path;
 use quorate_proto::ErrorCode;
 use quorate_testkit::eventually;
 
-use crate::{Site, backup, client};
+use crate::{Site, await_saying, client};
 
 #[test]
 fn data_that_is_missing_is_not_replaced_by_an_empty_directory() {
-    let site = Site::new();
-    site.start("1").ends_with(0);
+    let site = Site::running(1);
     client(&site, 1).create("/kept", b"x", 0);
-    site.cluster("stop", &[]).ends_with(0);
+    site.cluster("stop").ends_with(0);
 
     // As if its disk were not mounted.
     let (data, away) = (site.path("zk/server-1/data"), site.path("away"));
     fs::rename(&data, &away).unwrap();
-    site.cluster("start", &[])
+    site.cluster("start")
         .ends_with(1)
         .has("server 1: myid is missing in")
         .has("Mount the disk");
@@ -26,18 +25,18 @@ fn data_that_is_missing_is_not_replaced_by_an_empty_directory() {
     fs::rename(&away, &data).unwrap();
 
     fs::rename(site.path("zk"), site.path("moved")).unwrap();
-    site.command(&["cluster", "start", "--dir", "moved"])
+    site.command("cluster start --dir moved")
         .ends_with(1)
         .has("name the new place as dataDir in moved/server-1/zoo.cfg");
     assert!(!site.path("zk").exists());
     fs::rename(site.path("moved"), site.path("zk")).unwrap();
-    site.cluster("start", &[]).ends_with(0);
+    site.cluster("start").ends_with(0);
     assert!(client(&site, 1).exists("/kept"));
 }
 
 /// As if the disk of a server had been replaced, and its number written there.
-fn lose_data(site: &Site, id: i64) {
-    let data = site.path(&format!("zk/server-{id}/data"));
+fn lose_data(site: &Site, id: usize) {
+    let data = site.file(id, "data");
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&data).unwrap();
     fs::write(data.join("myid"), format!("{id}\n")).unwrap();
@@ -45,43 +44,45 @@ fn lose_data(site: &Site, id: i64) {
 
 #[test]
 fn servers_that_have_lost_their_data_do_not_begin_anew() {
-    let site = Site::new();
-    site.start("3").ends_with(0);
+    let site = Site::running(3);
     client(&site, 3).create("/kept", b"x", 0);
-    site.cluster("stop", &[]).ends_with(0);
+    site.cluster("stop").ends_with(0);
     lose_data(&site, 1);
-    site.cluster("start", &[]).ends_with(0);
+    site.cluster("start").ends_with(0);
     assert!(client(&site, 1).exists("/kept"));
-    site.cluster("stop", &[]).ends_with(0);
+    site.cluster("stop").ends_with(0);
 
     // Two of three could form an empty ensemble while the third is late.
     lose_data(&site, 1);
     lose_data(&site, 2);
-    let (file, text) = (site.path("zk/server-3/zoo.cfg"), site.zoo_cfg(3));
-    fs::write(&file, format!("{text}tickTime=abc\n")).unwrap();
-    site.cluster("start", &[]).ends_with(1);
-    fs::write(&file, text).unwrap();
-    site.cluster("start", &["--wait", "2"])
+    start_all_but(&site, 3);
+    site.cluster("start --wait 2")
         .ends_with(1)
         .has("server 1 runs and does not serve: it has no data, and waits for a server that has");
-    let backup = backup(site.cluster("backup", &["backups"]).ends_with(0));
-    site.cluster("restore", &[&backup]).ends_with(0);
+    let backup = site.back_up();
+    site.restore(&backup).ends_with(0);
     assert!(client(&site, 1).exists("/kept"));
 }
 
-/// Starts all servers of three but one.
-fn start_without(site: &Site, id: i64) {
-    let (file, text) = (
-        site.path(&format!("zk/server-{id}/zoo.cfg")),
-        site.zoo_cfg(id),
-    );
-    fs::write(&file, format!("{text}tickTime=abc\n")).unwrap();
-    site.cluster("start", &[]).ends_with(1);
-    fs::write(&file, text).unwrap();
-    eventually("two servers", || {
-        let said = site.cluster("status", &[]);
-        said.out.contains("2 of 3 servers serve").then_some(())
-    });
+/// Starts all servers but one, whose settings are wrong for the moment.
+fn start_all_but(site: &Site, id: usize) {
+    let text = site.add_setting(id, "tickTime=abc");
+    site.cluster("start").ends_with(1);
+    site.write(id, "zoo.cfg", &text);
+}
+
+/// Has two servers of three serve.
+fn start_without(site: &Site, id: usize) {
+    start_all_but(site, id);
+    await_saying("2 of 3 servers serve", || site.cluster("status"));
+}
+
+#[track_caller]
+fn assert_first_server_has_a_copy_with(site: &Site, znode: &str) {
+    let replaced = fs::read_dir(site.file(1, "data/replaced")).unwrap();
+    let copy = replaced.last().unwrap().unwrap().path();
+    let dump = site.command(&format!("snapshot dump {}", copy.display()));
+    dump.ends_with(0).has(znode);
 }
 
 fn copy_files(from: &Path, to: &Path) {
@@ -97,17 +98,16 @@ fn copy_files(from: &Path, to: &Path) {
 #[test]
 fn a_member_keeps_a_copy_of_what_the_others_have_lost() {
     for written_since in [0, 5] {
-        let site = Site::new();
-        let (data, old) = (site.path("zk/server-3/data/version-2"), site.path("old"));
-        site.start("3").ends_with(0);
-        site.cluster("stop", &[]).ends_with(0);
+        let site = Site::running(3);
+        let (data, old) = (site.file(3, "data/version-2"), site.path("old"));
+        site.cluster("stop").ends_with(0);
         copy_files(&data, &old);
         start_without(&site, 2);
         let mut writer = client(&site, 1);
         for n in 0..20 {
             assert_eq!(writer.create(&format!("/lost-{n}"), b"", 0), ErrorCode::OK);
         }
-        site.cluster("stop", &[]).ends_with(0);
+        site.cluster("stop").ends_with(0);
         fs::remove_dir_all(&data).unwrap();
         copy_files(&old, &data);
         start_without(&site, 1);
@@ -116,65 +116,51 @@ fn a_member_keeps_a_copy_of_what_the_others_have_lost() {
             assert_eq!(writer.create(&format!("/new-{n}"), b"", 0), ErrorCode::OK);
         }
 
-        site.cluster("start", &[]).ends_with(0);
+        site.cluster("start").ends_with(0);
         writer.create("/last", b"", 0);
         eventually("the data of the others", || {
             let mut reader = client(&site, 1);
             (reader.exists("/last") && !reader.exists("/lost-0")).then_some(())
         });
-        let replaced = fs::read_dir(site.path("zk/server-1/data/replaced")).unwrap();
-        let copy = replaced.last().unwrap().unwrap().path();
-        site.command(&["snapshot", "dump", &copy.display().to_string()])
-            .ends_with(0)
-            .has("/lost-19");
+        assert_first_server_has_a_copy_with(&site, "/lost-19");
     }
 }
 
 #[test]
 fn a_server_that_stood_alone_keeps_a_copy_when_it_joins_others() {
-    let site = Site::new();
-    site.start("1").ends_with(0);
+    let site = Site::running(1);
     client(&site, 1).create("/alone", b"", 0);
-    site.cluster("stop", &[]).ends_with(0);
+    site.cluster("stop").ends_with(0);
     let (alone, version) = (site.path("alone"), "zk/server-1/data/version-2");
     copy_files(&site.path(version), &alone);
     fs::remove_dir_all(site.path("zk")).unwrap();
 
-    site.start("3").ends_with(0);
-    site.cluster("stop", &[]).ends_with(0);
+    site.start(3).ends_with(0);
+    site.cluster("stop").ends_with(0);
     start_without(&site, 1);
     fs::remove_dir_all(site.path(version)).unwrap();
     copy_files(&alone, &site.path(version));
-    site.cluster("start", &[]).ends_with(0);
+    site.cluster("start").ends_with(0);
     assert!(!client(&site, 1).exists("/alone"));
-    let replaced = fs::read_dir(site.path("zk/server-1/data/replaced")).unwrap();
-    let copy = replaced.last().unwrap().unwrap().path();
-    site.command(&["snapshot", "dump", &copy.display().to_string()])
-        .ends_with(0)
-        .has("/alone");
+    assert_first_server_has_a_copy_with(&site, "/alone");
 }
 
 #[test]
 fn no_backup_is_taken_of_an_ensemble_that_has_begun_without_its_data() {
-    let site = Site::new();
-    site.start("3").ends_with(0);
+    let site = Site::running(3);
     client(&site, 3).create("/kept", b"x", 0);
-    let backup = backup(site.cluster("backup", &["backups"]).ends_with(0));
-    site.cluster("restore", &[&backup]).ends_with(0);
-    site.cluster("stop", &[]).ends_with(0);
+    let backup = site.back_up();
+    site.restore(&backup).ends_with(0);
+    site.cluster("stop").ends_with(0);
     for id in [1, 2] {
         lose_data(&site, id);
-        fs::write(site.path(&format!("zk/server-{id}/data/initialize")), "").unwrap();
+        site.write(id, "data/initialize", "");
     }
-    let (file, text) = (site.path("zk/server-3/zoo.cfg"), site.zoo_cfg(3));
-    fs::write(&file, format!("{text}tickTime=abc\n")).unwrap();
-    site.cluster("start", &[]).ends_with(1);
-    eventually("two servers without the third", || {
-        let said = site.cluster("status", &[]);
-        said.out.contains("2 of 3 servers serve").then_some(())
-    });
+    site.add_setting(3, "tickTime=abc");
+    site.cluster("start").ends_with(1);
+    await_saying("2 of 3 servers serve", || site.cluster("status"));
     client(&site, 1).create("/new", b"x", 0);
-    site.cluster("backup", &["backups"])
+    site.cluster("backup backups")
         .ends_with(1)
         .has("server 3 has OTHER data, of a later epoch")
         .has("no backup was written");

@@ -30,16 +30,12 @@ fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
     let own = authority.issue("localhost");
     let lines = format!("ssl.clientAuth=none\n{first}");
     secure(&site, "zk/server-1", &own, &authority, &lines);
-    fs::write(site.path("zk/server-1/data/myid"), "1\n").unwrap();
-    site.cluster("start", &[])
-        .ends_with(0)
-        .has("server 1 started");
-    let said = site.cluster("status", &[]);
-    assert_eq!(leader_of(said.ends_with(0)), "1");
-    site.cluster("restart", &[])
-        .ends_with(0)
-        .has("server 1 leads");
-    site.command(&["status", "zk/server-1/zoo.cfg"])
+    site.write(1, "data/myid", "1\n");
+    site.cluster("start").ends_with(0).has("server 1 started");
+    let said = site.cluster("status");
+    assert_eq!(leader_of(said.ends_with(0)), 1);
+    site.cluster("restart").ends_with(0).has("server 1 leads");
+    site.command("status zk/server-1/zoo.cfg")
         .ends_with(0)
         .has("Client SSL: true")
         .has("Mode: leader");
@@ -50,15 +46,15 @@ fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
     fs::create_dir_all(site.path("other/data")).unwrap();
     fs::write(site.path("other/data/myid"), "9\n").unwrap();
     secure(&site, "other", &own, &authority, &both);
-    site.command(&["check", "other/zoo.cfg"])
+    site.command("check other/zoo.cfg")
         .has("localhost (127.0.0.1) leads");
 
     // A client's certificate makes no server.
-    let log = || fs::read_to_string(site.path("zk/server-1/data/quorate-server.log")).unwrap();
+    let log = || site.read(1, LOG);
     let tells = |what: &str| eventually(what, || log().contains(what).then_some(()));
     let client = authority.issue_for_clients("localhost");
     secure(&site, "other", &client, &authority, &both);
-    site.command(&["start", "--wait=0", "other/zoo.cfg"]);
+    site.command("start --wait=0 other/zoo.cfg");
     tells(
         "refused on the election port: it cannot be secured by TLS: its certificate is for another purpose",
     );
@@ -67,26 +63,23 @@ fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
         let reason = "others refuse this server's certificate";
         theirs.contains(reason).then_some(())
     });
-    site.command(&["stop", "other/zoo.cfg"]).ends_with(0);
-    site.command(&["check", "other/zoo.cfg"])
+    site.command("stop other/zoo.cfg").ends_with(0);
+    site.command("check other/zoo.cfg")
         .ends_with(1)
         .has("issue one with the extended key usages")
         .has("it says that this server's certificate is for another purpose");
 
     secure(&site, "other", &own, &authority, &both);
-    site.command(&["start", "other/zoo.cfg"]).ends_with(0);
+    site.command("start other/zoo.cfg").ends_with(0);
     tells("a server follows that is in no server line");
-    eventually("an answer over TLS", || {
-        let said = site.command(&["status", "other/zoo.cfg"]);
-        said.out.contains("Mode: observer").then_some(())
-    });
+    await_saying("Mode: observer", || site.command("status other/zoo.cfg"));
     let said = log();
     let mut warnings = said.lines().filter(|line| line.contains(" WARN "));
     let known = ["is in no server line", "is for another purpose"];
     let is_known = |line: &str| known.iter().any(|known| line.contains(known));
     assert!(warnings.all(is_known), "{said}");
 
-    site.command(&["check", "--set", "sslQuorum=false", "other/zoo.cfg"])
+    site.command("check --set sslQuorum=false other/zoo.cfg")
         .has("one side uses TLS, and the other does not; compare sslQuorum");
     tells("it cannot be secured by TLS: it does not use TLS");
 }

@@ -11,7 +11,7 @@ use std::{
     fs::{self, Permissions},
     io::{BufRead, BufReader},
     net::TcpListener,
-    os::unix::{fs::PermissionsExt, process::ExitStatusExt},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -29,6 +29,9 @@ use quorate_testkit::{PATIENCE, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+/// The settings without which there is no ensemble.
+const LIMITS: &str = "initLimit=5\nsyncLimit=2\n";
+
 /// A directory with a `zoo.cfg`, and the program run on it. Whatever still runs at the end is ended.
 struct Site {
     dir: TempDir,
@@ -42,6 +45,24 @@ trait Checked {
 
     /// There is a line about `subject` with this level and phrase.
     fn finds(&self, level: &str, subject: &str, phrase: &str) -> &Self;
+
+    /// It does not print this.
+    fn lacks(&self, phrase: &str) -> &Self;
+
+    #[track_caller]
+    fn has_ok(&self, subject: &str, phrase: &str) -> &Self {
+        self.finds("ok", subject, phrase)
+    }
+
+    #[track_caller]
+    fn has_warning(&self, subject: &str, phrase: &str) -> &Self {
+        self.finds("warning", subject, phrase)
+    }
+
+    #[track_caller]
+    fn has_error(&self, subject: &str, phrase: &str) -> &Self {
+        self.finds("error", subject, phrase)
+    }
 }
 
 impl Checked for Said {
@@ -62,6 +83,12 @@ impl Checked for Said {
             "no {level} of {subject} with {phrase:?} in\n{}{}",
             self.out, self.err
         );
+        self
+    }
+
+    #[track_caller]
+    fn lacks(&self, phrase: &str) -> &Self {
+        assert!(!self.out.contains(phrase), "{phrase:?} in\n{}", self.out);
         self
     }
 }
@@ -88,6 +115,21 @@ impl Site {
         site
     }
 
+    /// The member `id` of the ensemble that these lines tell of.
+    fn member(id: u8, lines: &str) -> Site {
+        let site = Site::with(&format!("{LIMITS}{lines}"));
+        site.write("data/myid", &format!("{id}\n"));
+        site
+    }
+
+    /// A server that stands alone, and runs in the background.
+    #[track_caller]
+    fn running() -> Site {
+        let site = Site::new();
+        site.run("start").ends_with(0);
+        site
+    }
+
     fn data(&self) -> PathBuf {
         self.path("data")
     }
@@ -102,22 +144,35 @@ impl Site {
         fs::write(path, text).unwrap();
     }
 
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// Writes the users for SASL into a file that nobody else may read, and returns the setting for it.
+    fn write_users(&self, text: &str) -> String {
+        self.write("users", text);
+        fs::set_permissions(self.path("users"), Permissions::from_mode(0o600)).unwrap();
+        format!("sasl.users.path={}", self.path("users").display())
+    }
+
+    fn connect(&self) -> RawClient {
+        RawClient::connect(([127, 0, 0, 1], self.port).into(), 10_000)
+    }
+
     fn pid_file(&self) -> PathBuf {
         self.data().join("zookeeper_server.pid")
     }
 
     fn pid(&self) -> i32 {
-        fs::read_to_string(self.pid_file())
-            .unwrap()
-            .parse()
-            .unwrap()
+        self.read("data/zookeeper_server.pid").parse().unwrap()
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    /// The program with the words of `line`.
+    fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-server"));
         command
             .current_dir(self.dir.path())
-            .args(arguments)
+            .args(line.split_whitespace())
             .stdin(Stdio::null());
         for (variable, _) in std::env::vars_os() {
             let name = variable.to_string_lossy();
@@ -150,18 +205,24 @@ impl Site {
         names.filter(|name| name.starts_with("snapshot.")).count()
     }
 
-    /// Runs the program on this `zoo.cfg` to its end.
-    fn run(&self, arguments: &[&str]) -> Said {
-        Said::by(self.command(arguments).arg("./zoo.cfg"))
+    /// Runs the program to its end.
+    fn say(&self, line: &str) -> Said {
+        Said::by(&mut self.command(line))
     }
 
-    /// Starts the program in the foreground and waits for a line in its log.
-    fn foreground(&self, arguments: &[&str], line: &str) -> Foreground {
-        let mut child = self
-            .command(arguments)
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+    /// Runs the program on this `zoo.cfg` to its end.
+    fn run(&self, line: &str) -> Said {
+        self.say(&format!("{line} ./zoo.cfg"))
+    }
+
+    /// The same with a variable in its environment.
+    fn run_with(&self, variable: &str, value: &str, line: &str) -> Said {
+        Said::by(self.command(line).arg("./zoo.cfg").env(variable, value))
+    }
+
+    /// Starts the program in the foreground and waits until it serves.
+    fn foreground(&self, line: &str) -> Foreground {
+        let mut child = self.command(line).stderr(Stdio::piped()).spawn().unwrap();
         let log = BufReader::new(child.stderr.take().unwrap());
         let (sender, lines) = mpsc::channel();
         thread::spawn(move || {
@@ -176,18 +237,14 @@ impl Site {
             lines,
             seen: String::new(),
         };
-        while !server.seen.contains(line) {
-            server
-                .read_line()
-                .unwrap_or_else(|| panic!("no {line:?} in\n{}", server.seen));
-        }
+        server.read_until("serving clients");
         server
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
-        let text = self.run(&["stop"]).out;
+        let text = self.run("stop").out;
         if !text.contains("STOPPED") && !text.contains("no zookeeper to stop") {
             eprintln!("a server may be left over: {text}");
         }
@@ -214,16 +271,23 @@ impl Foreground {
         }
     }
 
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    fn read_until(&mut self, phrase: &str) {
+        while !self.seen.contains(phrase) {
+            assert!(
+                self.read_line().is_some(),
+                "no {phrase:?} in\n{}",
+                self.seen
+            );
+        }
     }
 
-    /// Waits for the end; returns the exit code, and everything that was logged.
-    fn end(mut self) -> (Option<i32>, String) {
+    /// Ends it by a signal, upon which it has to stop in order; returns everything that was logged.
+    fn end(mut self, signal: Signal) -> String {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
         while self.read_line().is_some() {}
         let status = self.child.wait().unwrap();
-        assert_eq!(status.signal(), None, "{}", self.seen);
-        (status.code(), std::mem::take(&mut self.seen))
+        assert!(status.success(), "{status}\n{}", self.seen);
+        std::mem::take(&mut self.seen)
     }
 }
 
@@ -250,44 +314,42 @@ fn gone(pid: i32) -> bool {
 #[test]
 fn a_life_in_the_background() {
     let site = Site::new();
-    site.run(&["status"])
+    site.run("status")
         .ends_with(1)
         .has("It is probably not running.");
-    site.run(&["start"])
+    site.run("start")
         .ends_with(0)
         .has("Starting zookeeper ... STARTED")
         .has("Using config: ./zoo.cfg");
-    let pid = site.pid();
-    site.run(&["status"])
+    let (pid, port) = (site.pid(), site.port);
+    let found = format!("Client port found: {port}. Client address: 127.0.0.1. Client SSL: false.");
+    site.run("status")
         .ends_with(0)
-        .has(&format!(
-            "Client port found: {}. Client address: 127.0.0.1. Client SSL: false.",
-            site.port
-        ))
+        .has(&found)
         .has("Mode: standalone");
-    site.run(&["start"])
+    site.run("start")
         .ends_with(1)
         .has(&format!("already running as process {pid}."));
-    Said::by(&mut site.command(&["start-foreground", "./zoo.cfg"]))
+    site.say("start-foreground ./zoo.cfg")
         .ends_with(1)
         .has(&format!("already running as process {pid}"));
     assert_eq!(site.pid(), pid);
-    site.run(&["check"])
+    site.run("check")
         .ends_with(0)
-        .finds("ok", "process", &format!("runs as process {pid}"))
-        .finds("ok", "clientPort", &format!("served by process {pid}"));
-    site.run(&["stop"])
+        .has_ok("process", &format!("runs as process {pid}"))
+        .has_ok("clientPort", &format!("served by process {pid}"));
+    site.run("stop")
         .ends_with(0)
         .has("Stopping zookeeper ... STOPPED");
     assert!(gone(pid));
     assert!(!site.pid_file().exists());
-    site.run(&["stop"])
+    site.run("stop")
         .ends_with(0)
         .has("no zookeeper to stop (could not find file");
-    Said::by(&mut site.command(&["stop", "./mistyped.cfg"]))
+    site.say("stop ./mistyped.cfg")
         .ends_with(1)
         .has("error processing ./mistyped.cfg");
-    let log = fs::read_to_string(site.data().join("quorate-server.log")).unwrap();
+    let log = site.read("data/quorate-server.log");
     assert!(log.contains("SIGTERM") && log.contains("stopped"), "{log}");
 }
 
@@ -300,8 +362,7 @@ fn stands_still(pid: i32) -> bool {
 
 #[test]
 fn a_server_that_hangs_is_told() {
-    let site = Site::new();
-    site.run(&["start"]).ends_with(0);
+    let site = Site::running();
     let pid = site.pid();
     let signal = |signal| kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     signal(Signal::STOP);
@@ -309,8 +370,8 @@ fn a_server_that_hangs_is_told() {
     eventually("all threads stand still", || {
         stands_still(pid).then_some(())
     });
-    let status = site.run(&["status"]);
-    let stop = site.run(&["stop"]);
+    let status = site.run("status");
+    let stop = site.run("stop");
     signal(Signal::CONT);
     status.ends_with(1).has("no answer within 5 s");
     stop.ends_with(1)
@@ -319,22 +380,21 @@ fn a_server_that_hangs_is_told() {
 
 #[test]
 fn a_restart_is_another_process() {
-    let site = Site::new();
-    site.run(&["start"]).ends_with(0);
+    let site = Site::running();
     let first = site.pid();
-    site.run(&["restart"])
+    site.run("restart")
         .ends_with(0)
         .has("STOPPED")
         .has("STARTED");
     assert!(gone(first));
     assert_ne!(site.pid(), first);
-    site.run(&["status"]).ends_with(0).has("Mode: standalone");
+    site.run("status").ends_with(0).has("Mode: standalone");
 }
 
 #[test]
 fn a_start_tells_of_settings_without_effect() {
     let site = Site::with("sslquorum=true");
-    let started = site.run(&["start"]);
+    let started = site.run("start");
     started.ends_with(0).has("STARTED");
     let notice = "sslquorum: unknown, and has no effect; did you mean sslQuorum?";
     assert!(started.err.contains(notice), "{}", started.err);
@@ -342,18 +402,17 @@ fn a_start_tells_of_settings_without_effect() {
 
 #[test]
 fn a_word_before_a_command_leaves_no_server_to_it() {
-    let site = Site::new();
-    site.run(&["start"]).ends_with(0);
+    let site = Site::running();
     for (words, hint) in [
-        (["clustr", "stop"], "did you mean cluster?"),
-        (["./other.cfg", "stop"], "comes behind it"),
+        ("clustr stop", "did you mean cluster?"),
+        ("./other.cfg stop", "comes behind it"),
     ] {
-        let refused = site.run(&words);
+        let refused = site.run(words);
         refused.ends_with(2);
         assert!(refused.err.contains(hint), "{}", refused.err);
     }
-    site.run(&["status"]).ends_with(0);
-    site.run(&["stop"]).ends_with(0);
+    site.run("status").ends_with(0);
+    site.run("stop").ends_with(0);
 }
 
 #[test]
@@ -361,26 +420,22 @@ fn a_missing_setting_that_was_misspelt_is_found() {
     let site = Site::new();
     site.write("zoo.cfg", "datadir=/tmp/none\nclientPort=0\n");
     let hint = "datadir there is unknown; write dataDir";
-    site.run(&["start"]).ends_with(1).has(hint);
+    site.run("start").ends_with(1).has(hint);
 }
 
 #[test]
 fn a_server_that_would_not_come_back_is_not_stopped() {
-    let site = Site::new();
-    site.run(&["start"]).ends_with(0);
+    let site = Site::running();
     let (pid, authority) = (site.pid(), Authority::new());
-    let zoo_cfg = fs::read_to_string(site.path("zoo.cfg")).unwrap();
+    let zoo_cfg = site.read("zoo.cfg");
     let expired = authority.issue_expired("localhost").both;
-    site.write("users", "alice");
-    let private = |mode| fs::set_permissions(site.path("users"), Permissions::from_mode(mode));
-    private(0o600).unwrap();
+    let users = site.write_users("alice");
     let secure = format!(
         "secureClientPort=0\nssl.clientAuth=none\nssl.keyStore.location={}",
         expired.display()
     );
-    let users = format!("sasl.users.path={}", site.path("users").display());
     let elsewhere = format!("dataLogDir={}", site.path("log").display());
-    RawClient::connect(([127, 0, 0, 1], site.port).into(), 10_000).create("/logged", b"", 0);
+    site.connect().create("/logged", b"", 0);
     for (line, why) in [
         (
             "tickTime=abc",
@@ -392,7 +447,7 @@ fn a_server_that_would_not_come_back_is_not_stopped() {
         (&elsewhere, "dataDir holds transaction logs"),
     ] {
         site.write("zoo.cfg", &format!("{zoo_cfg}{line}\n"));
-        site.run(&["restart"])
+        site.run("restart")
             .ends_with(1)
             .has("REFUSED")
             .has(why)
@@ -402,7 +457,7 @@ fn a_server_that_would_not_come_back_is_not_stopped() {
     }
     site.write("zoo.cfg", &zoo_cfg);
     site.write("data/version-2/snapshot.0", "damaged");
-    site.run(&["restart"])
+    site.run("restart")
         .ends_with(1)
         .has("no snapshot can be loaded");
     assert!(!gone(pid));
@@ -412,7 +467,7 @@ fn a_server_that_would_not_come_back_is_not_stopped() {
 fn a_failed_start_says_why() {
     let site = Site::new();
     let taken = TcpListener::bind(("127.0.0.1", site.port)).unwrap();
-    let said = site.run(&["start"]);
+    let said = site.run("start");
     said.ends_with(1)
         .has("FAILED TO START")
         .has("ERROR")
@@ -420,7 +475,7 @@ fn a_failed_start_says_why() {
     assert!(!site.pid_file().exists());
     drop(taken);
     Site::with("tickTime=0\n")
-        .run(&["start"])
+        .run("start")
         .ends_with(1)
         .has("FAILED TO START")
         .has("zoo.cfg:4: tickTime must be more than 0")
@@ -431,7 +486,7 @@ fn a_failed_start_says_why() {
 fn a_missing_certificate_is_told_with_its_key() {
     let lines = "secureClientPort=0\nssl.clientAuth=none\nssl.keyStore.location=/none.pem";
     Site::with(lines)
-        .run(&["start"])
+        .run("start")
         .ends_with(1)
         .has("ssl.keyStore.location=/none.pem: No such file");
 }
@@ -447,16 +502,16 @@ fn invalid_settings_end_with_2() {
         ("reconfigEnabled=perhaps\n", "invalid option"),
     ] {
         let site = Site::with(line);
-        site.run(&["start-foreground"])
+        site.run("start-foreground")
             .ends_with(2)
             .has(phrase)
             .has("Invalid config");
     }
     let site = Site::with("secureClientPort=2281\n");
-    site.run(&["start-foreground"])
+    site.run("start-foreground")
         .ends_with(2)
         .has("ssl.keyStore.location is not set");
-    Said::by(&mut site.command(&["./none.cfg"]))
+    site.say("./none.cfg")
         .ends_with(2)
         .has("error processing ./none.cfg");
 }
@@ -465,11 +520,9 @@ fn invalid_settings_end_with_2() {
 fn signals_end_a_server_in_the_foreground() {
     for (signal, name) in [(Signal::TERM, "SIGTERM"), (Signal::INT, "SIGINT")] {
         let site = Site::new();
-        let server = site.foreground(&["start-foreground", "./zoo.cfg"], "serving clients");
+        let server = site.foreground("start-foreground ./zoo.cfg");
         assert!(site.pid_file().exists());
-        server.signal(signal);
-        let (code, log) = server.end();
-        assert_eq!(code, Some(0), "{log}");
+        let log = server.end(signal);
         assert!(log.contains(name), "{log}");
         assert!(!site.pid_file().exists());
     }
@@ -478,87 +531,63 @@ fn signals_end_a_server_in_the_foreground() {
 #[test]
 fn the_forms_without_a_command() {
     let site = Site::new();
-    let port = site.port.to_string();
-    let forms: [&[&str]; 3] = [
-        &["./zoo.cfg"],
-        &[
-            &port,
-            "./data",
-            "2000",
-            "10",
-            "--client-address",
-            "127.0.0.1",
-        ],
-        &[
-            "--data-dir",
-            "./data",
-            "--client-port",
-            "0",
-            "--client-address",
-            "127.0.0.1",
-        ],
-    ];
-    for form in forms {
-        let server = site.foreground(form, "serving clients");
-        server.signal(Signal::TERM);
-        let (code, log) = server.end();
-        assert_eq!(code, Some(0), "{log}");
-        assert_eq!(log.contains("settings=flags"), form.len() > 1, "{log}");
+    let numbers = format!("{} ./data 2000 10 --client-address 127.0.0.1", site.port);
+    let flags = "--data-dir ./data --client-port 0 --client-address 127.0.0.1";
+    for (form, is_without_file) in [("./zoo.cfg", false), (&numbers, true), (flags, true)] {
+        let log = site.foreground(form).end(Signal::TERM);
+        assert_eq!(log.contains("settings=flags"), is_without_file, "{log}");
     }
 }
 
 #[test]
 fn mistaken_arguments_are_explained() {
     let site = Site::new();
-    Said::by(&mut site.command(&["status", "./mistyped.cfg"]))
+    site.say("status ./mistyped.cfg")
         .ends_with(1)
         .has("error processing ./mistyped.cfg: No such file");
-    let said = |arguments: &[&str]| Said::by(&mut site.command(arguments));
-    said(&["strat", "zoo.cfg"])
+    site.say("strat zoo.cfg")
         .ends_with(2)
         .has("unrecognized subcommand 'strat'")
         .has("'start'");
-    said(&["backup", "zoo.cfg"])
+    site.say("backup zoo.cfg")
         .ends_with(2)
         .has("name the directory for the backup first");
     fs::create_dir(site.path("backups")).unwrap();
-    let mut without_config = site.command(&["backup", "backups"]);
+    let mut without_config = site.command("backup backups");
     Said::by(without_config.env("ZOOCFGDIR", site.path("none")))
         .ends_with(1)
         .has("none/zoo.cfg: No such file");
-    said(&["restore", "backups", "./zoo.cfg"])
+    site.say("restore backups ./zoo.cfg")
         .ends_with(1)
         .has("Is a directory (os error 21); name a file in it");
 }
 
 #[test]
 fn what_a_killed_server_leaves_does_not_hinder() {
-    let site = Site::new();
-    site.run(&["start"]).ends_with(0);
+    let site = Site::running();
     let pid = site.pid();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     eventually("its end", || gone(pid).then_some(()));
-    site.run(&["check"])
+    site.run("check")
         .ends_with(0)
-        .finds("warning", "process", "was left behind");
-    site.run(&["stop"])
+        .has_warning("process", "was left behind");
+    site.run("stop")
         .ends_with(0)
         .has("stale pid file")
         .has("is gone");
     // The pid of another program: this test.
     site.write("data/zookeeper_server.pid", &std::process::id().to_string());
-    site.run(&["stop"]).ends_with(0).has("is another program");
+    site.run("stop").ends_with(0).has("is another program");
     site.write("data/zookeeper_server.pid", &std::process::id().to_string());
-    site.run(&["start"]).ends_with(0).has("STARTED");
-    site.run(&["stop"]).ends_with(0).has("STOPPED");
+    site.run("start").ends_with(0).has("STARTED");
+    site.run("stop").ends_with(0).has("STOPPED");
 }
 
 #[test]
 fn the_audit_log_tells_who_has_changed_what() {
     let site = Site::with("audit.enable=true\n");
-    let mut server = site.foreground(&["start-foreground", "./zoo.cfg"], "serving clients");
-    let address = ([127, 0, 0, 1], site.port).into();
-    let mut client = RawClient::connect(address, 10_000);
+    let mut server = site.foreground("start-foreground ./zoo.cfg");
+    let mut client = site.connect();
     assert_eq!(client.authenticate("digest", b"ann:secret"), ErrorCode::OK);
     client.create("/a", b"", 0);
     client.create("/a/n-", b"", 3);
@@ -581,13 +610,10 @@ fn the_audit_log_tells_who_has_changed_what() {
         client.ask(OpCode::Multi, &MultiRequest { ops });
     }
     client.ask(OpCode::CloseSession, &Nothing);
-    let mut stranger = RawClient::connect(address, 10_000);
+    let mut stranger = site.connect();
     stranger.authenticate("unheard", b"");
-    while !server.seen.contains("operation=authenticate") {
-        server.read_line().unwrap();
-    }
-    server.signal(Signal::TERM);
-    let (_, log) = server.end();
+    server.read_until("operation=authenticate");
+    let log = server.end(Signal::TERM);
     let session = format!("session={:#x}\t", client.session().id);
     let lines = log.lines().filter_map(|line| line.split_once(" audit: "));
     let lines: Vec<String> = lines.map(|(_, line)| line.replace(&session, "")).collect();
@@ -616,7 +642,6 @@ fn the_audit_log_tells_who_has_changed_what() {
     ]) {
         assert!(line.ends_with(end), "{line}");
     }
-    assert!(lines[0].ends_with("operation=serverStart\tresult=success"));
     assert_eq!(lines.len(), 11, "{log}");
     assert!(!log.contains("secret"), "{log}");
 }
@@ -624,10 +649,8 @@ fn the_audit_log_tells_who_has_changed_what() {
 #[test]
 fn the_server_in_a_copied_pid_file_is_not_ended() {
     let site = Site::new();
-    site.write(
-        "other.cfg",
-        &format!("dataDir={}\n", site.path("other").display()),
-    );
+    let elsewhere = format!("dataDir={}\n", site.path("other").display());
+    site.write("other.cfg", &elsewhere);
     let apache_with = |settings: &str| {
         let mut command = Command::new("sh");
         command.args(["-c", "read line", "QuorumPeerMain"]);
@@ -639,7 +662,7 @@ fn the_server_in_a_copied_pid_file_is_not_ended() {
     };
     let mut other = apache_with("other.cfg");
     site.write("data/zookeeper_server.pid", &other.id().to_string());
-    site.run(&["stop"])
+    site.run("stop")
         .ends_with(1)
         .has("is a server of Apache ZooKeeper with its data in");
     assert!(matches!(other.try_wait(), Ok(None)));
@@ -648,7 +671,7 @@ fn the_server_in_a_copied_pid_file_is_not_ended() {
 
     let mut own = apache_with("zoo.cfg");
     site.write("data/zookeeper_server.pid", &own.id().to_string());
-    site.run(&["stop"]).has("Stopping zookeeper");
+    site.run("stop").has("Stopping zookeeper");
     own.wait().unwrap();
 }
 
@@ -657,7 +680,7 @@ fn where_the_pid_and_the_log_go() {
     let site = Site::new();
     let (pid, logs) = (site.path("run/zk.pid"), site.path("logs"));
     let with_environment = |command: &str| {
-        let mut command = site.command(&[command, "zoo.cfg"]);
+        let mut command = site.command(&format!("{command} zoo.cfg"));
         command
             .env("ZOOPIDFILE", &pid)
             .env("ZOO_LOG_DIR", &logs)
@@ -674,15 +697,10 @@ fn where_the_pid_and_the_log_go() {
 #[test]
 fn missing_directories_are_not_created_when_that_is_forbidden() {
     let site = Site::new();
-    let forbidden = |command: &str| {
-        let mut command = site.command(&[command, "./zoo.cfg"]);
-        Said::by(command.env("ZOO_DATADIR_AUTOCREATE_DISABLE", "1"))
-    };
-    forbidden("check").ends_with(1).finds(
-        "error",
-        "dataDir",
-        "is missing, and datadir.autocreate is off",
-    );
+    let forbidden = |command| site.run_with("ZOO_DATADIR_AUTOCREATE_DISABLE", "1", command);
+    forbidden("check")
+        .ends_with(1)
+        .has_error("dataDir", "is missing, and datadir.autocreate is off");
     forbidden("start").ends_with(1).has("FAILED TO START");
     assert!(!site.data().exists());
 }
@@ -691,28 +709,28 @@ fn missing_directories_are_not_created_when_that_is_forbidden() {
 fn a_server_that_stands_alone_does_not_go_on_without_its_data() {
     let site = Site::with("db.autocreate=false\n");
     fs::create_dir(site.data()).unwrap();
-    site.run(&["check"])
+    site.run("check")
         .ends_with(1)
         .has("takes for lost data")
         .has("put an empty file named initialize into dataLogDir");
-    site.run(&["start"])
+    site.run("start")
         .ends_with(1)
         .has("the data directory is empty");
     site.write("data/initialize", "");
-    site.run(&["check"]).ends_with(0);
-    site.run(&["start"]).ends_with(0);
+    site.run("check").ends_with(0);
+    site.run("start").ends_with(0);
 }
 
 #[test]
 fn purging_keeps_what_a_restart_needs() {
     let site = Site::new();
     site.copy_fixture("standalone-plain");
-    let before = site.run(&["check"]).end_of_data();
-    let said = site.run(&["purge", "--keep", "1"]);
+    let before = site.run("check").end_of_data();
+    let said = site.run("purge --keep 1");
     said.ends_with(0).has("removed ");
     assert_eq!(site.snapshots(), 3);
-    assert_eq!(site.run(&["check"]).end_of_data(), before);
-    site.run(&["purge"]).ends_with(0).has("0 files removed");
+    assert_eq!(site.run("check").end_of_data(), before);
+    site.run("purge").ends_with(0).has("0 files removed");
 }
 
 /// Many a host restarts more often than once a day.
@@ -721,7 +739,7 @@ fn a_start_purges_without_waiting_for_the_interval() {
     let site = Site::with("autopurge.purgeInterval=24");
     site.copy_fixture("standalone-plain");
     assert!(site.snapshots() > 3);
-    site.run(&["start"]).ends_with(0);
+    site.run("start").ends_with(0);
     eventually("old snapshots are gone", || {
         (site.snapshots() == 3).then_some(())
     });
@@ -731,7 +749,7 @@ fn a_start_purges_without_waiting_for_the_interval() {
 fn a_backup_takes_the_place_of_the_data() {
     let site = Site::new();
     site.copy_fixture("standalone-plain");
-    let before = site.run(&["check"]).end_of_data();
+    let before = site.run("check").end_of_data();
     let files = |directory: &str| {
         let files = fs::read_dir(site.path(directory)).unwrap();
         let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -741,41 +759,34 @@ fn a_backup_takes_the_place_of_the_data() {
     let snapshots = files("data/version-2").into_iter();
     let mut snapshots = snapshots.filter(|file| file.to_string_lossy().contains("snapshot."));
     fs::copy(snapshots.next().unwrap(), site.path("backup")).unwrap();
-    let refused = site.run(&["restore", "./zoo.cfg"]);
+    let refused = site.run("restore ./zoo.cfg");
     refused.ends_with(1).has("nothing was changed");
-    assert_eq!(site.run(&["check"]).end_of_data(), before);
-    let restored = site.run(&["restore", "backup"]);
+    assert_eq!(site.run("check").end_of_data(), before);
+    let restored = site.run("restore backup");
     restored.ends_with(0).has("what it replaces is in");
     // The snapshot, and how far the server has got.
     assert_eq!(files("data/version-2").len(), 2);
     // Which was all of it.
     assert_eq!(files("data/replaced").len(), 1);
-    site.run(&["check"]).ends_with(0);
+    site.run("check").ends_with(0);
 }
 
 #[test]
 fn nothing_is_restored_beside_a_member_that_runs() {
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
-    let lines = format!(
-        "initLimit=5\nsyncLimit=2\nserver.1=127.0.0.1:{}:{}\nserver.2=127.0.0.1:{}:{port}\n",
-        free_port(),
-        free_port(),
-        free_port()
-    );
-    let site = Site::with(&lines);
+    let [quorum, election, theirs] = [(); 3].map(|()| free_port());
+    let lines =
+        format!("server.1=127.0.0.1:{quorum}:{election}\nserver.2=127.0.0.1:{theirs}:{port}\n");
+    let site = Site::member(1, &lines);
     site.copy_fixture("standalone-plain");
-    site.write("data/myid", "1\n");
-    fs::copy(
-        site.data().join("version-2/snapshot.53"),
-        site.path("backup"),
-    )
-    .unwrap();
-    site.run(&["restore", "backup"])
+    let snapshot = site.path("data/version-2/snapshot.53");
+    fs::copy(snapshot, site.path("backup")).unwrap();
+    site.run("restore backup")
         .ends_with(1)
         .has("nothing was changed: stop all members of the ensemble first; server 2 runs");
     drop(other);
-    site.run(&["restore", "backup"])
+    site.run("restore backup")
         .ends_with(0)
         .has("restore the same file on all other members");
 }
@@ -783,29 +794,28 @@ fn nothing_is_restored_beside_a_member_that_runs() {
 #[test]
 fn the_program_explains_itself() {
     let site = Site::new();
-    let say = |arguments: &[&str]| Said::by(&mut site.command(arguments));
-    say(&["--help"])
+    site.say("--help")
         .ends_with(0)
         .has("Examples:")
         .has("start-foreground")
         .has("ZOOPIDFILE");
-    say(&[]).ends_with(2).has("Usage:");
-    say(&["--no-such-flag"]).ends_with(2);
-    say(&["version"])
+    site.say("").ends_with(2).has("Usage:");
+    site.say("--no-such-flag").ends_with(2);
+    site.say("version")
         .ends_with(0)
         .has(env!("CARGO_PKG_VERSION"));
-    say(&["settings", "snapcount"])
+    site.say("settings snapcount")
         .ends_with(0)
         .has("snapCount = 100000")
         .has("-Dzookeeper.snapCount");
-    say(&["settings", "no such key"]).ends_with(1);
-    let everything = say(&["settings"]).out;
+    Said::by(site.command("settings").arg("no such key")).ends_with(1);
+    let everything = site.say("settings").out;
     assert!(everything.lines().count() > 100);
-    say(&["completions", "bash"])
+    site.say("completions bash")
         .ends_with(0)
         .has("start-foreground")
         .has("--data-dir");
-    say(&["man", "."]).ends_with(0);
+    site.say("man .").ends_with(0);
     for page in ["quorate-server.1", "quorate-server-check.1"] {
         assert!(site.path(page).is_file(), "{page} is missing");
     }

@@ -5,15 +5,13 @@ use std::net::SocketAddr;
 
 use quorate_proto::jute::Reader;
 use quorate_proto::{
-    Acl, AddWatchMode, ChangesRequest, CreateMode, CreateRequest, ErrorCode, EventType, MultiOp,
-    MultiRequest, OpCode, Perms, ReplyHeader, VersionRequest, WatchRequest, WatcherEvent, xid,
+    AddWatchMode, ChangesRequest, ErrorCode, EventType, MultiOp, MultiRequest, OpCode, ReplyHeader,
+    WatchRequest, WatcherEvent, xid,
 };
 use quorate_server::Ensemble;
 use quorate_testkit::raw::{Message, Nothing, RawClient, read, set, znode};
 
-use crate::{connect, ensemble, server};
-
-const OK: ErrorCode = ErrorCode::OK;
+use crate::{OK, any, ask_as, connect, create_ephemeral, ensemble, mine, server};
 
 /// Number of the transaction, what happened, and where.
 type Event = (i64, EventType, String);
@@ -54,11 +52,8 @@ fn told(client: &mut RawClient) -> Vec<Event> {
 
 /// Asks for the events since a transaction.
 fn missed(client: &mut RawClient, after: i64) -> Result<Vec<Event>, ErrorCode> {
-    client.post(xid::CHANGES, OpCode::Changes, &ChangesRequest { after });
-    let Message::Reply(header, frames) = client.message() else {
-        panic!("no reply");
-    };
-    assert_eq!(header.xid, xid::CHANGES);
+    let question = ChangesRequest { after };
+    let (header, frames) = ask_as(client, xid::CHANGES, OpCode::Changes, &question);
     header.err.into_result()?;
     let mut events = Vec::new();
     let mut frames = Reader::new(&frames);
@@ -73,18 +68,13 @@ fn missed(client: &mut RawClient, after: i64) -> Result<Vec<Event>, ErrorCode> {
     Ok(events)
 }
 
-fn any(path: &str) -> VersionRequest<'_> {
-    VersionRequest { path, version: -1 }
-}
-
 /// Does something of every kind that watches can tell, or not.
 fn change(client: &mut RawClient, address: SocketAddr) {
     let mut guest = connect(address);
     for path in ["/a", "/a/b", "/gone"] {
         assert_eq!(client.create(path, b"", 0), OK);
     }
-    let ephemeral = CreateMode::Ephemeral.number();
-    assert_eq!(guest.create("/a/guest", b"", ephemeral), OK);
+    create_ephemeral(&mut guest, "/a/guest");
     assert_eq!(client.set("/a", b"new"), OK);
     assert_eq!(client.set("/none", b"new"), ErrorCode::NO_NODE);
     assert_eq!(client.delete("/gone"), OK);
@@ -126,10 +116,6 @@ fn only_what_a_client_watches_and_may_know_is_repeated() {
     let mut writer = connect(address);
     assert_eq!(writer.authenticate("digest", b"ann:secret"), OK);
     let after = now(&mut writer);
-    let mine = |path| CreateRequest {
-        acl: Some(vec![Acl::new(Perms::ALL, "auth", "")]),
-        ..znode(path, b"", 0)
-    };
     for path in ["/mine", "/mine/gone"] {
         assert_eq!(writer.ask(OpCode::Create, &mine(path)), OK);
     }
@@ -162,10 +148,6 @@ fn a_new_znode_does_not_decide_who_hears_of_the_old_one() {
     let (_server, address) = server(|_| {});
     let mut writer = connect(address);
     assert_eq!(writer.authenticate("digest", b"ann:secret"), OK);
-    let mine = |path| CreateRequest {
-        acl: Some(vec![Acl::new(Perms::ALL, "auth", "")]),
-        ..znode(path, b"", 0)
-    };
     assert_eq!(writer.create("/ours", b"", 0), OK);
     assert_eq!(writer.ask(OpCode::Create, &mine("/mine")), OK);
     let after = now(&mut writer);

@@ -12,7 +12,7 @@ use quorate_testkit::raw::{
     Message, Nothing, RawClient, Session, mortal, read, request, set, watched, znode,
 };
 
-use crate::{await_metric, connect, metric, server};
+use crate::{OK, await_metric, connect, create_with_quota, metric, server};
 
 #[test]
 fn an_address_has_so_many_connections() {
@@ -57,19 +57,17 @@ fn sessions_begin_no_faster_than_allowed() {
 fn a_tree_that_fills_the_memory_takes_no_more_data() {
     let (_server, address) = server(|config| config.memory_limit = Some(100_000));
     let mut client = connect(address);
-    assert_eq!(client.create("/small", b"", 0), ErrorCode::OK);
-    assert_eq!(client.create("/large", &[7; 90_000], 0), ErrorCode::OK);
-    assert_eq!(client.set("/small", &[7; 10_000]), ErrorCode::OK);
+    assert_eq!(client.create("/small", b"", 0), OK);
+    assert_eq!(client.create("/large", &[7; 90_000], 0), OK);
+    assert_eq!(client.set("/small", &[7; 10_000]), OK);
     for _ in 0..2 {
         assert_eq!(client.create("/more", b"", 0), ErrorCode::QUOTA_EXCEEDED);
-        assert_eq!(
-            client.set("/small", &[7; 10_001]),
-            ErrorCode::QUOTA_EXCEEDED
-        );
+        let longer = client.set("/small", &[7; 10_001]);
+        assert_eq!(longer, ErrorCode::QUOTA_EXCEEDED);
     }
-    assert_eq!(client.set("/small", &[8; 10_000]), ErrorCode::OK);
-    assert_eq!(client.delete("/large"), ErrorCode::OK);
-    assert_eq!(client.create("/more", b"", 0), ErrorCode::OK);
+    assert_eq!(client.set("/small", &[8; 10_000]), OK);
+    assert_eq!(client.delete("/large"), OK);
+    assert_eq!(client.create("/more", b"", 0), OK);
 }
 
 #[test]
@@ -83,13 +81,13 @@ fn watches_fill_no_more_memory_than_the_tree() {
     for op in [OpCode::Exists, OpCode::GetData, OpCode::GetChildren] {
         let err = greedy.ask(op, &watched("/"));
         assert_eq!(err, ErrorCode::QUOTA_EXCEEDED, "{op:?}");
-        assert_eq!(greedy.ask(op, &read("/")), ErrorCode::OK, "{op:?}");
+        assert_eq!(greedy.ask(op, &read("/")), OK, "{op:?}");
     }
     let everything = WatchRequest { path: "/", kind: 1 };
     let err = greedy.ask(OpCode::AddWatch, &everything);
     assert_eq!(err, ErrorCode::QUOTA_EXCEEDED);
     let mut modest = connect(address);
-    assert_eq!(modest.ask(OpCode::GetData, &watched("/")), ErrorCode::OK);
+    assert_eq!(modest.ask(OpCode::GetData, &watched("/")), OK);
     let again = SetWatches {
         relative_zxid: i64::MAX,
         data: vec!["/"],
@@ -113,8 +111,8 @@ fn large_requests_have_a_limit_together() {
     });
     let mut client = connect(address);
     for _ in 0..3 {
-        assert_eq!(client.create("/large", &[7; 400_000], 0), ErrorCode::OK);
-        assert_eq!(client.delete("/large"), ErrorCode::OK);
+        assert_eq!(client.create("/large", &[7; 400_000], 0), OK);
+        assert_eq!(client.delete("/large"), OK);
     }
     let larger = request(1, OpCode::Create, &znode("/larger", &[7; 600_000], 0));
     let mut stranger = connect(address);
@@ -138,10 +136,7 @@ fn a_connection_without_a_session_is_given_up() {
 #[test]
 fn a_full_server_still_answers_everybody() {
     let (_server, address) = server(|config| config.global_outstanding_limit = 1);
-    let mut clients = Vec::new();
-    for _ in 0..5 {
-        clients.push(connect(address));
-    }
+    let mut clients = [(); 5].map(|()| connect(address));
     for (n, client) in clients.iter_mut().enumerate() {
         let path = format!("/n{n}");
         let create = request(1, OpCode::Create, &znode(&path, b"", 0));
@@ -149,9 +144,9 @@ fn a_full_server_still_answers_everybody() {
         client.send(&[create, set].concat()).unwrap();
     }
     for client in &mut clients {
-        assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+        assert_eq!(client.message().outcome(), (1, OK));
         for _ in 0..50 {
-            assert_eq!(client.message().outcome(), (2, ErrorCode::OK));
+            assert_eq!(client.message().outcome(), (2, OK));
         }
     }
     await_metric(address, "zk_outstanding_requests", 0);
@@ -171,9 +166,9 @@ fn who_has_not_authenticated_is_refused() {
     // It leaves no session behind.
     let mut stranger = connect(address);
     stranger.post(4, OpCode::CloseSession, &Nothing);
-    assert_eq!(stranger.message().outcome(), (4, ErrorCode::OK));
+    assert_eq!(stranger.message().outcome(), (4, OK));
     let mut known = connect(address);
-    assert_eq!(known.authenticate("digest", b"u:p"), ErrorCode::OK);
+    assert_eq!(known.authenticate("digest", b"u:p"), OK);
     known.sync();
 }
 
@@ -193,7 +188,7 @@ fn who_insists_on_sasl_is_told_that_there_is_none() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
     let token = SaslToken { token: Some(b"") };
-    for expected in [ErrorCode::OK, ErrorCode::AUTH_FAILED] {
+    for expected in [OK, ErrorCode::AUTH_FAILED] {
         let (header, body) = client.call(OpCode::Sasl, &token);
         assert_eq!(header.err, expected);
         assert_eq!(SaslToken::from_slice(&body).unwrap().token, None);
@@ -209,7 +204,7 @@ fn identities_do_not_pile_up_without_end() {
     loop {
         let credential = format!("{}{accepted}:p", "u".repeat(10_000));
         match client.authenticate("digest", credential.as_bytes()) {
-            ErrorCode::OK => accepted += 1,
+            OK => accepted += 1,
             err => break assert_eq!(err, ErrorCode::AUTH_FAILED),
         }
         assert!(accepted < 1000, "ten megabytes of identities are kept");
@@ -224,15 +219,15 @@ fn events_that_nobody_reads_do_not_pile_up() {
     let (_server, address) = server(|config| config.tick_time = PATIENCE);
     let mut writer = connect(address);
     let path = format!("/{}", "n".repeat(500_000));
-    assert_eq!(writer.create(&path, b"", 0), ErrorCode::OK);
+    assert_eq!(writer.create(&path, b"", 0), OK);
     let mut deaf = RawClient::connect(address, i32::MAX);
     let everything = WatchRequest { path: "/", kind: 1 };
-    assert_eq!(deaf.ask(OpCode::AddWatch, &everything), ErrorCode::OK);
+    assert_eq!(deaf.ask(OpCode::AddWatch, &everything), OK);
     let mut written = 0;
     // The writer, the deaf one, and the one that asks.
     while metric(address, "zk_num_alive_connections") == 3 {
         assert!(written < 300, "150 megabytes are kept");
-        assert_eq!(writer.set(&path, b"x"), ErrorCode::OK);
+        assert_eq!(writer.set(&path, b"x"), OK);
         written += 1;
     }
 }
@@ -242,12 +237,12 @@ fn many_reads_of_much_data_are_not_answered_at_once() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
     let large = vec![7; 1_000_000];
-    assert_eq!(client.create("/large", &large, 0), ErrorCode::OK);
+    assert_eq!(client.create("/large", &large, 0), OK);
     let reads = |n: usize| MultiRequest {
         ops: vec![MultiOp::GetData(read("/large")); n],
     };
     let (header, body) = client.call(OpCode::MultiRead, &reads(3));
-    assert_eq!(header.err, ErrorCode::OK);
+    assert_eq!(header.err, OK);
     assert!(body.len() > 3 * large.len());
     let err = client.ask(OpCode::MultiRead, &reads(2000));
     assert_eq!(err, ErrorCode::MARSHALLING_ERROR);
@@ -258,7 +253,7 @@ fn many_reads_of_much_data_are_not_answered_at_once() {
 fn a_large_multi_is_one_transaction() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/n", b"", 0), OK);
     let paths: Vec<String> = (0..10_000).map(|n| format!("/n/{n}")).collect();
     let mut ops: Vec<MultiOp<'_>> = paths
         .iter()
@@ -266,7 +261,7 @@ fn a_large_multi_is_one_transaction() {
         .collect();
     ops.push(MultiOp::SetData(set("/nowhere", b"")));
     let err = client.ask(OpCode::Multi, &MultiRequest { ops: ops.clone() });
-    assert_eq!(err, ErrorCode::OK, "the failure is in the results");
+    assert_eq!(err, OK, "the failure is in the results");
     assert!(!client.exists("/n/0"));
     ops.pop();
     client.call(OpCode::Multi, &MultiRequest { ops });
@@ -285,17 +280,12 @@ fn numbers_at_their_ends_do_no_harm() {
         let err = client.ask(OpCode::CreateTtl, &mortal("/ttl", b"", 5, ttl));
         assert_eq!(err, ErrorCode::BAD_ARGUMENTS, "{ttl}");
     }
-    for path in ["/q", "/zookeeper/quota/q"] {
-        assert_eq!(client.create(path, b"", 0), ErrorCode::OK);
-    }
-    let limits = "/zookeeper/quota/q/zookeeper_limits";
-    let usage = "/zookeeper/quota/q/zookeeper_stats";
     let extremes = format!("count={0},bytes={0}=;countHardLimit={0}", i64::MAX);
-    assert_eq!(client.create(limits, extremes.as_bytes(), 0), ErrorCode::OK);
-    assert_eq!(client.create(usage, b"", 0), ErrorCode::OK);
+    create_with_quota(&mut client, "/q", &extremes);
+    let usage = "/zookeeper/quota/q/zookeeper_stats";
     for extreme in [i64::MAX, i64::MIN] {
         let forged = format!("count={extreme},bytes={extreme}");
-        assert_eq!(client.set(usage, forged.as_bytes()), ErrorCode::OK);
+        assert_eq!(client.set(usage, forged.as_bytes()), OK);
         client.create("/q/child", b"data", 0);
         client.delete("/q/child");
     }
@@ -306,20 +296,14 @@ fn numbers_at_their_ends_do_no_harm() {
 fn quotas_are_enforced_and_freed() {
     let (_server, address) = server(|config| config.enforce_quota = true);
     let mut client = connect(address);
-    for path in ["/q", "/zookeeper/quota/q"] {
-        assert_eq!(client.create(path, b"", 0), ErrorCode::OK);
-    }
-    let limits = b"count=-1,bytes=-1=;byteHardLimit=10;countHardLimit=2";
-    let limits_path = "/zookeeper/quota/q/zookeeper_limits";
-    assert_eq!(client.create(limits_path, limits, 0), ErrorCode::OK);
-    let usage_path = "/zookeeper/quota/q/zookeeper_stats";
-    assert_eq!(client.create(usage_path, b"", 0), ErrorCode::OK);
-    assert_eq!(client.create("/q/a", b"12345", 0), ErrorCode::OK);
+    let limits = "count=-1,bytes=-1=;byteHardLimit=10;countHardLimit=2";
+    create_with_quota(&mut client, "/q", limits);
+    assert_eq!(client.create("/q/a", b"12345", 0), OK);
     assert_eq!(client.create("/q/b", b"", 0), ErrorCode::QUOTA_EXCEEDED);
     let long = b"12345678901";
     assert_eq!(client.set("/q/a", long), ErrorCode::QUOTA_EXCEEDED);
-    assert_eq!(client.delete("/q/a"), ErrorCode::OK);
-    assert_eq!(client.create("/q/b", b"", 0), ErrorCode::OK);
+    assert_eq!(client.delete("/q/a"), OK);
+    assert_eq!(client.create("/q/b", b"", 0), OK);
 }
 
 /// A frame that comes in many pieces is put together, while others are served.
@@ -331,7 +315,7 @@ fn a_large_frame_may_come_byte_by_byte() {
     for byte in bytes {
         client.send(&[byte]).unwrap();
     }
-    assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+    assert_eq!(client.message().outcome(), (1, OK));
 }
 
 #[test]
@@ -342,7 +326,7 @@ fn a_hundred_thousand_reads_at_once_are_answered() {
     for _ in 0..10 {
         client.send(&reads).unwrap();
         for _ in 0..10_000 {
-            assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+            assert_eq!(client.message().outcome(), (1, OK));
         }
     }
 }

@@ -22,12 +22,19 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use quorate_proto::jute::Encode;
+use quorate_proto::{
+    Acl, CreateMode, CreateRequest, ErrorCode, EventType, OpCode, Perms, ReplyHeader,
+    VersionRequest,
+};
 use quorate_server::config::{Config, FourLetterWords};
 use quorate_server::{Ensemble, EnsembleBuilder, Server};
 use quorate_testkit::eventually;
 use quorate_testkit::process::word;
-use quorate_testkit::raw::RawClient;
+use quorate_testkit::raw::{Message, RawClient, znode};
 use tokio::runtime::Runtime;
+
+const OK: ErrorCode = ErrorCode::OK;
 
 /// Servers run beside the tests, which block.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
@@ -59,6 +66,56 @@ fn ensemble(servers: EnsembleBuilder) -> (Ensemble, Vec<SocketAddr>) {
 /// Opens a connection with a session that lasts.
 fn connect(address: SocketAddr) -> RawClient {
     RawClient::connect(address, 10_000)
+}
+
+#[track_caller]
+fn create_ephemeral(client: &mut RawClient, path: &str) {
+    assert_eq!(client.create(path, b"", CreateMode::Ephemeral.number()), OK);
+}
+
+/// Creates a znode, and a quota with these limits for it.
+fn create_with_quota(client: &mut RawClient, path: &str, limits: &str) {
+    let quota = format!("/zookeeper/quota{path}");
+    for (path, data) in [
+        (path, ""),
+        (&quota, ""),
+        (&format!("{quota}/zookeeper_limits"), limits),
+        (&format!("{quota}/zookeeper_stats"), ""),
+    ] {
+        assert_eq!(client.create(path, data.as_bytes(), 0), OK);
+    }
+}
+
+/// Sends a request under a number that is reserved for it, and returns the reply.
+fn ask_as(
+    client: &mut RawClient,
+    xid: i32,
+    op: OpCode,
+    question: &impl Encode,
+) -> (ReplyHeader, Vec<u8>) {
+    client.post(xid, op, question);
+    match client.message() {
+        Message::Reply(header, body) if header.xid == xid => (header, body),
+        other => panic!("no reply to {xid} but {other:?}"),
+    }
+}
+
+/// A znode in whatever version.
+fn any(path: &str) -> VersionRequest<'_> {
+    VersionRequest { path, version: -1 }
+}
+
+/// A request to create a znode that only its creator may use.
+fn mine(path: &str) -> CreateRequest<'_> {
+    CreateRequest {
+        acl: Some(vec![Acl::new(Perms::ALL, "auth", "")]),
+        ..znode(path, b"", 0)
+    }
+}
+
+/// The event of a znode that is gone.
+fn deleted(path: &str) -> (EventType, String) {
+    (EventType::NodeDeleted, path.to_owned())
 }
 
 /// What `mntr` says of `key`.

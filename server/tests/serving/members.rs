@@ -5,17 +5,15 @@ use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
-use quorate_proto::jute::Decode;
-use quorate_proto::{ErrorCode, GetDataResponse, OpCode, ReconfigRequest};
+use quorate_proto::{OpCode, ReconfigRequest};
 use quorate_server::config::{ClientAuth, Config, ServerLogins};
 use quorate_server::{Ensemble, Server};
 use quorate_testkit::eventually;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::word;
-use quorate_testkit::raw::read;
 use quorate_testkit::tls::{self, Authority, Certificate};
 
-use crate::{RUNTIME, connect, ensemble};
+use crate::{OK, connect, ensemble};
 
 fn accept_passwords(config: &mut Config) {
     config.server_logins = ServerLogins::shared("zk", "secret");
@@ -35,10 +33,7 @@ fn demand_passwords(config: &mut Config) {
 #[test]
 fn servers_may_or_have_to_authenticate() {
     for configure in [accept_passwords, use_passwords, demand_passwords] {
-        RUNTIME.block_on(async {
-            let ensemble = Ensemble::builder().configure(configure);
-            ensemble.start().await.unwrap().settled().await.unwrap();
-        });
+        ensemble(Ensemble::builder().configure(configure));
     }
 }
 
@@ -53,17 +48,12 @@ fn reconfigure(address: SocketAddr, line: &str) {
         new_members: None,
         config_id: -1,
     };
-    assert_eq!(
-        connect(address).ask(OpCode::Reconfig, &request),
-        ErrorCode::OK
-    );
+    assert_eq!(connect(address).ask(OpCode::Reconfig, &request), OK);
 }
 
 /// The configuration that a server shows to its clients.
 fn configuration(address: SocketAddr) -> String {
-    let (_, body) = connect(address).call(OpCode::GetData, &read("/zookeeper/config"));
-    let data = GetDataResponse::from_slice(&body).unwrap().data;
-    String::from_utf8(data.unwrap().to_vec()).unwrap()
+    String::from_utf8(connect(address).get("/zookeeper/config").1).unwrap()
 }
 
 /// What a server answers to a word with TLS.
@@ -112,11 +102,7 @@ fn a_change_of_the_members_opens_and_closes_ports_for_clients() {
 
     // And back, at the same port.
     reconfigure(addresses[1], &format!("{peers};{secure}"));
-    let moved = || {
-        ensemble
-            .client_addr(id)
-            .filter(|address| *address == secure)
-    };
+    let moved = || ensemble.client_addr(id).filter(|now| *now == secure);
     eventually("the port takes clients without TLS", moved);
     assert_eq!(open(), None);
     word(secure, "srvr").unwrap();

@@ -11,7 +11,7 @@ use quorate_testkit::raw::{RawClient, request, watched};
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{eventually, manual};
 
-use crate::{RUNTIME, connect, metric, server};
+use crate::{OK, RUNTIME, connect, create_with_quota, metric, server};
 
 /// The value of a line that begins with `name`, if there is one.
 fn value(server: &Server, name: &str) -> Option<f64> {
@@ -34,10 +34,10 @@ fn await_values(server: &Server, expected: &[(&str, f64)]) {
 fn what_clients_do_is_counted() {
     let (server, address) = server(|_| {});
     let [mut first, mut second] = [connect(address), connect(address)];
-    assert_eq!(first.create("/a", b"data", 0), ErrorCode::OK);
+    assert_eq!(first.create("/a", b"data", 0), OK);
     first.call(OpCode::GetData, &watched("/a"));
     second.call(OpCode::GetData, &watched("/a"));
-    assert_eq!(second.set("/a", b"more"), ErrorCode::OK);
+    assert_eq!(second.set("/a", b"more"), OK);
     assert_eq!(first.event().1, "/a");
     await_values(
         &server,
@@ -81,7 +81,7 @@ fn what_clients_do_is_counted() {
     ];
     second.send(&requests.concat()).unwrap();
     for xid in 1..=4 {
-        assert_eq!(second.message().outcome(), (xid, ErrorCode::OK));
+        assert_eq!(second.message().outcome(), (xid, OK));
     }
     assert_eq!(second.create("/a", b"", 0), ErrorCode::NODE_EXISTS);
     await_values(
@@ -101,19 +101,7 @@ fn what_clients_do_is_counted() {
 
 /// Allows no znode below this one, and tries to create one.
 fn limit_znodes(client: &mut RawClient, path: &str) {
-    let quota = format!("/zookeeper/quota{path}");
-    let (limits, usage) = (
-        format!("{quota}/zookeeper_limits"),
-        format!("{quota}/zookeeper_stats"),
-    );
-    for (path, data) in [
-        (path, ""),
-        (&quota, ""),
-        (&limits, "count=-1,bytes=-1=;countHardLimit=1"),
-        (&usage, ""),
-    ] {
-        assert_eq!(client.create(path, data.as_bytes(), 0), ErrorCode::OK);
-    }
+    create_with_quota(client, path, "count=-1,bytes=-1=;countHardLimit=1");
     let err = client.create(&format!("{path}/child"), b"", 0);
     assert_eq!(err, ErrorCode::QUOTA_EXCEEDED);
 }
@@ -135,10 +123,8 @@ fn quotas_can_be_watched() {
         let escaped = format!("{name}{{key=\"b \\\"c\\\"\",}}");
         assert_eq!(value(&server, &escaped), Some(b));
         assert_eq!(metric(address, &format!("zk_a_{name}")), a as i64);
-        assert_eq!(
-            server.metrics().matches(&format!("# TYPE {name} ")).count(),
-            1
-        );
+        let declaration = format!("# TYPE {name} ");
+        assert_eq!(server.metrics().matches(&declaration).count(), 1);
     }
 }
 
@@ -152,7 +138,7 @@ fn all_but_the_states_are_numbers() {
     // So many transactions that one of them is among those that `hash` lists.
     let mut client = connect(address);
     for n in 0..200 {
-        assert_eq!(client.create(&format!("/{n}"), b"", 0), ErrorCode::OK);
+        assert_eq!(client.create(&format!("/{n}"), b"", 0), OK);
     }
     let mntr = word(address, "mntr").unwrap();
     let texts = mntr.lines().filter_map(|line| {
@@ -161,21 +147,17 @@ fn all_but_the_states_are_numbers() {
     });
     let texts: Vec<&str> = texts.collect();
     assert_eq!(texts, ["zk_version", "zk_server_state", "zk_peer_state"]);
-    assert!(mntr.contains("\nzk_earlier_digest\t"), "{mntr}");
-    assert!(
-        mntr.contains("\nzk_connection_drop_probability\t0.0\n"),
-        "{mntr}"
-    );
+    for line in ["earlier_digest\t", "connection_drop_probability\t0.0\n"] {
+        assert!(mntr.contains(&format!("\nzk_{line}")), "{mntr}");
+    }
 }
 
 fn address_of(ensemble: &Ensemble, leads: bool) -> (&Server, SocketAddr) {
     let leader = RUNTIME.block_on(ensemble.settled()).unwrap();
     let mut ids = ensemble.ids().into_iter();
     let id = ids.find(|id| (*id == leader) == leads).unwrap();
-    (
-        ensemble.server(id).unwrap(),
-        ensemble.client_addr(id).unwrap(),
-    )
+    let server = ensemble.server(id).unwrap();
+    (server, ensemble.client_addr(id).unwrap())
 }
 
 #[test]
@@ -184,7 +166,7 @@ fn members_count_what_they_agree_on() {
     let (leader, _) = address_of(&ensemble, true);
     let (follower, address) = address_of(&ensemble, false);
     let mut client = connect(address);
-    assert_eq!(client.create("/a", b"data", 0), ErrorCode::OK);
+    assert_eq!(client.create("/a", b"data", 0), OK);
     client.sync();
     await_values(
         leader,
@@ -244,10 +226,8 @@ fn every_metric_is_in_the_specification_and_in_the_manual() {
         };
         let (name, help) = help.split_once(' ').unwrap();
         // The same under its name of version 3.10.
-        if name
-            .strip_suffix("_total")
-            .is_some_and(|old| names.contains(old))
-        {
+        let old = name.strip_suffix("_total");
+        if old.is_some_and(|old| names.contains(old)) {
             continue;
         }
         let kind = lines.next().and_then(|line| line.rsplit(' ').next());

@@ -4,17 +4,17 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use quorate_proto::{CreateMode, ErrorCode, OpCode};
+use quorate_proto::{CreateMode, ErrorCode};
 use quorate_server::Server;
 use quorate_server::config::{ClientAuth, Config, Secret, Source};
 use quorate_testkit::damage::damaged;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::raw::{Message, RawClient, Session, read};
+use quorate_testkit::raw::{Message, RawClient, Session};
 use quorate_testkit::tls::{self, Authority, Certificate};
 use quorate_testkit::{PATIENCE, eventually};
 use serde_json::Value;
 
-use crate::{RUNTIME, connect, server};
+use crate::{OK, RUNTIME, connect, create_ephemeral, server};
 
 /// `user1:12345`, who may do everything.
 const SUPER: &str = "user1:+owfoSBn/am19roBPzR1/MfCblE=";
@@ -53,6 +53,28 @@ impl Answer {
     fn header(&self, name: &str) -> Option<&str> {
         let mut lines = self.head.lines();
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    /// Checks the status.
+    #[track_caller]
+    fn is(&self, status: u16) -> &Self {
+        let body = String::from_utf8_lossy(&self.body);
+        assert_eq!(self.status, status, "{body}");
+        self
+    }
+
+    /// Checks the value of a header.
+    #[track_caller]
+    fn with(&self, name: &str, value: &str) -> &Self {
+        assert_eq!(self.header(name), Some(value), "{}", self.head);
+        self
+    }
+
+    /// Checks that the body says so.
+    #[track_caller]
+    fn has(&self, phrase: &str) -> &Self {
+        assert!(self.text().contains(phrase), "{}", self.text());
+        self
     }
 }
 
@@ -104,25 +126,26 @@ fn get(address: SocketAddr, path: &str) -> Answer {
     ask(address, "GET", path, "", b"")
 }
 
+fn get_as_operator(address: SocketAddr, path: &str) -> Answer {
+    ask(address, "GET", path, OPERATOR, b"")
+}
+
+fn restore(address: SocketAddr, backup: &[u8]) -> Answer {
+    ask(address, "POST", "/commands/restore", OPERATOR, backup)
+}
+
 /// The names of an object's fields, which the layout has one a line.
-fn fields(answer: &Answer) -> Vec<String> {
-    let lines = answer
-        .text()
-        .lines()
-        .filter_map(|line| line.strip_prefix("  \""));
-    lines
-        .map(|line| line.split('"').next().unwrap().to_owned())
-        .collect()
+fn fields(answer: &Answer) -> Vec<&str> {
+    let lines = answer.text().lines();
+    let names = lines.filter_map(|line| line.strip_prefix("  \"")?.split('"').next());
+    names.collect()
 }
 
 #[test]
 fn commands_have_the_fields_of_apache() {
     let (_server, clients, operators) = operated(|_| {});
     let mut client = connect(clients);
-    assert_eq!(
-        client.create("/e", b"", CreateMode::Ephemeral.number()),
-        ErrorCode::OK
-    );
+    create_ephemeral(&mut client, "/e");
     for (names, expected) in [
         (
             "configuration conf config",
@@ -165,8 +188,7 @@ fn commands_have_the_fields_of_apache() {
     ] {
         for name in names.split(' ') {
             let answer = get(operators, &format!("/commands/{name}"));
-            assert_eq!(answer.status, 200);
-            assert_eq!(answer.header("content-type"), Some("application/json"));
+            answer.is(200).with("content-type", "application/json");
             let mut expected: Vec<_> = expected.split_whitespace().collect();
             expected.extend(["command", "error"]);
             assert_eq!(fields(&answer), expected, "{name}");
@@ -180,12 +202,9 @@ fn commands_have_the_fields_of_apache() {
     let expected = "remote_socket_address interest_ops outstanding_requests packets_received \
                     packets_sent session_id last_operation established session_timeout last_cxid \
                     last_zxid last_response_time last_latency min_latency avg_latency max_latency";
-    assert!(
-        expected
-            .split(' ')
-            .all(|name| connection.contains_key(name)),
-        "{connection:?}"
-    );
+    for name in expected.split(' ') {
+        assert!(connection.contains_key(name), "{name} in {connection:?}");
+    }
     assert_eq!(connection["session_id"], client.session().id);
     let session = client.session().id.to_string();
     let dump = get(operators, "/commands/dump").json();
@@ -194,12 +213,8 @@ fn commands_have_the_fields_of_apache() {
     assert_eq!(monitor["server_state"], "standalone");
     assert_eq!(monitor["ephemerals_count"], 1);
     let environment = get(operators, "/commands/envi").json();
-    assert!(
-        environment["os.memory.free"]
-            .as_str()
-            .unwrap()
-            .ends_with("MB")
-    );
+    let free = environment["os.memory.free"].as_str().unwrap();
+    assert!(free.ends_with("MB"), "{free}");
     let leader = get(operators, "/commands/leader").json();
     assert_eq!(leader["error"], "server is not initialized");
 }
@@ -220,9 +235,8 @@ fn what_is_asked_for_wrongly_is_refused_in_a_way_that_helps() {
     let (_server, _, operators) = operated(|_| {});
     for name in ["Ruok", "ruok/", "%3Cscript%3E", "%22%0a"] {
         let answer = get(operators, &format!("/commands/{name}"));
-        assert_eq!(answer.status, 200);
-        assert_eq!(answer.header("content-type"), Some("application/json"));
-        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"));
+        answer.is(200).with("content-type", "application/json");
+        answer.with("x-content-type-options", "nosniff");
         assert_eq!(answer.json()["error"], format!("Unknown command: {name}"));
     }
     let mask = get(operators, "/commands/stmk?traceMask=x").json();
@@ -235,11 +249,8 @@ fn what_is_asked_for_wrongly_is_refused_in_a_way_that_helps() {
         ("GET", "/commands/shed", "post"),
     ] {
         let answer = ask(operators, method, path, "", b"");
-        assert_eq!(
-            (answer.status, answer.header("allow")),
-            (405, Some(allowed)),
-            "{path}"
-        );
+        assert_eq!(answer.status, 405, "{path}");
+        answer.with("allow", allowed);
     }
     for path in [
         "/",
@@ -275,8 +286,7 @@ fn strangers_who_say_nothing_or_too_much_disturb_nobody() {
     let _strangers = crowd(operators);
     assert_eq!(get(operators, "/health/ready").text(), "ready\n");
     let lost = get(operators, "/health");
-    assert_eq!(lost.status, 404);
-    assert!(lost.text().contains("/health/ready and /health/live"));
+    lost.is(404).has("/health/ready and /health/live");
     connect(clients).sync();
 }
 
@@ -305,7 +315,7 @@ fn nobody_takes_the_place_of_an_operator_at_work() {
     operator.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, expected);
     let _strangers = crowd(operators);
-    assert_eq!(get(operators, "/health/live").status, 200);
+    get(operators, "/health/live").is(200);
     operator.write_all(b"nonsense").unwrap();
     let mut answer = String::new();
     operator.read_to_string(&mut answer).unwrap();
@@ -335,8 +345,7 @@ fn a_page_elsewhere_cannot_lead_a_browser_here() {
     let everywhere =
         |config: &mut Config| config.admin_address = Some(Ipv4Addr::UNSPECIFIED.into());
     let (_server, _, operators) = operated(everywhere);
-    let answer = ask(operators, "GET", "/commands/conf", "Host: zk1\r\n", b"");
-    assert_eq!(answer.status, 200);
+    ask(operators, "GET", "/commands/conf", "Host: zk1\r\n", b"").is(200);
 }
 
 #[test]
@@ -359,19 +368,17 @@ fn no_answer_has_a_password() {
 #[test]
 fn ready_is_who_serves_writes() {
     let (server, _, operators) = operated(|_| {});
-    assert_eq!(get(operators, "/health/ready").status, 200);
-    assert_eq!(get(operators, "/health/live").status, 200);
+    get(operators, "/health/ready").is(200);
+    get(operators, "/health/live").is(200);
     drop(server);
 
     let directory = tempfile::tempdir().unwrap();
     let (file, data) = (directory.path().join("zoo.cfg"), directory.path());
     std::fs::write(data.join("myid"), "1").unwrap();
+    let (data, quorum, election) = (data.display(), free_port(), free_port());
     let text = format!(
-        "dataDir={}\ninitLimit=5\nsyncLimit=2\ntickTime=500\nadmin.serverPort=0\n\
-         server.1=127.0.0.1:{}:{}\nserver.2=127.0.0.1:1:2\nserver.3=127.0.0.1:1:2\n",
-        data.display(),
-        free_port(),
-        free_port()
+        "dataDir={data}\ninitLimit=5\nsyncLimit=2\ntickTime=500\nadmin.serverPort=0\n\
+         server.1=127.0.0.1:{quorum}:{election}\nserver.2=127.0.0.1:1:2\nserver.3=127.0.0.1:1:2\n"
     );
     std::fs::write(&file, text).unwrap();
     let config = Source::file(&file).load().unwrap().config;
@@ -380,13 +387,10 @@ fn ready_is_who_serves_writes() {
     let operators = alone.admin_addr().unwrap();
     let ready = get(operators, "/health/ready");
     assert_eq!((ready.status, ready.text()), (503, "not ready: looking\n"));
-    assert_eq!(get(operators, "/health/live").status, 200);
+    get(operators, "/health/live").is(200);
     let error = "This ZooKeeper instance is not currently serving requests";
     assert_eq!(get(operators, "/commands/ruok").json()["error"], error);
-    assert_eq!(
-        get(operators, "/commands/zabstate").json()["error"],
-        Value::Null
-    );
+    assert!(get(operators, "/commands/zabstate").json()["error"].is_null());
 }
 
 #[test]
@@ -407,12 +411,9 @@ fn only_who_is_named_may_take_a_snapshot() {
         ("Authorization: digest a:b\r\n", 403, "Not authorized"),
     ] {
         let answer = ask(operators, "GET", path, header, b"");
-        assert_eq!(
-            (answer.status, &answer.json()["error"]),
-            (status, &error.into())
-        );
+        assert_eq!(answer.is(status).json()["error"], error);
     }
-    assert_eq!(ask(operators, "GET", path, OPERATOR, b"").status, 200);
+    get_as_operator(operators, path).is(200);
 }
 
 /// Whatever is asked, there is an answer, and none that says that the server has failed.
@@ -451,65 +452,42 @@ fn a_backup_brings_everything_back_for_good() {
     let keep = |config: &mut Config| config.data_dir = data.path().to_owned();
     let (server, clients, operators) = operated(keep);
     let mut client = connect(clients);
-    assert_eq!(client.create("/kept", b"old", 0), ErrorCode::OK);
-    let backup = ask(operators, "GET", "/commands/snapshot", OPERATOR, b"");
-    assert_eq!(
-        backup.header("content-type"),
-        Some("application/octet-stream")
-    );
-    assert_eq!(
-        backup.header("snapshot_size"),
-        Some(&*backup.body.len().to_string())
-    );
-    assert_eq!(backup.header("last_zxid"), Some("0x2"));
-    let quiet = ask(
-        operators,
-        "GET",
-        "/commands/snap?streaming=false",
-        OPERATOR,
-        b"",
-    );
+    assert_eq!(client.create("/kept", b"old", 0), OK);
+    let backup = get_as_operator(operators, "/commands/snapshot");
+    backup
+        .with("content-type", "application/octet-stream")
+        .with("snapshot_size", &backup.body.len().to_string())
+        .with("last_zxid", "0x2");
+    let quiet = get_as_operator(operators, "/commands/snap?streaming=false");
     assert_eq!(fields(&quiet), ["command", "error"]);
 
     let mut later = connect(clients);
-    assert_eq!(later.set("/kept", b"new"), ErrorCode::OK);
-    assert_eq!(later.create("/later", b"", 0), ErrorCode::OK);
+    assert_eq!(later.set("/kept", b"new"), OK);
+    assert_eq!(later.create("/later", b"", 0), OK);
     for damaged in [&backup.body[..backup.body.len() / 2], b"nonsense", b""] {
-        let refused = ask(operators, "POST", "/commands/restore", OPERATOR, damaged);
-        assert_eq!(refused.status, 400, "{}", refused.text());
+        restore(operators, damaged).is(400);
     }
     later.sync();
-    let restored = ask(
-        operators,
-        "POST",
-        "/commands/restore",
-        OPERATOR,
-        &backup.body,
-    );
-    assert_eq!(restored.status, 200, "{}", restored.text());
+    let restored = restore(operators, &backup.body).is(200).json();
     // Later than what clients of a server can have seen that was restored here before, and lost.
-    let begins = restored.json()["last_zxid"].as_i64().unwrap();
+    let begins = restored["last_zxid"].as_i64().unwrap();
     assert!(begins >> 32 > 400_000, "{begins:#x}");
     assert_eq!(later.message(), Message::Closed);
-    let replaced = restored.json()["replaced"].as_str().unwrap().to_owned();
+    let replaced = restored["replaced"].as_str().unwrap();
 
     // Its session is in the backup; the other is not.
     let mut client = RawClient::resume(clients, client.session());
     assert!(client.exists("/kept") && !client.exists("/later"));
-    assert_eq!(
-        *RawClient::resume(clients, later.session()).session(),
-        Session::new(0)
-    );
-    assert_eq!(client.create("/after", b"", 0), ErrorCode::OK);
+    let refused = RawClient::resume(clients, later.session());
+    assert_eq!(*refused.session(), Session::new(0));
+    assert_eq!(client.create("/after", b"", 0), OK);
     RUNTIME.block_on(server.shutdown()).unwrap();
 
     let (server, clients, operators) = operated(keep);
     let mut client = connect(clients);
     assert!(client.exists("/kept") && client.exists("/after") && !client.exists("/later"));
     // What was replaced can be put back in the same way.
-    let replaced = std::fs::read(replaced).unwrap();
-    let undone = ask(operators, "POST", "/commands/restore", OPERATOR, &replaced);
-    assert_eq!(undone.status, 200, "{}", undone.text());
+    restore(operators, &std::fs::read(replaced).unwrap()).is(200);
     let mut client = connect(clients);
     assert!(client.exists("/later") && !client.exists("/after"));
     drop(server);
@@ -519,37 +497,27 @@ fn a_backup_brings_everything_back_for_good() {
 #[test]
 fn backups_can_follow_each_other_and_restorations_cannot() {
     let (_server, _, operators) = operated(|config| config.admin_rate_limit = PATIENCE * 60);
-    let take = || ask(operators, "GET", "/commands/snapshot", OPERATOR, b"");
+    let take = || get_as_operator(operators, "/commands/snapshot");
     let backups = [take(), take()];
     assert_eq!(backups.each_ref().map(|backup| backup.status), [200, 200]);
-    let restore = |backup: &Answer| {
-        let body = &backup.body;
-        ask(operators, "POST", "/commands/restore", OPERATOR, body).status
-    };
-    assert_eq!(restore(&backups[0]), 200);
+    restore(operators, &backups[0].body).is(200);
     eventually("it serves again", || {
         (get(operators, "/health/ready").status == 200).then_some(())
     });
-    assert_eq!(restore(&backups[1]), 429);
+    restore(operators, &backups[1].body).is(429);
     let (_server, _, operators) = operated(|config| {
         config.admin_snapshot_enabled = false;
         config.admin_restore_enabled = false;
     });
-    assert_eq!(
-        ask(operators, "GET", "/commands/snapshot", OPERATOR, b"").status,
-        503
-    );
-    assert_eq!(
-        ask(operators, "POST", "/commands/restore", OPERATOR, b"").status,
-        503
-    );
+    get_as_operator(operators, "/commands/snapshot").is(503);
+    restore(operators, b"").is(503);
 }
 
 #[test]
 fn slow_syncs_of_the_log_are_counted() {
     let always = |config: &mut Config| config.fsync_warning_threshold = Duration::ZERO;
     let (_server, clients, operators) = operated(always);
-    assert_eq!(connect(clients).create("/a", b"", 0), ErrorCode::OK);
+    assert_eq!(connect(clients).create("/a", b"", 0), OK);
     let stats = get(operators, "/commands/server_stats").json();
     let count = &stats["server_stats"]["fsync_threshold_exceed_count"];
     assert!(count.as_u64().unwrap() > 0, "{stats}");
@@ -567,31 +535,22 @@ fn a_share_of_the_clients_is_sent_away() {
         let path = "/commands/shed_connections";
         ask(operators, "POST", path, headers, body.as_bytes())
     };
-    assert_eq!(shed("", r#"{"percentage": 30}"#).status, 401);
+    shed("", r#"{"percentage": 30}"#).is(401);
     for wrong in ["", "{}", r#"{"percentage": 101}"#, &" ".repeat(1 << 20)] {
-        assert_eq!(shed(OPERATOR, wrong).status, 400);
+        shed(OPERATOR, wrong).is(400);
     }
     for (percentage, leaving, left) in [(0, 0, 10), (30, 3, 7), (100, 7, 0)] {
         let answer = shed(OPERATOR, &format!(r#"{{"percentage": {percentage}}}"#));
-        let names = [
-            "connections_shed",
-            "percentage_requested",
-            "command",
-            "error",
-        ];
-        assert_eq!(fields(&answer), names);
-        let numbers =
-            ["connections_shed", "percentage_requested"].map(|name| answer.json()[name].clone());
-        assert_eq!(numbers, [leaving, percentage]);
+        let names = "connections_shed percentage_requested command error";
+        assert_eq!(fields(&answer).join(" "), names);
+        assert_eq!(answer.json()["connections_shed"], leaving);
+        assert_eq!(answer.json()["percentage_requested"], percentage);
         eventually("they are gone", || (count() == left).then_some(()));
     }
     for client in connected {
-        let again = RawClient::resume(clients, client.session());
-        assert_eq!(
-            again.session().id,
-            client.session().id,
-            "the session goes on"
-        );
+        let session = client.session();
+        let again = RawClient::resume(clients, session);
+        assert_eq!(again.session().id, session.id, "the session goes on");
     }
 }
 
@@ -603,15 +562,10 @@ fn prometheus_finds_the_metrics() {
         config.metrics_port = Some(0);
     });
     let address = server.metrics_addr().unwrap();
-    let metrics = get(address, "/metrics");
-    let content_type = "text/plain; version=0.0.4; charset=utf-8";
-    assert_eq!(metrics.header("content-type"), Some(content_type));
-    assert!(
-        metrics.text().contains("\nznode_count "),
-        "{}",
-        metrics.text()
-    );
-    assert_eq!(get(address, "/commands/ruok").status, 404);
+    get(address, "/metrics")
+        .with("content-type", "text/plain; version=0.0.4; charset=utf-8")
+        .has("\nznode_count ");
+    get(address, "/commands/ruok").is(404);
 }
 
 /// What is answered with TLS to somebody who shows a certificate or none.
@@ -662,21 +616,18 @@ fn metrics_are_for_those_with_a_certificate() {
     });
     assert_eq!(server.metrics_addr(), Some(address));
     assert!(ask_secretly(address, &authority, None).is_ok());
-    assert_eq!(get(address, "/metrics").status, 200);
+    get(address, "/metrics").is(200);
 }
 
 #[test]
 fn operators_use_tls_as_the_servers_do_among_themselves() {
     let authority = Authority::new();
-    let secured = |version: &str| {
-        operated(|config| {
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let (_server, _, operators) = operated(|config| {
             config.admin_force_https = true;
             config.quorum_tls.key_store = Some(authority.issue("localhost").both);
             config.quorum_tls.enabled_protocols = vec![version.to_owned()];
-        })
-    };
-    for version in ["TLSv1.2", "TLSv1.3"] {
-        let (_server, _, operators) = secured(version);
+        });
         let mut stream = tls::connect(operators, &authority, None);
         stream
             .write_all(b"GET /commands/ruok HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -693,73 +644,38 @@ fn operators_use_tls_as_the_servers_do_among_themselves() {
 fn the_console_shows_recipes_to_those_who_are_named() {
     let (_server, clients, operators) = operated(|config| config.admin_console_enabled = true);
     let mut client = connect(clients);
-    assert_eq!(client.create("/locks", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/locks", b"", 0), OK);
     let ephemeral = CreateMode::EphemeralSequential.number();
     let uuid = "/locks/_c_5f7a4f3c-0d52-4b5e-9f0a-3d7d1f1f2a10-lock-";
     for note in ["<b>first</b>", "second"] {
-        assert_eq!(
-            client.create(uuid, note.as_bytes(), ephemeral),
-            ErrorCode::OK
-        );
+        assert_eq!(client.create(uuid, note.as_bytes(), ephemeral), OK);
     }
     let page = get(operators, "/console");
-    assert_eq!(
-        page.header("content-type"),
-        Some("text/html; charset=utf-8")
-    );
-    assert!(
-        page.header("content-security-policy")
-            .unwrap()
-            .contains("default-src 'none'")
-    );
-    let show = |what: &str| {
-        ask(
-            operators,
-            "GET",
-            &format!("/console/data/{what}"),
-            OPERATOR,
-            b"",
-        )
-    };
-    assert_eq!(get(operators, "/console/data/recipes").status, 401);
+    page.with("content-type", "text/html; charset=utf-8");
+    let policy = page.header("content-security-policy").unwrap();
+    assert!(policy.contains("default-src 'none'"), "{policy}");
+    let show = |what: &str| get_as_operator(operators, &format!("/console/data/{what}"));
+    get(operators, "/console/data/recipes").is(401);
     let recipes = show("recipes").json();
     let lock = &recipes["recipes"][0];
-    assert_eq!(
-        (&lock["kind"], &lock["path"]),
-        (&"Lock".into(), &"/locks".into())
-    );
+    assert_eq!(lock["kind"], "Lock");
+    assert_eq!(lock["path"], "/locks");
     assert_eq!(lock["holders"][0]["note"], "<b>first</b>");
-    assert_eq!(
-        (&lock["waiting"], &lock["line"][0]["note"]),
-        (&1.into(), &"second".into())
-    );
+    assert_eq!(lock["waiting"], 1);
+    assert_eq!(lock["line"][0]["note"], "second");
     let session = format!("{:#x}", client.session().id);
     assert_eq!(lock["holders"][0]["session"], *session);
     assert_eq!(show("sessions").json()["sessions"][0]["id"], *session);
     assert_eq!(show("ensemble").json()["server"]["mode"], "standalone");
     assert_eq!(show("znode?path=%2Flocks").json()["total"], 2);
-    assert_eq!(show("znode?path=/none").status, 404);
+    show("znode?path=/none").is(404);
 }
 
 /// Sends a request with the operator's credential and these headers.
-fn send(
-    operators: SocketAddr,
-    method: &str,
-    what: &str,
-    headers: &str,
-    data: &[u8],
-) -> (u16, String) {
-    let head = format!("{OPERATOR}{headers}");
+fn send(operators: SocketAddr, method: &str, what: &str, headers: &str, data: &[u8]) -> Answer {
     let path = format!("/console/data/znode?{what}");
-    let answer = ask(operators, method, &path, &head, data);
-    (answer.status, String::from_utf8(answer.body).unwrap())
-}
-
-/// Returns the code of a read, and the beginning of the answer: the length of the data, and the data.
-fn data(client: &mut RawClient, path: &str) -> (ErrorCode, Vec<u8>) {
-    let (header, mut answer) = client.call(OpCode::GetData, &read(path));
-    answer.truncate(7);
-    (header.err, answer)
+    let head = format!("{OPERATOR}{headers}");
+    ask(operators, method, &path, &head, data)
 }
 
 #[test]
@@ -767,12 +683,9 @@ fn operators_change_znodes_in_the_console() {
     let (_server, clients, operators) = operated(|config| config.admin_console_enabled = true);
     let mut client = connect(clients);
     let change = |method: &str, what: &str, data: &[u8]| send(operators, method, what, "", data);
-    assert_eq!(change("POST", "path=/a%20b", b"one").0, 200);
-    assert_eq!(change("PUT", "path=/a%20b&version=0", b"two").0, 200);
-    assert_eq!(
-        data(&mut client, "/a b"),
-        (ErrorCode::OK, b"\0\0\0\x03two".to_vec())
-    );
+    change("POST", "path=/a%20b", b"one").is(200);
+    change("PUT", "path=/a%20b&version=0", b"two").is(200);
+    assert_eq!(client.get("/a b"), (OK, b"two".to_vec()));
     for (method, what, status, why) in [
         (
             "PUT",
@@ -786,14 +699,12 @@ fn operators_change_znodes_in_the_console() {
         ("POST", "path=a", 400, "no valid path"),
         ("DELETE", "path=/none&version=0", 404, "not exist any more"),
     ] {
-        let (answered, said) = change(method, what, b"x");
-        assert_eq!(answered, status, "{method} {what}: {said}");
-        assert!(said.contains(why), "{method} {what}: {said}");
+        change(method, what, b"x").is(status).has(why);
     }
-    assert_eq!(change("POST", "path=/own&acl=own", b"").0, 200);
-    assert_eq!(data(&mut client, "/own").0, ErrorCode::NO_AUTH);
-    assert_eq!(change("DELETE", "path=/a%20b&version=1", b"").0, 200);
-    assert_eq!(data(&mut client, "/a b").0, ErrorCode::NO_NODE);
+    change("POST", "path=/own&acl=own", b"").is(200);
+    assert_eq!(client.get("/own").0, ErrorCode::NO_AUTH);
+    change("DELETE", "path=/a%20b&version=1", b"").is(200);
+    assert_eq!(client.get("/a b").0, ErrorCode::NO_NODE);
     // Each change had a session of its own, of which nothing is left.
     let sessions = get(operators, "/commands/monitor").json()["global_sessions"].clone();
     assert_eq!(sessions, 1);
@@ -808,31 +719,22 @@ fn pages_of_other_sites_change_nothing() {
         "Sec-Fetch-Site: cross-site\r\n",
         "Sec-Fetch-Site: same-site\r\n",
     ] {
-        let (status, said) = send(operators, "POST", "path=/a", headers, b"");
-        assert_eq!(status, 403, "{headers}{said}");
+        let answer = send(operators, "POST", "path=/a", headers, b"");
+        assert_eq!(answer.status, 403, "{headers}{}", answer.text());
     }
     // The header with the credential would have to be allowed first.
     let asked = ask(operators, "OPTIONS", "/console/data/znode", "", b"");
-    assert_eq!(
-        (asked.status, asked.header("access-control-allow-origin")),
-        (405, None)
-    );
-    let anonymous = ask(operators, "POST", "/console/data/znode?path=/a", "", b"");
-    assert_eq!(anonymous.status, 401);
-    assert_eq!(data(&mut connect(clients), "/a").0, ErrorCode::NO_NODE);
+    assert_eq!(asked.is(405).header("access-control-allow-origin"), None);
+    ask(operators, "POST", "/console/data/znode?path=/a", "", b"").is(401);
+    assert_eq!(connect(clients).get("/a").0, ErrorCode::NO_NODE);
 }
 
 #[test]
 fn the_first_page_leads_to_the_console_or_says_how_to_get_it() {
     let (_server, _, operators) = operated(|config| config.admin_console_enabled = true);
-    let first = get(operators, "/");
-    assert_eq!(
-        (first.status, first.header("location")),
-        (303, Some("/console"))
-    );
+    get(operators, "/").is(303).with("location", "/console");
     let (_server, _, operators) = operated(|_| {});
-    let said = String::from_utf8(get(operators, "/console").body).unwrap();
-    assert!(said.contains("admin.console.enabled=true"), "{said}");
+    get(operators, "/console").has("admin.console.enabled=true");
 }
 
 #[test]

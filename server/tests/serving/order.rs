@@ -6,15 +6,14 @@ use std::thread;
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    ErrorCode, EventType, MultiOp, MultiRequest, OpCode, PathRecord, VersionRequest, WatchRequest,
-    xid,
+    ErrorCode, EventType, MultiOp, MultiRequest, OpCode, PathRecord, WatchRequest, xid,
 };
 use quorate_testkit::SetOnDrop;
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, numbered, read, request, set, watched, znode,
 };
 
-use crate::{await_metric, connect, metric, server};
+use crate::{OK, any, await_metric, connect, metric, server};
 
 /// One frame behind the other.
 fn pipeline(requests: impl IntoIterator<Item = (OpCode, Vec<u8>)>) -> Vec<u8> {
@@ -28,7 +27,7 @@ fn pipeline(requests: impl IntoIterator<Item = (OpCode, Vec<u8>)>) -> Vec<u8> {
 fn reads_and_writes_are_answered_as_they_were_asked() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/n", b"", 0), OK);
     let mut requests = Vec::new();
     for n in 0..500_u16 {
         requests.push((OpCode::SetData, set("/n", &n.to_be_bytes()).to_vec()));
@@ -58,9 +57,9 @@ fn an_event_comes_before_the_answer_that_shows_its_cause() {
     let (_server, address) = server(|_| {});
     let mut reader = connect(address);
     let mut writer = connect(address);
-    assert_eq!(writer.create("/n", b"", 0), ErrorCode::OK);
+    assert_eq!(writer.create("/n", b"", 0), OK);
     for round in 0..200_u8 {
-        assert_eq!(reader.ask(OpCode::GetData, &watched("/n")), ErrorCode::OK);
+        assert_eq!(reader.ask(OpCode::GetData, &watched("/n")), OK);
         let before = reader.call(OpCode::GetData, &read("/n")).1;
         writer.post(1, OpCode::SetData, &set("/n", &[round]));
         // Whatever is read first, the old data or the event: the new data comes behind the event.
@@ -81,7 +80,7 @@ fn an_event_comes_before_the_answer_that_shows_its_cause() {
                 break;
             }
         }
-        assert_eq!(writer.message().outcome().1, ErrorCode::OK);
+        assert_eq!(writer.message().outcome().1, OK);
     }
 }
 
@@ -92,17 +91,17 @@ fn the_own_write_is_answered_behind_its_event() {
     client.call(OpCode::Exists, &watched("/n"));
     client.post(7, OpCode::Create, &znode("/n", b"", 0));
     assert_eq!(client.event(), (EventType::NodeCreated, "/n".to_owned()));
-    assert_eq!(client.message().outcome(), (7, ErrorCode::OK));
+    assert_eq!(client.message().outcome(), (7, OK));
 }
 
 /// Makes and removes many znodes at once until it is over, so that others have to wait.
 fn keep_busy(mut client: RawClient, name: &str, over: &AtomicBool) {
     let paths: Vec<String> = (0..1000).map(|n| format!("/{name}{n}")).collect();
-    let create = |path| MultiOp::Create(znode(path, b"", 0));
-    let delete = |path| MultiOp::Delete(VersionRequest { path, version: -1 });
-    let create: Vec<_> = paths.iter().map(|path| create(path)).collect();
-    let delete: Vec<_> = paths.iter().map(|path| delete(path)).collect();
-    let rounds = [create, delete].map(|ops| MultiRequest { ops });
+    let create = paths
+        .iter()
+        .map(|path| MultiOp::Create(znode(path, b"", 0)));
+    let delete = paths.iter().map(|path| MultiOp::Delete(any(path)));
+    let rounds = [create.collect(), delete.collect()].map(|ops| MultiRequest { ops });
     for round in rounds.iter().cycle() {
         client.call(OpCode::Multi, round);
         if over.load(Ordering::Relaxed) {
@@ -129,17 +128,16 @@ fn amid_noise(test: impl FnOnce(SocketAddr)) {
 fn a_connection_that_gave_way_writes_no_more() {
     amid_noise(|address| {
         let mut old = connect(address);
-        assert_eq!(old.create("/n", b"", 0), ErrorCode::OK);
+        assert_eq!(old.create("/n", b"", 0), OK);
         let set = request(1, OpCode::SetData, &set("/n", b"old")).repeat(50);
         for round in 0..20 {
             let (session, set) = (old.session().clone(), set.clone());
             let sends = thread::spawn(move || while old.send(&set).is_ok() {});
             let mut new = RawClient::resume(address, &session);
-            assert_eq!(new.set("/n", b"new"), ErrorCode::OK);
+            assert_eq!(new.set("/n", b"new"), OK);
             for _ in 0..3 {
                 new.sync();
-                let (_, data) = new.call(OpCode::GetData, &read("/n"));
-                assert_eq!(&data[4..7], b"new", "in round {round}");
+                assert_eq!(new.get("/n").1, b"new", "in round {round}");
             }
             sends.join().unwrap();
             old = new;
@@ -173,7 +171,7 @@ fn what_is_refused_out_of_hand_waits_for_what_was_asked_before() {
     requests.push((OpCode::Check, Vec::new()));
     requests.push((OpCode::Exists, read("/n").to_vec()));
     client.send(&pipeline(requests)).unwrap();
-    assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+    assert_eq!(client.message().outcome(), (1, OK));
     assert_eq!(client.message().outcome(), (2, ErrorCode::UNIMPLEMENTED));
     assert_eq!(client.message(), Message::Closed);
 }
@@ -189,7 +187,7 @@ fn a_client_that_sends_no_more_gets_all_its_answers() {
     client.send(&pipeline(requests)).unwrap();
     client.finish();
     for n in 1..=100 {
-        assert_eq!(client.message().outcome(), (n, ErrorCode::OK));
+        assert_eq!(client.message().outcome(), (n, OK));
     }
     assert_eq!(client.message(), Message::Closed);
 }
@@ -200,7 +198,7 @@ fn a_ping_is_answered_under_its_own_number() {
     let mut client = connect(address);
     for xid in [xid::PING, 5] {
         client.post(xid, OpCode::Ping, &Nothing);
-        assert_eq!(client.message().outcome(), (xid::PING, ErrorCode::OK));
+        assert_eq!(client.message().outcome(), (xid::PING, OK));
     }
 }
 
@@ -209,7 +207,7 @@ fn a_ping_is_answered_under_its_own_number() {
 fn nothing_is_watched_for_a_connection_that_is_gone() {
     let (_server, address) = server(|_| {});
     let mut owner = connect(address);
-    assert_eq!(owner.create("/n", b"", 0), ErrorCode::OK);
+    assert_eq!(owner.create("/n", b"", 0), OK);
     for _ in 0..100 {
         let mut client = connect(address);
         let everything = WatchRequest { path: "/", kind: 1 };

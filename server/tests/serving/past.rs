@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
-    Acl, Create2Response, CreateMode, CreateRequest, ErrorCode, Extensions, GetDataResponse,
-    MultiOp, MultiRequest, OpCode, Perms, RecallEndedRequest, RecallRequest, ReconfigRequest,
-    ReplyHeader, SetAclRequest, VersionRequest, frame, xid,
+    Acl, Create2Response, CreateMode, CreateRequest, ErrorCode, Extensions, MultiOp, MultiRequest,
+    OpCode, Perms, RecallEndedRequest, RecallRequest, ReconfigRequest, ReplyHeader, SetAclRequest,
+    VersionRequest, frame, xid,
 };
 use quorate_server::Ensemble;
 use quorate_server::config::Config;
 use quorate_testkit::raw::{Message, RawClient, Session, framed, mortal, read, set, znode};
 use quorate_testkit::{PATIENCE, assert_matches};
 
-use crate::{RUNTIME, connect, ensemble, server, start};
+use crate::{OK, RUNTIME, any, ask_as, connect, ensemble, mine, server, start};
 
 /// A client that keeps every reply to a write, as the frame that it was.
 struct Writer {
@@ -48,7 +48,6 @@ impl Writer {
 
     /// Does one write of every kind, none of which changes what another was answered.
     fn succeed(&mut self) {
-        const OK: ErrorCode = ErrorCode::OK;
         for path in ["/set", "/acl", "/gone", "/full", "/versions", "/multi-gone"] {
             self.write(OpCode::Create2, &znode(path, b"first", 0), OK);
         }
@@ -98,33 +97,31 @@ impl Writer {
             MultiOp::Check(version),
             MultiOp::Delete(any("/acl")),
         ];
-        self.write(OpCode::Multi, &MultiRequest { ops }, ErrorCode::OK);
+        self.write(OpCode::Multi, &MultiRequest { ops }, OK);
     }
 
     /// Ends the session, and asks another one for everything that it was answered.
     fn is_repeated_after_its_end_by(&self, address: SocketAddr) {
         let session = self.client.session();
-        let (header, replies) = recall_ended(address, self, &session.password);
-        assert_eq!(header.err, ErrorCode::OK);
-        assert_eq!(replies.escape_ascii().to_string(), {
-            self.frames.concat().escape_ascii().to_string()
-        });
+        self.was_answered(&recall_ended(address, self, &session.password));
         assert_matches!(RawClient::attach(address, session), None);
     }
 
     /// Asks another connection for everything that this one was answered.
     fn is_repeated_by(&self, address: SocketAddr) {
-        let mut client = resume(address, self.client.session());
-        let (header, replies) = recall(&mut client, self.after, &self.xids);
-        assert_eq!(header.err, ErrorCode::OK);
-        assert_eq!(replies.escape_ascii().to_string(), {
-            self.frames.concat().escape_ascii().to_string()
-        });
+        self.was_answered(&recall(&mut self.resume(address), self.after, &self.xids));
     }
-}
 
-fn any(path: &str) -> VersionRequest<'_> {
-    VersionRequest { path, version: -1 }
+    #[track_caller]
+    fn was_answered(&self, (header, replies): &(ReplyHeader, Vec<u8>)) {
+        assert_eq!(header.err, OK);
+        let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+        assert_eq!(text(replies), text(&self.frames.concat()));
+    }
+
+    fn resume(&self, address: SocketAddr) -> RawClient {
+        resume(address, self.client.session())
+    }
 }
 
 fn acl(path: &str, perms: Perms) -> SetAclRequest<'_> {
@@ -139,14 +136,14 @@ fn acl(path: &str, perms: Perms) -> SetAclRequest<'_> {
 fn resume(address: SocketAddr, session: &Session) -> RawClient {
     let mut client = RawClient::resume(address, session);
     let barrier = MultiRequest { ops: Vec::new() };
-    assert_eq!(client.ask(OpCode::Multi, &barrier), ErrorCode::OK);
+    assert_eq!(client.ask(OpCode::Multi, &barrier), OK);
     client
 }
 
 fn recall(client: &mut RawClient, after: i64, xids: &[i32]) -> (ReplyHeader, Vec<u8>) {
     let xids = xids.to_vec();
     let request = RecallRequest { after, xids };
-    ask(client, xid::RECALL, OpCode::Recall, &request)
+    ask_as(client, xid::RECALL, OpCode::Recall, &request)
 }
 
 /// Has a new session ask for what the one of `writer` was answered.
@@ -158,23 +155,12 @@ fn recall_ended(address: SocketAddr, writer: &Writer, password: &[u8]) -> (Reply
         password: Some(password),
     };
     let (xid, op) = (xid::RECALL_ENDED, OpCode::RecallEnded);
-    ask(&mut connect(address), xid, op, &request)
+    ask_as(&mut connect(address), xid, op, &request)
 }
 
-fn ask(
-    client: &mut RawClient,
-    xid: i32,
-    op: OpCode,
-    question: &impl Encode,
-) -> (ReplyHeader, Vec<u8>) {
-    client.post(xid, op, question);
-    match client.message() {
-        Message::Reply(header, body) => {
-            assert_eq!(header.xid, xid);
-            (header, body)
-        }
-        other => panic!("no reply but {other:?}"),
-    }
+#[track_caller]
+fn assert_gone((header, replies): (ReplyHeader, Vec<u8>)) {
+    assert_eq!((header.err, replies), (ErrorCode::HISTORY_GONE, Vec::new()));
 }
 
 #[test]
@@ -192,8 +178,8 @@ fn every_reply_is_repeated_as_it_was() {
 fn a_create_is_repeated_with_its_stat() {
     let (_server, address) = server(|_| {});
     let mut writer = Writer::new(connect(address));
-    writer.write(OpCode::Create, &znode("/a", b"123", 0), ErrorCode::OK);
-    let mut client = resume(address, writer.client.session());
+    writer.write(OpCode::Create, &znode("/a", b"123", 0), OK);
+    let mut client = writer.resume(address);
     let (_, replies) = recall(&mut client, writer.after, &writer.xids);
     let (first, length) = (&writer.frames[0], frame::LENGTH_SIZE);
     assert_eq!(replies[length..first.len()], first[length..]);
@@ -219,7 +205,7 @@ fn every_member_repeats_what_another_has_answered() {
         new_members: None,
         config_id: -1,
     };
-    writer.write(OpCode::Reconfig, &reconfig, ErrorCode::OK);
+    writer.write(OpCode::Reconfig, &reconfig, OK);
     for address in &addresses {
         writer.is_repeated_by(*address);
     }
@@ -236,7 +222,7 @@ fn every_member_ends_the_session_that_another_asks_about() {
         for address in &addresses {
             let mut writer = Writer::new(connect(*home));
             let numbered = znode("/n-", b"", CreateMode::EphemeralSequential.number());
-            writer.write(OpCode::Create2, &numbered, ErrorCode::OK);
+            writer.write(OpCode::Create2, &numbered, OK);
             writer.is_repeated_after_its_end_by(*address);
         }
     }
@@ -246,22 +232,27 @@ fn every_member_ends_the_session_that_another_asks_about() {
 fn nobody_ends_a_session_without_its_password() {
     let (_server, address) = server(|_| {});
     let mut writer = Writer::new(connect(address));
-    writer.write(OpCode::Create2, &znode("/a", b"", 0), ErrorCode::OK);
-    let (header, replies) = recall_ended(address, &writer, &[0; 16]);
-    assert_eq!(header.err, ErrorCode::HISTORY_GONE);
-    assert!(replies.is_empty());
+    writer.write(OpCode::Create2, &znode("/a", b"", 0), OK);
+    assert_gone(recall_ended(address, &writer, &[0; 16]));
     assert!(writer.client.exists("/a"));
+}
+
+/// The extensions that a server with or without local sessions says that it has.
+fn extensions(local_sessions: bool) -> Extensions {
+    let (_server, address) = server(|config| config.local_sessions_enabled = local_sessions);
+    Extensions::from_slice(&connect(address).get(Extensions::PATH).1).unwrap()
+}
+
+#[test]
+fn a_server_says_that_it_repeats_replies() {
+    assert_ne!(extensions(false).features & Extensions::RECALL, 0);
 }
 
 #[test]
 fn nobody_is_told_the_end_of_a_session_that_only_one_server_knows() {
-    let (_server, address) = server(|config| config.local_sessions_enabled = true);
-    let mut client = connect(address);
-    let (_, body) = client.call(OpCode::GetData, &read(Extensions::PATH));
-    let data = GetDataResponse::from_slice(&body).unwrap().data;
-    let extensions = Extensions::from_slice(data.unwrap()).unwrap();
-    assert_eq!(extensions.features & Extensions::RECALL_ENDED, 0);
-    assert_ne!(extensions.features & Extensions::RECALL, 0);
+    let features = extensions(true).features;
+    assert_eq!(features & Extensions::RECALL_ENDED, 0);
+    assert_ne!(features & Extensions::RECALL, 0);
 }
 
 /// A quorum of others is enough for its tree to show what its own disk does not have yet.
@@ -274,8 +265,8 @@ fn a_member_waits_until_its_log_has_what_is_asked_for() {
     let address = ensemble.client_addr(follower).unwrap();
     let mut writer = Writer::new(connect(address));
     ensemble.hang_disk(follower, true);
-    writer.write(OpCode::Create2, &znode("/a", b"", 0), ErrorCode::OK);
-    let mut client = resume(address, writer.client.session());
+    writer.write(OpCode::Create2, &znode("/a", b"", 0), OK);
+    let mut client = writer.resume(address);
     let (after, xids) = (writer.after, writer.xids.clone());
     client.post(xid::RECALL, OpCode::Recall, &RecallRequest { after, xids });
     client.set_patience(Duration::from_millis(100));
@@ -285,18 +276,8 @@ fn a_member_waits_until_its_log_has_what_is_asked_for() {
     let Message::Reply(header, replies) = client.message() else {
         panic!("no reply");
     };
-    assert_eq!(header.err, ErrorCode::OK);
+    assert_eq!(header.err, OK);
     assert_eq!(replies, writer.frames[0]);
-}
-
-#[test]
-fn a_server_says_that_it_repeats_replies() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
-    let (_, body) = client.call(OpCode::GetData, &read(Extensions::PATH));
-    let data = GetDataResponse::from_slice(&body).unwrap().data;
-    let extensions = Extensions::from_slice(data.unwrap()).unwrap();
-    assert_ne!(extensions.features & Extensions::RECALL, 0);
 }
 
 #[test]
@@ -304,10 +285,10 @@ fn only_what_the_session_has_asked_for_is_repeated() {
     let (_server, address) = server(|_| {});
     let (mut writer, mut other) = (Writer::new(connect(address)), connect(address));
     // Both number their requests alike.
-    writer.write(OpCode::Create2, &znode("/a", b"", 0), ErrorCode::OK);
+    writer.write(OpCode::Create2, &znode("/a", b"", 0), OK);
     other.call(OpCode::Exists, &read("/"));
-    assert_eq!(other.create("/b", b"", 0), ErrorCode::OK);
-    let mut client = resume(address, writer.client.session());
+    assert_eq!(other.create("/b", b"", 0), OK);
+    let mut client = writer.resume(address);
     let never = 1_000;
     let xids = [never, writer.xids[0]];
     let (_, replies) = recall(&mut client, writer.after, &xids);
@@ -320,22 +301,20 @@ fn a_session_without_the_identities_of_its_writes_learns_no_paths() {
     let mut writer = Writer::new(connect(address));
     let credential = b"owner:secret";
     let identify = |client: &mut RawClient| client.authenticate("digest", credential);
-    assert_eq!(identify(&mut writer.client), ErrorCode::OK);
+    assert_eq!(identify(&mut writer.client), OK);
     let secret = CreateRequest {
-        acl: Some(vec![Acl::new(Perms::ALL, "auth", "")]),
-        ..znode("/secret-", b"", CreateMode::PersistentSequential.number())
+        flags: CreateMode::PersistentSequential.number(),
+        ..mine("/secret-")
     };
-    writer.write(OpCode::Create2, &secret, ErrorCode::OK);
+    writer.write(OpCode::Create2, &secret, OK);
     let ops = vec![MultiOp::Create2(secret)];
-    writer.write(OpCode::Multi, &MultiRequest { ops }, ErrorCode::OK);
+    writer.write(OpCode::Multi, &MultiRequest { ops }, OK);
     for xid in writer.xids.clone() {
-        let mut thief = resume(address, writer.client.session());
-        let (header, replies) = recall(&mut thief, writer.after, &[xid]);
-        assert_eq!(header.err, ErrorCode::HISTORY_GONE);
-        assert!(replies.is_empty());
+        let mut thief = writer.resume(address);
+        assert_gone(recall(&mut thief, writer.after, &[xid]));
     }
-    let mut owner = resume(address, writer.client.session());
-    assert_eq!(identify(&mut owner), ErrorCode::OK);
+    let mut owner = writer.resume(address);
+    assert_eq!(identify(&mut owner), OK);
     let (_, replies) = recall(&mut owner, writer.after, &writer.xids);
     assert_eq!(replies, writer.frames.concat());
 }
@@ -345,7 +324,7 @@ fn a_server_repeats_what_it_answered_before_its_restart() {
     let config = Config::temporary().unwrap();
     let (server, address) = start(&config);
     let mut writer = Writer::new(connect(address));
-    writer.write(OpCode::Create2, &znode("/a", b"", 0), ErrorCode::OK);
+    writer.write(OpCode::Create2, &znode("/a", b"", 0), OK);
     RUNTIME.block_on(server.shutdown()).unwrap();
     let (_server, address) = start(&config);
     writer.is_repeated_by(address);
@@ -358,13 +337,13 @@ fn nobody_has_the_log_of_long_ago_read() {
     let mut writer = Writer::new(connect(address));
     let long_ago = writer.after;
     let megabyte = vec![0; 1_000_000];
-    writer.write(OpCode::Create2, &znode("/a", b"", 0), ErrorCode::OK);
+    writer.write(OpCode::Create2, &znode("/a", b"", 0), OK);
     for _ in 0..70 {
-        assert_eq!(writer.client.set("/a", &megabyte), ErrorCode::OK);
+        assert_eq!(writer.client.set("/a", &megabyte), OK);
     }
     let mut writer = Writer::new(writer.client);
-    writer.write(OpCode::SetData, &set("/a", b""), ErrorCode::OK);
-    let mut client = resume(address, writer.client.session());
+    writer.write(OpCode::SetData, &set("/a", b""), OK);
+    let mut client = writer.resume(address);
     let (header, _) = recall(&mut client, long_ago, &writer.xids);
     assert_eq!(header.err, ErrorCode::HISTORY_GONE);
     writer.is_repeated_by(address);
@@ -375,14 +354,14 @@ fn what_was_changed_since_is_told_as_it_is_now() {
     let (_server, address) = server(|_| {});
     let mut writer = Writer::new(connect(address));
     for path in ["/changed", "/gone"] {
-        writer.write(OpCode::Create2, &znode(path, b"", 0), ErrorCode::OK);
-        writer.write(OpCode::SetData, &set(path, b"1"), ErrorCode::OK);
+        writer.write(OpCode::Create2, &znode(path, b"", 0), OK);
+        writer.write(OpCode::SetData, &set(path, b"1"), OK);
     }
     let client = &mut writer.client;
-    assert_eq!(client.create("/changed/child", b"", 0), ErrorCode::OK);
-    assert_eq!(client.set("/changed", b"long"), ErrorCode::OK);
-    assert_eq!(client.delete("/gone"), ErrorCode::OK);
-    let mut client = resume(address, writer.client.session());
+    assert_eq!(client.create("/changed/child", b"", 0), OK);
+    assert_eq!(client.set("/changed", b"long"), OK);
+    assert_eq!(client.delete("/gone"), OK);
+    let mut client = writer.resume(address);
     let (_, replies) = recall(&mut client, writer.after, &[writer.xids[1], writer.xids[3]]);
     // Length, header, and the fields of the stat.
     let (changed, gone) = replies.split_at(4 + 16 + 68);
@@ -398,7 +377,7 @@ fn what_was_changed_since_is_told_as_it_is_now() {
 fn a_connection_asks_once_and_for_what_the_log_has() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
-    assert_eq!(client.create("/a", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/a", b"", 0), OK);
     for after in [-1, i64::MIN] {
         let mut client = resume(address, client.session());
         let (header, _) = recall(&mut client, after, &[1]);
@@ -406,8 +385,6 @@ fn a_connection_asks_once_and_for_what_the_log_has() {
     }
     let mut client = resume(address, client.session());
     let (header, replies) = recall(&mut client, 0, &[1]);
-    assert_eq!((header.err, replies.is_empty()), (ErrorCode::OK, false));
-    let (header, replies) = recall(&mut client, 0, &[1]);
-    assert_eq!(header.err, ErrorCode::HISTORY_GONE);
-    assert!(replies.is_empty());
+    assert_eq!((header.err, replies.is_empty()), (OK, false));
+    assert_gone(recall(&mut client, 0, &[1]));
 }

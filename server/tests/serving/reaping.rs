@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_proto::{CreateMode, ErrorCode, EventType, OpCode};
+use quorate_proto::{CreateMode, ErrorCode, OpCode};
 use quorate_server::Server;
 use quorate_testkit::raw::{Message, RawClient, mortal, watched, znode};
 
-use crate::{connect, server};
+use crate::{OK, connect, deleted, server};
 
 /// A server that looks for what to reap all the time, and a client.
 fn reaper() -> (Server, RawClient) {
@@ -18,20 +18,15 @@ fn reaper() -> (Server, RawClient) {
     (server, connect(address))
 }
 
-fn deleted(path: &str) -> (EventType, String) {
-    (EventType::NodeDeleted, path.to_owned())
-}
-
 #[test]
 fn a_container_goes_with_its_last_child() {
     let (_server, mut client) = reaper();
     let container = znode("/c", b"", CreateMode::Container.number());
-    let err = client.ask(OpCode::CreateContainer, &container);
-    assert_eq!(err, ErrorCode::OK);
-    assert_eq!(client.create("/c/child", b"", 0), ErrorCode::OK);
-    assert_eq!(client.create("/kept", b"", 0), ErrorCode::OK);
+    assert_eq!(client.ask(OpCode::CreateContainer, &container), OK);
+    assert_eq!(client.create("/c/child", b"", 0), OK);
+    assert_eq!(client.create("/kept", b"", 0), OK);
     client.call(OpCode::Exists, &watched("/c"));
-    assert_eq!(client.delete("/c/child"), ErrorCode::OK);
+    assert_eq!(client.delete("/c/child"), OK);
     assert_eq!(client.event(), deleted("/c"));
     assert!(client.exists("/kept"));
 }
@@ -55,11 +50,11 @@ fn a_container_that_never_had_a_child_stays() {
 fn a_znode_goes_after_its_time_to_live() {
     let (server, mut client) = reaper();
     let create = mortal("/t", b"", CreateMode::PersistentWithTtl.number(), 50);
-    assert_eq!(client.ask(OpCode::CreateTtl, &create), ErrorCode::OK);
+    assert_eq!(client.ask(OpCode::CreateTtl, &create), OK);
     client.post(77, OpCode::Exists, &watched("/t"));
     // It may be gone already.
     match client.message() {
-        Message::Reply(header, _) if header.err == ErrorCode::OK => {
+        Message::Reply(header, _) if header.err == OK => {
             assert_eq!(client.event(), deleted("/t"));
         }
         other => assert_eq!(other.outcome(), (77, ErrorCode::NO_NODE)),

@@ -1,15 +1,10 @@
 //! Sessions: opened, resumed, closed and expired (spec: client protocol, section 2; server
 //! semantics, section 2).
 
-use quorate_proto::{CreateMode, ErrorCode, EventType, OpCode};
+use quorate_proto::OpCode;
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, watched};
 
-use crate::{await_metric, connect, server};
-
-fn create_ephemeral(client: &mut RawClient, path: &str) {
-    let ephemeral = CreateMode::Ephemeral.number();
-    assert_eq!(client.create(path, b"", ephemeral), ErrorCode::OK);
-}
+use crate::{OK, await_metric, connect, create_ephemeral, deleted, server};
 
 #[test]
 fn timeouts_are_kept_within_2_and_20_ticks() {
@@ -86,12 +81,9 @@ fn closing_a_session_takes_its_ephemerals_along() {
     create_ephemeral(&mut client, "/mine");
     witness.call(OpCode::Exists, &watched("/mine"));
     client.post(9, OpCode::CloseSession, &Nothing);
-    assert_eq!(client.message().outcome(), (9, ErrorCode::OK));
+    assert_eq!(client.message().outcome(), (9, OK));
     assert_eq!(client.message(), Message::Closed);
-    assert_eq!(
-        witness.event(),
-        (EventType::NodeDeleted, "/mine".to_owned())
-    );
+    assert_eq!(witness.event(), deleted("/mine"));
     let late = RawClient::resume(address, client.session());
     assert_eq!(*late.session(), Session::new(0), "it cannot be resumed");
 }
@@ -104,10 +96,7 @@ fn a_silent_session_expires_and_is_closed_without_a_word() {
     create_ephemeral(&mut silent, "/mine");
     witness.call(OpCode::Exists, &watched("/mine"));
     assert_eq!(silent.message(), Message::Closed);
-    assert_eq!(
-        witness.event(),
-        (EventType::NodeDeleted, "/mine".to_owned())
-    );
+    assert_eq!(witness.event(), deleted("/mine"));
 }
 
 /// What the server does by itself was nobody's request, and is not counted as one that is answered.

@@ -4,14 +4,14 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use quorate_proto::{CreateMode, ErrorCode, EventType, OpCode};
+use quorate_proto::OpCode;
 use quorate_server::Server;
 use quorate_server::config::Config;
 use quorate_testkit::eventually;
 use quorate_testkit::raw::{Message, RawClient, request, set, watched};
 use tokio::time::timeout;
 
-use crate::{RUNTIME, connect, server, start};
+use crate::{OK, RUNTIME, connect, create_ephemeral, deleted, server, start};
 
 /// Long enough for an orderly end, and less than anything that a server waits for.
 const SOON: Duration = Duration::from_secs(4);
@@ -25,16 +25,16 @@ fn shut_down(server: Server) {
 fn what_was_asked_is_answered_before_the_end() {
     let (server, address) = server(|_| {});
     let mut client = connect(address);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/n", b"", 0), OK);
     let writes = request(1, OpCode::SetData, &set("/n", b"x")).repeat(200);
     client.send(&writes).unwrap();
-    assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+    assert_eq!(client.message().outcome(), (1, OK));
     shut_down(server);
     let mut answers = 1;
     loop {
         match client.message() {
             Message::Closed => break,
-            message => assert_eq!(message.outcome(), (1, ErrorCode::OK)),
+            message => assert_eq!(message.outcome(), (1, OK)),
         }
         answers += 1;
     }
@@ -76,17 +76,15 @@ fn sessions_outlive_a_restart_until_they_expire() {
     let (first, address) = start(&config);
     let mut kept = connect(address);
     let mut lost = RawClient::connect(address, 0);
-    for (client, path) in [(&mut kept, "/kept"), (&mut lost, "/lost")] {
-        let ephemeral = CreateMode::Ephemeral.number();
-        assert_eq!(client.create(path, b"", ephemeral), ErrorCode::OK);
-    }
+    create_ephemeral(&mut kept, "/kept");
+    create_ephemeral(&mut lost, "/lost");
     shut_down(first);
 
     let (_second, address) = start(&config);
     let mut kept = RawClient::resume(address, kept.session());
     assert!(kept.session().timeout > 0);
     kept.call(OpCode::Exists, &watched("/lost"));
-    assert_eq!(kept.event(), (EventType::NodeDeleted, "/lost".to_owned()));
+    assert_eq!(kept.event(), deleted("/lost"));
     assert!(kept.exists("/kept"));
 }
 
@@ -97,14 +95,14 @@ fn a_long_replay_is_followed_by_a_snapshot() {
     let (server, address) = start(&config);
     let mut client = connect(address);
     for i in 0..20 {
-        assert_eq!(client.create(&format!("/{i}"), b"", 0), ErrorCode::OK);
+        assert_eq!(client.create(&format!("/{i}"), b"", 0), OK);
     }
     shut_down(server);
 
     config.snap_count = 10;
     let (server, address) = start(&config);
     let mut client = connect(address);
-    assert_eq!(client.create("/one", b"", 0), ErrorCode::OK);
+    assert_eq!(client.create("/one", b"", 0), OK);
     let newer = || {
         let files = std::fs::read_dir(config.snapshot_dir()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());

@@ -6,19 +6,11 @@ use quorate_server::storage::disk::Disk;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::snapshot::StillTree;
 use quorate_server::storage::{Case, RecoveryAction, StorageOptions};
-use quorate_server::tree::Tree;
 
 use crate::support::{
-    DATA, Server, apply_next, database, digest_at, entry, files, options, path, record,
-    storage_with,
+    DATA, LAST, LOG_HEADER, Server, apply_next, database, digest_at, edit, entry, files, names,
+    only, options, path, record, recover, storage, storage_with, tree_after, with_log_in,
 };
-
-/// Lets `change` at a file.
-fn edit(disk: &MemDisk, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut content = disk.get(path(name)).unwrap();
-    change(&mut content);
-    disk.put(path(name), &content);
-}
 
 /// Where the last record of a log begins and ends.
 pub(crate) fn last_record(content: &[u8]) -> (usize, usize) {
@@ -38,17 +30,15 @@ pub(crate) fn last_record(content: &[u8]) -> (usize, usize) {
 
 /// The record that would come next in [`database`].
 fn next_record() -> Vec<u8> {
-    let mut tree = Tree::new();
-    for _ in 0..19 {
-        apply_next(&mut tree);
-    }
-    record(&apply_next(&mut tree))
+    record(&apply_next(&mut tree_after(LAST)))
 }
 
-fn separate_log_dir() -> StorageOptions {
-    let mut options = options();
-    options.log_dir = "/log".into();
-    options
+/// Puts bytes right behind the last record of [`database`], and nothing behind them.
+fn append(disk: &MemDisk, bytes: &[u8]) {
+    edit(disk, "log.a", |content| {
+        content.truncate(last_record(content).1);
+        content.extend_from_slice(bytes);
+    });
 }
 
 /// A disk in the state of a case, and the options to start with.
@@ -58,9 +48,9 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
     match case {
         Case::SnapshotInLogDir => {
             disk.put("/log/version-2/snapshot.5", b"");
-            options = separate_log_dir();
+            options = with_log_in("/log");
         }
-        Case::LogInSnapshotDir => options = separate_log_dir(),
+        Case::LogInSnapshotDir => options = with_log_in("/log"),
         Case::EndMissing => disk.put(
             path("highWatermarks"),
             b"0000000000000014 0000000000000000\n",
@@ -87,15 +77,8 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
             }
         }
         Case::LogWithoutSnapshot | Case::LogTrusted => {
-            let only_logs = MemDisk::new();
-            for (name, content) in files(&disk)
-                .iter()
-                .filter(|(name, _)| name.starts_with("log"))
-            {
-                only_logs.put(path(name), content);
-            }
             options.trust_empty_snapshot = case == Case::LogTrusted;
-            return (only_logs, options);
+            return (only(&disk, |name| name.starts_with("log")), options);
         }
         Case::Empty => return (MemDisk::new(), options),
         Case::EmptyUnexpected => {
@@ -116,14 +99,8 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
             content.extend_from_slice(&next_record());
         }),
         Case::TornTailPassed => {
-            edit(&disk, "log.a", |content| {
-                let (_, end) = last_record(content);
-                content.truncate(end);
-                content.extend_from_slice(&next_record()[..50]);
-            });
-            let mut next = b"ZKLG\0\0\0\x02\0\0\0\0\0\0\0\0".to_vec();
-            next.extend_from_slice(&next_record());
-            disk.put(path("log.14"), &next);
+            append(&disk, &next_record()[..50]);
+            disk.put(path("log.14"), &[LOG_HEADER, &next_record()].concat());
         }
         Case::UnsyncedCovered => {
             options.log.force_sync = false;
@@ -141,38 +118,30 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
             let (start, _) = last_record(content);
             content[start + 40] ^= 0x10;
         }),
-        Case::RecordUnknown => edit(&disk, "log.a", |content| {
-            let (_, end) = last_record(content);
-            content.truncate(end);
+        Case::RecordUnknown => {
             let header = TxnHeader {
                 op: 999,
                 ..entry(20, Txn::CloseSession(None)).header
             };
-            content.extend_from_slice(&record(&header.to_vec()));
-        }),
+            append(&disk, &record(&header.to_vec()));
+        }
         Case::Hole => {
-            let (_, end) = last_record(&disk.get(path("log.a")).unwrap());
-            edit(&disk, "log.a", |content| {
-                content.truncate(end);
-                let failed = entry(21, Txn::Error(ErrorCode(-4)));
-                content.extend_from_slice(&record(&failed.to_vec()));
-            });
+            let failed = entry(21, Txn::Error(ErrorCode(-4)));
+            append(&disk, &record(&failed.to_vec()));
         }
         Case::Repeated => edit(&disk, "log.a", |content| {
             let (start, end) = last_record(content);
             content.truncate(end);
             content.extend_from_within(start..end);
         }),
-        Case::DigestDiffers => edit(&disk, "log.a", |content| {
-            let (_, end) = last_record(content);
-            content.truncate(end);
+        Case::DigestDiffers => {
             let mut entry = entry(20, Txn::CloseSession(Some(Vec::new())));
             entry.digest = Some(TxnDigest {
                 version: 2,
                 digest: 7,
             });
-            content.extend_from_slice(&record(&entry.to_vec()));
-        }),
+            append(&disk, &record(&entry.to_vec()));
+        }
     }
     (disk, options)
 }
@@ -181,60 +150,33 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
 fn each_case_is_met_and_decided_as_the_table_says() {
     for case in Case::ALL.iter().copied() {
         let (disk, options) = scenario(case);
-        let before = files(&disk);
+        let (before, label) = (files(&disk), case.label());
         let inspected = storage_with(&disk, options.clone()).inspect();
-        assert_eq!(
-            files(&disk),
-            before,
-            "{}: inspecting changes nothing",
-            case.label()
-        );
+        assert_eq!(files(&disk), before, "{label}: inspecting changes nothing");
         let recovered = storage_with(&disk, options.clone()).recover();
         if case.decision() == RecoveryAction::Refuse {
+            let err = recovered.unwrap_err();
             assert_eq!(inspected.unwrap_err().case(), Some(case));
-            assert_eq!(recovered.unwrap_err().case(), Some(case));
-            assert_eq!(
-                files(&disk),
-                before,
-                "{}: a refusal changes nothing",
-                case.label()
-            );
+            assert_eq!(err.case(), Some(case));
+            assert_eq!(files(&disk), before, "{label}: a refusal changes nothing");
+            // The message names the place and the way out.
+            let err = err.to_string();
+            assert!(err.starts_with("/data") || err.starts_with("/log"), "{err}");
+            assert!(err.contains(case.cause()), "{err}");
+            assert!(err.ends_with(case.advice()), "{err}");
             continue;
         }
-        let report = recovered
-            .unwrap_or_else(|err| panic!("{}: {err}", case.label()))
-            .report;
+        let recovered = recovered.unwrap_or_else(|err| panic!("{label}: {err}"));
+        let report = recovered.report;
         let cases: Vec<Case> = report.findings.iter().map(|finding| finding.case).collect();
         assert_eq!(cases, [case]);
         assert_eq!(inspected.unwrap().findings, report.findings);
-        let again = storage_with(&disk.lose_power(7), options)
-            .recover()
-            .unwrap()
-            .report;
-        assert_eq!(again.last_zxid, report.last_zxid, "{}", case.label());
+        let again = storage_with(&disk.lose_power(7), options).recover();
+        let again = again.unwrap().report;
+        assert_eq!(again.last_zxid, report.last_zxid, "{label}");
         if case.decision() == RecoveryAction::Repair {
-            assert_eq!(again.findings, [], "{}: mended for good", case.label());
+            assert_eq!(again.findings, [], "{label}: mended for good");
         }
-    }
-}
-
-#[test]
-fn every_message_names_the_place_and_the_way_out() {
-    for case in Case::ALL
-        .iter()
-        .copied()
-        .filter(|case| case.decision() == RecoveryAction::Refuse)
-    {
-        let (disk, options) = scenario(case);
-        let err = storage_with(&disk, options)
-            .recover()
-            .unwrap_err()
-            .to_string();
-        assert!(err.starts_with("/data") || err.starts_with("/log"), "{err}");
-        assert!(
-            err.contains(case.cause()) && err.ends_with(case.advice()),
-            "{err}"
-        );
     }
 }
 
@@ -271,35 +213,22 @@ fn logs_are_to_be_trusted_once() {
 #[test]
 fn the_marker_allows_one_new_database() {
     let (disk, options) = scenario(Case::EmptyUnexpected);
-    let recover = || {
-        storage_with(&disk, options.clone())
-            .recover()
-            .unwrap()
-            .report
-    };
-    assert_eq!(recover().last_zxid, Zxid(-1));
+    let start = || storage_with(&disk, options.clone()).recover().unwrap();
+    assert_eq!(start().report.last_zxid, Zxid(-1));
     assert_eq!(disk.names(DATA), [""; 0]);
     disk.put("/data/initialize", b"");
-    assert_eq!(recover().last_zxid, Zxid(0));
+    assert_eq!(start().report.last_zxid, Zxid(0));
     assert_eq!(disk.get("/data/initialize"), None);
     assert_eq!(disk.names(DATA), ["highWatermarks", "snapshot.0"]);
 }
 
 #[test]
 fn missing_directories_are_not_created_if_that_is_forbidden() {
-    let disk = MemDisk::new();
-    let options = StorageOptions {
-        create_dirs: false,
-        ..options()
-    };
-    let err = storage_with(&disk, options)
-        .recover()
-        .unwrap_err()
-        .to_string();
-    assert!(
-        err.contains("/data/version-2") && err.contains("create it"),
-        "{err}"
-    );
+    let mut options = options();
+    options.create_dirs = false;
+    let refused = storage_with(&MemDisk::new(), options).recover();
+    let err = refused.unwrap_err().to_string();
+    assert!(err.contains(DATA) && err.contains("create it"), "{err}");
 }
 
 #[test]
@@ -311,28 +240,21 @@ fn purge_keeps_what_a_restart_from_the_oldest_kept_snapshot_needs() {
         server.snapshot().unwrap();
         server.commit(1).unwrap();
     }
-    let snapshots = |disk: &MemDisk| {
-        let mut names = disk.names(DATA);
-        names.retain(|name| name.starts_with("snapshot"));
-        names
-    };
+    let snapshots = |disk: &MemDisk| names(disk, "snapshot");
     assert_eq!(snapshots(&disk).len(), 7);
     // The newest snapshot is damaged and does not count.
     let damaged = disk.kill();
     edit(&damaged, "snapshot.17", |content| content.truncate(200));
     let purged = server.storage.purge(1).unwrap();
-    assert_eq!(
-        snapshots(&disk),
-        ["snapshot.13", "snapshot.17", "snapshot.f"]
-    );
+    let kept = ["snapshot.13", "snapshot.17", "snapshot.f"];
+    assert_eq!(snapshots(&disk), kept);
     assert_eq!(purged.removed.len(), 4 + 3);
     assert!(purged.bytes > 0);
 
-    storage_with(&damaged, options()).purge(3).unwrap();
+    storage(&damaged).purge(3).unwrap();
     let kept = ["snapshot.13", "snapshot.17", "snapshot.b", "snapshot.f"];
     assert_eq!(snapshots(&damaged), kept);
     for disk in [disk, damaged] {
-        let recovered = storage_with(&disk, options()).recover().unwrap();
-        assert_eq!(recovered.tree.digest(), digest_at(24));
+        assert_eq!(recover(&disk).tree.digest(), digest_at(24));
     }
 }

@@ -29,12 +29,25 @@ fn work(disk: &MemDisk, acknowledged: &mut i64) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// A disk on which all that was done without a failure.
+fn undisturbed() -> MemDisk {
+    let disk = MemDisk::new();
+    work(&disk, &mut 0).unwrap();
+    disk
+}
+
+/// Works until the `nth` sync cuts the power. Returns the disk, and what was acknowledged.
+fn interrupted(nth: u64) -> (MemDisk, i64) {
+    let (disk, mut acknowledged) = (MemDisk::new(), 0);
+    disk.cut_power_at_sync(nth);
+    work(&disk, &mut acknowledged).unwrap_err();
+    (disk, acknowledged)
+}
+
 /// Starts from what a crash left and checks it.
 fn check(disk: &MemDisk, acknowledged: i64, what: &str) -> i64 {
-    let recovered = match storage(disk).recover() {
-        Ok(recovered) => recovered,
-        Err(err) => panic!("{what}: {err}"),
-    };
+    let recovered = storage(disk).recover();
+    let recovered = recovered.unwrap_or_else(|err| panic!("{what}: {err}"));
     let last = recovered.report.last_zxid;
     assert!(
         last >= Zxid(acknowledged),
@@ -47,17 +60,12 @@ fn check(disk: &MemDisk, acknowledged: i64, what: &str) -> i64 {
 
 #[test]
 fn power_failures_at_every_sync() {
-    let whole = MemDisk::new();
-    work(&whole, &mut 0).unwrap();
-    let syncs = whole.syncs();
+    let syncs = undisturbed().syncs();
     assert!(syncs > 40);
     for nth in 1..=syncs {
         for seed in 0..6 {
             let what = format!("power failure at sync {nth}, seed {seed}");
-            let disk = MemDisk::new();
-            disk.cut_power_at_sync(nth);
-            let mut acknowledged = 0;
-            work(&disk, &mut acknowledged).unwrap_err();
+            let (disk, mut acknowledged) = interrupted(nth);
             let disk = disk.lose_power(seed);
             let last = check(&disk, acknowledged, &what);
             // What was recovered may have been shown to somebody, so that it has to stay.
@@ -72,14 +80,9 @@ fn power_failures_at_every_sync() {
 
 #[test]
 fn processes_killed_at_every_sync_and_power_failures_after_the_restart() {
-    let whole = MemDisk::new();
-    work(&whole, &mut 0).unwrap();
-    for nth in 1..=whole.syncs() {
+    for nth in 1..=undisturbed().syncs() {
         let what = format!("killed at sync {nth}");
-        let disk = MemDisk::new();
-        disk.cut_power_at_sync(nth);
-        let mut acknowledged = 0;
-        work(&disk, &mut acknowledged).unwrap_err();
+        let (disk, acknowledged) = interrupted(nth);
         let disk = disk.kill();
         let last = check(&disk, acknowledged, &what);
         for seed in 0..4 {
@@ -103,19 +106,15 @@ fn power_failures_during_recovery() {
             if storage(&disk).recover().is_ok() {
                 break;
             }
-            check(
-                &disk.lose_power(seed),
-                3,
-                &format!("recovery cut at sync {nth}, seed {seed}"),
-            );
+            let what = format!("recovery cut at sync {nth}, seed {seed}");
+            check(&disk.lose_power(seed), 3, &what);
         }
     }
 }
 
 #[test]
 fn a_failed_write_or_sync_is_the_last() {
-    let whole = MemDisk::new();
-    work(&whole, &mut 0).unwrap();
+    let whole = undisturbed();
     let verbs = [
         (Verb::Write, whole.writes(), ErrorKind::StorageFull),
         (Verb::Sync, whole.syncs(), ErrorKind::Other),
@@ -149,10 +148,7 @@ fn after_a_failure_everything_is_refused_with_its_cause() {
         cause.contains("/data/version-2/log.1") && cause.contains("make room"),
         "{cause}"
     );
-    assert_eq!(
-        server.storage.failure().map(ToString::to_string),
-        Some(cause.clone())
-    );
+    assert_eq!(server.storage.failure().unwrap().to_string(), cause);
     let later = [
         server.commit(1).unwrap_err(),
         server.snapshot().unwrap_err(),

@@ -1,11 +1,8 @@
 //! Files with flipped bits, cut files and files of chance: never a panic, and never a
 //! transaction less than was acknowledged without a refusal.
 
-use std::sync::Arc;
-
 use proptest::prelude::*;
 use quorate_proto::Zxid;
-use quorate_server::storage::disk::LatchedDisk;
 use quorate_server::storage::log::LogReader;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::snapshot::{Compression, StillTree};
@@ -14,11 +11,9 @@ use quorate_server::tree::Tree;
 
 use crate::cases::last_record;
 use crate::support::{
-    Server, apply, apply_next, create, database, digest_at, files, options, path, record, storage,
-    storage_with,
+    LAST, LOG_HEADER, Server, apply, apply_next, create, database, digest_at, edit, end_of,
+    latched, only, options, path, read, record, recover, refusal, storage, storage_with,
 };
-
-const LAST: i64 = 19;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
@@ -30,8 +25,8 @@ proptest! {
         everywhere in any::<bool>(),
     ) {
         let disk = database();
-        let mut content = disk.get(path(log)).unwrap();
-        let end = content.iter().rposition(|b| *b != 0).unwrap() + 1;
+        let mut content = read(&disk, log);
+        let end = end_of(&content);
         let range = if everywhere { content.len() } else { end };
         for (place, bit) in flips {
             content[place.index(range)] ^= 1 << bit;
@@ -40,7 +35,7 @@ proptest! {
         if let Ok(recovered) = storage(&disk).recover() {
             prop_assert_eq!(recovered.report.last_zxid, Zxid(LAST));
             prop_assert_eq!(recovered.tree.digest(), digest_at(LAST));
-            let again = storage(&disk).recover().unwrap();
+            let again = recover(&disk);
             prop_assert_eq!(again.tree.digest(), recovered.tree.digest());
         }
     }
@@ -52,13 +47,12 @@ proptest! {
         let disk = database();
         let paths = ["log.1", "log.a"].map(path);
         let mut content = disk.get(&paths[1]).unwrap();
-        let end = content.iter().rposition(|b| *b != 0).unwrap() + 1;
+        let end = end_of(&content);
         for (place, bit) in &flips {
             content[place.index(end)] ^= 1 << bit;
         }
         disk.put(&paths[1], &content);
-        let disk = LatchedDisk::new(Arc::new(disk));
-        let mut log = LogReader::examine(disk, paths.to_vec(), Zxid(0)).unwrap();
+        let mut log = LogReader::examine(latched(&disk), paths.to_vec(), Zxid(0)).unwrap();
         let mut found = Vec::new();
         while log.advance().unwrap() {
             log.entry().unwrap();
@@ -73,15 +67,12 @@ proptest! {
     #[test]
     fn a_cut_log_yields_what_is_left(cut in any::<prop::sample::Index>()) {
         let disk = database();
-        let mut content = disk.get(path("log.a")).unwrap();
-        let end = content.iter().rposition(|b| *b != 0).unwrap() + 1;
-        content.truncate(cut.index(end + 1));
-        disk.put(path("log.a"), &content);
-        let recovered = storage(&disk).recover().unwrap();
+        edit(&disk, "log.a", |log| log.truncate(cut.index(end_of(log) + 1)));
+        let recovered = recover(&disk);
         let last = recovered.report.last_zxid;
         prop_assert!((9..=LAST).contains(&last.0));
         prop_assert_eq!(recovered.tree.digest(), digest_at(last.0));
-        let again = storage(&disk).recover().unwrap().report;
+        let again = recover(&disk).report;
         prop_assert_eq!((again.last_zxid, again.findings), (last, vec![]));
     }
 
@@ -117,7 +108,7 @@ proptest! {
             "snapshot.13", "snapshot.13.gz", "snapshot.13.snappy", "log.14", "log.2",
         ]),
         magic in prop::option::of(prop::sample::select(vec![
-            &b"ZKLG\0\0\0\x02\0\0\0\0\0\0\0\0"[..], b"ZKSN\0\0\0\x02\0\0\0\0\0\0\0\0",
+            LOG_HEADER, b"ZKSN\0\0\0\x02\0\0\0\0\0\0\0\0",
             b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01", b"\x1f\x8b\x08\0\0\0\0\0\0\0",
         ])),
         content in prop::collection::vec(any::<u8>(), 0..3000),
@@ -138,9 +129,9 @@ proptest! {
 #[test]
 fn a_batch_with_a_sector_missing_is_torn() {
     let disk = database();
-    let mut tree = storage(&disk).recover().unwrap().tree;
-    let mut content = disk.get(path("log.a")).unwrap();
-    let start = content.iter().rposition(|b| *b != 0).unwrap() + 1;
+    let mut tree = recover(&disk).tree;
+    let mut content = read(&disk, "log.a");
+    let start = end_of(&content);
     content.truncate(start);
     for _ in 0..8 {
         content.extend_from_slice(&record(&apply_next(&mut tree)));
@@ -152,11 +143,11 @@ fn a_batch_with_a_sector_missing_is_torn() {
         torn[(sector * 512).max(start)..(sector + 1) * 512].fill(0);
         let disk = disk.kill();
         disk.put(path("log.a"), &torn);
-        let recovered = storage(&disk).recover().unwrap();
+        let recovered = recover(&disk);
         let last = recovered.report.last_zxid;
         assert!((LAST..=LAST + 8).contains(&last.0));
         assert_eq!(recovered.tree.digest(), digest_at(last.0));
-        assert_eq!(storage(&disk).recover().unwrap().report.findings, []);
+        assert_eq!(recover(&disk).report.findings, []);
     }
 }
 
@@ -164,8 +155,8 @@ fn a_batch_with_a_sector_missing_is_torn() {
 #[test]
 fn a_missing_sector_may_end_with_the_beginning_of_a_whole_record() {
     let disk = database();
-    let mut content = disk.get(path("log.a")).unwrap();
-    content.truncate(content.iter().rposition(|b| *b != 0).unwrap() + 1);
+    let mut content = read(&disk, "log.a");
+    content.truncate(end_of(&content));
     let next = |tree: &mut Tree, length: usize| {
         let zxid = tree.last_zxid().0 + 1;
         let (path, data) = (format!("/next{zxid}"), vec![1; length]);
@@ -173,7 +164,7 @@ fn a_missing_sector_may_end_with_the_beginning_of_a_whole_record() {
         record(&apply(tree, zxid, txn))
     };
     for shared in 0..=4 {
-        let tree = || storage(&disk.kill()).recover().unwrap().tree;
+        let tree = || recover(&disk.kill()).tree;
         let sector_end = content.len().next_multiple_of(512) + 1024;
         let length = sector_end - shared - content.len() - next(&mut tree(), 0).len();
         let mut tree = tree();
@@ -185,7 +176,7 @@ fn a_missing_sector_may_end_with_the_beginning_of_a_whole_record() {
         torn.resize(32 << 10, 0);
         let disk = disk.kill();
         disk.put(path("log.a"), &torn);
-        let recovered = storage(&disk).recover().unwrap();
+        let recovered = recover(&disk);
         assert_eq!(recovered.report.last_zxid.0, LAST, "{shared} bytes");
     }
 }
@@ -194,8 +185,8 @@ fn a_missing_sector_may_end_with_the_beginning_of_a_whole_record() {
 #[test]
 fn each_flipped_byte_of_the_last_record_is_noticed() {
     let disk = database();
-    let content = disk.get(path("log.a")).unwrap();
-    let end = content.iter().rposition(|b| *b != 0).unwrap() + 1;
+    let content = read(&disk, "log.a");
+    let end = end_of(&content);
     let (start, _) = last_record(&content);
     let head = start..start + 40;
     for place in head.chain(end - 40..end) {
@@ -210,43 +201,27 @@ fn each_flipped_byte_of_the_last_record_is_noticed() {
 #[test]
 fn a_missing_log_is_a_hole_unless_a_snapshot_covers_it() {
     let disk = database();
-    let without = |gone: &[&str]| {
-        let left = MemDisk::new();
-        for (name, content) in files(&disk)
-            .iter()
-            .filter(|(name, _)| !gone.contains(&name.as_str()))
-        {
-            left.put(path(name), content);
-        }
-        storage(&left)
-            .recover()
-            .map(|recovered| recovered.report.last_zxid)
-    };
-    assert_eq!(without(&["log.1"]).unwrap(), Zxid(LAST));
-    assert_eq!(
-        without(&["log.1", "snapshot.9"]).unwrap_err().case(),
-        Some(Case::Hole)
-    );
-    assert_eq!(without(&["log.a"]).unwrap(), Zxid(9));
+    let without = |gone: &[&str]| only(&disk, |name| !gone.contains(&name));
+    assert_eq!(recover(&without(&["log.1"])).report.last_zxid, Zxid(LAST));
+    assert_eq!(refusal(&without(&["log.1", "snapshot.9"])), Case::Hole);
+    assert_eq!(recover(&without(&["log.a"])).report.last_zxid, Zxid(9));
 }
 
 #[test]
 fn an_empty_tree_stays_an_empty_tree() {
     let disk = MemDisk::new();
-    let tree = storage(&disk).recover().unwrap().tree;
+    let tree = recover(&disk).tree;
     assert_eq!(tree.digest(), Tree::new().digest());
-    let again = storage(&disk).recover().unwrap();
-    assert_eq!(
-        (again.tree.digest(), again.report.findings),
-        (tree.digest(), vec![])
-    );
+    let again = recover(&disk);
+    assert_eq!(again.tree.digest(), tree.digest());
+    assert_eq!(again.report.findings, []);
 }
 
 /// A log of `count` records with 1 KB each, whose first record lacks a sector.
 fn with_hole(count: usize) -> MemDisk {
     let disk = MemDisk::new();
-    let mut tree = storage(&disk).recover().unwrap().tree;
-    let mut log = b"ZKLG\0\0\0\x02\0\0\0\0\0\0\0\0".to_vec();
+    let mut tree = recover(&disk).tree;
+    let mut log = LOG_HEADER.to_vec();
     for zxid in 1..=count as i64 {
         let path = format!("/{zxid}");
         let txn = create(&tree, &path, &[1; 1000]);
@@ -260,13 +235,13 @@ fn with_hole(count: usize) -> MemDisk {
 #[test]
 fn what_may_not_have_been_synced_is_kept_beside_the_data() {
     let disk = with_hole(3);
-    let log = disk.get(path("log.1")).unwrap();
-    let report = storage(&disk).recover().unwrap().report;
+    let log = read(&disk, "log.1");
+    let report = recover(&disk).report;
     assert_eq!(report.findings[0].case, Case::TornMiddle);
     assert_eq!(disk.get("/data/replaced/log.1"), Some(log));
     let mut server = Server::start(&disk).unwrap();
     server.commit(1).unwrap();
-    assert_eq!(storage(&disk).recover().unwrap().report.last_zxid, Zxid(1));
+    assert_eq!(recover(&disk).report.last_zxid, Zxid(1));
 }
 
 #[test]
@@ -281,8 +256,7 @@ fn what_was_acknowledged_is_missed_however_it_was_lost() {
         let mut damaged = log.clone();
         damaged[from..to].fill(0);
         disk.put(path("log.1"), &damaged);
-        let refused = storage(&disk).recover().unwrap_err();
-        assert_eq!(refused.case(), Some(Case::EndMissing), "{from}..{to}");
+        assert_eq!(refusal(&disk), Case::EndMissing, "{from}..{to}");
         assert_eq!(disk.get(path("log.1")), Some(damaged));
     }
 }

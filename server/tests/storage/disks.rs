@@ -8,6 +8,8 @@ use quorate_server::storage::disk::{Access, DirEntry, Disk, RealDisk};
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
 use quorate_server::storage::{Storage, StorageOptions};
 
+use crate::support::{apply_next, digest_at, record};
+
 fn check(disk: &dyn Disk, base: &Path) {
     let dir = base.join("a/b");
     let path = |name: &str| dir.join(name);
@@ -48,24 +50,17 @@ fn check(disk: &dyn Disk, base: &Path) {
         len: 5,
     };
     assert_eq!(disk.list(&dir).unwrap(), [entry]);
-    disk.open(&path("g"), Access::Write)
-        .unwrap()
-        .write_at(b"H", 0)
-        .unwrap();
+    let writer = disk.open(&path("g"), Access::Write).unwrap();
+    writer.write_at(b"H", 0).unwrap();
     let reader = disk.open(&path("g"), Access::Read).unwrap();
     assert_eq!(reader.read_at(&mut buf, 0).unwrap(), 5);
     assert_eq!(&buf[..5], b"Hello");
     disk.remove(&path("g")).unwrap();
-    assert_eq!(
-        disk.remove(&path("g")).unwrap_err().kind(),
-        ErrorKind::NotFound
-    );
+    let err = disk.remove(&path("g")).unwrap_err();
+    assert_eq!(err.kind(), ErrorKind::NotFound);
     assert_eq!(disk.list(&dir).unwrap(), []);
-    assert_eq!(
-        reader.read_at(&mut buf, 0).unwrap(),
-        5,
-        "an open file outlives its name"
-    );
+    let read = reader.read_at(&mut buf, 0).unwrap();
+    assert_eq!(read, 5, "an open file outlives its name");
 }
 
 #[test]
@@ -95,11 +90,9 @@ fn what_is_not_synced_may_be_lost_and_what_is_synced_never() {
 
         let after = disk.lose_power(seed);
         let content = after.get("/d/synced").unwrap();
-        assert!(
-            content
-                .chunks(512)
-                .all(|sector| sector == &vec![sector[0]; sector.len()][..])
-        );
+        for sector in content.chunks(512) {
+            assert!(sector.iter().all(|byte| *byte == sector[0]));
+        }
         lost += content.iter().filter(|b| **b == 1).count();
         kept += content.iter().filter(|b| **b == 2).count();
         assert_eq!(after.lose_power(seed + 1).get("/d/synced"), Some(content));
@@ -167,14 +160,13 @@ fn a_database_on_the_file_system() {
     let (mut recovered, storage) = start();
     let mut log = storage.log_writer();
     for zxid in 1..=20 {
-        let entry = crate::support::apply_next(&mut recovered.tree);
-        log.append(Zxid(zxid), &crate::support::record(&entry))
-            .unwrap();
+        let entry = apply_next(&mut recovered.tree);
+        log.append(Zxid(zxid), &record(&entry)).unwrap();
         log.sync().unwrap();
     }
     drop(log);
     let (again, _) = start();
     assert_eq!(again.report.last_zxid, Zxid(20));
-    assert_eq!(again.tree.digest(), crate::support::digest_at(20));
+    assert_eq!(again.tree.digest(), digest_at(20));
     assert_eq!(again.report.findings, []);
 }

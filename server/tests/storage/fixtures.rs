@@ -4,29 +4,38 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_proto::{SessionId, Zxid};
+use quorate_server::storage::Case;
 use quorate_server::storage::log::Entry;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
 use quorate_server::storage::replica::Replica;
-use quorate_server::storage::{Case, StorageOptions};
 use quorate_server::tree::{Node, Tree};
 use quorate_server::zab::Membership;
 use serde_json::Value;
 
-use crate::support::{DATA, apply_next, fixture, fixture_of, options, path, storage, storage_with};
+use crate::stream::sessions;
+use crate::support::{
+    apply_next, fixture, fixture_of, names, only, options, path, read, recover, storage,
+    storage_with,
+};
+
+fn int(value: &Value) -> i32 {
+    i32::try_from(value.as_i64().unwrap()).unwrap()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
 
 fn hex(value: &Value) -> i64 {
-    let text = value.as_str().unwrap().trim_start_matches("0x");
-    u64::from_str_radix(text, 16).unwrap().cast_signed()
+    let digits = text(value).trim_start_matches("0x");
+    u64::from_str_radix(digits, 16).unwrap().cast_signed()
 }
 
 fn check_recovered(recovered: &Recovered, manifest: &Value) {
     let expected = &manifest["recovered"];
     let report = &recovered.report;
-    assert_eq!(
-        report.snapshot,
-        Some(path(expected["snapshot"].as_str().unwrap()))
-    );
+    assert_eq!(report.snapshot, Some(path(text(&expected["snapshot"]))));
     assert_eq!(report.snapshot_zxid, Zxid(hex(&expected["snapshotZxid"])));
     assert_eq!(report.replayed, expected["replayedTxns"].as_u64().unwrap());
     assert_eq!(report.last_zxid, Zxid(hex(&expected["lastZxid"])));
@@ -34,19 +43,11 @@ fn check_recovered(recovered: &Recovered, manifest: &Value) {
     assert_eq!(report.digests_different, 0);
     let digest = hex(&expected["treeDigest"]).cast_unsigned();
     assert_eq!(recovered.tree.digest().digest, digest);
-    let mut sessions: Vec<_> = recovered.tree.sessions().collect();
-    sessions.sort_unstable();
     let listed = expected["sessions"].as_array().unwrap().iter();
-    let mut listed: Vec<_> = listed
-        .map(|s| {
-            (
-                SessionId(hex(&s["id"])),
-                i32::try_from(s["timeoutMs"].as_i64().unwrap()).unwrap(),
-            )
-        })
-        .collect();
+    let session = |listed: &Value| (SessionId(hex(&listed["id"])), int(&listed["timeoutMs"]));
+    let mut listed: Vec<_> = listed.map(session).collect();
     listed.sort_unstable();
-    assert_eq!(sessions, listed);
+    assert_eq!(sessions(&recovered.tree), listed);
     check_nodes(&recovered.tree, manifest);
 }
 
@@ -54,7 +55,7 @@ fn check_nodes(tree: &Tree, manifest: &Value) {
     let nodes = manifest["nodes"].as_array().unwrap();
     assert_eq!(tree.len(), nodes.len());
     for expected in nodes {
-        let path = expected["path"].as_str().unwrap();
+        let path = text(&expected["path"]);
         let node = tree
             .get(path)
             .unwrap_or_else(|| panic!("{path} is missing"));
@@ -73,23 +74,10 @@ fn check_nodes(tree: &Tree, manifest: &Value) {
 
 fn check_acl(tree: &Tree, node: &Node, expected: &Value, path: &str) {
     let found = tree.acl(node).entries().iter();
-    let found: Vec<_> = found
-        .map(|acl| {
-            (
-                acl.perms.0,
-                acl.id.scheme.to_string(),
-                acl.id.id.to_string(),
-            )
-        })
-        .collect();
+    let found = found.map(|acl| (acl.perms.0, &*acl.id.scheme, &*acl.id.id));
     let expected = expected.as_array().unwrap().iter();
-    let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let expected: Vec<_> = expected
-        .map(|acl| {
-            let perms = i32::try_from(acl["perms"].as_i64().unwrap()).unwrap();
-            (perms, text(&acl["scheme"]), text(&acl["id"]))
-        })
-        .collect();
+    let expected = expected.map(|acl| (int(&acl["perms"]), text(&acl["scheme"]), text(&acl["id"])));
+    let (found, expected) = (Vec::from_iter(found), Vec::from_iter(expected));
     assert_eq!(found, expected, "ACL of {path}");
 }
 
@@ -109,21 +97,17 @@ fn check_stat(node: &Node, expected: &Value, path: &str) {
         ("pzxid", stat.pzxid),
     ];
     for (field, found) in found {
-        let listed = &expected["stat"][field];
-        let listed = listed
-            .as_i64()
-            .unwrap_or_else(|| panic!("{path}: {field} {listed}"));
-        assert_eq!(found, listed, "{field} of {path}");
+        assert_eq!(expected["stat"][field], found, "{field} of {path}");
     }
 }
 
 /// Recovers a fixture, and again from what the first recovery left behind.
 fn recovers(name: &str) -> Recovered {
     let (disk, manifest) = fixture(name);
-    let recovered = storage(&disk).recover().unwrap();
+    let recovered = recover(&disk);
     check_recovered(&recovered, &manifest);
     let disk = disk.lose_power(0);
-    let again = storage(&disk).recover().unwrap();
+    let again = recover(&disk);
     check_recovered(&again, &manifest);
     assert_eq!(
         again.report.findings,
@@ -139,7 +123,7 @@ fn what_a_release_has_stored_opens_in_this_one() {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second time from what the first one has left behind.
         for _ in 0..2 {
-            let Recovered { tree, report } = storage(&disk).recover().unwrap();
+            let Recovered { tree, report } = recover(&disk);
             assert_eq!(report.findings, [], "{release}");
             assert_eq!(report.digests_different, 0, "{release}");
             assert!(report.digests_compared > 0, "{release}");
@@ -149,29 +133,17 @@ fn what_a_release_has_stored_opens_in_this_one() {
 }
 
 #[test]
-fn plain_snapshots() {
-    let report = recovers("standalone-plain").report;
-    assert_eq!(report.findings, []);
-    assert!(report.digests_compared > 0);
-}
-
-#[test]
-fn gzip_snapshots() {
-    assert_eq!(recovers("standalone-gzip").report.findings, []);
-}
-
-#[test]
-fn snappy_snapshots() {
-    assert_eq!(recovers("standalone-snappy").report.findings, []);
-}
-
-#[test]
-fn without_digests_and_trailers() {
-    let report = recovers("standalone-nodigest").report;
-    assert_eq!(
-        (report.findings.as_slice(), report.digests_compared),
-        ([].as_slice(), 0)
-    );
+fn snapshots_recover_however_they_are_compressed_and_without_digests() {
+    for (name, has_digests) in [
+        ("standalone-plain", true),
+        ("standalone-gzip", true),
+        ("standalone-snappy", true),
+        ("standalone-nodigest", false),
+    ] {
+        let report = recovers(name).report;
+        assert_eq!(report.findings, [], "{name}");
+        assert_eq!(report.digests_compared > 0, has_digests, "{name}");
+    }
 }
 
 #[test]
@@ -187,34 +159,25 @@ fn member_of_an_ensemble() {
 fn torn_tails() {
     for (name, len) in [("torn-tail-cut", 360), ("torn-tail-zero", 16400)] {
         let (disk, _) = fixture(name);
-        assert_eq!(disk.get(path("log.190")).unwrap().len(), len);
+        assert_eq!(read(&disk, "log.190").len(), len);
         let report = recovers(name).report;
         let [finding] = report.findings.as_slice() else {
             panic!("{:?}", report.findings)
         };
-        assert_eq!(
-            (finding.case, &finding.path),
-            (Case::TornTail, &path("log.190"))
-        );
+        assert_eq!(finding.case, Case::TornTail);
+        assert_eq!(finding.path, path("log.190"));
     }
 }
 
 #[test]
 fn a_checksum_that_does_not_match_in_front_of_whole_records() {
     let (disk, _) = fixture("crc-error");
-    let before = disk.get(path("log.190"));
+    let before = read(&disk, "log.190");
     let err = storage(&disk).recover().unwrap_err();
     assert_eq!(err.case(), Some(Case::RecordDamaged));
-    let text = err.to_string();
-    assert!(
-        text.starts_with("/data/version-2/log.190 at offset 16: "),
-        "{text}"
-    );
-    assert_eq!(
-        disk.get(path("log.190")),
-        before,
-        "a refusal changes nothing"
-    );
+    let place = "/data/version-2/log.190 at offset 16: ";
+    assert!(err.to_string().starts_with(place), "{err}");
+    assert_eq!(read(&disk, "log.190"), before, "a refusal changes nothing");
 }
 
 #[test]
@@ -227,20 +190,13 @@ fn replay_from_any_snapshot_comes_to_the_same_state() {
     ] {
         let (disk, manifest) = fixture(name);
         let digest = hex(&manifest["recovered"]["treeDigest"]).cast_unsigned();
-        let names = disk.names(DATA);
-        let (snapshots, logs): (Vec<_>, Vec<_>) = names
-            .iter()
-            .filter(|name| name.contains('.'))
-            .partition(|name| name.starts_with("snapshot"));
+        let snapshots = names(&disk, "snapshot.");
         assert!(snapshots.len() > 3);
-        for only in snapshots {
-            let fresh = MemDisk::new();
-            for file in logs.iter().copied().chain([only]) {
-                fresh.put(path(file), &disk.get(path(file)).unwrap());
-            }
-            let recovered = storage(&fresh).recover().unwrap();
-            assert_eq!(recovered.report.digests_different, 0, "{name} from {only}");
-            assert_eq!(recovered.tree.digest().digest, digest, "{name} from {only}");
+        for snapshot in snapshots {
+            let fresh = only(&disk, |file| file == snapshot || file.starts_with("log."));
+            let (recovered, what) = (recover(&fresh), format!("{name} from {snapshot}"));
+            assert_eq!(recovered.report.digests_different, 0, "{what}");
+            assert_eq!(recovered.tree.digest().digest, digest, "{what}");
             check_nodes(&recovered.tree, &manifest);
         }
     }
@@ -250,29 +206,18 @@ fn replay_from_any_snapshot_comes_to_the_same_state() {
 #[test]
 fn a_new_database_of_a_member_shows_its_ensemble_as_apaches_does() {
     let (apache, _) = fixture("ensemble-member");
-    let only_first = MemDisk::new();
-    only_first.put(path("snapshot.0"), &apache.get(path("snapshot.0")).unwrap());
-    let expected = storage(&only_first).recover().unwrap().tree;
+    let expected = recover(&only(&apache, |name| name == "snapshot.0")).tree;
     let members = Membership::shown_by(&expected).unwrap();
     for create_database in [true, false] {
-        let disk = MemDisk::new();
-        let storage = storage_with(
-            &disk,
-            StorageOptions {
-                members: Some(members.clone()),
-                create_database,
-                ..options()
-            },
-        );
+        let mut options = options();
+        options.members = Some(members.clone());
+        options.create_database = create_database;
+        let storage = storage_with(&MemDisk::new(), options);
         let last_zxid = storage.recover().unwrap().report.last_zxid;
         if !create_database {
-            let entry = Entry {
-                zxid: Zxid(1),
-                bytes: apply_next(&mut Tree::new()).into(),
-            };
-            Replica::new(storage.clone(), last_zxid)
-                .append(&[entry])
-                .unwrap();
+            let (zxid, bytes) = (Zxid(1), apply_next(&mut Tree::new()).into());
+            let mut replica = Replica::new(storage.clone(), last_zxid);
+            replica.append(&[Entry { zxid, bytes }]).unwrap();
         }
         let state = storage.state(Some(Zxid(0))).unwrap().unwrap();
         let config = |tree: &Tree| {
@@ -287,7 +232,7 @@ fn a_new_database_of_a_member_shows_its_ensemble_as_apaches_does() {
 #[test]
 fn a_new_database_begins_with_the_snapshot_that_apache_writes() {
     let disk = MemDisk::new();
-    storage(&disk).recover().unwrap();
+    recover(&disk);
     let (apache, _) = fixture("standalone-plain");
     assert_eq!(disk.get(path("snapshot.0")), apache.get(path("snapshot.0")));
 }

@@ -8,20 +8,34 @@ use quorate_server::storage::backup;
 use quorate_server::storage::log::Entry;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::snapshot::{
-    Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree,
+    Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree, WrittenSnapshot,
 };
 use quorate_server::tree::{NodeWalk, Tree};
 
-use crate::support::{Server, apply_next, digest_at, encode_node, entry, storage};
+use crate::support::{DATA, Server, apply_next, digest_at, encode_node, entry, recover, storage};
+
+/// Takes a snapshot with `txns` transactions between any two looks at the tree, and with a digest at its end or none.
+pub(crate) fn snapshot_while_busy(
+    server: &mut Server,
+    txns: usize,
+    digest: bool,
+) -> WrittenSnapshot {
+    let storage = server.storage.clone();
+    let mut source = BusyTree {
+        server,
+        walk: None,
+        txns,
+        digest,
+    };
+    storage.write_snapshot(&mut source).unwrap().unwrap()
+}
 
 /// A tree that is changed between any two looks at it.
-pub(crate) struct BusyTree<'a> {
-    pub(crate) server: &'a mut Server,
-    pub(crate) walk: Option<NodeWalk>,
-    /// Transactions between two looks.
-    pub(crate) txns: usize,
-    /// Whether the snapshot ends with a digest.
-    pub(crate) digest: bool,
+struct BusyTree<'a> {
+    server: &'a mut Server,
+    walk: Option<NodeWalk>,
+    txns: usize,
+    digest: bool,
 }
 
 impl SnapshotSource for BusyTree<'_> {
@@ -53,17 +67,10 @@ fn what_changes_meanwhile_is_replayed() {
         let disk = MemDisk::new();
         let mut server = Server::start(&disk).unwrap();
         server.commit(30).unwrap();
-        let storage = server.storage.clone();
-        let mut source = BusyTree {
-            server: &mut server,
-            walk: None,
-            txns,
-            digest: true,
-        };
-        let written = storage.write_snapshot(&mut source).unwrap().unwrap();
+        let written = snapshot_while_busy(&mut server, txns, true);
         assert_eq!(written.zxid, Zxid(30));
         let last = server.tree.last_zxid();
-        let recovered = crate::support::storage(&disk).recover().unwrap();
+        let recovered = recover(&disk);
         assert_eq!(recovered.report.snapshot, Some(written.path));
         assert_eq!(recovered.report.last_zxid, last);
         assert_eq!(recovered.report.findings, []);
@@ -82,14 +89,7 @@ fn without_its_log_it_is_no_backup() {
         let disk = MemDisk::new();
         let mut server = Server::start(&disk).unwrap();
         server.commit(30).unwrap();
-        let storage = server.storage.clone();
-        let mut source = BusyTree {
-            server: &mut server,
-            walk: None,
-            txns,
-            digest,
-        };
-        let written = storage.write_snapshot(&mut source).unwrap().unwrap();
+        let written = snapshot_while_busy(&mut server, txns, digest);
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(written.path.file_name().unwrap());
         fs::write(&file, disk.get(written.path).unwrap()).unwrap();
@@ -132,7 +132,7 @@ fn an_acl_that_the_snapshot_lacks_comes_with_its_transaction() {
         .write_snapshot(&mut LateAcl(&server.tree))
         .unwrap();
     let acl = |tree: &Tree| tree.acl(tree.get("/n2").unwrap()).entries().to_vec();
-    let before = storage(&disk).recover().unwrap().tree;
+    let before = recover(&disk).tree;
     assert_eq!(
         acl(&before),
         [Acl::world(Perms(0))],
@@ -147,7 +147,7 @@ fn an_acl_that_the_snapshot_lacks_comes_with_its_transaction() {
     let (zxid, bytes) = (Zxid(3), entry(3, txn).to_vec().into());
     server.replica.append(&[Entry { zxid, bytes }]).unwrap();
     server.replica.sync().unwrap();
-    let after = storage(&disk).recover().unwrap().tree;
+    let after = recover(&disk).tree;
     assert_eq!(acl(&after), [Acl::new(Perms::READ, "ip", "::1")]);
 }
 
@@ -171,8 +171,5 @@ fn an_abandoned_snapshot_leaves_nothing() {
     apply_next(&mut tree);
     let written = storage.write_snapshot(&mut Unwanted(StillTree::new(&tree)));
     assert_eq!(written.unwrap(), None);
-    assert_eq!(
-        disk.names(crate::support::DATA),
-        ["highWatermarks", "snapshot.0"]
-    );
+    assert_eq!(disk.names(DATA), ["highWatermarks", "snapshot.0"]);
 }

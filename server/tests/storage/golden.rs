@@ -1,19 +1,18 @@
 //! The annotated example of the format's description, byte by byte.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
     Acl, CreateSessionTxn, CreateTxn, Perms, PersistedStat, SessionId, Txn, TxnDigest, TxnEntry,
     TxnHeader, Zxid,
 };
-use quorate_server::storage::disk::{Disk, LatchedDisk};
+use quorate_server::storage::disk::Disk;
 use quorate_server::storage::log::{LogOptions, LogReader, LogWriter};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
 
-use crate::support::{DATA, encode_node, path, record, storage};
+use crate::support::{DATA, encode_node, latched, path, read, record, recover, storage};
 
 const LOG: &str = "
     5a4b4c47 00000002 0000000000000000
@@ -64,15 +63,11 @@ fn entries() -> [TxnEntry<'static>; 3] {
         parent_cversion: 1,
     };
     let session = CreateSessionTxn { timeout: 30_000 };
+    let close = Txn::CloseSession(Some(vec!["/a"]));
     [
         entry(0, 0x1a1_fa0b_2eb8, Txn::CreateSession(session), 0x51c6_d660),
         entry(1, 0x1a1_fa0b_2ec9, Txn::Create(create), 0xc080_266f),
-        entry(
-            2,
-            0x1a1_fa0b_2ed9,
-            Txn::CloseSession(Some(vec!["/a"])),
-            0xd199_bd45,
-        ),
+        entry(2, 0x1a1_fa0b_2ed9, close, 0xd199_bd45),
     ]
 }
 
@@ -80,7 +75,7 @@ fn entries() -> [TxnEntry<'static>; 3] {
 fn the_log_is_written_as_described() {
     let disk = MemDisk::new();
     disk.create_dir(Path::new(DATA)).unwrap();
-    let latched = LatchedDisk::new(Arc::new(disk.clone()));
+    let latched = latched(&disk);
     let mut log = LogWriter::new(latched.clone(), DATA.into(), LogOptions::default());
     for entry in entries() {
         log.append(entry.header.zxid, &record(&entry.to_vec()))
@@ -90,7 +85,7 @@ fn the_log_is_written_as_described() {
     let mut expected = bytes(LOG);
     assert_eq!(expected.len(), 245);
     expected.resize(16 + (64 << 20), 0);
-    assert!(disk.get(path("log.1")).unwrap() == expected);
+    assert!(read(&disk, "log.1") == expected);
     let mut reader = LogReader::open(latched, Path::new(DATA), Zxid(0)).unwrap();
     for entry in entries() {
         assert!(reader.advance().unwrap());
@@ -103,9 +98,9 @@ fn the_log_is_written_as_described() {
 #[test]
 fn the_log_is_replayed_to_the_state_that_it_tells() {
     let disk = MemDisk::new();
-    storage(&disk).recover().unwrap();
+    recover(&disk);
     disk.put(path("log.1"), &bytes(LOG));
-    let recovered = storage(&disk).recover().unwrap();
+    let recovered = recover(&disk);
     assert_eq!(recovered.report.digests_compared, 3);
     assert_eq!(recovered.report.findings, []);
 
@@ -159,14 +154,10 @@ impl SnapshotSource for Example {
 fn a_snapshot_is_written_as_described() {
     let disk = MemDisk::new();
     disk.create_dir(Path::new(DATA)).unwrap();
-    let written = storage(&disk)
-        .write_snapshot(&mut Example)
-        .unwrap()
-        .unwrap();
-    assert_eq!(
-        (written.path, written.zxid, written.len),
-        (path("snapshot.3"), Zxid(3), 478)
-    );
+    let written = storage(&disk).write_snapshot(&mut Example);
+    let written = written.unwrap().unwrap();
+    assert_eq!(written.path, path("snapshot.3"));
+    assert_eq!((written.zxid, written.len), (Zxid(3), 478));
     assert_eq!(disk.names(DATA), ["snapshot.3"]);
     let head = "
         5a4b534e 00000002 ffffffffffffffff
@@ -184,12 +175,9 @@ fn a_snapshot_is_written_as_described() {
         0000000091f33f3d 00000001 2f
         0000000000000003
         00000000e3cb4170 00000001 2f";
-    let content = disk.get(path("snapshot.3")).unwrap();
+    let content = read(&disk, "snapshot.3");
     assert!(content.starts_with(&bytes(head)));
     assert_eq!(content[0x196..], bytes(tail));
-    let recovered = storage(&disk).recover().unwrap();
-    assert_eq!(
-        (recovered.tree.digest().digest, recovered.tree.len()),
-        (0xd199_bd45, 4)
-    );
+    let tree = recover(&disk).tree;
+    assert_eq!((tree.digest().digest, tree.len()), (0xd199_bd45, 4));
 }

@@ -1,38 +1,23 @@
 //! A log in a directory of its own, whose disk may not be mounted.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use quorate_proto::{TxnDigest, Zxid};
-use quorate_server::storage::disk::{Disk, LatchedDisk};
-use quorate_server::storage::log::Entry;
+use quorate_proto::TxnDigest;
+use quorate_server::storage::disk::Disk;
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::replica::Replica;
-use quorate_server::storage::{Case, StorageError, StorageOptions, snapshot};
-use quorate_server::tree::Loader;
+use quorate_server::storage::{Case, StorageError, StorageOptions};
 
-use crate::support::{DATA, apply_next, database, digest_at, options, path, storage_with};
+use crate::support::{
+    DATA, Server, database, digest_at, load, options, path, storage_with, with_log_in,
+};
 
 const LOG: &str = "/log/version-2";
-
-fn with_log_in(dir: &str) -> StorageOptions {
-    let mut options = options();
-    options.log_dir = dir.into();
-    options
-}
 
 /// A server that has written five transactions, with its log in another directory.
 fn written() -> MemDisk {
     let disk = MemDisk::new();
     let storage = storage_with(&disk, with_log_in("/log"));
-    let mut tree = storage.recover().unwrap().tree;
-    let mut replica = Replica::new(storage, Zxid(0));
-    for _ in 0..5 {
-        let bytes = apply_next(&mut tree).into();
-        let zxid = tree.last_zxid();
-        replica.append(&[Entry { zxid, bytes }]).unwrap();
-    }
-    replica.sync().unwrap();
+    Server::with(storage).unwrap().commit(5).unwrap();
     disk
 }
 
@@ -81,10 +66,8 @@ fn a_log_may_move() {
 fn a_backup_replaces_data_whose_log_is_lost() {
     let disk = written();
     move_files(&disk, LOG, "/unmounted");
-    let mut loader = Loader::new();
-    let backup = LatchedDisk::new(Arc::new(database()));
-    snapshot::read(&backup, &path("snapshot.9"), &mut loader).unwrap();
+    let backup = load(&database(), &path("snapshot.9"));
     let storage = storage_with(&disk, with_log_in("/log"));
-    storage.restore(loader, 0, false).unwrap();
+    storage.restore(backup, 0, false).unwrap();
     assert_eq!(recover(&disk, with_log_in("/log")).unwrap(), digest_at(9));
 }

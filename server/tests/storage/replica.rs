@@ -7,17 +7,21 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use bytes::Bytes;
 use quorate_proto::jute::Decode;
 use quorate_proto::{TxnDigest, TxnEntry, Zxid};
+use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
 use quorate_server::storage::replica::Replica;
 use quorate_server::storage::snapshot::{
     Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree,
 };
-use quorate_server::storage::{Case, Storage, StorageError, StorageOptions};
+use quorate_server::storage::{Case, Storage, StorageError};
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, LogRead};
 
-use crate::support::{DATA, apply, create, files, fixture, options, path, storage, storage_with};
+use crate::support::{
+    DATA, REPLACED, apply, create, files, fixture, options, path, recover, refusal, storage,
+    storage_with, with_log_in,
+};
 
 /// A transaction that creates a znode named after it, and says who made it up.
 fn make(tree: &mut Tree, zxid: Zxid, author: &str) -> Entry {
@@ -57,6 +61,12 @@ impl History {
         tree
     }
 
+    /// Writes a snapshot of that tree.
+    fn snapshot(&self, storage: &Storage, zxid: Zxid) {
+        let tree = self.tree(zxid);
+        storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
+    }
+
     fn zxids(&self) -> Vec<Zxid> {
         self.digests.keys().copied().collect()
     }
@@ -68,41 +78,57 @@ fn three_epochs() -> History {
     History::new(epoch(1, 4).chain(epoch(2, 5)).chain(epoch(3, 3)), "a")
 }
 
-/// Appends that history in batches of two; every third batch is followed by a snapshot.
-fn write(storage: &Storage, history: &History) -> Result<Replica, StorageError> {
-    let mut replica = Replica::new(storage.clone(), storage.recover()?.report.last_zxid);
+/// Begins a database on an empty disk.
+fn begin(storage: &Storage) -> Replica {
+    Replica::new(storage.clone(), storage.recover().unwrap().report.last_zxid)
+}
+
+fn new_member() -> (MemDisk, Storage, Replica) {
+    let disk = MemDisk::new();
+    let storage = storage(&disk);
+    let replica = begin(&storage);
+    (disk, storage, replica)
+}
+
+/// Appends a history in batches of two; every third batch is followed by a snapshot.
+fn write(storage: &Storage, history: &History) -> Replica {
+    let mut replica = begin(storage);
     for (at, batch) in history.entries.chunks(2).enumerate() {
-        replica.append(batch)?;
-        replica.sync()?;
+        replica.append(batch).unwrap();
+        replica.sync().unwrap();
         if at % 3 == 2 {
-            replica.roll()?;
-            let tree = history.tree(replica.last_zxid());
-            storage.write_snapshot(&mut StillTree::new(&tree))?;
+            replica.roll().unwrap();
+            history.snapshot(storage, replica.last_zxid());
         } else if at % 2 == 1 {
-            replica.roll()?;
+            replica.roll().unwrap();
         }
     }
-    Ok(replica)
+    replica
+}
+
+/// The transactions that a learner gets to read, where there has to be no gap.
+#[track_caller]
+fn found(read: LogRead) -> Vec<Entry> {
+    match read {
+        LogRead::Entries(entries) => entries,
+        other => panic!("no transactions but {other:?}"),
+    }
 }
 
 fn member(history: &History) -> (MemDisk, Replica) {
     let disk = MemDisk::new();
-    let replica = write(&storage(&disk), history).unwrap();
+    let replica = write(&storage(&disk), history);
     (disk, replica)
 }
 
 /// What recovery finds, which has to be one of the histories up to some transaction.
 fn recovers(disk: &MemDisk, histories: &[&History], what: &str) -> Zxid {
-    let storage = storage(disk);
-    let recovered = storage
-        .recover()
-        .unwrap_or_else(|err| panic!("{what}: {err}; {:?}", disk.names(DATA)));
-    let last = recovered.report.last_zxid;
-    let digest = Some(recovered.tree.digest());
+    let recovered = storage(disk).recover();
+    let recovered = recovered.unwrap_or_else(|err| panic!("{what}: {err}; {:?}", disk.names(DATA)));
+    let (last, digest) = (recovered.report.last_zxid, recovered.tree.digest());
+    let has_it = |history: &&History| history.digests.get(&last) == Some(&digest);
     assert!(
-        histories
-            .iter()
-            .any(|history| history.digests.get(&last).copied() == digest),
+        histories.iter().any(has_it),
         "{what}: {last:#x} is of no history; {:?}",
         disk.names(DATA)
     );
@@ -123,15 +149,12 @@ fn a_history_can_be_cut_behind_each_transaction_and_goes_on_from_there() {
             let what = format!("truncated to {zxid:#x}, seed {seed}");
             assert_eq!(recovers(&disk.lose_power(seed), &[&history], &what), zxid);
         }
-        let kept = history
-            .zxids()
-            .into_iter()
-            .filter(|z| *z != Zxid(0) && *z <= zxid);
+        let kept = history.entries.iter().map(|entry| entry.zxid);
+        let kept = kept.filter(|kept| *kept <= zxid);
         let next = (1..=3).map(|counter| Zxid::new(4, counter));
         let other = History::new(kept.chain(next), "a");
-        replica
-            .append(&other.entries[other.entries.len() - 3..])
-            .unwrap();
+        let appended = &other.entries[other.entries.len() - 3..];
+        replica.append(appended).unwrap();
         replica.sync().unwrap();
         let what = format!("gone on from {zxid:#x}");
         assert_eq!(recovers(&disk, &[&other], &what), Zxid::new(4, 3));
@@ -141,12 +164,8 @@ fn a_history_can_be_cut_behind_each_transaction_and_goes_on_from_there() {
 #[test]
 fn without_a_way_back_nothing_is_touched() {
     let history = three_epochs();
-    for zxid in [
-        Zxid::new(1, 5),
-        Zxid::new(2, 0),
-        Zxid::new(3, 4),
-        Zxid::new(4, 1),
-    ] {
+    for (epoch, counter) in [(1, 5), (2, 0), (3, 4), (4, 1)] {
+        let zxid = Zxid::new(epoch, counter);
         let (disk, mut replica) = member(&history);
         let before = files(&disk);
         assert!(replica.truncate(zxid).unwrap().is_none());
@@ -158,7 +177,7 @@ fn without_a_way_back_nothing_is_touched() {
     storage(&disk).purge(3).unwrap();
     let disk = disk.kill();
     for name in ["snapshot.0", "log.100000001"] {
-        quorate_server::storage::disk::Disk::remove(&disk, &path(name)).ok();
+        disk.remove(&path(name)).ok();
     }
     let mut left = Replica::new(storage(&disk), replica.last_zxid());
     assert!(left.truncate(Zxid::new(1, 2)).unwrap().is_none());
@@ -176,11 +195,10 @@ fn crash_everywhere(
     let (syncs, writes) = (disk.syncs(), disk.writes());
     act(&mut replica).unwrap();
     assert!(disk.syncs() > syncs && disk.writes() > writes);
-    for verb in [Verb::Sync, Verb::Write] {
-        let (from, to) = match verb {
-            Verb::Sync => (syncs, disk.syncs()),
-            Verb::Write => (writes, disk.writes()),
-        };
+    for (verb, from, to) in [
+        (Verb::Sync, syncs, disk.syncs()),
+        (Verb::Write, writes, disk.writes()),
+    ] {
         for nth in from + 1..=to {
             let (disk, mut replica) = member(history);
             disk.fail(verb, nth, std::io::ErrorKind::Other);
@@ -207,13 +225,8 @@ fn crash_everywhere(
 #[test]
 fn crashes_amid_a_truncation_leave_one_history() {
     let history = three_epochs();
-    for zxid in [
-        Zxid(0),
-        Zxid::new(1, 3),
-        Zxid::new(2, 2),
-        Zxid::new(2, 5),
-        Zxid::new(3, 2),
-    ] {
+    for (epoch, counter) in [(0, 0), (1, 3), (2, 2), (2, 5), (3, 2)] {
+        let zxid = Zxid::new(epoch, counter);
         crash_everywhere(
             &history,
             |replica| replica.truncate(zxid).map(drop),
@@ -229,13 +242,8 @@ fn crashes_amid_a_truncation_leave_one_history() {
 #[test]
 fn crashes_amid_an_installation_leave_one_history() {
     let history = three_epochs();
-    let zxids = [
-        // Older than everything, in the middle, newer than everything.
-        Zxid::new(1, 9),
-        Zxid::new(2, 3),
-        Zxid::new(4, 0),
-    ];
-    for zxid in zxids {
+    // Older than everything, in the middle, newer than everything.
+    for zxid in [Zxid::new(1, 9), Zxid::new(2, 3), Zxid::new(4, 0)] {
         let leaders = History::new([Zxid(1), zxid], "leader");
         let tree = leaders.tree(zxid);
         crash_everywhere(
@@ -253,11 +261,7 @@ fn crashes_amid_an_installation_leave_one_history() {
 fn the_log_may_lie_in_a_directory_of_its_own() {
     let history = three_epochs();
     let leaders = History::new([Zxid(1), Zxid::new(2, 3)], "leader");
-    let storage = |disk: &MemDisk| {
-        let mut options = options();
-        options.log_dir = "/log".into();
-        storage_with(disk, options)
-    };
+    let storage = |disk: &MemDisk| storage_with(disk, with_log_in("/log"));
     let act = |replica: &mut Replica, install: bool| {
         if install {
             replica.install(&leaders.tree(Zxid::new(2, 3)))
@@ -268,7 +272,7 @@ fn the_log_may_lie_in_a_directory_of_its_own() {
     for install in [false, true] {
         for nth in 1.. {
             let disk = MemDisk::new();
-            let mut replica = write(&storage(&disk), &history).unwrap();
+            let mut replica = write(&storage(&disk), &history);
             disk.cut_power_at_sync(disk.syncs() + nth);
             let done = act(&mut replica, install).is_ok();
             for seed in 0..12 {
@@ -304,7 +308,7 @@ fn an_installed_tree_is_all_there_is_and_the_log_goes_on_behind_it() {
     // The end of epoch 2 is known only as far as the snapshot's name goes.
     let storage = storage(&disk);
     let read = |after| storage.log_range().read(after, Zxid::new(4, 2), 1 << 20);
-    assert!(matches!(read(zxid), LogRead::Entries(entries) if entries.len() == 2));
+    assert_eq!(found(read(zxid)).len(), 2);
     for after in [Zxid(0), Zxid::new(2, 2), Zxid::new(2, 4), Zxid::new(3, 1)] {
         assert!(matches!(read(after), LogRead::Gap), "{after:#x}");
     }
@@ -340,13 +344,8 @@ fn what_leaves_a_gap_is_not_appended() {
     let history = three_epochs();
     let (disk, mut replica) = member(&history);
     let before = files(&disk);
-    for zxid in [
-        Zxid::new(3, 3),
-        Zxid::new(3, 5),
-        Zxid::new(4, 2),
-        Zxid::new(2, 6),
-    ] {
-        let entry = make(&mut Tree::new(), zxid, "b");
+    for (epoch, counter) in [(3, 3), (3, 5), (4, 2), (2, 6)] {
+        let entry = make(&mut Tree::new(), Zxid::new(epoch, counter), "b");
         let err = replica.append(&[entry]).unwrap_err();
         assert!(matches!(err, StorageError::OutOfOrder { .. }), "{err}");
     }
@@ -411,10 +410,7 @@ fn follow(storage: &Storage, durable: &AtomicI64, last: Zxid, limit: usize) -> O
 
 #[test]
 fn a_learner_reads_a_log_that_is_being_written() {
-    let disk = MemDisk::new();
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut replica = Replica::new(storage.clone(), Zxid(0));
+    let (_disk, storage, mut replica) = new_member();
     let durable = AtomicI64::new(0);
     let last = Zxid::new(2, 1500);
     std::thread::scope(|scope| {
@@ -441,20 +437,15 @@ fn a_learner_reads_a_log_that_is_being_written() {
 
 #[test]
 fn what_is_purged_while_a_learner_reads_is_a_gap() {
-    let disk = MemDisk::new();
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut replica = Replica::new(storage.clone(), Zxid(0));
+    let (disk, storage, mut replica) = new_member();
     let history = History::new((1..=60).map(Zxid), "a");
     let mut range = storage.log_range();
     for (at, batch) in history.entries.chunks(10).enumerate() {
         replica.append(batch).unwrap();
         replica.roll().unwrap();
-        let tree = history.tree(replica.last_zxid());
-        storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
+        history.snapshot(&storage, replica.last_zxid());
         if at == 0 {
-            let read = range.read(Zxid(0), Zxid(10), 0);
-            assert!(matches!(read, LogRead::Entries(entries) if entries.len() == 1));
+            assert_eq!(found(range.read(Zxid(0), Zxid(10), 0)).len(), 1);
         }
     }
     assert!(!storage.purge(3).unwrap().removed.is_empty());
@@ -464,43 +455,30 @@ fn what_is_purged_while_a_learner_reads_is_a_gap() {
         place = entries.last().unwrap().zxid;
     }
     assert_eq!(place, Zxid(10), "the file that was open stays readable");
-    let kept = storage.log_range().read(Zxid(30), Zxid(60), 1 << 20);
-    assert!(matches!(kept, LogRead::Entries(_)));
+    found(storage.log_range().read(Zxid(30), Zxid(60), 1 << 20));
     assert_eq!(recovers(&disk, &[&history], "purged"), Zxid(60));
 }
 
 #[test]
 fn a_crash_amid_a_purge_leaves_no_hole_behind_a_snapshot() {
     let batches = [(1, 1..=3), (1, 4..=5), (2, 1..=1), (2, 2..=4), (2, 5..=7)];
-    let zxids = |(epoch, counters): &(u32, std::ops::RangeInclusive<u32>)| {
-        let epoch = *epoch;
-        counters
-            .clone()
-            .map(move |counter| Zxid::new(epoch, counter))
-    };
-    let history = History::new(batches.iter().flat_map(zxids), "a");
-    let apart = |disk: &MemDisk| {
-        let options = StorageOptions {
-            log_dir: "/log".into(),
-            ..options()
-        };
-        storage_with(disk, options)
-    };
+    let batches =
+        batches.map(|(epoch, counters)| Vec::from_iter(counters.map(|n| Zxid::new(epoch, n))));
+    let history = History::new(batches.concat(), "a");
+    let apart = |disk: &MemDisk| storage_with(disk, with_log_in("/log"));
     let purge = |cut: Option<u64>| {
         let disk = MemDisk::new();
         let storage = apart(&disk);
-        storage.recover().unwrap();
-        let mut replica = Replica::new(storage.clone(), Zxid(0));
+        let mut replica = begin(&storage);
         let mut entries = &history.entries[..];
         for batch in &batches {
-            let (now, rest) = entries.split_at(zxids(batch).count());
+            let (now, rest) = entries.split_at(batch.len());
             entries = rest;
             replica.append(now).unwrap();
             replica.roll().unwrap();
             // One at the end of the epoch would tell that something lies in between.
             if replica.last_zxid() != Zxid::new(1, 5) {
-                let tree = history.tree(replica.last_zxid());
-                storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
+                history.snapshot(&storage, replica.last_zxid());
             }
         }
         let before = disk.syncs();
@@ -524,11 +502,8 @@ fn a_crash_amid_a_purge_leaves_no_hole_behind_a_snapshot() {
                 .read(Zxid::new(1, 3), Zxid::new(2, 7), 1 << 20);
             if let LogRead::Entries(entries) = read {
                 let first = entries.first().map(|entry| entry.zxid);
-                assert_eq!(
-                    first,
-                    Some(Zxid::new(1, 4)),
-                    "sync {nth}, seed {seed}: {names:?}"
-                );
+                let what = format!("sync {nth}, seed {seed}: {names:?}");
+                assert_eq!(first, Some(Zxid::new(1, 4)), "{what}");
             }
         }
     }
@@ -561,10 +536,7 @@ fn committed_transactions_that_a_leader_lacks_are_kept_beside_the_data() {
     let zxids = history.zxids();
     let (cut, last) = (zxids[5], *zxids.last().unwrap());
     for committed in [cut, zxids[6]] {
-        let disk = MemDisk::new();
-        let storage = storage(&disk);
-        storage.recover().unwrap();
-        let mut replica = Replica::new(storage.clone(), Zxid(0));
+        let (disk, storage, mut replica) = new_member();
         replica.append(&history.entries).unwrap();
         replica.note_committed(committed);
         replica.sync().unwrap();
@@ -573,17 +545,15 @@ fn committed_transactions_that_a_leader_lacks_are_kept_beside_the_data() {
         let tree = replica.truncate(cut).unwrap();
         let kept = (committed > cut).then(|| format!("snapshot.{last:x}"));
         assert_eq!(tree.is_none(), kept.is_some());
-        assert_eq!(disk.names("/data/replaced"), Vec::from_iter(kept));
+        assert_eq!(disk.names(REPLACED), Vec::from_iter(kept));
     }
 }
 
 #[test]
 fn a_tree_from_a_leader_does_not_count_as_committed() {
     let history = three_epochs();
-    let (disk, known) = (MemDisk::new(), history.zxids()[1]);
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut replica = Replica::new(storage, Zxid(0));
+    let known = history.zxids()[1];
+    let (_, _, mut replica) = new_member();
     replica.note_committed(known);
     replica.install(&history.tree(Zxid::new(3, 3))).unwrap();
     assert_eq!(replica.newest_committed().unwrap(), known);
@@ -596,7 +566,7 @@ fn a_snapshot_of_a_history_that_is_no_more_gets_no_name() {
     for install in [false, true] {
         let disk = MemDisk::new();
         let storage = storage(&disk);
-        let mut replica = write(&storage, &history).unwrap();
+        let mut replica = write(&storage, &history);
         let tree = history.tree(Zxid::new(3, 3));
         let act = || {
             if install {
@@ -671,24 +641,15 @@ fn a_snapshot_tells_of_transactions_that_the_log_lacks() {
     let history = three_epochs();
     let (disk, _) = member(&history);
     // A leader's tree of (2,7), as Apache's servers leave the logs from before beside it.
-    let leaders = History::new([Zxid(1), Zxid::new(2, 7)], "leader").tree(Zxid::new(2, 7));
-    storage(&disk)
-        .write_snapshot(&mut StillTree::new(&leaders))
-        .unwrap();
-    let read = |after| {
-        storage(&disk)
-            .log_range()
-            .read(after, Zxid::new(3, 3), 1 << 20)
-    };
-    let LogRead::Entries(entries) = read(Zxid::new(2, 3)) else {
-        panic!("there are some");
-    };
+    let leaders = History::new([Zxid(1), Zxid::new(2, 7)], "leader");
+    leaders.snapshot(&storage(&disk), Zxid::new(2, 7));
+    let last = Zxid::new(3, 3);
+    let read = |after| storage(&disk).log_range().read(after, last, 1 << 20);
+    let entries = found(read(Zxid::new(2, 3)));
     assert_eq!(entries.last().unwrap().zxid, Zxid::new(2, 5));
     assert!(matches!(read(Zxid::new(2, 5)), LogRead::Gap));
-    assert!(matches!(read(Zxid::new(2, 7)), LogRead::Entries(entries) if entries.len() == 3));
-    let recent = storage(&disk)
-        .recent(Zxid::new(3, 3), 100, 1 << 20)
-        .unwrap();
+    assert_eq!(found(read(Zxid::new(2, 7))).len(), 3);
+    let recent = storage(&disk).recent(last, 100, 1 << 20).unwrap();
     assert_eq!(recent.first().unwrap().zxid, Zxid::new(3, 1));
     // Without it, what is left makes no history, though the numbers would fit.
     for name in disk.names(DATA) {
@@ -696,20 +657,15 @@ fn a_snapshot_tells_of_transactions_that_the_log_lacks() {
             disk.damage(path(&name), 40, 1);
         }
     }
-    let err = storage(&disk).recover().unwrap_err();
-    assert_eq!(err.case(), Some(Case::Hole), "{err}");
+    assert_eq!(refusal(&disk), Case::Hole);
 }
 
 #[test]
 fn the_directory_of_an_apache_server_is_cut_and_read() {
     let (whole, _) = fixture("ensemble-member");
     let last = Zxid::new(3, 0x19);
-    let read = storage(&whole)
-        .log_range()
-        .read(Zxid::new(2, 0), last, usize::MAX);
-    let LogRead::Entries(entries) = read else {
-        panic!("the log is whole");
-    };
+    let mut range = storage(&whole).log_range();
+    let entries = found(range.read(Zxid::new(2, 0), last, usize::MAX));
     assert_eq!(entries.len(), 0x123 + 0x19);
     let recent = storage(&whole).recent(last, 500, 1 << 20).unwrap();
     assert_eq!(recent, entries);
@@ -719,7 +675,7 @@ fn the_directory_of_an_apache_server_is_cut_and_read() {
         let tree = replica.truncate(entry.zxid).unwrap().unwrap();
         let logged = TxnEntry::from_slice(&entry.bytes).unwrap().digest;
         assert_eq!(Some(tree.digest()), logged.or(Some(tree.digest())));
-        let recovered = storage(&disk).recover().unwrap();
+        let recovered = recover(&disk);
         assert_eq!(recovered.report.last_zxid, entry.zxid);
         assert_eq!(recovered.tree.digest(), tree.digest());
         assert_eq!(recovered.report.digests_different, 0);
@@ -738,20 +694,14 @@ fn a_learner_reads_everything_some_at_a_time() {
             let mut read = Vec::new();
             let mut place = after;
             while place < last {
-                match range.read(place, last, limit) {
-                    LogRead::Entries(entries) => read.extend(entries),
-                    other => panic!("{other:?} behind {place:#x}"),
-                }
+                read.extend(found(range.read(place, last, limit)));
                 place = read.last().unwrap().zxid;
             }
             assert_eq!(read, &history.entries[at..], "behind {after:#x}");
-            assert!(matches!(range.read(last, last, limit), LogRead::Entries(e) if e.is_empty()));
+            assert_eq!(found(range.read(last, last, limit)), []);
         }
         for upto in history.zxids().into_iter().filter(|upto| *upto > after) {
-            let read = storage.log_range().read(after, upto, 1 << 20);
-            let LogRead::Entries(entries) = read else {
-                panic!()
-            };
+            let entries = found(storage.log_range().read(after, upto, 1 << 20));
             assert_eq!(entries.last().unwrap().zxid, upto);
         }
         let recent = storage.recent(last, at, 1 << 20).unwrap();
@@ -798,29 +748,20 @@ fn append_singly(replica: &mut Replica, entries: &[Entry]) {
 
 #[test]
 fn the_newest_transactions_are_read_without_all_before_them() {
-    let disk = MemDisk::new();
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut replica = Replica::new(storage.clone(), Zxid(0));
+    let (disk, storage, mut replica) = new_member();
     let entries = long(&mut Tree::new(), 1..=20, 50_000);
     append_singly(&mut replica, &entries);
     // Nobody who begins in front gets past this.
     assert!(disk.damage(path("log.100000001"), 100_000, 1));
     let last = Zxid::new(1, 20);
     let read = |after| storage.log_range().read(after, last, 1 << 20);
-    let LogRead::Entries(newest) = read(Zxid::new(1, 15)) else {
-        panic!("a gap");
-    };
-    assert_eq!(newest, entries[15..]);
+    assert_eq!(found(read(Zxid::new(1, 15))), entries[15..]);
     assert!(matches!(read(Zxid::new(1, 1)), LogRead::Gap));
 }
 
 #[test]
 fn what_replaces_a_removed_part_of_the_log_is_read_from_its_own_places() {
-    let disk = MemDisk::new();
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut replica = Replica::new(storage.clone(), Zxid(0));
+    let (_disk, storage, mut replica) = new_member();
     let mut tree = Tree::new();
     let mut history = long(&mut tree, 1..=3, 100);
     append_singly(&mut replica, &history);
@@ -833,9 +774,6 @@ fn what_replaces_a_removed_part_of_the_log_is_read_from_its_own_places() {
     let last = Zxid::new(1, 30);
     for (at, entry) in history.iter().enumerate() {
         let read = storage.log_range().read(entry.zxid, last, 8 << 20);
-        let LogRead::Entries(entries) = read else {
-            panic!("a gap behind {:#x}", entry.zxid);
-        };
-        assert_eq!(entries, history[at + 1..]);
+        assert_eq!(found(read), history[at + 1..], "behind {:#x}", entry.zxid);
     }
 }

@@ -2,28 +2,21 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate_proto::Zxid;
 use quorate_server::storage::disk::LatchedDisk;
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::{Case, StorageError, backup, snapshot};
-use quorate_server::tree::{Loader, Tree};
+use quorate_server::storage::{Case, StorageError, backup};
+use quorate_server::tree::Tree;
 
-use crate::support::{DATA, apply, create, database, digest_at, path, storage};
+use crate::support::{
+    DATA, LAST, REPLACED, apply, create, database, digest_at, edit, latched, load, path, read,
+    recover, refusal, storage,
+};
 
-const REPLACED: &str = "/data/replaced";
 const RESTORING: &str = "/data/restoring";
-/// The last transaction of [`database`], and the one that the backup is of.
-const LAST: i64 = 19;
+/// The transaction of [`database`] that the backup is of.
 const BACKUP: i64 = 9;
-
-fn load(disk: &MemDisk, file: &Path) -> Loader {
-    let mut loader = Loader::new();
-    let disk = LatchedDisk::new(Arc::new(disk.clone()));
-    snapshot::read(&disk, file, &mut loader).unwrap();
-    loader
-}
 
 fn restore(disk: &MemDisk) -> Result<(), StorageError> {
     let backup = load(&database(), &path("snapshot.9"));
@@ -86,8 +79,7 @@ fn an_interrupted_restore_leaves_the_old_data_or_the_new() {
 fn a_member_waits_until_it_is_restored_like_the_others() {
     let disk = database();
     disk.put(RESTORING, b"a backup");
-    let refused = storage(&disk).recover().unwrap_err();
-    assert_eq!(refused.case(), Some(Case::RestoreUnfinished));
+    assert_eq!(refusal(&disk), Case::RestoreUnfinished);
     restore(&disk).unwrap();
     assert_eq!(disk.get(RESTORING), None);
     assert_eq!(start(&disk, "restored").digest(), digest_at(BACKUP));
@@ -96,9 +88,8 @@ fn a_member_waits_until_it_is_restored_like_the_others() {
 #[test]
 fn damaged_data_is_replaced_and_kept_as_it_is() {
     let disk = database();
-    let mut log = disk.get(path("log.a")).unwrap();
-    log[60] ^= 1;
-    disk.put(path("log.a"), &log);
+    edit(&disk, "log.a", |log| log[60] ^= 1);
+    let log = read(&disk, "log.a");
     // It was decided, and the damage has kept it from being done.
     disk.put(path("truncate.c"), b"");
     storage(&disk).recover().unwrap_err();
@@ -107,31 +98,28 @@ fn damaged_data_is_replaced_and_kept_as_it_is() {
     assert_eq!(disk.get(restored.replaced.join("log.a")), Some(log));
     let snapshot = format!("snapshot.{:x}", restored.zxid);
     assert_eq!(disk.names(DATA), ["highWatermarks", &snapshot]);
-    let tree = storage(&disk).recover().unwrap().tree;
+    let tree = recover(&disk).tree;
     assert_eq!(tree.digest(), digest_at(BACKUP));
 }
 
 #[test]
 fn a_backup_from_a_late_epoch_is_whole_on_a_new_server() {
     let disk = MemDisk::new();
-    let mut tree = storage(&disk).recover().unwrap().tree;
+    let mut tree = recover(&disk).tree;
     let txn = create(&tree, "/late", b"");
     apply(&mut tree, Zxid::new(3, 1).0, txn);
-    let latched = LatchedDisk::new(Arc::new(disk.clone()));
-    let file = backup::write(&latched, Path::new("/backups"), &tree).unwrap();
+    let file = backup::write(&latched(&disk), Path::new("/backups"), &tree).unwrap();
 
     let new = MemDisk::new();
     let restored = storage(&new).restore(load(&disk, &file), 0, true).unwrap();
     // Clients may have seen many epochs that nobody else knows of any more.
     assert!(restored.zxid > Zxid::new(400_000, 0), "{}", restored.zxid);
-    let found = storage(&new).recover().unwrap().tree;
+    let found = recover(&new).tree;
     assert!(found.get("/late").is_some());
     assert_eq!(found.digest(), tree.digest());
     // The members of an ensemble need the same epoch, whatever each of them knows.
-    let again = storage(&new)
-        .restore(load(&disk, &file), 2_000_000, true)
-        .unwrap();
-    assert_eq!(again.zxid, Zxid::new(2_000_000, 0));
+    let again = storage(&new).restore(load(&disk, &file), 2_000_000, true);
+    assert_eq!(again.unwrap().zxid, Zxid::new(2_000_000, 0));
 }
 
 #[test]
@@ -162,15 +150,11 @@ fn the_state_at_any_transaction_can_be_read_while_a_server_runs() {
     let before = disk.names(DATA);
     for zxid in 1..=LAST {
         let tree = storage.state(Some(Zxid(zxid))).unwrap().unwrap().tree;
-        assert_eq!(
-            (tree.last_zxid(), tree.digest()),
-            (Zxid(zxid), digest_at(zxid))
-        );
+        assert_eq!(tree.last_zxid(), Zxid(zxid));
+        assert_eq!(tree.digest(), digest_at(zxid));
     }
     assert!(storage.state(Some(Zxid(LAST + 1))).unwrap().is_none());
-    assert_eq!(
-        storage.state(None).unwrap().unwrap().tree.digest(),
-        digest_at(LAST)
-    );
+    let newest = storage.state(None).unwrap().unwrap().tree;
+    assert_eq!(newest.digest(), digest_at(LAST));
     assert_eq!(disk.names(DATA), before);
 }

@@ -8,7 +8,7 @@ use quorate_server::storage::StorageError;
 use quorate_server::storage::snapshot::{TreeDump, TreeReceiver};
 use quorate_server::tree::Tree;
 
-use crate::support::{apply_next, digest_at, fixture, storage};
+use crate::support::{apply_next, digest_at, fixture, recover, tree_after};
 
 fn dump(tree: &Tree, chunk: usize) -> Vec<u8> {
     let mut dump = TreeDump::begin(tree);
@@ -32,7 +32,7 @@ fn receive(zxid: i64, bytes: &[u8], piece: usize) -> Result<(Option<Tree>, usize
     Ok((None, fed - input.len()))
 }
 
-fn sessions(tree: &Tree) -> Vec<(SessionId, i32)> {
+pub(crate) fn sessions(tree: &Tree) -> Vec<(SessionId, i32)> {
     let mut sessions: Vec<_> = tree.sessions().collect();
     sessions.sort_unstable();
     sessions
@@ -41,7 +41,7 @@ fn sessions(tree: &Tree) -> Vec<(SessionId, i32)> {
 #[test]
 fn a_tree_arrives_as_it_was_whatever_the_pieces() {
     for name in ["standalone-plain", "ensemble-member"] {
-        let tree = storage(&fixture(name).0).recover().unwrap().tree;
+        let tree = recover(&fixture(name).0).tree;
         for chunk in [1, 100, 1 << 20] {
             let mut bytes = dump(&tree, chunk);
             let len = bytes.len();
@@ -63,10 +63,7 @@ fn a_tree_arrives_as_it_was_whatever_the_pieces() {
 #[test]
 fn what_changes_during_the_dump_is_mended_by_the_transactions_that_follow() {
     for txns in 0..4 {
-        let mut tree = Tree::new();
-        for _ in 0..30 {
-            apply_next(&mut tree);
-        }
+        let mut tree = tree_after(30);
         let mut dump = TreeDump::begin(&tree);
         assert_eq!(dump.zxid(), Zxid(30));
         let mut bytes = Vec::new();
@@ -88,10 +85,7 @@ fn what_changes_during_the_dump_is_mended_by_the_transactions_that_follow() {
 
 #[test]
 fn what_is_no_tree_is_refused_where_that_shows() {
-    let tree = storage(&fixture("standalone-plain").0)
-        .recover()
-        .unwrap()
-        .tree;
+    let tree = recover(&fixture("standalone-plain").0).tree;
     let bytes = dump(&tree, 4096);
     let refuse = |bytes: &[u8]| {
         let err = receive(5, bytes, 4096).unwrap_err();
@@ -130,34 +124,15 @@ proptest! {
         piece in 1usize..300,
         whole in any::<bool>(),
     ) {
-        let mut bytes = if whole {
-                let mut tree = Tree::new();
-                (0..6).for_each(|_| { apply_next(&mut tree); });
-                dump(&tree, 64)
-
- } else { vec![0; 8]
- };
+        let mut bytes = if whole { dump(&tree_after(6), 64) } else { vec![0; 8] };
         bytes.append(&mut noise);
         for (at, flip) in flips {
             let at = at.index(bytes.len());
             bytes[at] ^= flip;
         }
-        let mut receiver = TreeReceiver::new(Zxid(1));
-        let mut input = BytesMut::new();
-        for piece in bytes.chunks(piece) {
-            input.put_slice(piece);
-            match receiver.feed(&mut input) {
-                Ok(None) => {}
-                Ok(Some(tree)) => {
-                    prop_assert_eq!(tree.last_zxid(), Zxid(1));
-                    break;
-                }
-                Err(err) => {
-                    let refused = matches!(err, StorageError::Received { .. });
-                    prop_assert!(refused, "{}", err);
-                    break;
-                }
-            }
+        match receive(1, &bytes, piece) {
+            Ok((tree, _)) => prop_assert!(tree.is_none_or(|tree| tree.last_zxid() == Zxid(1))),
+            Err(err) => prop_assert!(matches!(err, StorageError::Received { .. }), "{}", err),
         }
     }
 }

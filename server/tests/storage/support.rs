@@ -8,22 +8,35 @@ use quorate_proto::jute::Encode;
 use quorate_proto::{
     CreateTxn, PersistedStat, SessionId, SetDataTxn, Txn, TxnDigest, TxnEntry, TxnHeader, Zxid,
 };
-use quorate_server::storage::disk::Disk;
+use quorate_server::storage::disk::{Disk, LatchedDisk};
 use quorate_server::storage::log::{Entry, encode_record};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
 use quorate_server::storage::replica::Replica;
-use quorate_server::storage::snapshot::StillTree;
-use quorate_server::storage::{Storage, StorageError, StorageOptions, VERSION_DIR};
-use quorate_server::tree::Tree;
+use quorate_server::storage::snapshot::{self, StillTree};
+use quorate_server::storage::{Case, Storage, StorageError, StorageOptions, VERSION_DIR};
+use quorate_server::tree::{Loader, Tree};
 use serde_json::Value;
 
 /// The data directory of every test.
 pub(crate) const DATA: &str = "/data/version-2";
 
+/// Where a server keeps what it takes out of that.
+pub(crate) const REPLACED: &str = "/data/replaced";
+/// What a log begins with.
+pub(crate) const LOG_HEADER: &[u8] = b"ZKLG\0\0\0\x02\0\0\0\0\0\0\0\0";
+/// The last transaction of [`database`].
+pub(crate) const LAST: i64 = 19;
+
 pub(crate) fn options() -> StorageOptions {
     let mut options = StorageOptions::new("/data");
     options.log.preallocation = 16 << 10;
+    options
+}
+
+pub(crate) fn with_log_in(dir: &str) -> StorageOptions {
+    let mut options = options();
+    options.log_dir = dir.into();
     options
 }
 
@@ -33,6 +46,30 @@ pub(crate) fn storage(disk: &MemDisk) -> Storage {
 
 pub(crate) fn storage_with(disk: &MemDisk, options: StorageOptions) -> Storage {
     Storage::on(Arc::new(disk.clone()), options)
+}
+
+pub(crate) fn latched(disk: &MemDisk) -> LatchedDisk {
+    LatchedDisk::new(Arc::new(disk.clone()))
+}
+
+/// What a start finds, which has to succeed.
+#[track_caller]
+pub(crate) fn recover(disk: &MemDisk) -> Recovered {
+    storage(disk).recover().unwrap()
+}
+
+/// Why a start is refused.
+#[track_caller]
+pub(crate) fn refusal(disk: &MemDisk) -> Case {
+    let err = storage(disk).recover().unwrap_err();
+    err.case().unwrap_or_else(|| panic!("no case: {err}"))
+}
+
+/// Reads a snapshot.
+pub(crate) fn load(disk: &MemDisk, file: &Path) -> Loader {
+    let mut loader = Loader::new();
+    snapshot::read(&latched(disk), file, &mut loader).unwrap();
+    loader
 }
 
 pub(crate) fn path(name: &str) -> PathBuf {
@@ -58,13 +95,46 @@ pub(crate) fn fixture_of(server: &str, name: &str) -> (MemDisk, Value) {
     (disk, serde_json::from_slice(&manifest).unwrap())
 }
 
+/// The content of a file in the data directory.
+#[track_caller]
+pub(crate) fn read(disk: &MemDisk, name: &str) -> Vec<u8> {
+    disk.get(path(name)).unwrap()
+}
+
+/// Lets `change` at a file.
+pub(crate) fn edit(disk: &MemDisk, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut content = read(disk, name);
+    change(&mut content);
+    disk.put(path(name), &content);
+}
+
+/// Where the zeros begin by which a log has grown ahead.
+pub(crate) fn end_of(log: &[u8]) -> usize {
+    log.iter().rposition(|byte| *byte != 0).unwrap() + 1
+}
+
+/// The names in the data directory that begin so.
+pub(crate) fn names(disk: &MemDisk, prefix: &str) -> Vec<String> {
+    let mut names = disk.names(DATA);
+    names.retain(|name| name.starts_with(prefix));
+    names
+}
+
 /// The names and contents of the data directory.
 pub(crate) fn files(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
-    let content = |name: String| {
-        let content = disk.get(path(&name)).unwrap();
-        (name, content)
-    };
-    disk.names(DATA).into_iter().map(content).collect()
+    let names = disk.names(DATA).into_iter();
+    names
+        .map(|name| (name.clone(), read(disk, &name)))
+        .collect()
+}
+
+/// A new disk with some of the files of the data directory.
+pub(crate) fn only(disk: &MemDisk, is_wanted: impl Fn(&str) -> bool) -> MemDisk {
+    let copy = MemDisk::new();
+    for name in disk.names(DATA).iter().filter(|name| is_wanted(name)) {
+        copy.put(path(name), &read(disk, name));
+    }
+    copy
 }
 
 /// An entry of the log without a digest.
@@ -133,6 +203,15 @@ pub(crate) fn apply_next(tree: &mut Tree) -> Vec<u8> {
         })
     };
     apply(tree, zxid, txn)
+}
+
+/// The tree after so many transactions of that history.
+pub(crate) fn tree_after(txns: i64) -> Tree {
+    let mut tree = Tree::new();
+    for _ in 0..txns {
+        apply_next(&mut tree);
+    }
+    tree
 }
 
 /// A record that holds `entry`.

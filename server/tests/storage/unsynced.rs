@@ -3,19 +3,18 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use quorate_proto::Zxid;
-use quorate_server::storage::disk::LatchedDisk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::log::LogReader;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::{Case, Storage, StorageError, StorageOptions};
 
-use crate::fuzzy::BusyTree;
-use crate::support::{DATA, Server, digest_at, options, path, storage_with};
+use crate::fuzzy::snapshot_while_busy;
+use crate::support::{
+    DATA, REPLACED, Server, digest_at, edit, end_of, latched, options, path, read, storage_with,
+};
 
-const REPLACED: &str = "/data/replaced";
 const LAST: i64 = 40;
 
 fn unsynced() -> StorageOptions {
@@ -61,8 +60,7 @@ fn logs(disk: &MemDisk, dir: &str) -> Vec<PathBuf> {
 
 /// The transactions of all whole records in a directory.
 fn whole(disk: &MemDisk, dir: &str) -> BTreeSet<i64> {
-    let latched = LatchedDisk::new(Arc::new(disk.clone()));
-    let mut log = LogReader::examine(latched, logs(disk, dir), Zxid(0)).unwrap();
+    let mut log = LogReader::examine(latched(disk), logs(disk, dir), Zxid(0)).unwrap();
     let mut found = BTreeSet::new();
     while log.advance().unwrap() {
         found.insert(log.record().zxid.0);
@@ -97,7 +95,7 @@ fn any_blocks_of_any_log_may_be_missing() {
     let written = written();
     for log in logs(&written, DATA) {
         let content = written.get(&log).unwrap();
-        let end = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        let end = end_of(&content);
         for from in (0..end).step_by(512) {
             for blocks in [1, 8, 100] {
                 let to = (from + blocks * 512).min(content.len());
@@ -120,14 +118,7 @@ fn power_failures_leave_a_state_that_was() {
         let mut server = start(&disk).unwrap();
         server.commit(3 + seed as usize % 7).unwrap();
         for txns in 0..3 {
-            let storage = server.storage.clone();
-            let mut busy = BusyTree {
-                server: &mut server,
-                walk: None,
-                txns,
-                digest: true,
-            };
-            storage.write_snapshot(&mut busy).unwrap();
+            snapshot_while_busy(&mut server, txns, true);
             server.commit(2).unwrap();
             server.replica.roll().unwrap();
             server.commit(1).unwrap();
@@ -172,17 +163,12 @@ fn logs_may_be_missing_or_cut() {
 #[test]
 fn nothing_is_lost_that_a_snapshot_and_whole_records_have() {
     let disk = written();
-    let (middle, newest) = (path("log.10"), path("log.1f"));
-    for (log, last) in [(&middle, LAST), (&newest, 30)] {
+    for (log, last) in [("log.10", LAST), ("log.1f", 30)] {
         let disk = disk.kill();
-        let mut content = disk.get(log).unwrap();
-        content[..4096].fill(0);
-        disk.put(log, &content);
+        edit(&disk, log, |content| content[..4096].fill(0));
+        let content = read(&disk, log);
         assert_eq!(check(&disk, "no header"), last);
-        assert_eq!(
-            disk.get(Path::new(REPLACED).join(log.file_name().unwrap())),
-            Some(content)
-        );
+        assert_eq!(disk.get(Path::new(REPLACED).join(log)), Some(content));
     }
 }
 
@@ -193,10 +179,8 @@ fn what_is_kept_does_not_take_the_place_of_what_was_kept() {
     for _ in 0..3 {
         let mut server = start(&disk).unwrap();
         server.commit(kept.len() + 5).unwrap();
-        let mut content = disk.get(path("log.1")).unwrap();
-        content[..512].fill(0);
-        disk.put(path("log.1"), &content);
-        kept.push(content);
+        edit(&disk, "log.1", |content| content[..512].fill(0));
+        kept.push(read(&disk, "log.1"));
     }
     storage(&disk).recover().unwrap();
     let names = ["log.1", "log.1.1", "log.1.2"];
@@ -209,9 +193,7 @@ fn what_is_kept_does_not_take_the_place_of_what_was_kept() {
 fn what_was_there_at_the_last_start_is_missed() {
     let disk = written();
     start(&disk).unwrap().commit(5).unwrap();
-    let mut content = disk.get(path("log.1f")).unwrap();
-    content[..4096].fill(0);
-    disk.put(path("log.1f"), &content);
+    edit(&disk, "log.1f", |content| content[..4096].fill(0));
     let refused = storage(&disk).recover().unwrap_err();
     assert_eq!(refused.case(), Some(Case::EndMissing));
 }
@@ -225,17 +207,11 @@ fn a_log_that_was_synced_is_refused_without_its_parts() {
         let content = written.get(&log).unwrap();
         for from in (0..content.len()).step_by(512) {
             let mut damaged = content.clone();
-            damaged[from..]
-                .iter_mut()
-                .take(512)
-                .for_each(|byte| *byte = 0);
+            damaged[from..content.len().min(from + 512)].fill(0);
             let disk = written.kill();
             disk.put(&log, &damaged);
-            let name = path("highWatermarks");
-            disk.put(
-                name,
-                format!("{LAST:016x} {LAST:016x} 00000000\n").as_bytes(),
-            );
+            let watermarks = format!("{LAST:016x} {LAST:016x} 00000000\n");
+            disk.put(path("highWatermarks"), watermarks.as_bytes());
             match storage_with(&disk, options()).recover() {
                 Ok(recovered) => assert_eq!(recovered.report.last_zxid.0, LAST),
                 Err(_) => refused += 1,

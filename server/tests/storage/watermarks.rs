@@ -1,20 +1,20 @@
 //! What the server notes beside the log, so that it misses what was lost, and nothing else.
 
 use quorate_proto::Zxid;
+use quorate_server::storage::Case;
 use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::replica::Replica;
-use quorate_server::storage::{Case, StorageError};
 
-use crate::support::{Server, path, storage};
+use crate::support::{Server, path, read, recover, refusal, storage};
 
 const NAME: &str = "highWatermarks";
 
 /// A member in epoch 3 that has written ten transactions, and knows of the first six that they were committed.
 fn member() -> MemDisk {
     let disk = MemDisk::new();
-    storage(&disk).recover().unwrap();
+    recover(&disk);
     storage(&disk).write_epoch(EpochFile::Accepted, 3).unwrap();
     let mut server = Server::start(&disk).unwrap();
     server.commit(6).unwrap();
@@ -26,7 +26,7 @@ fn member() -> MemDisk {
 /// Lets a program work on the files that does not know of the watermarks. Its leader has it cut the log after the
 /// transaction `last`, in the epoch `epoch`.
 fn cut_elsewhere(disk: &MemDisk, last: i64, epoch: u32) {
-    let watermarks = disk.get(path(NAME)).unwrap();
+    let watermarks = read(disk, NAME);
     disk.remove(&path(NAME)).unwrap();
     let storage = storage(disk);
     let mut replica = Replica::new(storage.clone(), storage.recover().unwrap().report.last_zxid);
@@ -35,17 +35,17 @@ fn cut_elsewhere(disk: &MemDisk, last: i64, epoch: u32) {
     disk.put(path(NAME), &watermarks);
 }
 
-fn cases(disk: &MemDisk) -> Result<Vec<Case>, StorageError> {
-    let report = storage(disk).recover()?.report;
-    Ok(report.findings.iter().map(|found| found.case).collect())
+fn cases(disk: &MemDisk) -> Vec<Case> {
+    let findings = recover(disk).report.findings;
+    findings.iter().map(|found| found.case).collect()
 }
 
 #[test]
 fn what_another_program_has_cut_off_is_not_missed() {
     let disk = member();
     cut_elsewhere(&disk, 7, 4);
-    assert_eq!(cases(&disk).unwrap(), [Case::EndCutElsewhere]);
-    assert_eq!(cases(&disk).unwrap(), [], "this version has written since");
+    assert_eq!(cases(&disk), [Case::EndCutElsewhere]);
+    assert_eq!(cases(&disk), [], "this version has written since");
     let mut server = Server::start(&disk).unwrap();
     assert_eq!(server.acknowledged, 7);
     server.commit(1).unwrap();
@@ -56,8 +56,7 @@ fn what_is_missing_in_the_same_epoch_or_was_committed_is_missed() {
     for (last, epoch) in [(7, 3), (5, 4)] {
         let disk = member();
         cut_elsewhere(&disk, last, epoch);
-        let refused = cases(&disk).unwrap_err().case();
-        assert_eq!(refused, Some(Case::EndMissing), "{last} in epoch {epoch}");
+        assert_eq!(refusal(&disk), Case::EndMissing, "{last} in epoch {epoch}");
     }
 }
 
@@ -69,14 +68,14 @@ fn an_epoch_of_its_own_is_no_sign_of_another_program() {
     server.replica.write_epoch(EpochFile::Accepted, 4).unwrap();
     server.commit(1).unwrap();
     cut_elsewhere(&disk, 11, 4);
-    assert_eq!(cases(&disk).unwrap_err().case(), Some(Case::EndMissing));
+    assert_eq!(refusal(&disk), Case::EndMissing);
 }
 
 /// The first version with this file reads and writes 34 bytes of it.
 #[test]
 fn the_first_version_with_this_file_reads_it_and_is_read() {
     let disk = member();
-    let content = disk.get(path(NAME)).unwrap();
+    let content = read(&disk, NAME);
     assert_eq!(content, b"000000000000000a 0000000000000006 00000003\n");
     let known = std::str::from_utf8(&content[..34]).unwrap();
     let numbers: Vec<_> = known.split_whitespace().collect();
@@ -84,9 +83,9 @@ fn the_first_version_with_this_file_reads_it_and_is_read() {
 
     disk.put(path(NAME), b"000000000000000b 0000000000000006\n");
     storage(&disk).write_epoch(EpochFile::Accepted, 9).unwrap();
-    assert_eq!(cases(&disk).unwrap_err().case(), Some(Case::EndMissing));
+    assert_eq!(refusal(&disk), Case::EndMissing);
     disk.put(path(NAME), b"000000000000000a 0000000000000006\n");
-    assert_eq!(cases(&disk).unwrap(), []);
-    let upgraded = disk.get(path(NAME)).unwrap();
+    assert_eq!(cases(&disk), []);
+    let upgraded = read(&disk, NAME);
     assert_eq!(upgraded, b"000000000000000a 0000000000000006 00000009\n");
 }

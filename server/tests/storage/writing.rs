@@ -4,28 +4,31 @@ use std::path::Path;
 
 use quorate_proto::Zxid;
 use quorate_server::storage::epoch::EpochFile;
+use quorate_server::storage::log::{LogOptions, LogWriter};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::snapshot::{Compression, StillTree};
 use quorate_server::storage::{StorageError, StorageOptions};
 
-use crate::support::{DATA, Server, apply, create, options, path, record, storage, storage_with};
+use crate::support::{
+    DATA, Server, apply, create, names, options, path, read, record, recover, storage, storage_with,
+};
 
-fn log_names(disk: &MemDisk) -> Vec<String> {
-    let mut names = disk.names(DATA);
-    names.retain(|name| name.starts_with("log"));
-    names
+/// The log of a new database, with options that differ from the usual ones.
+fn new_log(change: impl FnOnce(&mut LogOptions)) -> (MemDisk, LogWriter) {
+    let (disk, mut options) = (MemDisk::new(), options());
+    change(&mut options.log);
+    let storage = storage_with(&disk, options);
+    storage.recover().unwrap();
+    (disk, storage.log_writer())
 }
 
 fn len(disk: &MemDisk, name: &str) -> usize {
-    disk.get(path(name)).unwrap().len()
+    read(disk, name).len()
 }
 
 #[test]
 fn files_grow_ahead_in_steps() {
-    let disk = MemDisk::new();
-    let storage = storage(&disk);
-    storage.recover().unwrap();
-    let mut log = storage.log_writer();
+    let (disk, mut log) = new_log(|_| {});
     let step = 16 << 10;
     log.append(Zxid(1), &[9; 100]).unwrap();
     assert_eq!(len(&disk, "log.1"), 16 + step);
@@ -40,7 +43,7 @@ fn files_grow_ahead_in_steps() {
     log.append(Zxid(4), &[9; 100 << 10]).unwrap();
     assert_eq!(len(&disk, "log.1") % step, 16);
     assert_eq!(log.size(), len(&disk, "log.1") as u64);
-    let content = disk.get(path("log.1")).unwrap();
+    let content = read(&disk, "log.1");
     let end = 16 + 100 + (11 << 10) + (2 << 10) + (100 << 10);
     assert!(content[16..end].iter().all(|b| *b == 9));
     assert!(content[end..].iter().all(|b| *b == 0) && content.len() > end + 4096);
@@ -50,14 +53,9 @@ fn files_grow_ahead_in_steps() {
 #[test]
 fn transactions_and_znodes_of_any_length() {
     for compression in [Compression::None, Compression::Gzip, Compression::Snappy] {
-        let disk = MemDisk::new();
-        let storage = storage_with(
-            &disk,
-            StorageOptions {
-                compression,
-                ..options()
-            },
-        );
+        let mut options = options();
+        options.compression = compression;
+        let storage = storage_with(&MemDisk::new(), options);
         let mut tree = storage.recover().unwrap().tree;
         let mut log = storage.log_writer();
         let lengths = (0..40)
@@ -73,27 +71,18 @@ fn transactions_and_znodes_of_any_length() {
         log.sync().unwrap();
         let replayed = storage.recover().unwrap();
         assert_eq!(replayed.report.digests_compared, replayed.report.replayed);
-        assert_eq!(
-            (replayed.tree.digest(), replayed.report.findings),
-            (tree.digest(), vec![])
-        );
+        assert_eq!(replayed.tree.digest(), tree.digest());
+        assert_eq!(replayed.report.findings, []);
         storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
         let loaded = storage.recover().unwrap();
-        assert_eq!(
-            (loaded.tree.digest(), loaded.report.replayed),
-            (tree.digest(), 0)
-        );
+        assert_eq!(loaded.tree.digest(), tree.digest());
+        assert_eq!(loaded.report.replayed, 0);
     }
 }
 
 #[test]
 fn files_need_not_grow_ahead() {
-    let disk = MemDisk::new();
-    let mut options = options();
-    options.log.preallocation = 0;
-    let storage = storage_with(&disk, options);
-    storage.recover().unwrap();
-    let mut log = storage.log_writer();
+    let (disk, mut log) = new_log(|log| log.preallocation = 0);
     log.append(Zxid(1), &[9; 100]).unwrap();
     log.append(Zxid(2), &[9; 100]).unwrap();
     assert_eq!(len(&disk, "log.1"), 216);
@@ -101,36 +90,24 @@ fn files_need_not_grow_ahead() {
 
 #[test]
 fn files_are_closed_at_a_size_and_by_snapshots() {
-    let disk = MemDisk::new();
-    let mut options = options();
-    options.log.size_limit = Some(20 << 10);
-    let storage = storage_with(&disk, options);
-    storage.recover().unwrap();
-    let mut log = storage.log_writer();
+    let (disk, mut log) = new_log(|log| log.size_limit = Some(20 << 10));
     for zxid in 1..=5 {
         log.append(Zxid(zxid), &record(&[1; 6 << 10])).unwrap();
         log.sync().unwrap();
     }
-    assert_eq!(log_names(&disk), ["log.1", "log.3", "log.5"]);
-    let lens: u64 = log_names(&disk)
-        .iter()
-        .map(|name| len(&disk, name) as u64)
-        .sum();
-    assert_eq!(log.size(), lens);
+    let logs = names(&disk, "log");
+    assert_eq!(logs, ["log.1", "log.3", "log.5"]);
+    let lens = logs.iter().map(|name| len(&disk, name) as u64);
+    assert_eq!(log.size(), lens.sum::<u64>());
     log.roll().unwrap();
     assert_eq!(log.size(), 0);
     log.append(Zxid(6), &record(&[1; 40])).unwrap();
-    assert_eq!(log_names(&disk), ["log.1", "log.3", "log.5", "log.6"]);
+    assert_eq!(names(&disk, "log"), ["log.1", "log.3", "log.5", "log.6"]);
 }
 
 #[test]
 fn without_forced_syncs_there_are_none() {
-    let disk = MemDisk::new();
-    let mut options = options();
-    options.log.force_sync = false;
-    let storage = storage_with(&disk, options);
-    storage.recover().unwrap();
-    let mut log = storage.log_writer();
+    let (disk, mut log) = new_log(|log| log.force_sync = false);
     let before = disk.syncs();
     log.append(Zxid(1), &[9; 100]).unwrap();
     log.sync().unwrap();
@@ -147,12 +124,12 @@ fn no_file_is_written_over() {
         err.contains("/data/version-2/log.1") && err.contains("move that file away"),
         "{err}"
     );
-    assert_eq!(disk.get(path("log.1")).unwrap(), b"precious");
+    assert_eq!(read(&disk, "log.1"), b"precious");
 }
 
 #[test]
 fn epochs_are_read_and_mended() {
-    let epoch = |n: i64| n << 32 | 5;
+    let in_epoch = |epoch| Zxid::new(epoch, 5);
     let load = |files: &[(&str, &str)], last| {
         let disk = MemDisk::new();
         let storage = storage(&disk);
@@ -160,52 +137,33 @@ fn epochs_are_read_and_mended() {
         for (name, content) in files {
             disk.put(path(name), content.as_bytes());
         }
-        let epochs = storage
-            .epochs(last)
-            .map(|epochs| (epochs.accepted, epochs.current));
-        if let Ok((accepted, current)) = epochs {
-            assert_eq!(
-                disk.get(path("acceptedEpoch")).unwrap(),
-                accepted.to_string().as_bytes()
-            );
-            assert_eq!(
-                disk.get(path("currentEpoch")).unwrap(),
-                current.to_string().as_bytes()
-            );
+        let epochs = storage.epochs(last).map_err(|err| err.to_string())?;
+        let (accepted, current) = (epochs.accepted, epochs.current);
+        for (name, epoch) in [("acceptedEpoch", accepted), ("currentEpoch", current)] {
+            assert_eq!(read(&disk, name), epoch.to_string().as_bytes());
         }
-        epochs.map_err(|err| err.to_string())
+        Ok::<_, String>((accepted, current))
     };
     let (accepted, current, next) = ("acceptedEpoch", "currentEpoch", "currentEpoch.tmp");
     assert_eq!(load(&[], Zxid(-1)), Ok((0, 0)));
-    assert_eq!(load(&[], Zxid(epoch(3))), Ok((3, 3)));
-    assert_eq!(
-        load(&[(accepted, "7"), (current, "6")], Zxid(epoch(6))),
-        Ok((7, 6))
-    );
-    // The history became durable, the epoch did not.
-    assert_eq!(
-        load(&[(accepted, "7"), (current, "6")], Zxid(epoch(7))),
-        Ok((7, 7))
-    );
-    assert_eq!(
-        load(&[(current, "6"), (next, "7")], Zxid(epoch(7))),
-        Ok((7, 7))
-    );
+    for (files, last, epochs) in [
+        (vec![], 3, (3, 3)),
+        (vec![(accepted, "7"), (current, "6")], 6, (7, 6)),
+        // The history became durable, the epoch did not.
+        (vec![(accepted, "7"), (current, "6")], 7, (7, 7)),
+        (vec![(current, "6"), (next, "7")], 7, (7, 7)),
+    ] {
+        assert_eq!(load(&files, in_epoch(last)), Ok(epochs), "{files:?}");
+    }
+    let older = "older than the newest transaction's";
+    let newer = "newer than the accepted one";
     for (files, last, reason) in [
-        (
-            vec![(accepted, "6"), (current, "6")],
-            7,
-            "older than the newest transaction's",
-        ),
-        (
-            vec![(accepted, "6"), (current, "7")],
-            7,
-            "newer than the accepted one",
-        ),
+        (vec![(accepted, "6"), (current, "6")], 7, older),
+        (vec![(accepted, "6"), (current, "7")], 7, newer),
         (vec![(accepted, "-1")], 1, "not an epoch"),
         (vec![(current, "")], 1, "not an epoch"),
     ] {
-        let err = load(&files, Zxid(epoch(last))).unwrap_err();
+        let err = load(&files, in_epoch(last)).unwrap_err();
         assert!(err.starts_with(DATA) && err.contains(reason), "{err}");
     }
 }
@@ -213,32 +171,22 @@ fn epochs_are_read_and_mended() {
 #[test]
 fn an_epoch_survives_as_a_whole() {
     let disk = MemDisk::new();
-    storage(&disk).recover().unwrap();
-    storage(&disk).write_epoch(EpochFile::Accepted, 41).unwrap();
+    recover(&disk);
+    let accept = |disk: &MemDisk, epoch| storage(disk).write_epoch(EpochFile::Accepted, epoch);
+    let accepted = |disk: &MemDisk| storage(disk).epochs(Zxid(0)).unwrap().accepted;
+    accept(&disk, 41).unwrap();
     let before = disk.syncs();
     for nth in 1..=2 {
         for seed in 0..20 {
             let disk = disk.kill();
             disk.cut_power_at_sync(before + nth);
-            let err = storage(&disk)
-                .write_epoch(EpochFile::Accepted, 4200)
-                .unwrap_err();
+            let err = accept(&disk, 4200).unwrap_err();
             assert!(matches!(err, StorageError::Io { .. }));
-            let disk = disk.lose_power(seed);
-            let epochs = storage(&disk).epochs(Zxid(0)).unwrap();
-            assert!([41, 4200].contains(&epochs.accepted));
+            assert!([41, 4200].contains(&accepted(&disk.lose_power(seed))));
         }
     }
-    storage(&disk)
-        .write_epoch(EpochFile::Accepted, 4200)
-        .unwrap();
-    assert_eq!(
-        storage(&disk.lose_power(1))
-            .epochs(Zxid(0))
-            .unwrap()
-            .accepted,
-        4200
-    );
+    accept(&disk, 4200).unwrap();
+    assert_eq!(accepted(&disk.lose_power(1)), 4200);
 }
 
 #[test]
