@@ -3,23 +3,17 @@
 //! `--seed S --recipe R` replays one run, and shows the end of its trace if it fails; `--bypasses`
 //! goes without one guard after the other, and tells how many seeds it took to notice each.
 
+mod seeds;
+
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Parser;
-use indicatif::{ProgressBar, ProgressStyle};
-use mimalloc::MiMalloc;
-use quorate_simulation::Violation;
 use quorate_tests::recipe_simulation::run;
 use quorate_tests::recipe_simulation::scenarios::{Bypass, RECIPES, Recipe};
 
-/// Each simulated disk, packet and tree is allocated: this takes a third off the time of a seed.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+use crate::seeds::{Total, progress, show_end};
 
 /// Simulates the recipes under faults, and checks what they promise.
 #[derive(Debug, Parser)]
@@ -91,56 +85,24 @@ fn main() -> io::Result<ExitCode> {
     })
 }
 
-/// What came of many seeds.
-#[derive(Debug, Default)]
-struct Total {
-    transactions: usize,
-    seeds: u64,
-    failed: Option<(u64, Violation)>,
-}
-
-/// Runs seeds until all are done or one fails. `tick` is told of each.
-fn run_all(options: &Options, recipe: &Recipe, bypass: Bypass, tick: impl Fn() + Sync) -> Total {
-    let next = AtomicU64::new(options.from);
-    let stop = AtomicBool::new(false);
-    let total = Mutex::new(Total::default());
-    let work = || {
-        while !stop.load(Relaxed) {
-            let seed = next.fetch_add(1, Relaxed);
-            if seed >= options.from + options.seeds {
-                return;
-            }
-            let outcome = run(recipe, bypass, seed, false);
-            tick();
-            let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
-            total.seeds += 1;
-            total.transactions += outcome.transactions;
-            if let Some(violation) = outcome.violation {
-                stop.store(true, Relaxed);
-                let failed = total.failed.as_ref();
-                if failed.is_none_or(|(failed, _)| seed < *failed) {
-                    total.failed = Some((seed, violation));
-                }
-            }
-        }
+/// Runs seeds until all are done or one fails, and counts their transactions. `tick` is told of each.
+fn run_all(
+    options: &Options,
+    recipe: &Recipe,
+    bypass: Bypass,
+    tick: impl Fn() + Sync,
+) -> Total<usize> {
+    let run = |seed| {
+        let outcome = run(recipe, bypass, seed, false);
+        tick();
+        (outcome.transactions, outcome.violation)
     };
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(work);
-        }
-    });
-    total.into_inner().unwrap_or_default()
+    let seeds = options.from..options.from + options.seeds;
+    seeds::run_all(seeds, None, run, |sum, more| *sum += more)
 }
 
 fn many(options: &Options, recipe: &Recipe, bypass: Bypass) -> io::Result<bool> {
-    let bar = ProgressBar::new(options.seeds);
-    let style = "{msg:<16} [{wide_bar}] {pos} of {len} seeds, {per_sec}, {eta} left";
-    if let Ok(style) = ProgressStyle::with_template(style) {
-        bar.set_style(style);
-    }
-    bar.set_message(recipe.name);
-    bar.enable_steady_tick(Duration::from_millis(200));
+    let bar = progress(&format!("{:<16}", recipe.name), options.seeds);
     let begin = Instant::now();
     let total = run_all(options, recipe, bypass, || bar.inc(1));
     let seconds = begin.elapsed().as_secs_f64();
@@ -152,7 +114,7 @@ fn many(options: &Options, recipe: &Recipe, bypass: Bypass) -> io::Result<bool> 
         recipe.name,
         total.seeds,
         total.seeds as f64 / seconds * 60.0,
-        total.transactions,
+        total.counts,
     )?;
     match total.failed {
         None => Ok(true),
@@ -168,10 +130,7 @@ fn replay(options: &Options, recipe: &Recipe, bypass: Bypass, seed: u64) -> io::
     let outcome = run(recipe, bypass, seed, true);
     let mut out = io::stdout();
     if outcome.violation.is_some() || options.trace {
-        let begin = outcome.trace.len().saturating_sub(options.lines);
-        for line in &outcome.trace[begin..] {
-            writeln!(out, "{line}")?;
-        }
+        show_end(&outcome.trace, options.lines)?;
     }
     let (name, hash) = (recipe.name, outcome.hash);
     let Some(violation) = outcome.violation else {

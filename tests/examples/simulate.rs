@@ -3,22 +3,16 @@
 //! `--seed S` replays one seed, and shows the end of its trace if it fails; `--mutants` puts faults
 //! in on purpose, one after the other, and tells how many seeds it took to notice each.
 
+mod seeds;
+
 use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Parser;
-use indicatif::{ProgressBar, ProgressStyle};
-use mimalloc::MiMalloc;
-use quorate_simulation::Violation;
 use quorate_tests::simulation::{Counts, Mutant, Outcome, run, run_steady};
 
-/// Each simulated disk, packet and tree is allocated: this takes a third off the time of a seed.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+use crate::seeds::{Total, progress, show_end};
 
 /// Simulates ensembles under faults, and checks them.
 #[derive(Debug, Parser)]
@@ -87,58 +81,19 @@ fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -
     }
 }
 
-/// What came of many seeds.
-#[derive(Debug, Default)]
-struct Total {
-    counts: Counts,
-    seeds: u64,
-    failed: Option<(u64, Violation)>,
-}
-
 /// Runs seeds until all are done or one fails. `tick` is told of each.
-fn run_all(options: &Options, mutant: Option<Mutant>, tick: impl Fn() + Sync) -> Total {
-    let next = AtomicU64::new(options.from);
-    let stop = AtomicBool::new(false);
-    let total = Mutex::new(Total::default());
-    let available = thread::available_parallelism().map_or(1, usize::from);
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Relaxed);
-            if seed >= options.from + options.seeds || stop.load(Relaxed) {
-                return;
-            }
-            let outcome = run_one(options, seed, mutant, false);
-            tick();
-            let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
-            total.seeds += 1;
-            total.counts.add(&outcome.counts);
-            if let Some(violation) = outcome.violation {
-                stop.store(true, Relaxed);
-                if total
-                    .failed
-                    .as_ref()
-                    .is_none_or(|(failed, _)| seed < *failed)
-                {
-                    total.failed = Some((seed, violation));
-                }
-            }
-        }
+fn run_all(options: &Options, mutant: Option<Mutant>, tick: impl Fn() + Sync) -> Total<Counts> {
+    let run = |seed| {
+        let outcome = run_one(options, seed, mutant, false);
+        tick();
+        (outcome.counts, outcome.violation)
     };
-    thread::scope(|scope| {
-        for _ in 0..options.threads.unwrap_or(available) {
-            scope.spawn(work);
-        }
-    });
-    total.into_inner().unwrap_or_default()
+    let seeds = options.from..options.from + options.seeds;
+    seeds::run_all(seeds, options.threads, run, Counts::add)
 }
 
 fn many(options: &Options) -> io::Result<bool> {
-    let bar = ProgressBar::new(options.seeds);
-    let style = "{elapsed} [{wide_bar}] {pos} of {len} seeds, {per_sec}, {eta} left";
-    if let Ok(style) = ProgressStyle::with_template(style) {
-        bar.set_style(style);
-    }
-    bar.enable_steady_tick(Duration::from_millis(200));
+    let bar = progress("{elapsed}", options.seeds);
     let begin = Instant::now();
     let total = run_all(options, options.mutant, || bar.inc(1));
     let seconds = begin.elapsed().as_secs_f64();
@@ -178,10 +133,7 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     let outcome = run_one(options, seed, options.mutant, true);
     let mut out = io::stdout();
     if outcome.violation.is_some() || options.trace {
-        let begin = outcome.trace.len().saturating_sub(options.lines);
-        for line in &outcome.trace[begin..] {
-            writeln!(out, "{line}")?;
-        }
+        show_end(&outcome.trace, options.lines)?;
     }
     writeln!(
         out,
@@ -210,17 +162,12 @@ fn all_mutants(options: &Options) -> io::Result<bool> {
     writeln!(out, "{:<28} {:>7}  noticed as", "mutant", "seeds")?;
     for mutant in Mutant::all() {
         let total = run_all(options, Some(mutant), || {});
-        let name = mutant.name();
-        match total.failed {
-            Some((_, violation)) => {
-                let what: String = violation.to_string().chars().take(100).collect();
-                writeln!(out, "{name:<28} {:>7}  {what}", total.seeds)?;
-            }
-            None => {
-                all_noticed = false;
-                writeln!(out, "{name:<28} {:>7}  NOT NOTICED", total.seeds)?;
-            }
-        }
+        all_noticed &= total.failed.is_some();
+        let what = match total.failed {
+            Some((_, violation)) => violation.to_string(),
+            None => "NOT NOTICED".to_owned(),
+        };
+        writeln!(out, "{:<28} {:>7}  {what:.100}", mutant.name(), total.seeds)?;
     }
     Ok(all_noticed)
 }

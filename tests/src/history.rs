@@ -5,7 +5,6 @@
 //! writes, and each answer is held against it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt::Display;
 use std::time::Duration;
 
 /// A write, by the number that it leaves as data. 0 is what was there before all writes.
@@ -244,8 +243,13 @@ impl<'a> Checker<'a> {
         self.conversations.iter().flat_map(|c| &c.calls)
     }
 
-    fn wrong(&mut self, what: impl Display) {
-        self.wrong.push(what.to_string());
+    fn wrong(&mut self, what: String) {
+        self.wrong.push(what);
+    }
+
+    fn has_landed(&self, call: &Call) -> bool {
+        let id = call.asked.id();
+        id.is_some_and(|id| self.seen.contains_key(&id))
     }
 
     /// Takes note that a write left its trace at a zxid, seen at a time.
@@ -310,11 +314,8 @@ impl<'a> Checker<'a> {
                 ));
             }
         }
-        let order: Vec<_> = by_name.into_iter().collect();
-        for pair in order.windows(2) {
-            let [(left, (_, earlier)), (right, (_, later))] = pair else {
-                continue;
-            };
+        let pairs = by_name.iter().zip(by_name.iter().skip(1));
+        for ((left, (_, earlier)), (right, (_, later))) in pairs {
             if earlier >= later {
                 self.wrong(format!("{left} at {earlier:#x} and {right} at {later:#x}"));
             }
@@ -429,11 +430,7 @@ impl<'a> Checker<'a> {
             }
         }
         for (name, takes) in &takes {
-            let landed = |call: &&&Call| {
-                let id = call.asked.id();
-                id.is_some_and(|id| self.seen.contains_key(&id))
-            };
-            let landed: Vec<&&Call> = takes.iter().filter(landed).collect();
+            let landed: Vec<_> = takes.iter().filter(|call| self.has_landed(call)).collect();
             if landed.len() > 1 {
                 self.wrong(format!("{name} was taken twice: {landed:?}"));
             } else if !landed.is_empty() && self.remains.queue.contains_key(*name) {
@@ -549,10 +546,6 @@ impl<'a> Checker<'a> {
     fn summary(&self) -> Summary {
         let writes = || self.calls().filter(|call| call.asked.is_write());
         let unknown = || writes().filter(|call| call.answer == Answer::Unknown);
-        let landed = |call: &&Call| {
-            let id = call.asked.id();
-            id.is_some_and(|id| self.seen.contains_key(&id))
-        };
         let mut times: Vec<Duration> = writes()
             .filter(|call| call.is_acknowledged())
             .map(|call| call.answered)
@@ -562,7 +555,7 @@ impl<'a> Checker<'a> {
         Summary {
             acknowledged: times.len(),
             unknown: unknown().count(),
-            landed: unknown().filter(landed).count(),
+            landed: unknown().filter(|call| self.has_landed(call)).count(),
             reads: self
                 .calls()
                 .filter(|call| matches!(call.answer, Answer::Held(_) | Answer::Found(_)))
@@ -602,19 +595,14 @@ mod tests {
                 let answer = Answer::Set(vec![version], zxid);
                 call(Asked::Set(id, 0, None), answer, at, at + 5)
             };
-            let both = call(
-                Asked::SetBoth(4, [0, 1]),
-                Answer::Set(vec![3, 1], 13),
-                30,
-                35,
-            );
+            let (both, take) = (Asked::SetBoth(4, [0, 1]), Asked::Take(8, "q1".into(), 0));
             let first = Conversation {
                 session: 1,
                 end: None,
                 calls: vec![
                     set(1, 1, 10, 0),
                     call(Asked::Get(0), Answer::Held(held(1, 1, 10)), 6, 9),
-                    both,
+                    call(both, Answer::Set(vec![3, 1], 13), 30, 35),
                     call(Asked::SyncGet(0), Answer::Held(held(4, 3, 13)), 40, 45),
                     call(Asked::Set(5, 1, None), Answer::Unknown, 50, 60),
                     call(Asked::Mark(6), Answer::Created("m".into(), 15), 61, 62),
@@ -628,12 +616,7 @@ mod tests {
                     set(2, 2, 11, 10),
                     call(Asked::Push(3), Answer::Created("q1".into(), 12), 20, 25),
                     call(Asked::Push(7), Answer::Created("q2".into(), 16), 65, 66),
-                    call(
-                        Asked::Take(8, "q1".into(), 0),
-                        Answer::Set(vec![4], 17),
-                        67,
-                        68,
-                    ),
+                    call(take, Answer::Set(vec![4], 17), 67, 68),
                     call(Asked::Set(9, 0, Some(3)), Answer::Refused, 69, 70),
                     call(Asked::Mark(10), Answer::Created("n".into(), 18), 71, 72),
                 ],
@@ -666,7 +649,7 @@ mod tests {
 
     /// Changes the story in one place and demands that just this is found out.
     #[track_caller]
-    fn wrong(change: impl FnOnce(&mut Story), expected: &str) {
+    fn wrong<T>(expected: &str, change: impl FnOnce(&mut Story) -> T) {
         let mut story = Story::new();
         change(&mut story);
         let errors = story.check().unwrap_err();
@@ -676,95 +659,73 @@ mod tests {
 
     #[test]
     fn what_is_lost() {
-        wrong(|s| s.remains.registers[0] = held(4, 3, 13), "is lost");
-        wrong(|s| s.remains.queue.clear(), "is lost");
-        wrong(|s| s.remains.marks.clear(), "is gone");
+        wrong("is lost", |s| s.remains.registers[0] = held(4, 3, 13));
+        wrong("is lost", |s| s.remains.queue.clear());
+        wrong("is gone", |s| s.remains.marks.clear());
     }
 
     #[test]
     fn what_landed_twice_or_never_should_have() {
-        wrong(|s| s.remains.registers[1] = held(5, 3, 14), "of nobody");
-        wrong(|s| s.first.calls[4].answer = Answer::Refused, "was refused");
-        wrong(|s| s.remains.registers[1].id = 99, "never asked for");
-        wrong(
-            |s| {
-                s.remains.queue.insert("q3".into(), (7, 20));
-            },
-            "landed at",
-        );
-        wrong(
-            |s| {
-                s.remains.queue.insert("q1".into(), (3, 12));
-            },
-            "was taken and is there",
-        );
+        wrong("of nobody", |s| s.remains.registers[1] = held(5, 3, 14));
+        wrong("was refused", |s| s.first.calls[4].answer = Answer::Refused);
+        wrong("never asked for", |s| s.remains.registers[1].id = 99);
+        wrong("landed at", |s| {
+            s.remains.queue.insert("q3".into(), (7, 20))
+        });
+        wrong("was taken and is there", |s| {
+            s.remains.queue.insert("q1".into(), (3, 12))
+        });
     }
 
     #[test]
     fn order() {
-        wrong(
-            |s| s.second.calls[0].answer = Answer::Set(vec![2], 9),
-            "register 0",
-        );
-        wrong(
-            |s| s.second.calls[1].answer = Answer::Created("q1".into(), 7),
-            "was asked behind",
-        );
-        wrong(
-            |s| s.second.calls[1].answer = Answer::Created("q9".into(), 12),
-            "q2 at",
-        );
-        wrong(
-            |s| s.second.calls[1].answer = Answer::Created("q1".into(), 10),
-            "one zxid",
-        );
+        wrong("register 0", |s| {
+            s.second.calls[0].answer = Answer::Set(vec![2], 9);
+        });
+        wrong("was asked behind", |s| {
+            s.second.calls[1].answer = Answer::Created("q1".into(), 7);
+        });
+        wrong("q2 at", |s| {
+            s.second.calls[1].answer = Answer::Created("q9".into(), 12);
+        });
+        wrong("one zxid", |s| {
+            s.second.calls[1].answer = Answer::Created("q1".into(), 10);
+        });
     }
 
     #[test]
     fn transactions_and_conditions() {
-        wrong(
-            |s| {
-                s.first.calls[2].answer = Answer::Unknown;
-                s.remains.registers[1] = held(5, 1, 14);
-            },
-            "is not in register 1",
-        );
-        wrong(
-            |s| {
-                s.second.calls[4].asked = Asked::Set(9, 1, Some(0));
-                s.second.calls[4].answer = Answer::Set(vec![2], 14);
-            },
-            "met another version",
-        );
+        wrong("is not in register 1", |s| {
+            s.first.calls[2].answer = Answer::Unknown;
+            s.remains.registers[1] = held(5, 1, 14);
+        });
+        wrong("met another version", |s| {
+            s.second.calls[4].asked = Asked::Set(9, 1, Some(0));
+            s.second.calls[4].answer = Answer::Set(vec![2], 14);
+        });
     }
 
     #[test]
     fn what_a_session_sees() {
         let stale = Answer::Held(held(1, 1, 10));
-        wrong(
-            |s| {
-                s.first.calls[3].asked = Asked::Get(0);
-                s.first.calls[3].answer = stale.clone();
-            },
-            "was seen and",
-        );
+        wrong("was seen and", |s| {
+            s.first.calls[3].asked = Asked::Get(0);
+            s.first.calls[3].answer = stale.clone();
+        });
         // Another session may see the past, but not behind a sync.
         let late = |asked| call(asked, stale.clone(), 40, 45);
         let mut story = Story::new();
         story.second.calls.insert(0, late(Asked::Get(0)));
         assert!(story.check().is_ok());
-        wrong(
-            |s| s.second.calls.insert(0, late(Asked::SyncGet(0))),
-            "does not show",
-        );
-        wrong(
-            |s| s.first.calls[6].answer = Answer::Found(false),
-            "what the session did",
-        );
-        wrong(
-            |s| s.first.calls[0].invoked = Duration::from_millis(10),
-            "before it was asked",
-        );
+        wrong("does not show", |s| {
+            s.second.calls.insert(0, late(Asked::SyncGet(0)));
+        });
+        wrong("what the session did", |s| {
+            s.first.calls[6].answer = Answer::Found(false);
+        });
+        wrong("before it was asked", |s| {
+            s.first.calls[0].invoked = Duration::from_millis(10);
+        });
     }
 
     #[test]
@@ -774,15 +735,7 @@ mod tests {
         assert!(story.check().is_ok(), "it has expired");
         story.remains.marks.insert(10, 2);
         assert!(story.check().is_ok(), "it will expire");
-        wrong(
-            |s| {
-                s.remains.marks.insert(10, 2);
-            },
-            "is there",
-        );
-        wrong(
-            |s| s.remains.marks.insert(6, 2).map_or((), drop),
-            "belongs to",
-        );
+        wrong("is there", |s| s.remains.marks.insert(10, 2));
+        wrong("belongs to", |s| s.remains.marks.insert(6, 2));
     }
 }

@@ -2,17 +2,16 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quorate_client::{Client, CreateMode, Error, ErrorCode, Outcome, Stat, TransactionResult};
+use tokio::runtime::Builder;
 
 use quorate_testkit::{PATIENCE, eventually};
 
@@ -86,16 +85,11 @@ impl Load {
             last_id: AtomicU64::new(0),
             acknowledged: AtomicUsize::new(0),
         });
-        let runner = {
-            let shared = Arc::clone(&shared);
-            thread::spawn(move || {
-                tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()
-                    .unwrap()
-                    .block_on(run(shared, sessions, strict))
-            })
-        };
+        let running = run(Arc::clone(&shared), sessions, strict);
+        let runner = thread::spawn(move || {
+            let runtime = Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(running)
+        });
         let load = Load { shared, runner };
         load.progress(1);
         load
@@ -118,22 +112,20 @@ impl Load {
     /// Lets all sessions come to an end, and checks all that they were answered.
     pub fn finish(self) -> Summary {
         self.shared.over.store(true, Ordering::Relaxed);
-        match self.runner.join().expect("the load fails") {
-            Ok(summary) => {
-                eprintln!("{summary:?}");
-                summary
-            }
-            Err(wrong) => {
-                let shown = wrong.iter().take(20).map(String::as_str);
-                let shown: Vec<&str> = shown.collect();
-                panic!(
-                    "no ensemble may answer so, {} faults:\n{}",
-                    wrong.len(),
-                    shown.join("\n")
-                );
-            }
-        }
+        let checked = self.runner.join().expect("the load fails");
+        let summary = checked.unwrap_or_else(|wrong| {
+            let (faults, shown) = (wrong.len(), wrong[..wrong.len().min(20)].join("\n"));
+            panic!("no ensemble may answer so, {faults} faults:\n{shown}")
+        });
+        eprintln!("{summary:?}");
+        summary
     }
+}
+
+/// Names these servers as clients want them named.
+pub fn connect_string(servers: &[SocketAddr]) -> String {
+    let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+    servers.join(",")
 }
 
 impl Shared {
@@ -160,15 +152,14 @@ impl Shared {
 
     /// A new session, on the server of this number if that can be reached.
     async fn connect(&self, number: usize) -> Result<Client, Error> {
-        let servers = self.servers.len();
-        let addresses = (0..servers).map(|i| self.servers[(number + i) % servers].to_string());
-        let addresses: Vec<String> = addresses.collect();
+        let mut servers = self.servers.clone();
+        servers.rotate_left(number % self.servers.len());
         Client::builder()
             .session_timeout(SESSION)
             .connect_timeout(PATIENCE)
             .shuffle(false)
             .renew_session(false)
-            .connect(&addresses.join(","))
+            .connect(&connect_string(&servers))
             .await
     }
 }
@@ -178,10 +169,9 @@ async fn run(shared: Arc<Shared>, sessions: usize, strict: bool) -> Result<Summa
     prepare(&shared, &founder).await;
     founder.close().await.unwrap();
     let tasks = (0..sessions).map(|number| tokio::spawn(work(Arc::clone(&shared), number)));
-    let all = join_all(tasks);
     let mut conversations = Vec::new();
     let mut clients = Vec::new();
-    for (number, end) in all.await.into_iter().enumerate() {
+    for (number, end) in join_all(tasks).await.into_iter().enumerate() {
         let (client, mut said) = end.unwrap();
         if number % 2 == 0 {
             let end = close(client).await;
@@ -293,7 +283,7 @@ struct Session {
     marks: VecDeque<WriteId>,
 }
 
-type Answering = Pin<Box<dyn Future<Output = Result<Answer, Error>> + Send>>;
+type Answering = BoxFuture<'static, Result<Answer, Error>>;
 
 impl Session {
     fn new(shared: Arc<Shared>, client: Client) -> Self {

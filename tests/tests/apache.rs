@@ -1,11 +1,10 @@
 //! The harness itself: Debian's Apache ZooKeeper as a process.
 #![cfg(feature = "peers")]
 
-use quorate_proto::jute::Decode;
-use quorate_proto::{ErrorCode, GetDataResponse, OpCode};
+use quorate_proto::ErrorCode;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::process::{ServerProcess, Settings};
-use quorate_testkit::raw::{RawClient, read};
+use quorate_testkit::raw::RawClient;
 
 #[test]
 fn what_was_acknowledged_survives_a_kill_and_a_stop() {
@@ -18,8 +17,5 @@ fn what_was_acknowledged_survives_a_kill_and_a_stop() {
     server.stop();
     server.restart();
     let mut client = RawClient::connect(server.address(), 10_000);
-    let (header, body) = client.call(OpCode::GetData, &read("/a"));
-    assert_eq!(header.err, ErrorCode::OK);
-    let answer = GetDataResponse::from_slice(&body).unwrap();
-    assert_eq!(answer.data, Some(&b"kept"[..]));
+    assert_eq!(client.get("/a"), (ErrorCode::OK, b"kept".into()));
 }

@@ -8,13 +8,14 @@
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    Acl, CreateRequest, CreateTtlRequest, MultiOp, MultiRequest, OpCode, PathRecord, Perms,
-    SetDataRequest, SetWatches2, VersionRequest, WatchedRequest,
+    Acl, CreateRequest, MultiOp, MultiRequest, OpCode, PathRecord, Perms, SetDataRequest,
+    SetWatches2, VersionRequest,
 };
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
+use quorate_testkit::raw::{mortal, read, znode};
 use quorate_tests::differential::observe::Side;
-use quorate_tests::differential::program::{Ask, Password, Request, Step};
+use quorate_tests::differential::program::{Ask, Request, Step};
 
 /// One connection to a server of ours.
 struct Script {
@@ -32,13 +33,7 @@ impl Script {
         script.run(&Step::Connect {
             slot: 0,
             session: 1,
-            ask: Ask {
-                reattach: false,
-                password: Password::Right,
-                timeout: 30_000,
-                last_zxid_seen: 0,
-                read_only: Some(false),
-            },
+            ask: Ask::new(30_000, false),
         });
         script
     }
@@ -52,52 +47,20 @@ impl Script {
     /// Sends a request and answers what comes back, the events in front of the reply.
     fn ask(&mut self, op: OpCode, body: &impl Encode) -> Vec<String> {
         self.xid += 1;
-        let request = Request {
-            xid: self.xid,
-            op: op.number(),
-            body: body.to_vec(),
-        };
-        self.run(&Step::Batch {
-            slot: 0,
-            requests: vec![request],
-        })
+        let requests = vec![Request::new(self.xid, op, body)];
+        self.run(&Step::Batch { slot: 0, requests })
     }
 
     fn create(&mut self, path: &str, acl: Acl<'_>) -> Vec<String> {
         let request = CreateRequest {
             acl: Some(vec![acl]),
-            ..create(path, 0)
+            ..znode(path, b"x", 0)
         };
         self.ask(OpCode::Create, &request)
     }
 
     fn multi(&mut self, ops: Vec<MultiOp<'_>>) -> Vec<String> {
         self.ask(OpCode::Multi, &MultiRequest { ops })
-    }
-}
-
-fn create(path: &str, flags: i32) -> CreateRequest<'_> {
-    CreateRequest {
-        path,
-        data: Some(b"x"),
-        acl: Some(vec![Acl::world(Perms::ALL)]),
-        flags,
-    }
-}
-
-fn create_ttl(path: &str, flags: i32, ttl: i64) -> CreateTtlRequest<'_> {
-    let CreateRequest {
-        path,
-        data,
-        acl,
-        flags,
-    } = create(path, flags);
-    CreateTtlRequest {
-        path,
-        data,
-        acl,
-        flags,
-        ttl,
     }
 }
 
@@ -134,10 +97,9 @@ fn usage_is_counted_when_its_node_is_created_and_answered_as_it_was_sent() {
         script.create(path, Acl::world(Perms::ALL));
     }
     let path = "/zookeeper/quota/a/zookeeper_stats";
-    let created = script.ask(OpCode::Create2, &create(path, 0));
+    let created = script.ask(OpCode::Create2, &znode(path, b"x", 0));
     assert!(created[0].contains("len=1"), "{created:?}");
-    let read = WatchedRequest { path, watch: false };
-    let read = script.ask(OpCode::GetData, &read);
+    let read = script.ask(OpCode::GetData, &read(path));
     assert!(read[0].contains(r#"OK "count=0,bytes=0" "#), "{read:?}");
 }
 
@@ -155,10 +117,10 @@ fn inside_a_multi_the_flags_decide_what_is_created() {
     let mut script = Script::new(Settings::default().with("extendedTypesEnabled", true));
     assert_eq!(
         script.multi(vec![
-            MultiOp::Create(create("/container", 4)),
-            MultiOp::CreateTtl(create_ttl("/too", 4, 0)),
-            MultiOp::CreateTtl(create_ttl("/plain", 0, -1)),
-            MultiOp::CreateTtl(create_ttl("/ttl", 5, 1)),
+            MultiOp::Create(znode("/container", b"x", 4)),
+            MultiOp::CreateTtl(mortal("/too", b"x", 4, 0)),
+            MultiOp::CreateTtl(mortal("/plain", b"x", 0, -1)),
+            MultiOp::CreateTtl(mortal("/ttl", b"x", 5, 1)),
         ]),
         [concat!(
             "[0] reply to Multi: xid 1, zxid 0x2, OK { ",
@@ -170,10 +132,10 @@ fn inside_a_multi_the_flags_decide_what_is_created() {
     );
     // A time to live cannot come without the opcode for it: that multi does not decode.
     assert_eq!(
-        script.multi(vec![MultiOp::Create2(create("/b", 5))]),
+        script.multi(vec![MultiOp::Create2(znode("/b", b"x", 5))]),
         ["[0] reply to Multi: xid 2, zxid 0x3, MARSHALLING_ERROR "]
     );
-    let unknown = MultiOp::CreateTtl(create_ttl("/b", 7, 1));
+    let unknown = MultiOp::CreateTtl(mortal("/b", b"x", 7, 1));
     assert_eq!(
         script.multi(vec![unknown]),
         ["[0] reply to Multi: xid 3, zxid 0x4, OK { Error BAD_ARGUMENTS; }"]
@@ -192,13 +154,13 @@ fn outside_of_a_multi_opcode_and_flags_must_agree_about_the_time_to_live() {
         (5, -1),
         (6, i64::MAX),
     ] {
-        let answer = script.ask(OpCode::CreateTtl, &create_ttl("/a", flags, ttl));
+        let answer = script.ask(OpCode::CreateTtl, &mortal("/a", b"x", flags, ttl));
         assert!(
             answer[0].contains("BAD_ARGUMENTS"),
             "{flags} {ttl}: {answer:?}"
         );
     }
-    let answer = script.ask(OpCode::Create, &create("/a", 5));
+    let answer = script.ask(OpCode::Create, &znode("/a", b"x", 5));
     assert!(answer[0].contains("BAD_ARGUMENTS"), "{answer:?}");
 }
 

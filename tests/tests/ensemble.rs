@@ -17,6 +17,15 @@ use quorate_testkit::{PATIENCE, soon, until};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+/// Three servers that have settled, their leader, and the two others.
+async fn three() -> (Ensemble, ServerId, [ServerId; 2]) {
+    let ensemble = Ensemble::start(3).await.unwrap();
+    let leader = ensemble.settled().await.unwrap();
+    let mut followers = ensemble.ids();
+    followers.retain(|id| *id != leader);
+    (ensemble, leader, [followers[0], followers[1]])
+}
+
 async fn client(ensemble: &Ensemble) -> Client {
     Client::connect(&ensemble.connect_string()).await.unwrap()
 }
@@ -52,8 +61,7 @@ async fn children(ensemble: &Ensemble, id: ServerId, path: &str) -> BTreeSet<Str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_one_server_takes_every_server_shows() {
-    let ensemble = Ensemble::start(3).await.unwrap();
-    ensemble.settled().await.unwrap();
+    let (ensemble, ..) = three().await;
     for id in ensemble.ids() {
         let client = client_of(&ensemble, id).await;
         client
@@ -151,14 +159,11 @@ async fn nothing_acknowledged_is_lost_when_leaders_die() {
     let setup = client(&ensemble).await;
     setup.create("/log", "", Persistent).await.unwrap();
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    let writers: Vec<_> = {
-        let mut writers = Vec::new();
-        for _ in 0..4 {
-            let client = client(&ensemble).await;
-            writers.push(tokio::spawn(write_until(client, stopped.clone())));
-        }
-        writers
-    };
+    let mut writers = Vec::new();
+    for _ in 0..4 {
+        let client = client(&ensemble).await;
+        writers.push(tokio::spawn(write_until(client, stopped.clone())));
+    }
     for _ in 0..3 {
         let leader = ensemble.leader().await.unwrap();
         ensemble.kill(leader).await;
@@ -194,11 +199,9 @@ async fn nothing_acknowledged_is_lost_when_leaders_die() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_off_commits_nothing_more() {
-    let ensemble = Ensemble::start(3).await.unwrap();
-    let old = ensemble.settled().await.unwrap();
+    let (ensemble, old, rest) = three().await;
     let client = client_of(&ensemble, old).await;
     client.create("/before", "", Persistent).await.unwrap();
-    let rest: Vec<ServerId> = ensemble.ids().into_iter().filter(|id| *id != old).collect();
     ensemble.partition(&[&rest]);
     let lost = client.create("/lost", "", Persistent);
     another_leads(&ensemble, old).await;
@@ -219,13 +222,11 @@ async fn a_leader_cut_off_commits_nothing_more() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_hears_of_nobody_answers_no_sync() {
     for both_ways in [true, false] {
-        let ensemble = Ensemble::start(3).await.unwrap();
-        let old = ensemble.settled().await.unwrap();
+        let (ensemble, old, rest) = three().await;
         let client = client_of(&ensemble, old).await;
         let fresh = client.linearizable();
         client.create("/n", "before", Persistent).await.unwrap();
         assert_eq!(&*fresh.get_data("/n").await.unwrap().0, b"before");
-        let rest: Vec<ServerId> = ensemble.ids().into_iter().filter(|id| *id != old).collect();
         if both_ways {
             ensemble.partition(&[&rest]);
         } else {
@@ -252,9 +253,7 @@ async fn a_leader_that_hears_of_nobody_answers_no_sync() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_keep_their_clients_when_the_leader_dies() {
-    let mut ensemble = Ensemble::start(3).await.unwrap();
-    let leader = ensemble.settled().await.unwrap();
-    let follower = ensemble.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (mut ensemble, leader, [follower, _]) = three().await;
     let client = client_of(&ensemble, follower).await;
     client.create("/mine", "", Ephemeral).await.unwrap();
     let mut states = client.watch_state();
@@ -277,19 +276,15 @@ async fn followers_keep_their_clients_when_the_leader_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_steps_down() {
-    let ensemble = Ensemble::start(3).await.unwrap();
-    let old = ensemble.settled().await.unwrap();
-    let follower = ensemble.ids().into_iter().find(|id| *id != old).unwrap();
+    let (ensemble, old, [follower, _]) = three().await;
     let client = client_of(&ensemble, follower).await;
     ensemble.hang_disk(old, true);
     // It has to write something to find out.
     let write = client.create("/while-it-hangs", "", Persistent);
     another_leads(&ensemble, old).await;
     if let Err(error) = soon("write", write).await {
-        assert!(
-            matches!(error, Error::ConnectionLoss { .. }) || error.is_transient(),
-            "{error}"
-        );
+        let is_lost = matches!(error, Error::ConnectionLoss { .. });
+        assert!(is_lost || error.is_transient(), "{error}");
     }
     ensemble.hang_disk(old, false);
     ensemble.settled().await.unwrap();
@@ -298,9 +293,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_lost_its_disk_gets_everything_again() {
-    let mut ensemble = Ensemble::start(3).await.unwrap();
-    let leader = ensemble.settled().await.unwrap();
-    let away = ensemble.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (mut ensemble, leader, [away, _]) = three().await;
     let client = client_of(&ensemble, leader).await;
     client.create("/log", "", Persistent).await.unwrap();
     ensemble.kill(away).await;
@@ -352,9 +345,7 @@ async fn a_rolling_restart_costs_no_client_an_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_stops_answers_what_it_is_asked_meanwhile() {
-    let mut ensemble = Ensemble::start(3).await.unwrap();
-    let leader = ensemble.settled().await.unwrap();
-    let id = ensemble.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (mut ensemble, _, [id, _]) = three().await;
     let address = ensemble.client_addr(id).unwrap();
     let client = client_of(&ensemble, id).await;
     for each in ensemble.ids() {
@@ -394,8 +385,7 @@ async fn an_ensemble_of_one_server_stops_at_once() {
 async fn a_session_with_many_ephemerals_ends() {
     // Their paths are longer than what one server takes of another at once.
     const MANY: usize = 700;
-    let ensemble = Ensemble::start(3).await.unwrap();
-    let leader = ensemble.settled().await.unwrap();
+    let (ensemble, leader, _) = three().await;
     let owner = client(&ensemble).await;
     let name = "e".repeat(3500);
     let creating = (0..MANY).map(|n| {

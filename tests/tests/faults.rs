@@ -66,7 +66,7 @@ fn settings() -> Settings {
 ///    once there are any.
 ///
 /// So the number of steps done tells the whole state, and the state tells that number.
-#[derive(Debug, Clone)]
+#[derive(Debug, Default)]
 struct Writer {
     name: usize,
     /// Steps that the server acknowledged.
@@ -101,14 +101,13 @@ impl Register {
     /// Set by the steps `kind`, `kind + 4`, … below `steps`.
     fn after(steps: i64, kind: i64) -> Self {
         let times = (steps - kind + 3).div_euclid(4).max(0);
-        Register {
-            value: if times == 0 {
-                -1
-            } else {
-                kind + 4 * (times - 1)
-            },
-            version: i32::try_from(times).unwrap(),
-        }
+        let value = if times == 0 {
+            -1
+        } else {
+            kind + 4 * (times - 1)
+        };
+        let version = i32::try_from(times).unwrap();
+        Register { value, version }
     }
 }
 
@@ -148,10 +147,7 @@ impl Writer {
     fn new(name: usize) -> Self {
         Writer {
             name,
-            acknowledged: 0,
-            sent: 0,
-            zxid: 0,
-            session: None,
+            ..Writer::default()
         }
     }
 
@@ -261,24 +257,12 @@ impl Writer {
 
     /// Reads what is there.
     fn read(&self, client: &mut RawClient) -> State {
-        let mut register = |what: &str| {
-            let (value, stat) = get(client, &self.path(what));
-            (
-                Register {
-                    value,
-                    version: stat.version,
-                },
-                stat.mzxid,
-            )
-        };
-        let (left, left_zxid) = register("left");
-        let (right, right_zxid) = register("right");
-        let (last, _) = register("last");
-        let (turn, _) = register("turn");
-        assert!(
-            left.version == 0 || left_zxid == right_zxid,
-            "one transaction has one zxid"
-        );
+        let registers = REGISTERS.map(|register| get(client, &self.path(register)));
+        let [(_, left), (_, right), ..] = registers;
+        let is_one = left.version == 0 || left.mzxid == right.mzxid;
+        assert!(is_one, "one transaction has one zxid");
+        let [left, right, last, turn] =
+            registers.map(|(value, Stat { version, .. })| Register { value, version });
         let parent = self.path("children");
         let (header, body) = client.call(OpCode::GetChildren2, &read(&parent));
         assert_eq!(header.err, ErrorCode::OK);
@@ -330,12 +314,8 @@ fn get(client: &mut RawClient, path: &str) -> (i64, Stat) {
 /// The session that holds an ephemeral znode; `None` if the znode is gone.
 fn owner(client: &mut RawClient, path: &str) -> Option<i64> {
     let (header, body) = client.call(OpCode::Exists, &read(path));
-    (header.err == ErrorCode::OK).then(|| {
-        StatResponse::from_slice(&body)
-            .unwrap()
-            .stat
-            .ephemeral_owner
-    })
+    let answer = (header.err == ErrorCode::OK).then(|| StatResponse::from_slice(&body))?;
+    Some(answer.unwrap().stat.ephemeral_owner)
 }
 
 fn prepare(address: SocketAddr) -> Vec<Writer> {
@@ -365,12 +345,8 @@ fn under_load(address: SocketAddr, writers: &mut [Writer], end: impl FnOnce()) {
 #[test]
 fn the_state_tells_the_steps() {
     for steps in 0..200 {
-        assert_eq!(
-            State::after(steps).steps(),
-            steps,
-            "{:?}",
-            State::after(steps)
-        );
+        let state = State::after(steps);
+        assert_eq!(state.steps(), steps, "{state:?}");
     }
 }
 
@@ -455,15 +431,16 @@ fn create_large(client: &mut RawClient, n: i32) -> Message {
 /// A hundred of these are more than the small disk holds.
 static LARGE: [u8; 100_000] = [1; 100_000];
 
-/// Checks that the large znodes below `count` are there.
-fn check_large(client: &mut RawClient, count: i32) {
+/// Starts the server again, and checks that the large znodes below `count` are there.
+fn check_large(server: &mut ServerProcess, count: i32) -> RawClient {
+    server.restart();
+    let mut client = RawClient::connect(server.address(), SESSION);
     for n in 0..count {
-        let path = format!("/{n}");
-        let (header, body) = client.call(OpCode::GetData, &read(&path));
-        assert_eq!(header.err, ErrorCode::OK, "{path} was acknowledged");
-        let answer = GetDataResponse::from_slice(&body).unwrap();
-        assert_eq!(answer.data, Some(&LARGE[..]));
+        let (code, data) = client.get(&format!("/{n}"));
+        assert_eq!(code, ErrorCode::OK, "/{n} was acknowledged");
+        assert_eq!(data, LARGE);
     }
+    client
 }
 
 /// Creates large znodes until the server stops, as it has to: it says why and where, and does not go
@@ -499,9 +476,7 @@ fn out_of_space_for_the_log() {
     let mut server = ServerProcess::start(Quorate::from_env(), settings);
     let acknowledged = fill(&mut server, home.path());
     disk.grow("64m");
-    server.restart();
-    let mut client = RawClient::connect(server.address(), SESSION);
-    check_large(&mut client, acknowledged);
+    let mut client = check_large(&mut server, acknowledged);
     assert_eq!(client.create("/after", b"", 0), ErrorCode::OK);
     server.kill();
 }
@@ -521,9 +496,7 @@ fn out_of_space_for_snapshots() {
     server.restart();
     let acknowledged = fill(&mut server, &data_dir);
     disk.grow("256m");
-    server.restart();
-    let mut client = RawClient::connect(server.address(), SESSION);
-    check_large(&mut client, acknowledged);
+    let mut client = check_large(&mut server, acknowledged);
     // There are snapshots again, and nothing is left of the one that failed.
     let count = |prefix: &str| {
         let names = fs::read_dir(data_dir.join("version-2")).unwrap();

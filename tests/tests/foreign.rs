@@ -159,20 +159,11 @@ fn run(server: &mut Peer, command: &mut Command, input: &str) -> Told {
         child.kill().unwrap();
     }
     let status = child.wait().unwrap();
-    let mut errors = String::new();
-    let mut file = File::open(&errors_path).unwrap();
-    file.read_to_string(&mut errors).unwrap();
-    assert!(
-        ended && status.success(),
-        "{command:?} against {}: {}\n{}\n{errors}",
-        server.process.name(),
-        if ended {
-            status.to_string()
-        } else {
-            format!("not done in {PATIENCE:?}")
-        },
-        transcript.join("\n"),
-    );
+    let errors = std::fs::read_to_string(&errors_path).unwrap();
+    let (name, told) = (server.process.name(), transcript.join("\n"));
+    let told = format!("{command:?} against {name}:\n{told}\n{errors}");
+    assert!(ended, "not done in {PATIENCE:?}: {told}");
+    assert!(status.success(), "{status}: {told}");
     Told {
         transcript,
         errors: errors.lines().map(str::to_owned).collect(),
@@ -228,11 +219,8 @@ fn masked(line: &str) -> String {
         return format!("{key} = {}", if never { "never" } else { "then" });
     }
     if let Some(("ephemeralOwner", owner)) = line.split_once(" = ") {
-        let nobody = owner == "0x0";
-        return format!(
-            "ephemeralOwner = {}",
-            if nobody { "nobody" } else { "somebody" }
-        );
+        let owner = if owner == "0x0" { "nobody" } else { "somebody" };
+        return format!("ephemeralOwner = {owner}");
     }
     // Servers list paths in any order.
     if let Some(list) = line

@@ -1,5 +1,5 @@
 //! Our recipes and those of Curator and kazoo on one path, on Apache ZooKeeper's server as well as on
-//! ours. The lock is in `foreign_lock`.
+//! ours. Their locks and ours exclude each other, and share one queue.
 #![cfg(feature = "peers")]
 #![allow(
     clippy::unwrap_used,
@@ -11,48 +11,53 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_recipes::{
-    Barrier, Client, Counter, DoubleBarrier, Election, Encoding, Group, Instance, Layout, Lease,
-    Lock, NameService, PriorityQueue, Queue, RwLock, Semaphore,
+    Barrier, Client, Counter, DoubleBarrier, Election, Encoding, Error, Group, Guard, Instance,
+    Layout, Lease, Lock, NameService, PriorityQueue, Queue, RwLock, Semaphore,
 };
-use quorate_testkit::{beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, until};
 use quorate_tests::foreign::{self, Curator, Foreigner};
+use tokio::task::JoinHandle;
 
 const PATH: &str = "/shared";
+const LOCK: &str = "/locks/shared";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kazoo() {
-    share_recipes(Layout::Kazoo, || foreign::python("kazoo_recipes.py")).await;
+async fn kazoo_shares_the_lock() {
+    let program = || foreign::python("kazoo_lock.py");
+    on_both_servers(Layout::Kazoo, program, LOCK, Test::the_lock).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn curator() {
-    let program = Curator::compile("CuratorRecipes");
-    share_recipes(Layout::Curator, || program.command()).await;
+async fn curator_shares_the_lock() {
+    let curator = Curator::compile("CuratorLock");
+    on_both_servers(Layout::Curator, || curator.command(), LOCK, Test::the_lock).await;
 }
 
-async fn share_recipes(layout: Layout, program: impl Fn() -> Command) {
-    foreign::on_both_servers(program, PATH, async |client, foreigner| {
-        let mut test = Test {
+#[tokio::test(flavor = "multi_thread")]
+async fn kazoo_shares_the_other_recipes() {
+    let program = || foreign::python("kazoo_recipes.py");
+    on_both_servers(Layout::Kazoo, program, PATH, Test::recipes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn curator_shares_the_other_recipes() {
+    let curator = Curator::compile("CuratorRecipes");
+    on_both_servers(Layout::Curator, || curator.command(), PATH, Test::recipes).await;
+}
+
+async fn on_both_servers(
+    layout: Layout,
+    program: impl Fn() -> Command,
+    path: &str,
+    steps: impl AsyncFn(Test),
+) {
+    foreign::on_both_servers(program, path, async |client, foreigner| {
+        let test = Test {
             client,
             foreigner,
             layout,
         };
-        test.readers_and_writers().await;
-        test.permits().await;
-        test.leaders().await;
-        test.barrier().await;
-        test.double_barrier().await;
-        test.members().await;
-        test.counters().await;
-        test.queues().await;
-        test.again_without_containers().await;
-        match layout {
-            Layout::Kazoo => test.leases().await,
-            _ => {
-                test.revocation().await;
-                test.services().await;
-            }
-        }
+        steps(test).await;
     })
     .await;
 }
@@ -68,12 +73,131 @@ fn at(recipe: &str) -> String {
 }
 
 impl Test {
+    async fn the_lock(mut self) {
+        self.each_waits_for_the_other().await;
+        self.one_queue_in_the_order_of_arrival().await;
+        self.each_lists_the_other().await;
+        self.the_other_layout_is_refused().await;
+        self.a_killed_foreigner_lets_go().await;
+    }
+
+    async fn recipes(mut self) {
+        self.readers_and_writers().await;
+        self.permits().await;
+        self.leaders().await;
+        self.barrier().await;
+        self.double_barrier().await;
+        self.members().await;
+        self.counters().await;
+        self.queues().await;
+        self.again_without_containers().await;
+        match self.layout {
+            Layout::Kazoo => self.leases().await,
+            _ => {
+                self.revocation().await;
+                self.services().await;
+            }
+        }
+    }
+
     async fn ask(&mut self, line: &str) -> String {
         self.foreigner.ask(line).await
     }
 
     async fn children(&self, path: &str, number: usize) {
         foreign::children(&self.client, path, number).await;
+    }
+
+    fn lock(&self) -> Lock {
+        Lock::new(&self.client, LOCK).layout(self.layout)
+    }
+
+    fn acquiring(&self) -> JoinHandle<Result<Guard, Error>> {
+        beside!(lock = self.lock(), lock.acquire().await)
+    }
+
+    async fn each_waits_for_the_other(&mut self) {
+        // Ours first.
+        let guard = self.lock().acquire().await.unwrap();
+        assert_eq!(self.ask("try 1").await, "busy 1");
+        self.foreigner.tell("acquire 1").await;
+        self.children(LOCK, 2).await;
+        guard.release().await.unwrap();
+        assert_eq!(self.foreigner.told().await, "held 1");
+        // Theirs first.
+        assert!(self.lock().try_acquire().await.unwrap().is_none());
+        let waiting = self.acquiring();
+        self.children(LOCK, 2).await;
+        assert!(!waiting.is_finished());
+        assert_eq!(self.ask("release 1").await, "released 1");
+        let guard = soon("a grant", waiting).await.unwrap().unwrap();
+        guard.release().await.unwrap();
+    }
+
+    async fn one_queue_in_the_order_of_arrival(&mut self) {
+        let mut guard = self.lock().acquire().await.unwrap();
+        let mut ours = Vec::new();
+        for n in 0..3 {
+            self.foreigner.tell(&format!("acquire {n}")).await;
+            self.children(LOCK, 2 * n + 2).await;
+            ours.push(self.acquiring());
+            self.children(LOCK, 2 * n + 3).await;
+        }
+        for (n, waiting) in ours.into_iter().enumerate() {
+            let token = guard.fencing_token();
+            guard.release().await.unwrap();
+            assert_eq!(self.foreigner.told().await, format!("held {n}"));
+            assert!(!waiting.is_finished());
+            let released = self.ask(&format!("release {n}")).await;
+            assert_eq!(released, format!("released {n}"));
+            guard = soon("a grant", waiting).await.unwrap().unwrap();
+            assert!(guard.fencing_token() > token);
+        }
+        guard.release().await.unwrap();
+    }
+
+    async fn each_lists_the_other(&mut self) {
+        let guard = self.lock().data("ours").acquire().await.unwrap();
+        self.foreigner.tell("acquire 1").await;
+        self.children(LOCK, 2).await;
+        let listed = self.lock().contenders().await.unwrap();
+        assert_eq!(listed[0].node, guard.node());
+        assert_eq!(listed[0].data, "ours");
+        let theirs = self.ask("contenders 0").await;
+        match self.layout {
+            Layout::Kazoo => {
+                assert_eq!(listed[1].data, "kazoo-1");
+                assert_eq!(theirs, "contenders ours kazoo-1");
+            }
+            _ => assert_eq!(
+                theirs,
+                format!("contenders {} {}", listed[0].node, listed[1].node)
+            ),
+        }
+        guard.release().await.unwrap();
+        assert_eq!(self.foreigner.told().await, "held 1");
+        assert_eq!(self.ask("release 1").await, "released 1");
+    }
+
+    /// Neither library sees znodes of the other's names, so that both could hold the lock.
+    async fn the_other_layout_is_refused(&mut self) {
+        assert_eq!(self.ask("try 1").await, "held 1");
+        let other = match self.layout {
+            Layout::Kazoo => Layout::Curator,
+            _ => Layout::Kazoo,
+        };
+        let refused = self.lock().layout(other).acquire().await.unwrap_err();
+        assert_matches!(refused, Error::ForeignChild { .. });
+        assert_eq!(self.ask("release 1").await, "released 1");
+    }
+
+    async fn a_killed_foreigner_lets_go(&mut self) {
+        assert_eq!(self.ask("try 1").await, "held 1");
+        let waiting = self.acquiring();
+        self.children(LOCK, 2).await;
+        self.foreigner.kill().await;
+        let guard = soon("a grant", waiting).await.unwrap().unwrap();
+        guard.release().await.unwrap();
     }
 
     async fn readers_and_writers(&mut self) {
@@ -91,13 +215,8 @@ impl Test {
         writing.release().await.unwrap();
         // Theirs first.
         assert_eq!(self.ask("read 1").await, "held 1");
-        lock.try_read()
-            .await
-            .unwrap()
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        let reading = lock.try_read().await.unwrap().unwrap();
+        reading.release().await.unwrap();
         assert!(lock.try_write().await.unwrap().is_none());
         assert_eq!(self.ask("unread 1").await, "released 1");
         assert_eq!(self.ask("write 1").await, "held 1");
@@ -119,12 +238,8 @@ impl Test {
         self.children(&path, 2).await;
         assert!(!waiting.is_finished());
         assert_eq!(self.ask("unwrite 2").await, "released 2");
-        soon("a grant", waiting)
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        let reading = soon("a grant", waiting).await.unwrap();
+        reading.release().await.unwrap();
     }
 
     async fn permits(&mut self) {
@@ -280,13 +395,10 @@ impl Test {
         let first = soon("our turn", queue.take()).await.unwrap();
         assert_eq!(first.payload(), "theirs-1");
         // They respect our claim, and take what we have put.
-        self.foreigner.tell("take 1").await;
-        let told = self.foreigner.told().await;
-        let told = if told == "taking 1" {
-            self.foreigner.told().await
-        } else {
-            told
-        };
+        let mut told = self.ask("take 1").await;
+        if told == "taking 1" {
+            told = self.foreigner.told().await;
+        }
         assert_eq!(told, "took ours");
         first.done().await.unwrap();
         // They delete what they have taken after they have told of it, and not if they are stopped before.
@@ -357,6 +469,7 @@ impl Test {
         assert_eq!(self.foreigner.told().await, "revoked 2");
         assert_eq!(self.ask("unlock 2").await, "released 2");
     }
+
     async fn services(&mut self) {
         let names = NameService::new(&self.client, at("services"));
         let ours = Instance::new("mail")

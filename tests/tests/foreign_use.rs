@@ -138,6 +138,22 @@ impl Room {
     }
 }
 
+/// How often each item was put but not taken.
+#[derive(Default)]
+struct Left(Mutex<BTreeMap<String, i32>>);
+
+impl Left {
+    fn add(&self, item: &str, number: i32) {
+        let mut items = self.0.lock().unwrap();
+        *items.entry(item.into()).or_default() += number;
+        items.retain(|_, number| *number != 0);
+    }
+
+    fn items(&self) -> BTreeMap<String, i32> {
+        self.0.lock().unwrap().clone()
+    }
+}
+
 impl Usage {
     fn goes_on(&self) -> bool {
         Instant::now() < self.end
@@ -263,10 +279,8 @@ impl Usage {
         let group = Group::<String>::new(&self.client, format!("{PATH}/group"));
         let group = group.layout(self.layout);
         let are = async |number: usize| {
-            until("the members", async || {
-                group.ids().await.unwrap().len() == number
-            })
-            .await;
+            let are_there = async || group.ids().await.unwrap().len() == number;
+            until("the members", are_there).await;
         };
         while self.goes_on() {
             let ours = if rng.bool() {
@@ -321,30 +335,21 @@ impl Usage {
     async fn hand_over(&self, [mut producer, mut consumer]: [Participant; 2], mut rng: Rng) {
         let path = format!("{PATH}/queue");
         let queue = Queue::<String>::new(&self.client, &path).layout(self.layout);
-        // How often each item was put but not taken.
-        let left = Mutex::new(BTreeMap::<String, i32>::new());
-        let add = |item: &str, n: i32| *left.lock().unwrap().entry(item.into()).or_default() += n;
-        // Whoever puts waits for those who take: on a busy machine, they are slower.
-        let room = async || {
-            let waiting = || left.lock().unwrap().values().sum::<i32>();
-            while self.goes_on() && waiting() > MOST_ITEMS {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
+        let left = Left::default();
         let we_put = async |mut rng: Rng| {
             while self.goes_on() {
-                room().await;
+                self.room_for_an_item(&left).await;
                 let item = format!("ours-{}", rng.u32(..));
                 queue.put(&item).await.unwrap();
-                add(&item, 1);
+                left.add(&item, 1);
                 self.pause(&mut rng).await;
             }
         };
         let mut they_put = async |mut rng: Rng| {
             while self.goes_on() {
-                room().await;
+                self.room_for_an_item(&left).await;
                 assert_eq!(producer.ask("put").await, "put");
-                add("theirs-6", 1);
+                left.add("theirs-6", 1);
                 self.pause(&mut rng).await;
             }
         };
@@ -356,7 +361,7 @@ impl Usage {
                     let payload = item.payload().clone();
                     self.pause(&mut rng).await;
                     item.done().await.unwrap();
-                    add(&payload, -1);
+                    left.add(&payload, -1);
                 }
                 self.pause(&mut rng).await;
             }
@@ -366,7 +371,7 @@ impl Usage {
             loop {
                 let told = consumer.told().await;
                 if let Some(item) = told.strip_prefix("took ") {
-                    add(item, -1);
+                    left.add(item, -1);
                     // Kazoo's take one item at a time.
                     if self.layout == Layout::Kazoo {
                         consumer.tell("take").await;
@@ -388,12 +393,18 @@ impl Usage {
         }
     }
 
+    /// Whoever puts waits for those who take: on a busy machine, they are slower.
+    async fn room_for_an_item(&self, left: &Left) {
+        while self.goes_on() && left.items().values().sum::<i32>() > MOST_ITEMS {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Awaits that each item was taken as often as it was put.
-    async fn all_are_taken(&self, path: &str, left: &Mutex<BTreeMap<String, i32>>) {
-        let is_empty = async || left.lock().unwrap().values().all(|number| *number == 0);
+    async fn all_are_taken(&self, path: &str, left: &Left) {
+        let is_empty = async || left.items().is_empty();
         let emptied = timeout(PATIENCE, until("an empty queue", is_empty)).await;
-        let mut left = left.lock().unwrap().clone();
-        left.retain(|_, number| *number != 0);
+        let left = left.items();
         assert!(
             emptied.is_ok(),
             "put and not taken: {left:?}\n{:#?}",

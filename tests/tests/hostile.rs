@@ -6,18 +6,17 @@
     reason = "a step that fails is a test that fails, and says where"
 )]
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
 use fastrand::Rng;
-use quorate_proto::jute::{Decode, Encode};
+use quorate_proto::jute::Encode;
 use quorate_proto::{
-    Acl, AuthPacket, CheckTxn, ConnectRequest, CreateMode, CreateRequest, CreateTtlRequest,
-    ErrorCode, GetDataResponse, MultiOp, MultiRequest, OpCode, PathRecord, Perms, SetAclRequest,
-    SetDataRequest, SetWatches2, VersionRequest, WatchRequest, WatchedRequest, frame,
+    Acl, AuthPacket, CheckTxn, ConnectRequest, CreateMode, CreateRequest, ErrorCode, MultiOp,
+    MultiRequest, OpCode, PathRecord, Perms, SetAclRequest, SetDataRequest, SetWatches2,
+    VersionRequest, WatchRequest, WatchedRequest, frame,
 };
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, limit_files, peak_memory, word};
@@ -25,12 +24,13 @@ use quorate_testkit::raw::{
     Message, RawClient, Session, framed, numbered, read, request, set, znode,
 };
 use quorate_testkit::{PATIENCE, SetOnDrop, eventually, seed};
+use quorate_tests::differential::program::fields;
 
 /// Frames that the flood sends in all.
 const FRAMES: usize = 100_000;
 
 /// Connections that flood at a time.
-const FLOODERS: usize = 4;
+const FLOODERS: u64 = 4;
 
 /// The timeout, in milliseconds, of sessions that are not to end while a test looks elsewhere.
 const LONG: i32 = 600_000;
@@ -77,24 +77,13 @@ fn while_serving(server: &ServerProcess, trouble: impl FnOnce()) {
 fn work(client: &mut RawClient, round: i32) {
     let data = round.to_be_bytes();
     assert_eq!(client.set("/good", &data), ErrorCode::OK);
-    let (header, body) = client.call(OpCode::GetData, &read("/good"));
-    assert_eq!(header.err, ErrorCode::OK);
-    let answer = GetDataResponse::from_slice(&body).unwrap();
-    assert_eq!(answer.data, Some(&data[..]));
+    assert_eq!(client.get("/good"), (ErrorCode::OK, data.into()));
 }
 
 /// Reads until the server closes the connection, which it must.
 fn await_close(client: &mut RawClient, what: &str) {
-    loop {
-        match client.read_frame() {
-            Ok(Some(_)) => {}
-            Ok(None) => return,
-            Err(error) if error.kind() == ErrorKind::TimedOut => {
-                panic!("the connection stays open: {what}")
-            }
-            Err(error) => panic!("{what}: {error}"),
-        }
-    }
+    let stays = |error| panic!("the connection is not closed: {what}: {error}");
+    while client.read_frame().unwrap_or_else(stays).is_some() {}
 }
 
 /// A connection with a session that soon expires; `None` if the server closed it instead.
@@ -104,111 +93,81 @@ fn session(address: SocketAddr) -> Option<RawClient> {
 
 // ---- What a connection can do wrong ----
 
-/// Bytes that no server lets pass: the connection has to be closed.
-#[derive(Debug, Clone, Copy)]
-enum Crime {
-    NegativeLength,
-    LengthOfTwoGigabytes,
-    LengthJustOverTheLimit,
-    NoHeader,
-    UnknownOpcode,
-    OpcodeOfServers,
-    CheckOutsideMulti,
-    HandshakeTooShort,
-    HandshakeOfNoise,
-    HandshakeWithHugePassword,
-    LengthInsteadOfHandshake,
+/// What no server lets pass, by its name and its bytes: the connection has to be closed.
+type Crime = (&'static str, When, fn(&mut Rng) -> Vec<u8>);
+
+#[derive(Clone, Copy)]
+enum When {
+    InSession,
+    /// In place of the handshake.
+    Early,
 }
 
-impl Crime {
-    const ALL: [Crime; 11] = [
-        Crime::NegativeLength,
-        Crime::LengthOfTwoGigabytes,
-        Crime::LengthJustOverTheLimit,
-        Crime::NoHeader,
-        Crime::UnknownOpcode,
-        Crime::OpcodeOfServers,
-        Crime::CheckOutsideMulti,
-        Crime::HandshakeTooShort,
-        Crime::HandshakeOfNoise,
-        Crime::HandshakeWithHugePassword,
-        Crime::LengthInsteadOfHandshake,
-    ];
+/// The length of the longest frame.
+const LIMIT: i32 = frame::DEFAULT_MAX_FRAME as i32;
 
-    /// Is it done in place of the handshake?
-    fn is_early(self) -> bool {
-        matches!(
-            self,
-            Crime::HandshakeTooShort
-                | Crime::HandshakeOfNoise
-                | Crime::HandshakeWithHugePassword
-                | Crime::LengthInsteadOfHandshake
-        )
-    }
+const CRIMES: [Crime; 11] = [
+    ("a negative length", When::InSession, |rng| {
+        rng.i32(i32::MIN..0).to_vec()
+    }),
+    ("a length of two gigabytes", When::InSession, |rng| {
+        let mut bytes = i32::MAX.to_vec();
+        bytes.resize(rng.usize(4..2000), 0);
+        bytes
+    }),
+    ("a length just over the limit", When::InSession, |_| {
+        (LIMIT + 1).to_vec()
+    }),
+    ("no header", When::InSession, |rng| {
+        framed(&noise(rng, 0..8))
+    }),
+    ("an unknown opcode", When::InSession, |rng| {
+        let ops = [10, 23, 99, 108, -2, -12, i32::MIN, i32::MAX];
+        numbered(1, one_of(rng, &ops), &noise(rng, 0..60))
+    }),
+    ("an opcode of servers", When::InSession, |rng| {
+        use OpCode::{CreateSession, DeleteContainer, Error, Notification};
+        let ops = [Notification, Error, CreateSession, DeleteContainer];
+        request(1, one_of(rng, &ops), &PathRecord { path: "/good" })
+    }),
+    ("a check outside of a multi", When::InSession, |_| {
+        let (path, version) = ("/good", 0);
+        request(1, OpCode::Check, &CheckTxn { path, version })
+    }),
+    ("a handshake too short", When::Early, |rng| {
+        framed(&noise(rng, 0..24))
+    }),
+    ("a handshake of noise", When::Early, |rng| {
+        let mut bytes = noise(rng, 28..60);
+        // The length of the password.
+        bytes[24..28].copy_from_slice(&(-2i32).to_be_bytes());
+        framed(&bytes)
+    }),
+    ("a handshake with a huge password", When::Early, |_| {
+        let mut bytes = handshake();
+        bytes[28..32].copy_from_slice(&i32::MAX.to_be_bytes());
+        bytes
+    }),
+    ("a length instead of a handshake", When::Early, |rng| {
+        rng.i32(LIMIT + 1..).to_vec()
+    }),
+];
 
-    fn bytes(self, rng: &mut Rng) -> Vec<u8> {
-        let limit = i32::try_from(frame::DEFAULT_MAX_FRAME).unwrap();
-        match self {
-            Crime::NegativeLength => rng.i32(i32::MIN..0).to_vec(),
-            Crime::LengthOfTwoGigabytes => {
-                let mut bytes = i32::MAX.to_vec();
-                bytes.resize(rng.usize(4..2000), 0);
-                bytes
-            }
-            Crime::LengthJustOverTheLimit => (limit + 1).to_vec(),
-            Crime::NoHeader => framed(&noise(rng, 0..8)),
-            Crime::UnknownOpcode => {
-                let op = *rng
-                    .choice(&[10, 23, 99, 108, -2, -12, i32::MIN, i32::MAX])
-                    .unwrap();
-                numbered(1, op, &noise(rng, 0..60))
-            }
-            Crime::OpcodeOfServers => {
-                let ops = [
-                    OpCode::Notification,
-                    OpCode::Error,
-                    OpCode::CreateSession,
-                    OpCode::DeleteContainer,
-                ];
-                let op = *rng.choice(&ops).unwrap();
-                request(1, op, &PathRecord { path: "/good" })
-            }
-            Crime::CheckOutsideMulti => {
-                let check = CheckTxn {
-                    path: "/good",
-                    version: 0,
-                };
-                request(1, OpCode::Check, &check)
-            }
-            Crime::HandshakeTooShort => framed(&noise(rng, 0..24)),
-            Crime::HandshakeOfNoise => {
-                let mut bytes = noise(rng, 28..60);
-                // The length of the password.
-                bytes[24..28].copy_from_slice(&(-2i32).to_be_bytes());
-                framed(&bytes)
-            }
-            Crime::HandshakeWithHugePassword => {
-                let mut bytes = handshake();
-                bytes[28..32].copy_from_slice(&i32::MAX.to_be_bytes());
-                bytes
-            }
-            Crime::LengthInsteadOfHandshake => rng.i32(limit + 1..).to_vec(),
-        }
-    }
+/// Commits a crime on a connection of its own, which has to be closed.
+fn commit((name, when, bytes): Crime, address: SocketAddr, rng: &mut Rng) -> SocketAddr {
+    let mut client = match when {
+        When::Early => RawClient::open(address).unwrap(),
+        When::InSession => session(address).expect("a session"),
+    };
+    let local = client.local_addr();
+    // A server may close the connection before it has read everything.
+    let _ = client.send(&bytes(rng));
+    await_close(&mut client, name);
+    local
+}
 
-    /// Commits the crime on a connection of its own, which has to be closed.
-    fn commit(self, address: SocketAddr, rng: &mut Rng) -> SocketAddr {
-        let mut client = if self.is_early() {
-            RawClient::open(address).unwrap()
-        } else {
-            session(address).expect("a session")
-        };
-        let local = client.local_addr();
-        // A server may close the connection before it has read everything.
-        let _ = client.send(&self.bytes(rng));
-        await_close(&mut client, &format!("{self:?}"));
-        local
-    }
+fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    *rng.choice(choices).unwrap()
 }
 
 fn handshake() -> Vec<u8> {
@@ -262,9 +221,7 @@ const OPERATIONS: [OpCode; 27] = [
 
 /// A request as a client would send it, on paths that nobody needs.
 fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
-    let path = *rng
-        .choice(&["/", "/h", "/h/a", "/h/a/b", "/none", "/h/s-"])
-        .unwrap();
+    let path = one_of(rng, &["/", "/h", "/h/a", "/h/a/b", "/none", "/h/s-"]);
     let data = noise(rng, 0..40);
     let data = rng.bool().then_some(&data[..]);
     let acl = Some(vec![Acl::world(Perms::ALL); rng.usize(1..3)]);
@@ -272,39 +229,28 @@ fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
     let version = rng.i32(-1..3);
     let flags = rng.i32(-1..8);
     let kind = rng.i32(-1..7);
-    let op = *rng.choice(&OPERATIONS).unwrap();
+    let op = one_of(rng, &OPERATIONS);
     let create = CreateRequest {
         data,
         acl: acl.clone(),
         ..znode(path, b"", flags)
     };
+    let set = SetDataRequest {
+        path,
+        data,
+        version,
+    };
     let body = match op {
         OpCode::Create | OpCode::Create2 | OpCode::CreateContainer => create.to_vec(),
-        OpCode::CreateTtl => CreateTtlRequest {
-            path,
-            data,
-            acl,
-            flags,
-            ttl: rng.i64(-5..5000),
-        }
-        .to_vec(),
+        OpCode::CreateTtl => fields(&[&create, &rng.i64(-5..5000)]),
         OpCode::Delete => VersionRequest { path, version }.to_vec(),
-        OpCode::SetData => SetDataRequest {
-            path,
-            data,
-            version,
-        }
-        .to_vec(),
+        OpCode::SetData => set.to_vec(),
         OpCode::SetAcl => SetAclRequest { path, acl, version }.to_vec(),
         OpCode::Multi | OpCode::MultiRead => {
             let ops = (0..rng.usize(0..5)).map(|_| match rng.u8(0..5) {
                 0 => MultiOp::Create(create.clone()),
                 1 => MultiOp::Delete(VersionRequest { path, version }),
-                2 => MultiOp::SetData(SetDataRequest {
-                    path,
-                    data,
-                    version,
-                }),
+                2 => MultiOp::SetData(set.clone()),
                 3 => MultiOp::Check(VersionRequest { path, version }),
                 _ => MultiOp::GetData(WatchedRequest { path, watch }),
             });
@@ -315,18 +261,10 @@ fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
         }
         OpCode::SetWatches2 => {
             let list = vec![path; rng.usize(0..20)];
-            SetWatches2 {
-                relative_zxid: rng.i64(..),
-                data: list.clone(),
-                exist: vec![],
-                child: list.clone(),
-                persistent: vec![],
-                persistent_recursive: list,
-            }
-            .to_vec()
+            set_watches(rng.i64(..), &list, &[])
         }
         OpCode::Auth => {
-            let scheme = *rng.choice(&["digest", "ip", "nobody", ""]).unwrap();
+            let scheme = one_of(rng, &["digest", "ip", "nobody", ""]);
             AuthPacket {
                 kind: 0,
                 scheme,
@@ -340,6 +278,19 @@ fn reasonable(rng: &mut Rng) -> (OpCode, Vec<u8>) {
         _ => WatchedRequest { path, watch }.to_vec(),
     };
     (op, body)
+}
+
+/// The body of a request for watches of several kinds on `paths`, and for those that await what is `missing`.
+fn set_watches(relative_zxid: i64, paths: &[&str], missing: &[&str]) -> Vec<u8> {
+    let watches = SetWatches2 {
+        relative_zxid,
+        data: paths.to_vec(),
+        exist: missing.to_vec(),
+        child: paths.to_vec(),
+        persistent: vec![],
+        persistent_recursive: paths.to_vec(),
+    };
+    watches.to_vec()
 }
 
 /// A frame whose length is right and whose contents are not.
@@ -368,7 +319,7 @@ fn wrong_inside(rng: &mut Rng) -> Vec<u8> {
                 0x00ff_ffff,
                 2_000_000,
             ];
-            body[at..at + 4].copy_from_slice(&rng.choice(&numbers).unwrap().to_be_bytes());
+            body[at..at + 4].copy_from_slice(&one_of(rng, &numbers).to_be_bytes());
         }
         // The contents belong to another operation.
         5 => return numbered(1, op, &reasonable(rng).1),
@@ -382,21 +333,12 @@ fn wrong_inside(rng: &mut Rng) -> Vec<u8> {
 
 /// A frame that is large and costs whoever takes it by its word.
 fn large(rng: &mut Rng) -> Vec<u8> {
+    use OpCode::{Exists, GetChildren, GetData, Sync};
     let limit = frame::DEFAULT_MAX_FRAME - 100;
-    let op = *rng
-        .choice(&[
-            OpCode::GetData,
-            OpCode::Exists,
-            OpCode::GetChildren,
-            OpCode::Sync,
-        ])
-        .unwrap();
+    let op = one_of(rng, &[GetData, Exists, GetChildren, Sync]);
     match rng.u8(0..6) {
         // The deepest path there is.
-        0 => {
-            let path = "/a".repeat(limit / 2);
-            request(1, op, &read(&path))
-        }
+        0 => request(1, op, &read(&"/a".repeat(limit / 2))),
         // A create at the end of it.
         1 => {
             let path = "/a".repeat(limit / 2);
@@ -405,15 +347,8 @@ fn large(rng: &mut Rng) -> Vec<u8> {
         // As many watches as fit, each on a path of its own.
         2 => {
             let paths: Vec<String> = (0..limit / 12).map(|n| format!("/{n:07}")).collect();
-            let mut body = SetWatches2 {
-                relative_zxid: 0,
-                data: vec![],
-                exist: paths.iter().map(String::as_str).collect(),
-                child: vec![],
-                persistent: vec![],
-                persistent_recursive: vec![],
-            }
-            .to_vec();
+            let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+            let mut body = set_watches(0, &[], &paths);
             body.truncate(limit);
             numbered(1, OpCode::SetWatches2.number(), &body)
         }
@@ -438,8 +373,7 @@ fn large(rng: &mut Rng) -> Vec<u8> {
         }
         // A vector that claims to go on for ever.
         _ => {
-            let mut body = 0i64.to_vec();
-            body.extend(i32::MAX.to_be_bytes());
+            let mut body = fields(&[&0i64, &i32::MAX]);
             body.resize(limit, 0);
             numbered(1, OpCode::SetWatches2.number(), &body)
         }
@@ -449,13 +383,10 @@ fn large(rng: &mut Rng) -> Vec<u8> {
 /// Sends some hostile frames on one connection, and sees it closed. Answers their number.
 fn misbehave(address: SocketAddr, rng: &mut Rng) -> usize {
     if rng.u8(0..4) == 0 {
-        let crime = *rng.choice(&Crime::ALL).unwrap();
-        crime.commit(address, rng);
+        commit(one_of(rng, &CRIMES), address, rng);
         return 1;
     }
-    let Some(mut client) = session(address) else {
-        panic!("the server refuses a session");
-    };
+    let mut client = session(address).expect("a session");
     let count = rng.usize(1..60);
     for n in 0..count {
         let bytes = if rng.u16(0..300) == 0 {
@@ -473,9 +404,18 @@ fn misbehave(address: SocketAddr, rng: &mut Rng) -> usize {
     count
 }
 
+/// Runs all flooders at once, each with random numbers of its own.
+fn flood(flooder: impl Fn(&mut Rng) + Sync) {
+    let (seed, flooder) = (seed(), &flooder);
+    thread::scope(|scope| {
+        for n in 0..FLOODERS {
+            scope.spawn(move || flooder(&mut Rng::with_seed(seed.wrapping_add(n))));
+        }
+    });
+}
+
 #[test]
 fn a_hundred_thousand_hostile_frames() {
-    let seed = seed();
     let server = server();
     let address = server.address();
     let sent = AtomicUsize::new(0);
@@ -483,25 +423,17 @@ fn a_hundred_thousand_hostile_frames() {
     while_serving(&server, || {
         let mut client = RawClient::connect(address, LONG);
         assert_eq!(client.create("/h", b"", 0), ErrorCode::OK);
-        thread::scope(|scope| {
-            for n in 0..FLOODERS {
-                let mut rng = Rng::with_seed(seed.wrapping_add(n as u64));
-                let (sent, connections) = (&sent, &connections);
-                scope.spawn(move || {
-                    while sent.load(Ordering::Relaxed) < FRAMES {
-                        sent.fetch_add(misbehave(address, &mut rng), Ordering::Relaxed);
-                        connections.fetch_add(1, Ordering::Relaxed);
-                    }
-                });
+        flood(|rng| {
+            while sent.load(Ordering::Relaxed) < FRAMES {
+                sent.fetch_add(misbehave(address, rng), Ordering::Relaxed);
+                connections.fetch_add(1, Ordering::Relaxed);
             }
         });
     });
     // A line for each connection at the most, however many frames came on it.
     let log = server.log();
-    let lines = log
-        .lines()
-        .filter(|line| line.contains("WARN") || line.contains("ERROR"));
-    let lines = lines.count();
+    let is_complaint = |line: &&str| line.contains("WARN") || line.contains("ERROR");
+    let lines = log.lines().filter(is_complaint).count();
     let connections = connections.into_inner();
     assert!(
         lines < connections + 100,
@@ -513,7 +445,7 @@ fn a_hundred_thousand_hostile_frames() {
 fn what_misbehaves_is_closed_and_logged_once() {
     let server = server();
     let mut rng = Rng::with_seed(seed());
-    let criminals = Crime::ALL.map(|crime| (crime, crime.commit(server.address(), &mut rng)));
+    let criminals = CRIMES.map(|crime| (crime.0, commit(crime, server.address(), &mut rng)));
     let lines = |local: SocketAddr| {
         let local = local.to_string();
         server.log().lines().filter(|l| l.contains(&local)).count()
@@ -523,7 +455,7 @@ fn what_misbehaves_is_closed_and_logged_once() {
         eventually("a line of the log", || (lines(local) > 0).then_some(()));
     }
     for (crime, local) in criminals {
-        assert_eq!(lines(local), 1, "{crime:?} from {local}:\n{}", server.log());
+        assert_eq!(lines(local), 1, "{crime} from {local}:\n{}", server.log());
     }
     RawClient::connect(server.address(), 1000).finish();
 }
@@ -637,18 +569,8 @@ fn answers_that_nobody_reads_do_not_pile_up() {
 fn connections_opened_and_dropped() {
     let server = server();
     let address = server.address();
-    let seed = seed();
     while_serving(&server, || {
-        thread::scope(|scope| {
-            for n in 0..FLOODERS {
-                let mut rng = Rng::with_seed(seed.wrapping_add(n as u64));
-                scope.spawn(move || {
-                    for _ in 0..1000 {
-                        open_and_drop(address, &mut rng);
-                    }
-                });
-            }
-        });
+        flood(|rng| (0..1000).for_each(|_| open_and_drop(address, rng)));
     });
     // Nothing is left of them: neither connections nor the ephemerals of their sessions.
     let mut client = RawClient::connect(address, LONG);

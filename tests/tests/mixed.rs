@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, CreateMode};
@@ -19,6 +19,7 @@ use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::Settings;
+use quorate_testkit::program::Said;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{eventually, manual};
 use quorate_tests::differential::tree::{compare, compare_among};
@@ -60,15 +61,19 @@ fn take_turns(seats: Vec<Seat>, ours: &[usize], settings: Settings) {
     compare(&cluster);
 }
 
-#[test]
-fn ours_among_apaches() {
+fn take_turns_among_apaches(settings: Settings) {
     let seats = vec![
         Seat::voter(Apache::from_env()),
         Seat::voter(Quorate::from_env()),
         Seat::voter(Apache::from_env()),
         Seat::observer(Quorate::from_env()),
     ];
-    take_turns(seats, &[2, 4], Cluster::settings());
+    take_turns(seats, &[2, 4], settings);
+}
+
+#[test]
+fn ours_among_apaches() {
+    take_turns_among_apaches(Cluster::settings());
 }
 
 #[test]
@@ -87,13 +92,7 @@ fn members_prove_their_passwords_to_each_other() {
         .with("quorum.auth.enableSasl", true)
         .with("quorum.auth.learnerRequireSasl", true)
         .with("quorum.auth.serverRequireSasl", true);
-    let seats = vec![
-        Seat::voter(Apache::from_env()),
-        Seat::voter(Quorate::from_env()),
-        Seat::voter(Apache::from_env()),
-        Seat::observer(Quorate::from_env()),
-    ];
-    take_turns(seats, &[2, 4], settings);
+    take_turns_among_apaches(settings);
 }
 
 #[test]
@@ -128,19 +127,13 @@ struct Operator {
 
 impl Operator {
     /// Runs one of our commands where the configuration of server `id` is.
-    fn run(&self, id: usize, command: &str) -> Output {
+    fn run(&self, id: usize, command: &str) -> Said {
         let quorate = Quorate::from_env();
-        let path = format!(
-            "{}:{}",
-            quorate.path().parent().unwrap().display(),
-            env::var("PATH").unwrap()
-        );
-        Command::new("sh")
-            .args(["-c", command])
-            .current_dir(self.cluster.home(id))
-            .env("PATH", path)
-            .output()
-            .unwrap()
+        let programs = quorate.path().parent().unwrap().display();
+        let mut shell = Command::new("sh");
+        shell.env("PATH", format!("{programs}:{}", env::var("PATH").unwrap()));
+        shell.current_dir(self.cluster.home(id));
+        Said::by(shell.args(["-c", command]))
     }
 
     /// Carries out one line of the manual on server `id`.
@@ -157,18 +150,15 @@ impl Operator {
             // Until it says what the manual waits for.
             command if command.contains(" status ") => {
                 eventually("the server has a mode", || {
-                    let output = self.run(id, command);
-                    let said = String::from_utf8_lossy(&output.stdout);
-                    let mode = said.lines().find_map(|line| line.strip_prefix("Mode: "))?;
-                    assert!(["leader", "follower", "observer"].contains(&mode), "{said}");
-                    output.status.success().then_some(())
+                    let Said { code, out, .. } = self.run(id, command);
+                    let mode = out.lines().find_map(|line| line.strip_prefix("Mode: "))?;
+                    assert!(["leader", "follower", "observer"].contains(&mode), "{out}");
+                    (code == Some(0)).then_some(())
                 });
             }
             command => {
-                let output = self.run(id, command);
-                let said = String::from_utf8_lossy(&output.stdout);
-                let failed = String::from_utf8_lossy(&output.stderr);
-                assert!(output.status.success(), "{command}: {said}{failed}");
+                let Said { code, out, err } = self.run(id, command);
+                assert_eq!(code, Some(0), "{command}: {out}{err}");
             }
         }
     }

@@ -14,12 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use quorate_client::{Client, CreateMode, CreateOptions, Error, Membership, Outcome, Transaction};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_tests::differential::tree::{compare, walk};
+use quorate_tests::workload::connect_string;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -65,13 +67,11 @@ impl Written {
         let old = self.there.pop_front().expect("a round");
         let delete = |transaction: Transaction, path: &String| transaction.delete(path, None);
         let deleted = old.iter().fold(self.client.transaction(), delete);
-        match deleted.commit().await {
-            Err(error) if error.outcome() == Outcome::DidNotHappen => {
-                assert!(error.is_transient(), "{old:?}: {error}");
+        if let Err(error) = deleted.commit().await {
+            assert!(error.is_transient(), "{old:?}: {error}");
+            if error.outcome() == Outcome::DidNotHappen {
                 self.there.push_front(old);
             }
-            Err(error) => assert!(error.is_transient(), "{old:?}: {error}"),
-            Ok(_) => {}
         }
     }
 }
@@ -110,9 +110,8 @@ impl Writers {
 }
 
 async fn connect(servers: &[SocketAddr]) -> Client {
-    let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
     let client = Client::builder().session_timeout(SESSION).shuffle(false);
-    client.connect(&servers.join(",")).await.unwrap()
+    client.connect(&connect_string(servers)).await.unwrap()
 }
 
 async fn write(
@@ -202,21 +201,15 @@ fn restarted_leaders_of_both_kinds_lose_nothing_beside_an_older_member() {
     eprintln!("restarts of Apache's leaders, and of ours: {restarts:?}");
     assert!(restarts.values().all(|count| *count >= RESTARTS));
     writers.over.store(true, Relaxed);
-    let written: Vec<_> = writers
-        .tasks
-        .into_iter()
-        .map(|task| runtime.block_on(task).unwrap())
-        .collect();
+    let written = runtime.block_on(try_join_all(writers.tasks)).unwrap();
     compare(&cluster);
     let tree = walk(cluster.address(1));
     for written in written {
         let mut acknowledged = written.there.iter().flatten();
         let missing = acknowledged.find(|path| !tree.contains_key(*path));
         assert_eq!(missing, None, "acknowledged, and not there");
-        let there = written
-            .not_there
-            .iter()
-            .find(|path| tree.contains_key(*path));
+        let mut refused = written.not_there.iter();
+        let there = refused.find(|path| tree.contains_key(*path));
         assert_eq!(there, None, "surely not executed, and there");
     }
 }

@@ -14,6 +14,7 @@ use quorate_client::{Client, Outcome};
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::{eventually, soon};
+use quorate_tests::workload::connect_string;
 use tokio::runtime::Runtime;
 
 /// Clients that write at the same time.
@@ -71,9 +72,7 @@ async fn append(client: Client, id: usize, load: Arc<Load>) -> BTreeSet<String> 
 #[test]
 fn every_write_is_known_to_have_happened_or_not() {
     let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
-    let addresses = cluster.addresses().into_iter();
-    let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
-    let addresses = addresses.join(",");
+    let addresses = connect_string(&cluster.addresses());
     let runtime = Runtime::new().unwrap();
     let load = Arc::<Load>::default();
     let first = runtime.block_on(Client::connect(&addresses)).unwrap();

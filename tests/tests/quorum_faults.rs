@@ -12,13 +12,13 @@
 use std::env;
 use std::fs;
 use std::io::{self, Write};
-use std::path::Path;
 
 use quorate_client::Client;
 use quorate_testkit::cluster::{Cluster, Role, Seat};
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::small_disk::SmallDisk;
+use quorate_tests::differential::run;
 use quorate_tests::differential::tree::compare;
 use quorate_tests::workload::Load;
 
@@ -38,6 +38,10 @@ fn not_tested(what: &str, reason: &str) {
     let _ = writeln!(io::stderr(), "NOT TESTED: {what}: {reason}");
 }
 
+fn three() -> Cluster {
+    Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings())
+}
+
 /// Does something to an ensemble while clients work, several times; then everything is well and
 /// everybody has the same.
 fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load)) {
@@ -53,8 +57,7 @@ fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load
 
 #[test]
 fn killed() {
-    let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
-    under_load(&mut cluster, |cluster, load| {
+    under_load(&mut three(), |cluster, load| {
         let (leader, followers) = (cluster.leader(), cluster.followers());
         // One follower, then the leader while that one is still catching up, then all at once.
         cluster.kill(followers[0]);
@@ -72,8 +75,7 @@ fn killed() {
 
 #[test]
 fn stopped_one_by_one() {
-    let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
-    under_load(&mut cluster, |cluster, load| {
+    under_load(&mut three(), |cluster, load| {
         for id in cluster.ids() {
             let status = cluster.stop(id);
             assert!(status.success(), "{status}");
@@ -85,8 +87,7 @@ fn stopped_one_by_one() {
 
 #[test]
 fn a_leader_that_falls_silent() {
-    let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
-    under_load(&mut cluster, |cluster, load| {
+    under_load(&mut three(), |cluster, load| {
         let leader = cluster.leader();
         cluster.pause(leader);
         assert_ne!(cluster.settle(), leader);
@@ -102,7 +103,7 @@ fn a_leader_that_falls_silent() {
 /// stand, and their sessions live on.
 #[test]
 fn readers_stay_connected() {
-    let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
+    let mut cluster = three();
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let clients: Vec<Client> = followers
@@ -129,19 +130,12 @@ fn readers_stay_connected() {
 
 /// An ensemble with a network of its own; without one, says why nothing is tested.
 fn apart(servers: usize) -> Option<Cluster> {
-    match Cluster::prepare_apart(
-        Seat::voters(servers, Quorate::from_env),
-        Cluster::settings(),
-    ) {
-        Ok(mut cluster) => {
-            cluster.start_all();
-            Some(cluster)
-        }
-        Err(reason) => {
-            not_tested("a network that is cut", &reason);
-            None
-        }
-    }
+    let seats = Seat::voters(servers, Quorate::from_env);
+    let mut cluster = Cluster::prepare_apart(seats, Cluster::settings())
+        .inspect_err(|reason| not_tested("a network that is cut", reason))
+        .ok()?;
+    cluster.start_all();
+    Some(cluster)
 }
 
 fn others(cluster: &Cluster, these: &[usize]) -> Vec<usize> {
@@ -273,15 +267,6 @@ fn out_of_space() {
     });
 }
 
-/// Copies the files of a server's database.
-fn copy_database(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
-}
-
 /// One server was cut off, and is back. Then another starts without its data, or with what it had before: the two
 /// would be a quorum, and lack all that was written meanwhile.
 #[test]
@@ -297,7 +282,7 @@ fn data_lost_beside_a_server_that_was_cut_off() {
             let copy = tempfile::tempdir().unwrap();
             cluster.kill(forgetful);
             if has_copy {
-                copy_database(&database, copy.path());
+                run::copy(&database, copy.path());
             }
             cluster.restart(forgetful);
             cluster.settle();
@@ -308,7 +293,7 @@ fn data_lost_beside_a_server_that_was_cut_off() {
             cluster.kill(forgetful);
             fs::remove_dir_all(&database).unwrap();
             if has_copy {
-                copy_database(copy.path(), &database);
+                run::copy(copy.path(), &database);
             }
         });
     }

@@ -30,30 +30,34 @@ fn builder() -> ClientBuilder {
     Client::builder().connect_timeout(Duration::from_secs(15))
 }
 
-fn tls_settings(port: u16, key_store: &Path, trust_store: &Path) -> Settings {
+/// Apache's server with a certificate, and where it speaks TLS.
+fn apache(certificate: &Path, authority: &Authority) -> (ServerProcess, String) {
+    let port = free_port();
+    let netty = "org.apache.zookeeper.server.NettyServerCnxnFactory";
+    let settings = tls_settings(port, certificate, authority).with("serverCnxnFactory", netty);
+    let server = ServerProcess::start(Apache::from_env(), settings);
+    (server, format!("localhost:{port}"))
+}
+
+fn tls_settings(port: u16, key_store: &Path, authority: &Authority) -> Settings {
     Settings::default()
-        .with(
-            "serverCnxnFactory",
-            "org.apache.zookeeper.server.NettyServerCnxnFactory",
-        )
         .with("secureClientPort", port)
         .with("ssl.keyStore.location", key_store.display())
-        .with("ssl.trustStore.location", trust_store.display())
+        .with("ssl.trustStore.location", authority.file.display())
+}
+
+async fn connect(tls: TlsOptions, servers: &str) -> Result<Client, Error> {
+    soon("an outcome", builder().tls(tls).connect(servers)).await
 }
 
 #[tokio::test]
 async fn apache_and_we_know_each_other_by_certificates() {
     let (authority, other) = (Authority::new(), Authority::new());
-    let port = free_port();
-    let server = authority.issue("localhost").both;
-    let settings = tls_settings(port, &server, &authority.file);
-    let server = ServerProcess::start(Apache::from_env(), settings);
-    let servers = format!("localhost:{port}");
+    let (server, servers) = apache(&authority.issue("localhost").both, &authority);
+    let trusting = || TlsOptions::ca_file(&authority.file);
     let alice = authority.issue("alice").both;
-    let tls = TlsOptions::ca_file(&authority.file).client_certificate(&alice, &alice);
-    let client = soon("the connection", builder().tls(tls).connect(&servers))
-        .await
-        .unwrap();
+    let alice = trusting().client_certificate(&alice, &alice);
+    let client = connect(alice, &servers).await.unwrap();
     let value = vec![7; 500_000];
     soon("a create", client.create("/large", &value, Persistent))
         .await
@@ -68,37 +72,20 @@ async fn apache_and_we_know_each_other_by_certificates() {
     soon("the close", client.close()).await.unwrap();
 
     let stranger = other.issue("mallory").both;
-    let plain_port = server.address().port();
+    let stranger = trusting().client_certificate(&stranger, &stranger);
+    let distrusting = TlsOptions::ca_file(&other.file);
+    let plain = format!("localhost:{}", server.address().port());
     let refusals = [
-        (
-            TlsOptions::ca_file(&authority.file),
-            &servers,
-            "client certificate",
-        ),
-        (
-            TlsOptions::ca_file(&authority.file).client_certificate(&stranger, &stranger),
-            &servers,
-            "client certificate",
-        ),
-        (
-            TlsOptions::ca_file(&other.file),
-            &servers,
-            "add the authority",
-        ),
-        (
-            TlsOptions::ca_file(&authority.file),
-            &format!("localhost:{plain_port}"),
-            "does not answer with TLS",
-        ),
+        (trusting(), &servers, "client certificate"),
+        (stranger, &servers, "client certificate"),
+        (distrusting, &servers, "add the authority"),
+        (trusting(), &plain, "does not answer with TLS"),
     ];
     // Each takes as long as a client has patience.
     let refused = refusals.map(async |(tls, servers, reason)| {
-        let error = soon("the refusal", builder().tls(tls).connect(servers)).await;
-        let message = error.unwrap_err().to_string();
-        assert!(
-            message.contains(reason) && message.contains(servers.as_str()),
-            "{message}"
-        );
+        let message = connect(tls, servers).await.unwrap_err().to_string();
+        assert!(message.contains(reason), "{message}");
+        assert!(message.contains(servers.as_str()), "{message}");
     });
     join_all(refused).await;
 }
@@ -106,15 +93,10 @@ async fn apache_and_we_know_each_other_by_certificates() {
 #[tokio::test]
 async fn apache_and_we_know_each_other_by_certificates_of_version_1() {
     let authority = Authority::new();
-    let port = free_port();
-    let server = authority.issue_version_1("localhost").both;
-    let settings = tls_settings(port, &server, &authority.file);
-    let _server = ServerProcess::start(Apache::from_env(), settings);
+    let (_server, servers) = apache(&authority.issue_version_1("localhost").both, &authority);
     let alice = authority.issue_version_1("alice").both;
     let tls = TlsOptions::ca_file(&authority.file).client_certificate(&alice, &alice);
-    let servers = format!("localhost:{port}");
-    let client = soon("the connection", builder().tls(tls).connect(&servers));
-    let client = client.await.unwrap();
+    let client = connect(tls, &servers).await.unwrap();
     let identities = soon("the identities", client.who_am_i()).await.unwrap();
     assert!(identities.iter().any(|id| id.user == "CN=alice"));
 }
@@ -139,9 +121,8 @@ async fn apache_and_we_prove_to_each_other_that_we_know_the_password() {
     let mut server = ServerProcess::start(Apache::from_env(), sasl_settings(directory.path()));
     let relay = Relay::to(server.address());
     let servers = relay.address().to_owned();
-    let alice = builder()
-        .sasl_digest_md5("alice", "secret")
-        .connect(&servers);
+    let user = |name, password| builder().sasl_digest_md5(name, password);
+    let alice = user("alice", "secret").connect(&servers);
     let alice = soon("alice", alice).await.unwrap();
     let acl = [Acl::new(Perms::ALL, "sasl", "alice")];
     let only_alice = CreateOptions::new(Persistent).acl(&acl);
@@ -150,18 +131,13 @@ async fn apache_and_we_prove_to_each_other_that_we_know_the_password() {
         .unwrap();
     soon("a read", alice.get_data("/alice")).await.unwrap();
 
-    let bob = builder()
-        .sasl_digest_md5("bob", "a\"b,c=d")
-        .connect(&servers);
+    let bob = user("bob", "a\"b,c=d").connect(&servers);
     let bob = soon("bob", bob).await.unwrap();
     let refused = soon("a read", bob.get_data("/alice")).await.unwrap_err();
     assert_matches!(refused, Error::NoAuth { .. });
 
-    for (user, password) in [("alice", "wrong"), ("carol", "no password")] {
-        let client = builder()
-            .sasl_digest_md5(user, password)
-            .connect_lazy(&servers)
-            .unwrap();
+    for (name, password) in [("alice", "wrong"), ("carol", "no password")] {
+        let client = user(name, password).connect_lazy(&servers).unwrap();
         let refused = soon("the refusal", client.exists("/")).await.unwrap_err();
         assert_matches!(refused, Error::SaslFailed { .. });
         assert_eq!(refused.code(), Some(ErrorCode::AUTH_FAILED));
@@ -181,33 +157,18 @@ async fn apache_and_we_prove_to_each_other_that_we_know_the_password() {
 /// Makes a key store as Java people do, and returns it with its certificate in PEM.
 fn keytool(directory: &Path, format: &str) -> (PathBuf, PathBuf) {
     let (store, certificate) = (directory.join(format), directory.join("certificate.pem"));
-    let run = |arguments: &[&str]| {
+    let run = |arguments: &str, last: &str| {
         let mut command = Command::new("keytool");
-        command.args(arguments).arg("-keystore").arg(&store);
+        command.args(arguments.split(' ')).arg(last);
+        command.arg("-keystore").arg(&store);
         command.args(["-storepass", "secret", "-alias", "server"]);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
     };
-    run(&[
-        "-genkeypair",
-        "-storetype",
-        format,
-        "-keypass",
-        "secret",
-        "-keyalg",
-        "RSA",
-        "-dname",
-        "CN=server,O=Lab",
-        "-ext",
-        "san=dns:localhost",
-    ]);
+    let key = "-keypass secret -keyalg RSA -dname CN=server,O=Lab -ext san=dns:localhost";
+    run(&format!("-genkeypair {key} -storetype"), format);
     let _ = fs::remove_file(&certificate);
-    run(&[
-        "-exportcert",
-        "-rfc",
-        "-file",
-        &certificate.display().to_string(),
-    ]);
+    run("-exportcert -rfc -file", certificate.to_str().unwrap());
     (store, certificate)
 }
 
@@ -219,20 +180,13 @@ async fn clients_of_all_kinds_connect_to_our_server_with_tls() {
         let directory = tempfile::tempdir().unwrap();
         let (store, certificate) = keytool(directory.path(), format);
         let port = free_port();
-        let settings = Settings::default()
-            .with("secureClientPort", port)
-            .with("ssl.keyStore.location", store.display())
-            .with("ssl.keyStore.password", "secret")
-            .with("ssl.trustStore.location", authority.file.display());
+        let settings =
+            tls_settings(port, &store, &authority).with("ssl.keyStore.password", "secret");
         let _server = ServerProcess::start(Quorate::from_env(), settings);
         let servers = format!("localhost:{port}");
         let tls = TlsOptions::ca_file(&certificate).client_certificate(&own.chain, &own.key);
-        let client = soon("our client", builder().tls(tls).connect(&servers)).await;
-        client
-            .unwrap()
-            .create("/ours", "", Persistent)
-            .await
-            .unwrap();
+        let client = connect(tls, &servers).await.unwrap();
+        client.create("/ours", "", Persistent).await.unwrap();
 
         let mut kazoo = foreign::python("kazoo_tls.py");
         kazoo
@@ -242,19 +196,13 @@ async fn clients_of_all_kinds_connect_to_our_server_with_tls() {
         assert_eq!(said.stdout, b"300000\n", "{said:?}");
 
         let mut shell = foreign::java(&["zookeeper", "netty-codec", "netty-resolver", "slf4j-nop"]);
-        for (name, value) in [
-            ("client.secure", "true"),
-            (
-                "clientCnxnSocket",
-                "org.apache.zookeeper.ClientCnxnSocketNetty",
-            ),
-            ("ssl.keyStore.location", &own.both.display().to_string()),
-            (
-                "ssl.trustStore.location",
-                &certificate.display().to_string(),
-            ),
-        ] {
-            shell.arg(format!("-Dzookeeper.{name}={value}"));
+        shell.args([
+            "-Dzookeeper.client.secure=true",
+            "-Dzookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty",
+        ]);
+        for (store, file) in [("keyStore", &own.both), ("trustStore", &certificate)] {
+            let file = file.display();
+            shell.arg(format!("-Dzookeeper.ssl.{store}.location={file}"));
         }
         shell.args(["org.apache.zookeeper.ZooKeeperMain", "-server", &servers]);
         let said = shell.args(["ls", "/"]).output().unwrap();

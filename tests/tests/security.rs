@@ -20,7 +20,8 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, Settings, word};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{assert_matches, eventually, soon, until};
+use quorate_tests::workload::connect_string;
 use socket2::{Domain, Socket, Type};
 
 fn builder() -> ClientBuilder {
@@ -32,15 +33,19 @@ fn known(authority: &Authority, name: &str) -> TlsOptions {
     TlsOptions::ca_file(&authority.file).client_certificate(&own, &own)
 }
 
+fn tls_settings(port: u16, certificate: &Path, authority: &Path) -> Settings {
+    Settings::default()
+        .with("secureClientPort", port)
+        .with("ssl.keyStore.location", certificate.display())
+        .with("ssl.trustStore.location", authority.display())
+}
+
 /// A server whose port for TLS is the one returned.
 fn server(certificate: &Path, authority: &Path) -> (ServerProcess, u16) {
     let port = free_port();
-    let settings = Settings::default()
-        .with("secureClientPort", port)
+    let settings = tls_settings(port, certificate, authority)
         .with("client.portUnification", true)
-        .with("X509AuthenticationProvider.superUser", "CN=root")
-        .with("ssl.keyStore.location", certificate.display())
-        .with("ssl.trustStore.location", authority.display());
+        .with("X509AuthenticationProvider.superUser", "CN=root");
     (ServerProcess::start(Quorate::from_env(), settings), port)
 }
 
@@ -48,10 +53,8 @@ fn server(certificate: &Path, authority: &Path) -> (ServerProcess, u16) {
 async fn clients_are_known_by_their_certificates() {
     let (authority, other) = (Authority::new(), Authority::new());
     let (server, port) = server(&authority.issue("localhost").both, &authority.file);
-    let (secure, either) = (
-        format!("localhost:{port}"),
-        format!("localhost:{}", server.address().port()),
-    );
+    let secure = format!("localhost:{port}");
+    let either = format!("localhost:{}", server.address().port());
     let alice = builder().tls(known(&authority, "alice")).connect(&secure);
     let alice = soon("alice", alice).await.unwrap();
     let identities = alice.who_am_i().await.unwrap();
@@ -68,11 +71,8 @@ async fn clients_are_known_by_their_certificates() {
     let bob = builder().tls(known(&authority, "bob")).connect(&either);
     let carol = builder().connect(&either);
     for client in [soon("bob", bob).await, soon("carol", carol).await] {
-        let read = client
-            .unwrap()
-            .get_data("/alice")
-            .await
-            .map(|(data, _)| data.len());
+        let read = client.unwrap().get_data("/alice").await;
+        let read = read.map(|(data, _)| data.len());
         assert_matches!(read.unwrap_err(), Error::NoAuth { .. });
     }
 
@@ -122,10 +122,7 @@ async fn certificates_of_version_1_count_as_others_do() {
 async fn new_certificates_are_used_without_a_restart() {
     let (old, new) = (Authority::new(), Authority::new());
     let directory = tempfile::tempdir().unwrap();
-    let (own, trusted) = (
-        directory.path().join("own.pem"),
-        directory.path().join("trusted.pem"),
-    );
+    let [own, trusted] = ["own.pem", "trusted.pem"].map(|name| directory.path().join(name));
     fs::copy(old.issue("localhost").both, &own).unwrap();
     fs::copy(&old.file, &trusted).unwrap();
     let (server, port) = server(&own, &trusted);
@@ -172,10 +169,7 @@ fn a_server_does_not_start_with_certificates_that_it_cannot_use() {
         (&mixed, &authority.file, "do not belong together"),
         (&both, &key, "no certificate of an authority"),
     ] {
-        let settings = Settings::default()
-            .with("secureClientPort", free_port())
-            .with("ssl.keyStore.location", own.display())
-            .with("ssl.trustStore.location", trusted.display());
+        let settings = tls_settings(free_port(), own, trusted);
         let mut server = ServerProcess::prepare(Quorate::from_env(), settings);
         let (_, log) = server.fails_to_start();
         assert!(log.contains(reason), "{reason}: {log}");
@@ -264,24 +258,23 @@ fn host(cluster: &Cluster, id: usize) -> String {
 }
 
 fn secure(cluster: &mut Cluster, id: usize, certificate: &Certificate, authority: &Authority) {
-    let stores = [
-        ("ssl.quorum.keyStore.location", &certificate.both),
-        ("ssl.quorum.trustStore.location", &authority.file),
-    ];
-    for (key, file) in stores {
-        cluster.set(id, key, file.display());
-    }
+    let (own, trusted) = (certificate.both.display(), authority.file.display());
+    cluster.set(id, "ssl.quorum.keyStore.location", own);
+    cluster.set(id, "ssl.quorum.trustStore.location", trusted);
+}
+
+/// Waits until one of these servers has logged a reason.
+fn logged(cluster: &Cluster, ids: &[usize], reason: &str) {
+    let has_logged = |id: &&usize| cluster.log(**id).contains(reason);
+    eventually(reason, || ids.iter().find(has_logged));
 }
 
 /// Brings settings into an ensemble that is served all the while: for each step one server is restarted after
 /// the other.
 fn bring_in<const N: usize>(mut cluster: Cluster, keys: [&str; N], steps: &[[bool; N]]) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let servers = cluster.addresses();
-    let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
-    let client = runtime
-        .block_on(builder().connect(&servers.join(",")))
-        .unwrap();
+    let servers = connect_string(&cluster.addresses());
+    let client = runtime.block_on(builder().connect(&servers)).unwrap();
     for step in steps {
         for id in cluster.ids() {
             for (key, value) in keys.iter().zip(step) {
@@ -361,15 +354,11 @@ fn a_server_that_does_not_know_the_password_does_not_join() {
     [1, 3].into_iter().for_each(|id| cluster.restart(id));
     let leader = cluster.settle_among(&[1, 3]);
     cluster.restart(2);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     let refused = "its name or password is wrong";
     // Each of them accepts connections of some, and connects to others.
-    let logged = until("all say why", async || {
-        [(1, refused), (2, refused), (2, "it refuses the user")]
-            .iter()
-            .all(|(id, reason)| cluster.log(*id).contains(reason))
-    });
-    runtime.block_on(logged);
+    for (id, reason) in [(1, refused), (2, refused), (2, "it refuses the user")] {
+        logged(&cluster, &[id], reason);
+    }
     assert_eq!(cluster.role(2), None);
     assert_eq!(cluster.settle_among(&[1, 3]), leader);
     for id in cluster.ids() {
@@ -454,40 +443,27 @@ fn a_server_without_a_proper_certificate_does_not_join() {
     let leader = cluster.settle_among(&[1, 2]);
     cluster.restart(3);
     let refused = |cluster: &Cluster, logs: &[usize], reason: &str| {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let logged = until(reason, async || {
-            logs.iter().any(|id| cluster.log(*id).contains(reason))
-        });
-        runtime.block_on(logged);
+        logged(cluster, logs, reason);
         assert_eq!(cluster.role(3), None);
         assert_eq!(cluster.settle_among(&[1, 2]), leader);
     };
     refused(&cluster, &[1, 2], "valid for elsewhere");
-    refused(
-        &cluster,
-        &[3],
-        "others refuse this server's certificate: it is valid for elsewhere",
-    );
+    let reason = "others refuse this server's certificate: it is valid for elsewhere";
+    refused(&cluster, &[3], reason);
     cluster.kill(3);
     let strange = other.issue(&host(&cluster, 3));
     secure(&mut cluster, 3, &strange, &other);
     cluster.restart(3);
-    refused(
-        &cluster,
-        &[3],
-        "is of an authority that is not in the trust store here",
-    );
+    let reason = "is of an authority that is not in the trust store here";
+    refused(&cluster, &[3], reason);
     cluster.kill(3);
     let expired = authority.issue_expired(&host(&cluster, 3));
     secure(&mut cluster, 3, &expired, &authority);
     cluster.restart(3);
     refused(&cluster, &[1, 2], "its certificate has expired");
     refused(&cluster, &[3], "it has expired on 2020-02-01");
-    refused(
-        &cluster,
-        &[3],
-        "it says that this server's certificate has expired",
-    );
+    let reason = "it says that this server's certificate has expired";
+    refused(&cluster, &[3], reason);
     let said = word(cluster.address(3), "srvr").unwrap();
     assert!(said.contains("has expired"), "{said}");
 }

@@ -6,7 +6,8 @@
     reason = "a step that fails is a test that fails, and says where"
 )]
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{limit_files, peak_memory};
 use quorate_testkit::{PATIENCE, eventually};
+use quorate_tests::differential::program::fields;
 use quorate_tests::differential::tree::compare;
 use quorate_tests::workload::Load;
 use socket2::{Domain, Socket, Type};
@@ -34,57 +36,37 @@ const FOLLOWERINFO: i32 = 11;
 /// A packet of the middle of a conversation.
 const ACK: i32 = 3;
 
-/// The greeting of a server on the election port.
-fn greeting(protocol: i64, id: i64, address: &str) -> Vec<u8> {
-    let mut out = protocol.to_vec();
-    id.encode(&mut out);
-    address.encode(&mut out);
-    out
+/// What a browser says.
+const BROWSER: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\n\r\n";
+
+/// The greeting of a server that would like to join, on the election port.
+fn greeting(address: &str) -> Vec<u8> {
+    fields(&[&ELECTION, &NOBODY, &address])
 }
 
-/// A packet of the quorum port; `data` with its length in front.
-fn packet(kind: i32, zxid: i64, data: &[u8]) -> Vec<u8> {
-    let mut out = kind.to_vec();
-    zxid.encode(&mut out);
-    out.extend_from_slice(data);
-    // No identities.
-    (-1i32).encode(&mut out);
-    out
+/// A packet of the quorum port without identities; `data` with its length in front.
+fn packet(kind: i32, zxid: i64, data: &dyn Encode) -> Vec<u8> {
+    fields(&[&kind, &zxid, data, &-1i32])
 }
 
 /// The packet with which a follower introduces itself.
 fn introduction(id: i64, protocol: i32) -> Vec<u8> {
-    let mut data = 20i32.to_vec();
-    id.encode(&mut data);
-    protocol.encode(&mut data);
-    0i64.encode(&mut data);
-    packet(FOLLOWERINFO, 0, &data)
+    let data = fields(&[&id, &protocol, &0i64]);
+    packet(FOLLOWERINFO, 0, &Some(&data[..]))
 }
 
 /// What strangers say on the election port.
 fn on_the_election_port() -> Vec<(&'static str, Vec<u8>)> {
-    let (own, one) = ("127.0.0.1:1", ELECTION);
-    let mut endless = one.to_vec();
-    NOBODY.encode(&mut endless);
-    i32::MAX.encode(&mut endless);
-    let mut negative = one.to_vec();
-    NOBODY.encode(&mut negative);
-    (-5i32).encode(&mut negative);
+    let own = "127.0.0.1:1";
+    let address_of = |length: i32| fields(&[&ELECTION, &NOBODY, &length]);
     // A server that would like to join, and then a message that claims two gigabytes.
-    let mut talker = greeting(one, NOBODY, own);
-    i32::MAX.encode(&mut talker);
+    let talker = [greeting(own), i32::MAX.to_vec()].concat();
     vec![
-        (
-            "a browser",
-            b"GET / HTTP/1.1\r\nHost: quorate\r\n\r\n".to_vec(),
-        ),
-        ("another version", greeting(-99, 1, own)),
-        ("an endless address", endless),
-        ("an address of negative length", negative),
-        (
-            "an address that is none",
-            greeting(one, NOBODY, "\u{1}\u{2}"),
-        ),
+        ("a browser", BROWSER.to_vec()),
+        ("another version", fields(&[&-99i64, &1i64, &own])),
+        ("an endless address", address_of(i32::MAX)),
+        ("an address of negative length", address_of(-5)),
+        ("an address that is none", greeting("\u{1}\u{2}")),
         ("an endless message", talker),
         ("noise", vec![0xA5; 4096]),
     ]
@@ -92,31 +74,19 @@ fn on_the_election_port() -> Vec<(&'static str, Vec<u8>)> {
 
 /// What strangers say on the quorum port.
 fn on_the_quorum_port() -> Vec<(&'static str, Vec<u8>)> {
-    let mut endless = FOLLOWERINFO.to_vec();
-    0i64.encode(&mut endless);
-    i32::MAX.encode(&mut endless);
+    let endless = fields(&[&FOLLOWERINFO, &0i64, &i32::MAX]);
     // An introduction with identities, which only requests have.
     let mut crowd = introduction(1, 0x10000);
     crowd.truncate(crowd.len() - size_of::<i32>());
-    4096i32.encode(&mut crowd);
-    1_000_000i32.encode(&mut crowd);
+    crowd.extend(fields(&[&4096i32, &1_000_000i32]));
     vec![
-        (
-            "a browser",
-            b"GET / HTTP/1.1\r\nHost: quorate\r\n\r\n".to_vec(),
-        ),
+        ("a browser", BROWSER.to_vec()),
         ("an unknown id", introduction(NOBODY, 0x10000)),
         ("a negative id", introduction(-7, 0x10000)),
         ("another version", introduction(1, 1)),
-        (
-            "the middle of a conversation",
-            packet(ACK, 1, &(-1i32).to_vec()),
-        ),
-        ("an unknown packet", packet(77, 0, &(-1i32).to_vec())),
-        (
-            "an introduction too short",
-            packet(FOLLOWERINFO, 0, &3i32.to_vec()),
-        ),
+        ("the middle of a conversation", packet(ACK, 1, &-1i32)),
+        ("an unknown packet", packet(77, 0, &-1i32)),
+        ("an introduction too short", packet(FOLLOWERINFO, 0, &3i32)),
         ("an endless packet", endless),
         ("a crowd of identities", crowd),
         ("noise", vec![0xA5; 4096]),
@@ -143,22 +113,10 @@ fn say(from: SocketAddr, to: SocketAddr, what: &str, bytes: &[u8]) {
     let mut stream = connect(from, to);
     // It may be closed before all has been sent.
     let _ = stream.write_all(bytes);
-    let mut answer = [0; 4096];
-    loop {
-        match stream.read(&mut answer) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(error) if is_end(&error) => return,
-            Err(error) => panic!("{what} is not refused: {error}"),
-        }
+    if let Err(error) = io::copy(&mut stream, &mut io::sink()) {
+        let is_end = matches!(error.kind(), ConnectionReset | BrokenPipe);
+        assert!(is_end, "{what} is not refused: {error}");
     }
-}
-
-fn is_end(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-    )
 }
 
 /// How many lines of a server's log name an address.
@@ -198,9 +156,7 @@ fn refused_and_named_once() {
         let silent = silent.map(|address| connect(own_address(), address));
         // A server that would like to be one of them may vote, which counts for nothing.
         let mut joiner = connect(own_address(), cluster.election_address(id));
-        joiner
-            .write_all(&greeting(ELECTION, NOBODY, "127.0.0.1:1"))
-            .unwrap();
+        joiner.write_all(&greeting("127.0.0.1:1")).unwrap();
         load.progress(100);
         drop((silent, joiner));
         let peak = peak_memory(cluster.pid(id));

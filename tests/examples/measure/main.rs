@@ -48,16 +48,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate_client::{Client, CreateMode};
-use quorate_proto::jute::Encode;
-use quorate_proto::{ErrorCode, OpCode, SetDataRequest};
+use quorate_client::{Client, ClientBuilder, CreateMode};
+use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{resident_memory, word};
-use quorate_testkit::raw::{Message, RawClient};
+use quorate_testkit::raw::{RawClient, request, set};
 use quorate_tests::differential::tree::compare;
-use quorate_tests::workload::Load;
+use quorate_tests::workload::{Load, connect_string};
 
 /// How often a leader is killed.
 const KILLS: usize = 10;
@@ -73,35 +72,29 @@ const DEPTH: usize = 256;
 
 fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let seat = || match arguments.get(1).map(String::as_str) {
-        Some("apache") => Seat::voter(Apache::from_env()),
-        _ => Seat::voter(Quorate::from_env()),
+    let argument = |n: usize| arguments.get(n).map(String::as_str);
+    let apaches = || Cluster::start(Seat::voters(3, Apache::from_env), Cluster::settings());
+    let cluster = || match argument(1) {
+        Some("apache") => apaches(),
+        _ => Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings()),
     };
-    let seats = vec![seat(), seat(), seat()];
-    match arguments.first().map(String::as_str) {
-        Some("kills") => kills(Cluster::start(seats, Cluster::settings())),
-        Some("sessions") => sessions(Cluster::start(seats, Cluster::settings())),
-        Some("catch-up") => catch_up(Cluster::start(seats, Cluster::settings())),
-        Some("outcomes") => outcomes::outcomes(Cluster::start(seats, Cluster::settings())),
-        Some("cost") => outcomes::cost(&Cluster::start(seats, Cluster::settings())),
-        Some("locks") => match arguments.get(1).map(String::as_str) {
-            Some("beside") => {
-                let apache = || Seat::voter(Apache::from_env());
-                let others = vec![apache(), apache(), apache()];
-                let others = Cluster::start(others, Cluster::settings());
-                let cluster = Cluster::start(seats, Cluster::settings());
-                locks::locks(&connect_string(&cluster), Some(&connect_string(&others)));
-            }
-            Some(servers) if servers.contains(':') => {
-                locks::locks(servers, arguments.get(2).map(String::as_str));
-            }
-            _ => {
-                let cluster = Cluster::start(seats, Cluster::settings());
-                locks::locks(&connect_string(&cluster), None);
+    let servers = |cluster: &Cluster| connect_string(&cluster.addresses());
+    match argument(0) {
+        Some("kills") => kills(cluster()),
+        Some("sessions") => sessions(cluster()),
+        Some("catch-up") => catch_up(cluster()),
+        Some("outcomes") => outcomes::outcomes(cluster()),
+        Some("cost") => outcomes::cost(&cluster()),
+        Some("locks") => match argument(1) {
+            Some(servers) if servers.contains(':') => locks::locks(servers, argument(2)),
+            how => {
+                let others = (how == Some("beside")).then(apaches);
+                let cluster = cluster();
+                locks::locks(&servers(&cluster), others.as_ref().map(servers).as_deref());
             }
         },
-        Some("network") => network::network(arguments.get(1).map_or("", String::as_str)),
-        Some("waiters") => waiters::waiters(&Cluster::start(seats, Cluster::settings())),
+        Some("network") => network::network(argument(1).unwrap_or_default()),
+        Some("waiters") => waiters::waiters(&cluster()),
         Some("idle") => load::idle(),
         Some("storm") => load::storm(),
         Some("tls") => load::tls(),
@@ -135,18 +128,10 @@ fn kills(mut cluster: Cluster) {
 /// Opens many sessions with an ephemeral znode each, kills the leader, and waits for all of them.
 fn sessions(mut cluster: Cluster) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let servers = connect_string(&cluster);
+    let servers = connect_string(&cluster.addresses());
     let clients = runtime.block_on(async {
-        let mut clients = Vec::new();
-        // Few enough at a time for the queues of connections to be accepted.
-        while clients.len() < SESSIONS {
-            let some = (0..100).map(|_| {
-                Client::builder()
-                    .session_timeout(Duration::from_secs(20))
-                    .connect(&servers)
-            });
-            clients.extend(join_all(some).await.into_iter().map(Result::unwrap));
-        }
+        let builder = Client::builder().session_timeout(Duration::from_secs(20));
+        let clients = connect_many(&builder, &servers, SESSIONS).await;
         let create = |(n, client): (usize, &Client)| {
             client.create(&format!("/{n}"), "", CreateMode::Ephemeral)
         };
@@ -180,10 +165,14 @@ fn sessions(mut cluster: Cluster) {
     println!("requests lost on {} connections", lost.into_inner());
 }
 
-fn connect_string(cluster: &Cluster) -> String {
-    let addresses = cluster.addresses();
-    let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    addresses.join(",")
+/// Connects so many clients, few enough at a time for the queues of connections to be accepted.
+async fn connect_many(builder: &ClientBuilder, servers: &str, count: usize) -> Vec<Client> {
+    let mut clients = Vec::new();
+    while clients.len() < count {
+        let some = (0..100).map(|_| builder.clone().connect(servers));
+        clients.extend(join_all(some).await.into_iter().map(Result::unwrap));
+    }
+    clients
 }
 
 /// Lets a follower miss many transactions and come back while the load goes on.
@@ -228,24 +217,14 @@ fn catch_up(mut cluster: Cluster) {
 /// Sets a znode over and over.
 fn write(address: SocketAddr, written: &AtomicUsize, over: &AtomicBool) {
     let mut client = RawClient::connect(address, 20_000);
-    let set = SetDataRequest {
-        path: "/a",
-        data: Some(&[7; 100]),
-        version: -1,
-    };
-    let body = set.to_vec();
+    let set = request(1, OpCode::SetData, &set("/a", &[7; 100]));
     let mut in_flight = 0;
     while !over.load(Ordering::Relaxed) || in_flight > 0 {
         while in_flight < DEPTH && !over.load(Ordering::Relaxed) {
-            client
-                .send_request(1, OpCode::SetData.number(), &body)
-                .unwrap();
+            client.send(&set).unwrap();
             in_flight += 1;
         }
-        match client.read().unwrap() {
-            Message::Reply(header, _) => assert_eq!(header.err, ErrorCode::OK),
-            other => panic!("{other:?}"),
-        }
+        assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
         in_flight -= 1;
         written.fetch_add(1, Ordering::Relaxed);
     }

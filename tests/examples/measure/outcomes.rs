@@ -106,7 +106,9 @@ fn lose(
     servers.sort_by_key(|id| *id != victim);
     let servers = servers.iter().map(|id| cluster.address(*id).to_string());
     let servers = servers.collect::<Vec<_>>().join(",");
-    let clients = runtime.block_on(connect(&servers, settle));
+    // All of them connect to the first server.
+    let builder = Client::builder().shuffle(false).settle(settle);
+    let clients = runtime.block_on(crate::connect_many(&builder, &servers, CLIENTS));
     let writing = clients.iter().map(|client| {
         let writes = runtime.spawn(write(client.clone()));
         (writes, runtime.spawn(breaks(client.clone())))
@@ -131,17 +133,6 @@ fn lose(
     cluster.start_all();
     cluster.settle();
     (delays, unknown)
-}
-
-/// Connects all clients to the first server.
-async fn connect(servers: &str, settle: bool) -> Vec<Client> {
-    let mut clients = Vec::new();
-    while clients.len() < CLIENTS {
-        let client = || Client::builder().shuffle(false).settle(settle);
-        let some = (0..100).map(|_| client().connect(servers));
-        clients.extend(join_all(some).await.into_iter().map(Result::unwrap));
-    }
-    clients
 }
 
 struct Write {

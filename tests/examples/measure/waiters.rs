@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::select_all;
+use quorate_proto::xid::NOTIFICATION;
 use quorate_recipes::{Client, Guard, Lock};
 use quorate_testkit::cluster::Cluster;
-use quorate_testkit::process::resident_memory;
-use quorate_testkit::process::word;
+use quorate_testkit::process::{resident_memory, word};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -17,9 +17,6 @@ use tokio::task::JoinHandle;
 const WAITERS: usize = 1000;
 
 const PATH: &str = "/locks/crowded";
-
-/// The xid under which servers tell of events.
-const NOTIFICATION: i32 = -1;
 
 /// Measures memory on clients that are connected to the servers, and events on such as a tap is on.
 pub(crate) fn waiters(cluster: &Cluster) {
@@ -147,10 +144,8 @@ async fn tap(server: SocketAddr, told: Arc<AtomicUsize>) -> SocketAddr {
                     frame.resize(4 + usize::try_from(length).unwrap(), 0);
                     from_server.read_exact(&mut frame[4..]).await.unwrap();
                     let xid = i32::from_be_bytes(frame[4..8].try_into().unwrap());
-                    told.fetch_add(
-                        usize::from(replies && xid == NOTIFICATION),
-                        Ordering::SeqCst,
-                    );
+                    let is_event = replies && xid == NOTIFICATION;
+                    told.fetch_add(usize::from(is_event), Ordering::SeqCst);
                     replies = true;
                     if to_client.write_all(&frame).await.is_err() {
                         return;

@@ -1,18 +1,16 @@
 //! Random programs from a seed.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use fastrand::Rng;
 use quorate_proto::jute::Encode;
-use quorate_proto::{
-    Acl, AuthPacket, CreateRequest, MultiHeader, OpCode, Perms, ReconfigRequest, xid,
-};
+use quorate_proto::{Acl, AuthPacket, MultiHeader, OpCode, Perms, ReconfigRequest, xid};
 
 use super::observe::{Seen, UNKNOWN_OP, What};
 use super::program::{Ask, Label, Password, Request, SLOTS, Step, fields};
 use super::rules::Version;
 use quorate_testkit::process::Settings;
+use quorate_testkit::raw::znode;
 
 /// The super user of every program: `super:secret`.
 pub const SUPER: &[u8] = b"super:secret";
@@ -25,6 +23,13 @@ const SHORT_TIMEOUT: i32 = 1000;
 
 /// Znodes with counters in their names that a program leaves alone before it deletes them.
 const MAX_SEQUENTIAL: usize = 40;
+
+const CREATES: [OpCode; 4] = [
+    OpCode::Create,
+    OpCode::Create2,
+    OpCode::CreateContainer,
+    OpCode::CreateTtl,
+];
 
 /// Makes the steps of a program, one at a time.
 pub struct Generator {
@@ -151,10 +156,7 @@ impl Generator {
                 continue;
             };
             self.zxid = self.zxid.max(*zxid);
-            let creates = OpCode::try_from(*op).is_ok_and(|op| {
-                use OpCode::{Create, Create2, CreateContainer, CreateTtl};
-                matches!(op, Create | Create2 | CreateContainer | CreateTtl)
-            });
+            let creates = CREATES.map(OpCode::number).contains(op);
             let path = body.split('"').nth(1).unwrap_or_default();
             let counted =
                 path.len() > 10 && path.bytes().rev().take(10).all(|b| b.is_ascii_digit());
@@ -168,45 +170,23 @@ impl Generator {
     fn begin(&mut self) {
         for slot in 0..SLOTS {
             let session = self.label();
-            self.first.push_back(Step::Connect {
-                slot,
-                session,
-                ask: Ask {
-                    reattach: false,
-                    password: Password::Right,
-                    timeout: LONG_TIMEOUT,
-                    last_zxid_seen: 0,
-                    read_only: Some(slot == 1),
-                },
-            });
+            let ask = Ask::new(LONG_TIMEOUT, slot == 1);
+            self.first.push_back(Step::Connect { slot, session, ask });
         }
-        let paths = [
-            "/a",
-            "/b",
-            "/a/a",
-            "/a/b",
-            "/b/a",
-            "/zookeeper/quota/a",
-            "/zookeeper/quota/b",
+        let znodes = [
+            ("/a", ""),
+            ("/b", ""),
+            ("/a/a", ""),
+            ("/a/b", ""),
+            ("/b/a", ""),
+            ("/zookeeper/quota/a", ""),
+            ("/zookeeper/quota/b", ""),
+            ("/zookeeper/quota/a/zookeeper_limits", "count=9,bytes=50"),
+            ("/zookeeper/quota/a/zookeeper_stats", "count=0,bytes=0"),
         ];
-        let mut requests: Vec<Request> = paths
-            .iter()
-            .map(|path| self.plain_create(path, b""))
-            .collect();
-        requests
-            .push(self.plain_create("/zookeeper/quota/a/zookeeper_limits", b"count=9,bytes=50"));
-        requests.push(self.plain_create("/zookeeper/quota/a/zookeeper_stats", b"count=0,bytes=0"));
+        let bodies = znodes.map(|(path, data)| znode(path, data.as_bytes(), 0).to_vec());
+        let requests = Vec::from(bodies.map(|body| self.request(OpCode::Create.number(), body)));
         self.first.push_back(Step::Batch { slot: 0, requests });
-    }
-
-    fn plain_create(&mut self, path: &str, data: &[u8]) -> Request {
-        let body = CreateRequest {
-            path,
-            data: Some(data),
-            acl: Some(vec![Acl::world(Perms::ALL)]),
-            flags: 0,
-        };
-        self.request(OpCode::Create.number(), body.to_vec())
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -303,12 +283,7 @@ impl Generator {
         let mut requests = Vec::new();
         for _ in 0..4 {
             let path = self.write_path();
-            let body = fields(&[
-                &path.as_str(),
-                &Some(&b"mine"[..]),
-                &vec![Acl::world(Perms::ALL)],
-                &self.pick(&[1, 3]),
-            ]);
+            let body = znode(&path, b"mine", self.pick(&[1, 3])).to_vec();
             requests.push(self.request(OpCode::Create2.number(), body));
             requests.push(self.any_request());
         }
@@ -413,10 +388,7 @@ impl Generator {
             _ => Op::WhoAmI,
         };
         let mut body = self.body(op.number());
-        let writes = matches!(
-            op,
-            Op::Create | Op::Create2 | Op::CreateContainer | Op::CreateTtl
-        ) || matches!(op, Op::Delete | Op::SetData | Op::Multi);
+        let writes = CREATES.contains(&op) || matches!(op, Op::Delete | Op::SetData | Op::Multi);
         if self.rng.u32(..60) == 0 {
             self.damage(&mut body, writes);
             self.last_of_batch |= op == Op::Multi;
@@ -623,23 +595,17 @@ impl Generator {
     }
 
     fn path(&mut self) -> Option<String> {
-        let path: Cow<'static, str> = match self.rng.u32(..100) {
+        Some(match self.rng.u32(..100) {
             0..30 => self.pick(&["/a", "/b", "/c"]).into(),
-            30..60 => {
-                let parent = self.pick(&["/a", "/b", "/c"]);
-                format!("{parent}/{}", self.pick(&["a", "b", "c"])).into()
-            }
-            60..72 => {
-                let parent = self.pick(&["/a/a", "/a/b", "/b/a"]);
-                format!("{parent}/{}", self.pick(&["a", "b", "c"])).into()
-            }
+            30..60 => self.child_of(&["/a", "/b", "/c"]),
+            60..72 => self.child_of(&["/a/a", "/a/b", "/b/a"]),
             72..84 if !self.sequential.is_empty() => {
                 let i = self.rng.usize(..self.sequential.len());
                 let path = self.sequential[i].clone();
                 if self.chance(25) && path.len() < 60 {
-                    format!("{path}/a").into()
+                    format!("{path}/a")
                 } else {
-                    path.into()
+                    path
                 }
             }
             84..88 => "/".into(),
@@ -655,18 +621,21 @@ impl Generator {
             92..95 => {
                 let over = self.pick(&["a", "b", "a/a"]);
                 let name = self.pick(&["zookeeper_limits", "zookeeper_stats"]);
-                format!("/zookeeper/quota/{over}/{name}").into()
+                format!("/zookeeper/quota/{over}/{name}")
             }
             95..97 => self.odd_path()?,
             _ => self
                 .pick(&["/a/é", "/b/日本", "/a/ ", "/a/..a", "/a/…"])
                 .into(),
-        };
-        Some(path.into_owned())
+        })
+    }
+
+    fn child_of(&mut self, parents: &[&str]) -> String {
+        format!("{}/{}", self.pick(parents), self.pick(&["a", "b", "c"]))
     }
 
     /// Paths that servers refuse, or should look at closely.
-    fn odd_path(&mut self) -> Option<Cow<'static, str>> {
+    fn odd_path(&mut self) -> Option<String> {
         Some(match self.rng.u32(..25) {
             0 => return None,
             1 => "".into(),
@@ -690,8 +659,8 @@ impl Generator {
             19 => "/a/\u{f900}".into(),
             20 => "/a/\u{ffef}".into(),
             21 => "/a/\u{fff0}".into(),
-            22 => format!("/a/{}", "x".repeat(5000)).into(),
-            23 => "/".repeat(9).into(),
+            22 => format!("/a/{}", "x".repeat(5000)),
+            23 => "/".repeat(9),
             _ => "/a/b/".into(),
         })
     }

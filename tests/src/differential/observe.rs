@@ -15,9 +15,9 @@ use quorate_proto::{
 };
 
 use super::generate::LONG_TIMEOUT;
-use super::program::{Ask, Label, Password, Request, SLOTS, Step, data, hex};
+use super::program::{Ask, Label, Password, Request, SLOTS, Step, acl_entries, data, hex};
 use quorate_testkit::process::{ServerProcess, word};
-use quorate_testkit::raw::{Message, RawClient, Session, read, request};
+use quorate_testkit::raw::{Message, Nothing, RawClient, Session, numbered, read, request};
 
 /// The longest wait for an answer; what takes longer is told as silence. On a busy machine either server
 /// may need many seconds.
@@ -157,10 +157,8 @@ impl Side {
     }
 
     fn expires(&self, slot: usize) -> bool {
-        let timeout = self.slots[slot]
-            .as_ref()
-            .map(|(_, client)| client.session().timeout);
-        timeout.is_some_and(|timeout| timeout < LONG_TIMEOUT)
+        let taken = self.slots[slot].as_ref();
+        taken.is_some_and(|(_, client)| client.session().timeout < LONG_TIMEOUT)
     }
 
     /// The names of the sessions.
@@ -185,12 +183,7 @@ impl Side {
             Step::HangUp { slot } => self.slots[*slot] = None,
             Step::Close { slot } => {
                 self.drain_all();
-                let request = Request {
-                    xid: i32::MAX,
-                    op: OpCode::CloseSession.number(),
-                    body: Vec::new(),
-                };
-                self.send(*slot, &[request]);
+                self.send(*slot, &[close_session()]);
             }
             Step::Drain | Step::Word(_) => {}
         }
@@ -206,33 +199,22 @@ impl Side {
             Step::Batch { slot, requests } => self.read_replies(*slot, requests, &mut seen),
             Step::Bytes { slot, .. } => self.read_to_end(*slot, &mut seen),
             Step::HangUp { slot } if !self.expires(*slot) => {}
+            Step::Close { slot } | Step::Expire { slot } if !self.connected(*slot) => {}
             Step::Close { slot } => {
-                let request = Request {
-                    xid: i32::MAX,
-                    op: OpCode::CloseSession.number(),
-                    body: Vec::new(),
-                };
-                if self.connected(*slot) {
-                    let before = seen.len();
-                    self.read_replies(*slot, &[request], &mut seen);
-                    seen[before..].sort_by_key(Seen::event_first);
-                    self.read_to_end(*slot, &mut seen);
-                    self.drain_unordered(&mut seen);
-                }
+                let before = seen.len();
+                self.read_replies(*slot, &[close_session()], &mut seen);
+                seen[before..].sort_by_key(Seen::event_first);
+                self.read_to_end(*slot, &mut seen);
+                self.drain_unordered(&mut seen);
             }
             Step::Expire { slot } | Step::HangUp { slot } => {
-                if self.connected(*slot) {
-                    let before = seen.len();
-                    self.read_to_end(*slot, &mut seen);
-                    self.await_expiry();
-                    // Whether the session still hears of its own end is a matter of luck.
-                    let end = seen.split_off(before);
-                    seen.extend(
-                        end.into_iter()
-                            .filter(|s| !matches!(s.what, What::Event { .. })),
-                    );
-                    self.drain_unordered(&mut seen);
-                }
+                let mut end = Vec::new();
+                self.read_to_end(*slot, &mut end);
+                self.await_expiry();
+                // Whether the session still hears of its own end is a matter of luck.
+                end.retain(|seen| !matches!(seen.what, What::Event { .. }));
+                seen.append(&mut end);
+                self.drain_unordered(&mut seen);
             }
             Step::Drain => {
                 self.drain_all();
@@ -334,11 +316,7 @@ impl Side {
         for request in requests {
             let replaced = self.replaces_internal && internal.contains(&request.op);
             let op = if replaced { UNKNOWN_OP } else { request.op };
-            quorate_proto::frame::write(&mut out, |out| {
-                request.xid.encode(out);
-                op.encode(out);
-                out.extend_from_slice(&request.body);
-            });
+            out.extend(numbered(request.xid, op, &request.body));
         }
         // A server that hangs up early is seen when its answer is read.
         let _ = client.send(&out);
@@ -348,11 +326,7 @@ impl Side {
     fn read_replies(&mut self, slot: usize, requests: &[Request], seen: &mut Vec<Seen>) {
         let mut ops = requests.iter().map(|request| request.op);
         let mut next = ops.next();
-        while let Some(op) = next {
-            let what = match self.read(slot, op) {
-                Some(what) => what,
-                None => return,
-            };
+        while let Some(what) = next.and_then(|op| self.read(slot, op)) {
             if matches!(what, What::Reply { .. } | What::Nonsense(_)) {
                 next = ops.next();
             }
@@ -392,11 +366,7 @@ impl Side {
 
     /// Reads what was sent to a connection so far: it is there before the reply to a ping is.
     fn drain(&mut self, slot: usize) {
-        let ping = Request {
-            xid: xid::PING,
-            op: OpCode::Ping.number(),
-            body: Vec::new(),
-        };
+        let ping = Request::new(xid::PING, OpCode::Ping, &Nothing);
         self.send(slot, std::slice::from_ref(&ping));
         let mut seen = std::mem::take(&mut self.early);
         self.read_replies(slot, &[ping], &mut seen);
@@ -429,10 +399,8 @@ impl Side {
     /// What the server tells of its last transaction.
     fn zxid(&self) -> Option<String> {
         let text = word(self.server.address(), "srvr").ok()?;
-        let mut lines = text.lines();
-        lines
-            .find(|line| line.starts_with("Zxid"))
-            .map(str::to_owned)
+        let line = text.lines().find(|line| line.starts_with("Zxid"));
+        line.map(str::to_owned)
     }
 
     fn word(&mut self, name: &str) -> What {
@@ -441,6 +409,10 @@ impl Side {
             Err(error) => What::Nonsense(error.to_string()),
         }
     }
+}
+
+fn close_session() -> Request {
+    Request::new(i32::MAX, OpCode::CloseSession, &Nothing)
 }
 
 /// Names for what differs between servers, and checks of what cannot be compared.
@@ -497,15 +469,12 @@ impl Masks {
         if granted.is_some() && !ask.reattach {
             self.name(answer.session_id, label);
         }
+        let is_zeros = password.iter().all(|byte| *byte == 0);
         let text = format!(
             "session {}, password of {} bytes{}, timeout {}, read only {:?}, protocol {}, {} bytes",
             self.session(answer.session_id),
             password.len(),
-            if password.iter().all(|b| *b == 0) {
-                ", zeros"
-            } else {
-                ""
-            },
+            if is_zeros { ", zeros" } else { "" },
             answer.timeout,
             answer.read_only,
             answer.protocol_version,
@@ -627,25 +596,16 @@ impl Masks {
     /// Of a four-letter word's answer what two servers must agree on.
     fn word(&self, name: &str, text: &str) -> String {
         let lines = text.lines();
+        let beginning_with = |keys: [&str; 3]| -> Vec<&str> {
+            let is_wanted = |line: &&str| keys.iter().any(|key| line.starts_with(key));
+            text.lines().filter(is_wanted).collect()
+        };
         match name {
-            "srvr" => lines
-                .filter(|line| {
-                    ["Zxid", "Mode", "Node count"]
-                        .iter()
-                        .any(|key| line.starts_with(key))
-                })
-                .collect::<Vec<_>>()
-                .join("\n"),
-            "mntr" => lines
-                .filter(|line| {
-                    ["zk_znode_count", "zk_ephemerals_count", "zk_watch_count"]
-                        .iter()
-                        .any(|key| line.starts_with(key))
-                })
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect::<Vec<_>>()
-                .join("\n"),
+            "srvr" => beginning_with(["Zxid", "Mode", "Node count"]).join("\n"),
+            "mntr" => {
+                let counts = ["zk_znode_count", "zk_ephemerals_count", "zk_watch_count"];
+                Vec::from_iter(BTreeSet::from_iter(beginning_with(counts))).join("\n")
+            }
             // Sessions that had ephemerals once may be listed with none.
             "dump" => {
                 self.groups(lines.filter(|line| line.starts_with("0x") || line.starts_with("\t/")))
@@ -699,10 +659,7 @@ fn set<T: fmt::Display + Ord>(mut items: Vec<T>) -> String {
 
 /// An ACL; `auth` stands for identities that are in no order.
 pub fn acl_set(acl: &[Acl<'_>]) -> String {
-    set(acl
-        .iter()
-        .map(|acl| format!("{}:{}:{}", acl.id.scheme, acl.id.id, acl.perms.0))
-        .collect())
+    set(acl_entries(acl))
 }
 
 fn now() -> i64 {

@@ -4,9 +4,8 @@ use std::fmt::{self, Write as _};
 
 use quorate_proto::jute::{Encode, Reader};
 use quorate_proto::{
-    Acl, AuthPacket, CreateRequest, CreateTtlRequest, MultiRequest, OpCode, PathRecord,
-    SetAclRequest, SetDataRequest, SetWatches, SetWatches2, VersionRequest, WatchRequest,
-    WatchedRequest,
+    Acl, AuthPacket, CreateRequest, MultiRequest, OpCode, PathRecord, SetAclRequest,
+    SetDataRequest, SetWatches, SetWatches2, VersionRequest, WatchRequest, WatchedRequest,
 };
 
 use quorate_testkit::process::Settings;
@@ -91,6 +90,19 @@ pub struct Ask {
     pub read_only: Option<bool>,
 }
 
+impl Ask {
+    /// Asks for a new session as any client does; `timeout` in milliseconds.
+    pub fn new(timeout: i32, read_only: bool) -> Self {
+        Ask {
+            reattach: false,
+            password: Password::Right,
+            timeout,
+            last_zxid_seen: 0,
+            read_only: Some(read_only),
+        }
+    }
+}
+
 /// The password of a handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Password {
@@ -113,6 +125,14 @@ pub struct Request {
     pub op: i32,
     /// What follows the header.
     pub body: Vec<u8>,
+}
+
+impl Request {
+    /// Makes one that has this body.
+    pub fn new(xid: i32, op: OpCode, body: &impl Encode) -> Self {
+        let (op, body) = (op.number(), body.to_vec());
+        Request { xid, op, body }
+    }
 }
 
 /// The bytes of several fields, one behind the other.
@@ -171,10 +191,8 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Request { xid, op, body } = self;
         let name = op_name(*op);
-        match describe(*op, body) {
-            Some(text) => write!(f, "xid {xid}: {name} {text}"),
-            None => write!(f, "xid {xid}: {name} {}", hex(body)),
-        }
+        let text = describe(*op, body).unwrap_or_else(|| hex(body));
+        write!(f, "xid {xid}: {name} {text}")
     }
 }
 
@@ -186,20 +204,8 @@ fn describe(op: i32, body: &[u8]) -> Option<String> {
             create(&reader.read::<CreateRequest<'_>>().ok()?)
         }
         OpCode::CreateTtl => {
-            let CreateTtlRequest {
-                path,
-                data,
-                acl,
-                flags,
-                ttl,
-            } = reader.read().ok()?;
-            let request = CreateRequest {
-                path,
-                data,
-                acl,
-                flags,
-            };
-            format!("{} ttl {ttl}", create(&request))
+            let request: CreateRequest<'_> = reader.read().ok()?;
+            format!("{} ttl {}", create(&request), reader.read::<i64>().ok()?)
         }
         OpCode::Delete | OpCode::Check => {
             let r: VersionRequest<'_> = reader.read().ok()?;
@@ -215,12 +221,8 @@ fn describe(op: i32, body: &[u8]) -> Option<String> {
         }
         OpCode::SetAcl => {
             let r: SetAclRequest<'_> = reader.read().ok()?;
-            format!(
-                "{:?} {} version {}",
-                r.path,
-                acl_list(r.acl.as_deref()),
-                r.version
-            )
+            let acl = acl_list(r.acl.as_deref());
+            format!("{:?} {acl} version {}", r.path, r.version)
         }
         OpCode::GetAcl
         | OpCode::Sync
@@ -254,30 +256,21 @@ fn describe(op: i32, body: &[u8]) -> Option<String> {
 }
 
 fn create(request: &CreateRequest<'_>) -> String {
-    let CreateRequest {
-        path,
-        data: bytes,
-        acl,
-        flags,
-    } = request;
-    format!(
-        "{path:?} {} {} flags {flags}",
-        data(*bytes),
-        acl_list(acl.as_deref())
-    )
+    let (data, acl) = (data(request.data), acl_list(request.acl.as_deref()));
+    format!("{:?} {data} {acl} flags {}", request.path, request.flags)
 }
 
 fn acl_list(acl: Option<&[Acl<'_>]>) -> String {
     match acl {
-        Some(entries) => {
-            let entries: Vec<String> = entries
-                .iter()
-                .map(|acl| format!("{}:{}:{}", acl.id.scheme, acl.id.id, acl.perms.0))
-                .collect();
-            format!("[{}]", entries.join(", "))
-        }
+        Some(acl) => format!("[{}]", acl_entries(acl).join(", ")),
         None => "null ACL".to_owned(),
     }
+}
+
+/// The entries of an ACL as a message shows them.
+pub fn acl_entries(acl: &[Acl<'_>]) -> Vec<String> {
+    let show = |entry: &Acl<'_>| format!("{}:{}:{}", entry.id.scheme, entry.id.id, entry.perms.0);
+    acl.iter().map(show).collect()
 }
 
 /// Data as a message shows it: short data in full, of long data its length and a checksum.

@@ -13,7 +13,7 @@ use super::rules::{Verdict, Version, Versions, judge};
 use super::tree::{self, Tree};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::process::{ServerProcess, Settings};
+use quorate_testkit::process::{self, ServerProcess, Settings};
 
 /// How long the search for a smaller program may take, unless `QUORATE_DIFFERENTIAL_SHRINK` says
 /// how many seconds.
@@ -158,9 +158,7 @@ impl Source for Generated {
 
 /// The version of a server.
 pub fn version(kind: &Kind) -> Version {
-    let mut server = kind.prepare(&Settings::default());
-    server.restart();
-    version_of(&server)
+    version_of(&kind.side(&Settings::default()).server)
 }
 
 fn version_of(server: &ServerProcess) -> Version {
@@ -223,17 +221,15 @@ fn execute(
     let versions = [&left, &right].map(|side| version_of(&side.server));
     let mut report = Report::default();
     let mut done = 0;
-    let last = (0..SLOTS).map(|slot| Step::HangUp { slot });
-    let mut last = last.collect::<Vec<_>>().into_iter();
+    let mut last = (0..SLOTS).map(|slot| Step::HangUp { slot });
     while let Some(step) = source
         .next(std::array::from_fn(|slot| left.connected(slot)))
         .or_else(|| last.next())
     {
         done += 1;
-        let shown = step.clone();
         let differs = |what| Difference {
             steps: done,
-            what: format!("{shown}\n{what}"),
+            what: format!("{step}\n{what}"),
         };
         left.begin(&step);
         right.begin(&step);
@@ -433,21 +429,13 @@ fn remove_parts(mut len: usize, mut remove: impl FnMut(usize, usize) -> Option<u
 }
 
 fn explain(seed: u64, program: &Program, found: &Difference) -> String {
-    let settings: Vec<String> = program
-        .settings
-        .iter()
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
+    let settings = process::lines(program.settings.iter()).replace('\n', " ");
     let shown = program.steps.len().saturating_sub(60);
-    let steps: Vec<String> = program.steps[shown..]
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let steps = program.steps[shown..].iter();
+    let steps: String = steps.map(|step| format!("{step}\n")).collect();
     format!(
         "seed {seed} shows a difference; replay it with QUORATE_DIFFERENTIAL_SEED={seed}\n\
-         settings: {}\n{shown} steps, then:\n{}\n{}",
-        settings.join(" "),
-        steps.join("\n"),
+         settings: {settings}\n{shown} steps, then:\n{steps}{}",
         found.what
     )
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use quorate_proto::jute::{Decode, Encode};
+use quorate_proto::jute::Decode;
 use quorate_proto::{
-    AuthPacket, ErrorCode, GetAclResponse, GetChildren2Response, GetDataResponse, OpCode,
-    PathRecord, ReplyHeader, Stat, WatchedRequest, xid,
+    ErrorCode, GetAclResponse, GetChildren2Response, GetDataResponse, OpCode, PathRecord,
+    ReplyHeader, Stat,
 };
 
 use super::generate::SUPER;
@@ -14,7 +14,7 @@ use super::observe::{Masks, acl_set};
 use super::program::data;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::word;
-use quorate_testkit::raw::{Message, Nothing, RawClient};
+use quorate_testkit::raw::{Message, Nothing, RawClient, read};
 
 /// A znode with all that clients can see of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub type Tree = BTreeMap<String, Node>;
 /// Reads the tree in a session of its own, which is closed again.
 pub fn walk(address: SocketAddr) -> Tree {
     let mut client = RawClient::connect(address, 60_000);
-    log_in(&mut client);
+    assert_eq!(client.authenticate("digest", SUPER), ErrorCode::OK);
     let mut tree = Tree::new();
     let mut level = vec!["/".to_owned()];
     while !level.is_empty() {
@@ -39,7 +39,9 @@ pub fn walk(address: SocketAddr) -> Tree {
         // Requests go out ahead of their answers, few enough for the buffers of the sockets.
         for paths in level.chunks(30) {
             for path in paths {
-                ask(&mut client, path);
+                client.post(1, OpCode::GetData, &read(path));
+                client.post(1, OpCode::GetAcl, &PathRecord { path });
+                client.post(1, OpCode::GetChildren2, &read(path));
             }
             for path in paths {
                 let node = answer(&mut client);
@@ -50,33 +52,8 @@ pub fn walk(address: SocketAddr) -> Tree {
         }
         level = next;
     }
-    let (header, _) = client.call(OpCode::CloseSession, &0);
-    assert_eq!(header.err, ErrorCode::OK);
+    assert_eq!(client.ask(OpCode::CloseSession, &0), ErrorCode::OK);
     tree
-}
-
-fn log_in(client: &mut RawClient) {
-    let packet = AuthPacket {
-        kind: 0,
-        scheme: "digest",
-        auth: Some(SUPER),
-    };
-    client
-        .send_request(xid::AUTH, OpCode::Auth.number(), &packet.to_vec())
-        .unwrap();
-    reply(client);
-}
-
-fn ask(client: &mut RawClient, path: &str) {
-    let read = WatchedRequest { path, watch: false }.to_vec();
-    let acl = PathRecord { path }.to_vec();
-    for (op, body) in [
-        (OpCode::GetData, &read),
-        (OpCode::GetAcl, &acl),
-        (OpCode::GetChildren2, &read),
-    ] {
-        client.send_request(1, op.number(), body).unwrap();
-    }
 }
 
 fn answer(client: &mut RawClient) -> Node {
@@ -121,10 +98,8 @@ pub fn difference(
     (right, mut right_masks): (&Tree, Option<&mut Masks>),
 ) -> Vec<String> {
     let mut lines = Vec::new();
-    for path in left
-        .keys()
-        .chain(right.keys().filter(|p| !left.contains_key(*p)))
-    {
+    let only_right = right.keys().filter(|path| !left.contains_key(*path));
+    for path in left.keys().chain(only_right) {
         let left = show(left.get(path), left_masks.as_deref_mut());
         let right = show(right.get(path), right_masks.as_deref_mut());
         if left != right {
@@ -142,13 +117,8 @@ fn show(node: Option<&Node>, masks: Option<&mut Masks>) -> String {
         Some(masks) => masks.stat(&node.stat),
         None => format!("{:?}", node.stat),
     };
-    let Node {
-        data: bytes,
-        acl,
-        children,
-        ..
-    } = node;
-    format!("{} {acl} {stat} {children:?}", data(bytes.as_deref()))
+    let data = data(node.data.as_deref());
+    format!("{data} {} {stat} {:?}", node.acl, node.children)
 }
 
 /// Checks that all servers that run have the same tree: every znode with its data, ACL and stat, and the
