@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quorate_proto::Zxid;
 use quorate_server::member::{DiskWork, Links, Outside, Socket, TreeOnItsWay};
@@ -14,6 +14,7 @@ use quorate_server::zab::election::Notification;
 use quorate_server::zab::{
     Features, Input, Link, Membership, Millis, Output, Packet, Peer, Role, ServerId,
 };
+use quorate_simulation::executor::lock;
 
 use super::checker::{index, sid};
 use super::member_bug::MemberBug;
@@ -58,14 +59,12 @@ pub struct Deeds(Mutex<Vec<Deed>>);
 
 impl Deeds {
     fn note(&self, deed: Deed) {
-        let mut deeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        deeds.push(deed);
+        lock(&self.0).push(deed);
     }
 
     /// Takes what was noted.
     pub fn take(&self) -> Vec<Deed> {
-        let mut deeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut deeds)
+        std::mem::take(&mut lock(&self.0))
     }
 }
 
@@ -276,12 +275,8 @@ impl Outside for Around {
 
     fn decided(&self, peer: &Peer, outputs: &mut Vec<Output>) {
         // Some of Apache's learners acknowledge in this order.
-        let habit = || {
-            self.foreign
-                .contains(&index(peer.id()))
-                .then_some(MemberBug::AckOvertakes)
-        };
-        if let Some(bug) = self.bug.or_else(habit) {
+        let is_foreign = self.foreign.contains(&index(peer.id()));
+        if let Some(bug) = self.bug.or(is_foreign.then_some(MemberBug::AckOvertakes)) {
             let applied = self.service.tree().last_zxid();
             let told = bug.carry_out(peer, applied, |link| self.votes(peer, link), outputs);
             self.note(Deed::Anticipates(told));

@@ -152,9 +152,7 @@ impl World {
                     if client.waiting.len() == 1 {
                         client.heard = self.now;
                     }
-                    self.trace.note(self.now, || {
-                        format!("client {at} asks {session:x}/{cxid} {op:?}")
-                    });
+                    self.note(|| format!("client {at} asks {session:x}/{cxid} {op:?}"));
                     self.history.asked(conn, session, cxid, op.clone());
                     self.ask(conn, Ask::Request(cxid, op));
                 }
@@ -191,7 +189,7 @@ impl World {
     }
 
     fn ask_later(&mut self, id: ConnId, ask: Ask, delay: Micros) {
-        let due = self.now + delay + self.net.delay(&mut self.rng);
+        let due = self.arrival() + delay;
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -202,7 +200,7 @@ impl World {
     }
 
     pub(super) fn tell(&mut self, id: ConnId, tell: Tell) {
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         let Some(conn) = self.conns.get_mut(&id) else {
             return;
         };
@@ -213,7 +211,6 @@ impl World {
     }
 
     pub(super) fn ask_arrives(&mut self, id: ConnId) -> Checked {
-        let now = self.now;
         let Some(conn) = self.conns.get_mut(&id) else {
             return Ok(());
         };
@@ -225,7 +222,7 @@ impl World {
             return Ok(());
         };
         conn.asks.disarm();
-        if let Some(ask) = conn.asks.pop(now)
+        if let Some(ask) = conn.asks.pop(self.now)
             && self.process(member, life).is_some()
         {
             let leaves = matches!(ask, Ask::Leave);
@@ -241,13 +238,12 @@ impl World {
     }
 
     pub(super) fn tell_arrives(&mut self, id: ConnId) -> Checked {
-        let now = self.now;
         let Some(conn) = self.conns.get_mut(&id) else {
             return Ok(());
         };
         let at = conn.client;
         conn.tells.disarm();
-        if let Some(tell) = conn.tells.pop(now)
+        if let Some(tell) = conn.tells.pop(self.now)
             && self.clients[at].conn == Some(id)
         {
             self.client_hears(at, id, tell)?;
@@ -259,8 +255,7 @@ impl World {
     }
 
     pub(super) fn client_hears(&mut self, at: usize, id: ConnId, tell: Tell) -> Checked {
-        self.trace
-            .note(self.now, || format!("client {at} hears {tell:?}"));
+        self.note(|| format!("client {at} hears {tell:?}"));
         let healed = self.healed.is_some();
         let client = &mut self.clients[at];
         client.heard = self.now;

@@ -44,7 +44,7 @@ impl World {
         if self.healed.is_some() {
             return Ok(());
         }
-        self.trace.note(self.now, || format!("! {fault:?}"));
+        self.note(|| format!("! {fault:?}"));
         match fault {
             Fault::Crash(whom, death, down) => {
                 let victim = self.find(whom);
@@ -126,11 +126,7 @@ impl World {
             }
             Fault::Ambush(point, passed, blow) => self.ambushes.push((point, passed, blow)),
             Fault::Reconfig(change) => self.changes.push_back(change),
-            Fault::HandOver => {
-                if let Some(leader) = self.leader() {
-                    self.hand_over(leader)?;
-                }
-            }
+            Fault::HandOver => self.hand_over()?,
         }
         Ok(())
     }
@@ -195,11 +191,7 @@ impl World {
                 self.isolate(victim, length);
                 self.last(length - length / 8, Active::Reign);
             }
-            Some(Active::Reign) if self.healed.is_none() => {
-                if let Some(leader) = self.leader() {
-                    self.hand_over(leader)?;
-                }
-            }
+            Some(Active::Reign) if self.healed.is_none() => self.hand_over()?,
             Some(Active::Search(..) | Active::Reign) | None => {}
         }
         Ok(())
@@ -207,7 +199,7 @@ impl World {
 
     /// All faults end: from now on the ensemble has to come to work again.
     pub(super) fn heal(&mut self) -> Checked {
-        self.trace.note(self.now, || "! everything heals");
+        self.note(|| "! everything heals");
         self.healed = Some(self.now);
         while let Some(at) = self.active.keys().next().copied() {
             self.relent(at)?;
@@ -236,11 +228,8 @@ impl World {
         for wire in wires {
             self.arm_wire(wire);
         }
-        let count = self.members.len();
-        for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
-            if from != to {
-                self.arm_votes(from, to);
-            }
+        for (from, to) in pairs(self.members.len()) {
+            self.arm_votes(from, to);
         }
     }
 
@@ -262,8 +251,7 @@ impl World {
 
     /// A blow falls on a member.
     pub(super) fn fall(&mut self, victim: usize, blow: Blow) {
-        self.trace
-            .note(self.now, || format!("! {blow:?} on {}", victim + 1));
+        self.note(|| format!("! {blow:?} on {}", victim + 1));
         match blow {
             Blow::Die(_, down) => {
                 self.crash(victim, Death::Power);
@@ -310,33 +298,25 @@ impl World {
             return;
         };
         match death {
-            Death::AtOutput(left) => {
-                process.deeds_left = Some(left);
-                // It has to start again whenever it dies; while it lives that changes nothing.
-                self.after(down + 200 * MILLI, Event::Start(victim));
-                self.after(down + 2_000 * MILLI, Event::Start(victim));
-            }
+            Death::AtOutput(left) => process.deeds_left = Some(left),
             Death::Disk => {
-                let verb = if self.rng.bool() {
-                    Verb::Write
+                let (verb, count) = if self.rng.bool() {
+                    (Verb::Write, member.disk.writes())
                 } else {
-                    Verb::Sync
-                };
-                let count = match verb {
-                    Verb::Write => member.disk.writes(),
-                    Verb::Sync => member.disk.syncs(),
+                    (Verb::Sync, member.disk.syncs())
                 };
                 let nth = count + self.rng.u64(1..6);
                 member.disk.fail(verb, nth, io::ErrorKind::Other);
                 member.failing = true;
-                self.after(down + 200 * MILLI, Event::Start(victim));
-                self.after(down + 2_000 * MILLI, Event::Start(victim));
             }
             Death::Killed | Death::Power => {
                 self.crash(victim, death);
-                self.after(down, Event::Start(victim));
+                return self.after(down, Event::Start(victim));
             }
         }
+        // It has to start again whenever it dies; while it lives that changes nothing.
+        self.after(down + 200 * MILLI, Event::Start(victim));
+        self.after(down + 2_000 * MILLI, Event::Start(victim));
     }
 
     /// Copies the folder of a member, or puts an older copy in its place.
@@ -354,9 +334,7 @@ impl World {
         if !self.checker.can_go_back(victim, &known) {
             return;
         }
-        self.trace.note(self.now, || {
-            format!("! {} goes back to an older copy", victim + 1)
-        });
+        self.note(|| format!("! {} goes back to an older copy", victim + 1));
         self.kill(victim, Death::Killed, down);
         self.members[victim].disk = disk;
         self.interrupted[victim] = None;
@@ -406,14 +384,10 @@ impl World {
                 let distance = (place(from) + count - place(to)) % count;
                 count > 3 && distance != 1 && distance != count - 1 || count <= 3 && distance == 1
             }
-            Shape::Pair => {
-                (from == order[0] && to == order[1]) || (from == order[1] && to == order[0])
-            }
+            Shape::Pair => place(from) < 2 && place(to) < 2,
         };
-        let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
-        pairs
-            .filter(|(from, to)| from != to && is_cut(*from, *to))
-            .collect()
+        let cuts = pairs(count).filter(|(from, to)| is_cut(*from, *to));
+        cuts.collect()
     }
 
     fn break_connections(&mut self, hit: impl Fn(usize, usize) -> bool) {
@@ -425,8 +399,8 @@ impl World {
                 self.break_wire(wire);
             }
         }
-        let pairs: Vec<(usize, usize)> = self.net.votes.keys().copied().collect();
-        for (a, b) in pairs.into_iter().filter(|(a, b)| hit(*a, *b)) {
+        let voting: Vec<(usize, usize)> = self.net.votes.keys().copied().collect();
+        for (a, b) in voting.into_iter().filter(|(a, b)| hit(*a, *b)) {
             if self.rng.bool() {
                 self.part(a, b);
             }
@@ -437,15 +411,12 @@ impl World {
     /// tells it from a write that was never completed.
     fn damage(&mut self, victim: usize) {
         let disk = &self.members[victim].disk;
-        let files = ["/log/version-2", "/data/version-2"]
-            .into_iter()
-            .flat_map(|dir| {
-                let names = disk.names(dir).into_iter();
-                let names =
-                    names.filter(|name| name.starts_with("log.") || name.starts_with("snapshot."));
-                names.map(move |name| format!("{dir}/{name}"))
-            });
-        let files: Vec<String> = files.collect();
+        let mut files = Vec::new();
+        for dir in ["/log/version-2", "/data/version-2"] {
+            let mut names = disk.names(dir);
+            names.retain(|name| name.starts_with("log.") || name.starts_with("snapshot."));
+            files.extend(names.iter().map(|name| format!("{dir}/{name}")));
+        }
         // The newest snapshot is what all else may rely on.
         let snapshots = files.iter().filter(|file| file.contains("/snapshot."));
         let newest = snapshots.max_by_key(|file| (file.len(), *file));
@@ -467,24 +438,20 @@ impl World {
             bits,
             now,
         });
-        self.trace
-            .note(self.now, || format!("! byte {offset} of {used} of {file}"));
+        self.note(|| format!("! byte {offset} of {used} of {file}"));
     }
 
     /// A member refuses to start from what its disk says. It is right to if something was damaged;
     /// then it gets the disk back as it was, or an empty one, if the others can spare its data.
     pub(super) fn refuses(&mut self, at: usize, err: &StorageError) -> Checked {
-        self.trace
-            .note(self.now, || format!("{}: refuses: {err}", at + 1));
+        self.note(|| format!("{}: refuses: {err}", at + 1));
         let rotten = self.members[at].rot.is_some();
         demand!("P8", rotten, "member {} does not start: {err}", at + 1);
         self.members[at].mend();
         // Others may still be told of what it had: then it must have it.
         let is_heard = self.net.wires.values().any(|wire| wire.brings_word_of(at));
         if self.healed.is_none() && !is_heard && self.checker.can_spare(at) {
-            self.trace.note(self.now, || {
-                format!("{}: begins again without data", at + 1)
-            });
+            self.note(|| format!("{}: begins again without data", at + 1));
             self.members[at].disk = MemDisk::new();
             self.members[at].blank = true;
             self.interrupted[at] = None;
@@ -493,6 +460,12 @@ impl World {
         self.after(50 * MILLI, Event::Start(at));
         Ok(())
     }
+}
+
+/// All directions between so many members.
+fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
+    let pairs = (0..count).flat_map(move |from| (0..count).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to)
 }
 
 /// The point that a member comes to by an output.

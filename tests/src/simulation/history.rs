@@ -37,21 +37,17 @@ struct Call {
 impl Call {
     /// Its client is told that this write, its request `cxid`, became `zxid`.
     fn became(&self, cxid: i32, zxid: Zxid, chain: &Chain) -> Checked {
-        let session = self.session;
+        let (session, op, txn, known) = (self.session, &self.op, Z(zxid), Z(self.known));
         demand!(
             "linearizability",
             zxid > self.known,
-            "{:?} of session {session:x} became {}, and {} was acknowledged before it was asked",
-            self.op,
-            Z(zxid),
-            Z(self.known)
+            "{op:?} of session {session:x} became {txn}, and {known} was acknowledged before it was asked"
         );
         let header = chain.header(zxid).map(|it| (it.session_id, it.cxid));
         demand!(
             "C6",
             header == Some((session, cxid)),
-            "session {session:x} is told that {} is its request {cxid}, and it is {header:x?}",
-            Z(zxid)
+            "session {session:x} is told that {txn} is its request {cxid}, and it is {header:x?}"
         );
         Ok(())
     }
@@ -114,12 +110,11 @@ impl History {
     /// A session has been opened by `zxid`, or goes on at a server that is there.
     pub fn connected(&mut self, session: SessionId, zxid: Zxid) -> Checked {
         let floor = self.floors.entry(session).or_insert(Zxid(0));
+        let (txn, seen) = (Z(zxid), Z(*floor));
         demand!(
             "C3",
             zxid >= *floor,
-            "session {session:x} goes on at {}, and has seen {}",
-            Z(zxid),
-            Z(*floor)
+            "session {session:x} goes on at {txn}, and has seen {seen}"
         );
         *floor = zxid;
         Ok(())
@@ -153,28 +148,24 @@ impl History {
         };
         let call = &mut self.calls[*at];
         let floor = self.floors.entry(session).or_insert(Zxid(0));
+        let (txn, seen, known) = (Z(zxid), Z(*floor), Z(call.known));
         demand!(
             "C3",
             zxid >= call.floor && zxid >= *floor,
-            "session {session:x} is answered at {}, and has seen {}",
-            Z(zxid),
-            Z(*floor)
+            "session {session:x} is answered at {txn}, and has seen {seen}"
         );
         *floor = zxid;
         demand!(
             "linearizability",
             call.op != Op::Sync || zxid >= call.known,
-            "a sync of session {session:x} is answered at {}, and {} was known before it was asked",
-            Z(zxid),
-            Z(call.known)
+            "a sync of session {session:x} is answered at {txn}, and {known} was known before it was asked"
         );
         if call.op.is_write() {
             let last = self.last_on.entry(call.conn).or_insert(Zxid(0));
             demand!(
                 "C1",
                 zxid > *last,
-                "session {session:x} is told of {} behind {}",
-                Z(zxid),
+                "session {session:x} is told of {txn} behind {}",
                 Z(*last)
             );
             *last = zxid;
@@ -203,19 +194,17 @@ impl History {
     /// A client is told that a znode was changed by `zxid`.
     pub fn notified(&mut self, conn: ConnId, zxid: Zxid, path: String) -> Checked {
         let shown = self.shown.get(&conn).copied().unwrap_or_default();
+        let (txn, seen) = (Z(zxid), Z(shown));
         demand!(
             "C10",
             zxid > shown,
-            "a client is told that {path} has changed at {}, and has seen {} before",
-            Z(zxid),
-            Z(shown)
+            "a client is told that {path} has changed at {txn}, and has seen {seen} before"
         );
         let watch = self.watches.remove(&(conn, path));
         demand!(
             "C10",
             watch.is_some(),
-            "a client is told of a change at {} that it does not watch",
-            Z(zxid)
+            "a client is told of a change at {txn} that it does not watch"
         );
         self.fired.extend(watch.map(|watch| Watch {
             told: Some(zxid),
@@ -251,7 +240,7 @@ impl History {
         let mut done = vec![false; self.calls.len()];
         // The last connection of each session of which a write took effect.
         let mut newest: BTreeMap<SessionId, ConnId> = BTreeMap::new();
-        self.check_reads(reads.remove(&Zxid(0)), &mut model, Zxid(0))?;
+        check_reads(reads.remove(&Zxid(0)), &mut model, Zxid(0))?;
         for entry in chain.history(committed) {
             let Some(header) = chain.header(entry.zxid) else {
                 continue;
@@ -268,21 +257,17 @@ impl History {
                 }
             } else if let Some(at) = asked.filter(|_| header.cxid != 0) {
                 let call = &self.calls[*at];
+                let (op, session, txn) = (&call.op, call.session, Z(entry.zxid));
                 demand!(
                     "C7",
                     !std::mem::replace(&mut done[*at], true),
-                    "{:?} took effect a second time as {}",
-                    call.op,
-                    Z(entry.zxid)
+                    "{op:?} took effect a second time as {txn}"
                 );
-                let newest = newest.entry(call.session).or_insert(call.conn);
+                let newest = newest.entry(session).or_insert(call.conn);
                 demand!(
                     "C9",
                     call.conn >= *newest,
-                    "{:?} of session {:x} took effect as {}, and its client had left it behind",
-                    call.op,
-                    call.session,
-                    Z(entry.zxid)
+                    "{op:?} of session {session:x} took effect as {txn}, and its client had left it behind"
                 );
                 *newest = call.conn;
                 call.takes_effect(entry.zxid, &mut model)?;
@@ -291,7 +276,7 @@ impl History {
                 let op = if opens { Op::Open } else { Op::Close };
                 model.apply(header.session_id, &op);
             }
-            self.check_reads(reads.remove(&entry.zxid), &mut model, entry.zxid)?;
+            check_reads(reads.remove(&entry.zxid), &mut model, entry.zxid)?;
             while let Some(watch) = watches.pop_front_if(|watch| watch.since < entry.zxid) {
                 watching.push(watch);
             }
@@ -307,21 +292,22 @@ impl History {
         );
         Ok(())
     }
+}
 
-    fn check_reads(&self, reads: Option<Vec<&Call>>, model: &mut Model, at: Zxid) -> Checked {
-        for call in reads.unwrap_or_default() {
-            let expected = model.apply(call.session, &call.op);
-            let answer = call.answer.as_ref().map(|(_, answer)| answer);
-            demand!(
-                "linearizability",
-                answer == Some(&expected),
-                "{:?} was answered {answer:?} at {}, where the model says {expected:?}",
-                call.op,
-                Z(at)
-            );
-        }
-        Ok(())
+/// Compares the reads that were answered at a transaction with the model.
+fn check_reads(reads: Option<Vec<&Call>>, model: &mut Model, at: Zxid) -> Checked {
+    for call in reads.unwrap_or_default() {
+        let expected = model.apply(call.session, &call.op);
+        let answer = call.answer.as_ref().map(|(_, answer)| answer);
+        demand!(
+            "linearizability",
+            answer == Some(&expected),
+            "{:?} was answered {answer:?} at {}, where the model says {expected:?}",
+            call.op,
+            Z(at)
+        );
     }
+    Ok(())
 }
 
 /// Compares what clients were told of changes with what a transaction has changed, and forgets the

@@ -29,23 +29,19 @@ pub struct SentTree {
 impl World {
     /// A member connects to another.
     pub(super) fn dial(&mut self, at: usize, link: Link, to: usize) {
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         let id = self.net.connect(at, self.members[at].life, link, to);
         if let Some(process) = self.members[at].process.as_deref_mut() {
             process.links.insert(link, (id, 0));
         }
-        if let Some(wire) = self.net.wires.get_mut(&id) {
-            wire.lanes[0].push(due, Load::Open);
-        }
+        self.net.wire(id).lanes[0].push(due, Load::Open);
         self.arm_wire(id);
     }
 
     /// The word of a new connection has come to whom it is made to.
     fn accept(&mut self, id: WireId) -> Checked {
-        let due = self.now + self.net.delay(&mut self.rng);
-        let Some(wire) = self.net.wires.get_mut(&id) else {
-            return Ok(());
-        };
+        let due = self.arrival();
+        let wire = self.net.wire(id);
         let (learner, at) = (wire.ends[0].member, wire.ends[1].member);
         let life = self.members[at].life;
         let Some(process) = self.members[at].process.as_deref_mut() else {
@@ -66,9 +62,7 @@ impl World {
 
     /// The connection is there that a member has made.
     fn connected(&mut self, id: WireId) -> Checked {
-        let Some(wire) = self.net.wires.get_mut(&id) else {
-            return Ok(());
-        };
+        let wire = self.net.wire(id);
         let (at, leader) = (wire.ends[0].member, wire.ends[1].member);
         let end = &mut wire.ends[0];
         let (Some(number), true) = (end.number, end.open) else {
@@ -86,7 +80,7 @@ impl World {
 
     /// Bytes leave an end.
     pub(super) fn write(&mut self, (id, end): WireEnd, bytes: Vec<u8>) {
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         if let Some(wire) = self.net.wires.get_mut(&id) {
             let is_long = bytes.len() > MAX_SHORT_BYTES;
             wire.stuck[end] |= is_long && self.net.narrow.contains(&wire.ends[end].member);
@@ -128,7 +122,7 @@ impl World {
             flushed = member.send_rest(around, &link);
         })?;
         if flushed == Flushed::Closed {
-            let due = self.now + self.net.delay(&mut self.rng);
+            let due = self.arrival();
             if let Some(wire) = self.net.wires.get_mut(&id) {
                 wire.end(end, due);
             }
@@ -140,7 +134,7 @@ impl World {
 
     /// The connection is over for one end, whatever was under way from there.
     pub(super) fn lose(&mut self, (id, end): WireEnd) -> Checked {
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         let Some(wire) = self.net.wires.get_mut(&id) else {
             return Ok(());
         };
@@ -192,10 +186,7 @@ impl World {
     }
 
     /// Goes on to send the oldest of the trees that a member sends.
-    pub(super) fn go_on_with_tree(&mut self, at: usize, life: u64, event: Event) -> Checked {
-        if self.postponed(at, event) {
-            return Ok(());
-        }
+    pub(super) fn go_on_with_tree(&mut self, at: usize, life: u64) -> Checked {
         let process = self.process(at, life);
         let Some(mut sent) = process.and_then(|process| process.sent_trees.pop_front()) else {
             return Ok(());
@@ -228,10 +219,10 @@ impl World {
                     return Ok(false);
                 }
             }
-            if let Some(process) = self.members[at].process.as_deref()
+            if let Some(applied) = self.members[at].applied()
                 && let Some(wire) = self.net.wires.get_mut(&id)
             {
-                wire.shown = process.service.tree().last_zxid();
+                wire.shown = applied;
             }
         }
         match sent.tree.link.socket.write(&sent.tree.chunk) {
@@ -252,19 +243,15 @@ impl World {
             self.checker.over(id);
             return;
         }
+        let members = wire.ends.each_ref().map(|end| end.member);
         for from in 0..2 {
-            let Some(wire) = self.net.wires.get_mut(&id) else {
-                return;
-            };
-            let (sender, receiver) = (wire.ends[from].member, wire.ends[1 - from].member);
-            if wire.waits(from) || self.net.is_cut(sender, receiver) {
-                continue;
-            }
-            let Some(wire) = self.net.wires.get_mut(&id) else {
-                return;
-            };
-            if let Some(due) = wire.lanes[from].arm() {
-                self.at(due.max(self.now), Event::Arrive(id, from));
+            let is_cut = self.net.is_cut(members[from], members[1 - from]);
+            let wire = self.net.wire(id);
+            if !is_cut
+                && !wire.waits(from)
+                && let Some(due) = wire.lanes[from].arm()
+            {
+                self.at(due, Event::Arrive(id, from));
             }
         }
     }
@@ -291,9 +278,7 @@ impl World {
             };
         }
         let cut = self.net.is_cut(sender, at);
-        let Some(wire) = self.net.wires.get_mut(&id) else {
-            return Ok(());
-        };
+        let wire = self.net.wire(id);
         wire.lanes[from].disarm();
         if !wire.waits(from)
             && !cut
@@ -312,9 +297,7 @@ impl World {
 
     /// Bytes have arrived at an end. If nobody takes them, nobody says so.
     fn receive(&mut self, (id, end): WireEnd, bytes: &[u8]) -> Checked {
-        let Some(wire) = self.net.wires.get_mut(&id) else {
-            return Ok(());
-        };
+        let wire = self.net.wire(id);
         let [receiver, sender] = match &mut wire.ends {
             [first, second] if end == 0 => [first, second],
             [first, second] => [second, first],
@@ -374,11 +357,7 @@ impl World {
 
     /// Returns how long a member waits for something that the other end of a connection owes it.
     fn patience(&self) -> Micros {
-        if self.plan.steady {
-            20 * SECOND
-        } else {
-            SECOND
-        }
+        SECOND * if self.plan.steady { 20 } else { 1 }
     }
 
     /// One end waits for the other, but not for ever.
@@ -405,11 +384,9 @@ impl World {
 
     /// Breaks a connection: what is under way is lost, or some of it. One end may never hear of it.
     pub(super) fn break_wire(&mut self, id: WireId) {
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         let unheard = self.rng.usize(..6);
-        let Some(wire) = self.net.wires.get_mut(&id) else {
-            return;
-        };
+        let wire = self.net.wire(id);
         for end in 0..2 {
             let under_way = wire.lanes[end].len();
             wire.lanes[end].truncate(self.rng.usize(..=under_way));
@@ -428,18 +405,15 @@ impl World {
         if to >= self.members.len() {
             return;
         }
-        let due = self.now + self.net.delay(&mut self.rng);
+        let due = self.arrival();
         let (pair, lane) = self.net.vote_lane(from, to);
         pair.last[lane] = Some(vote.clone());
         if pair.up {
             // One may be under way; of those that wait only the newest counts.
-            match pair.lanes[lane].len() {
-                0 | 1 => pair.lanes[lane].push(due, vote),
-                _ => {
-                    if let Some(waiting) = pair.lanes[lane].back_mut() {
-                        *waiting = vote;
-                    }
-                }
+            let is_full = pair.lanes[lane].len() > 1;
+            match pair.lanes[lane].back_mut() {
+                Some(waiting) if is_full => *waiting = vote,
+                _ => pair.lanes[lane].push(due, vote),
             }
         }
         self.arm_votes(from, to);
@@ -451,14 +425,11 @@ impl World {
         }
         let (pair, lane) = self.net.vote_lane(from, to);
         if let Some(due) = pair.lanes[lane].arm() {
-            self.at(due.max(self.now), Event::Vote(from, to));
+            self.at(due, Event::Vote(from, to));
         }
     }
 
     pub(super) fn vote_arrives(&mut self, from: usize, to: usize) -> Checked {
-        if self.postponed(to, Event::Vote(from, to)) {
-            return Ok(());
-        }
         let (now, cut) = (self.now, self.net.votes_are_cut(from, to));
         let (pair, lane) = self.net.vote_lane(from, to);
         pair.lanes[lane].disarm();

@@ -91,26 +91,21 @@ impl Member {
     /// Makes the damaged byte what it was, unless another file has taken the place of that one: a
     /// recovery brings to its end what a crash has left half done.
     pub fn mend(&mut self) {
-        let Some(Rot {
-            file,
-            offset,
-            bits,
-            now,
-        }) = self.rot.take()
-        else {
-            return;
-        };
-        let content = self.disk.get(&file).unwrap_or_default();
-        if content.get(offset) == Some(&now) {
-            self.disk.damage(file, offset, bits);
+        let Some(rot) = self.rot.take() else { return };
+        let content = self.disk.get(&rot.file).unwrap_or_default();
+        if content.get(rot.offset) == Some(&rot.now) {
+            self.disk.damage(rot.file, rot.offset, rot.bits);
         }
     }
 
     /// What it is at the moment, if it is up.
     pub fn role(&self) -> Option<Role> {
-        self.process
-            .as_ref()
-            .map(|process| process.member.peer().role())
+        Some(self.process.as_ref()?.member.peer().role())
+    }
+
+    /// The last transaction in its tree, if it is up.
+    pub fn applied(&self) -> Option<Zxid> {
+        Some(self.process.as_ref()?.service.tree().last_zxid())
     }
 
     /// Does it lead an ensemble that works?

@@ -137,43 +137,33 @@ impl MemberBug {
     pub(super) fn hear(
         self,
         peer: &Peer,
-        input: Input,
+        mut input: Input,
         outputs: &mut Vec<Output>,
     ) -> Option<Input> {
-        match (self, input) {
-            (MemberBug::KeepHistory, Input::Installed { link, shown, .. }) => {
-                Some(Input::Installed {
-                    link,
-                    zxid: peer.last_zxid().max(Zxid(0)),
-                    shown,
-                })
+        match (self, &mut input) {
+            (MemberBug::KeepHistory, Input::Installed { zxid, .. }) => {
+                *zxid = peer.last_zxid().max(Zxid(0));
             }
-            (MemberBug::KeepUncommitted, Input::Received { link, packet }) => {
-                let packet = match packet {
-                    Packet::Truncate { zxid } => Packet::Diff { zxid },
-                    packet => packet,
-                };
-                Some(Input::Received { link, packet })
-            }
-            (MemberBug::LeadNewer, Input::Received { link, mut packet }) => {
-                if let Packet::AckEpoch { current, .. } = &mut packet {
+            (_, Input::Received { packet, .. }) => match (self, &mut *packet) {
+                (MemberBug::KeepUncommitted, &mut Packet::Truncate { zxid }) => {
+                    *packet = Packet::Diff { zxid }
+                }
+                (MemberBug::LeadNewer, Packet::AckEpoch { current, .. }) => {
                     *current = current.map(|_| 0);
                 }
-                Some(Input::Received { link, packet })
-            }
+                _ => {}
+            },
             (MemberBug::SyncEarly | MemberBug::SyncUnconfirmed, Input::Sync { epoch, link })
                 if peer.is_active_leader()
-                    && epoch == peer.epoch()
+                    && *epoch == peer.epoch()
                     && (peer.applied() < peer.last_zxid()) == (self == MemberBug::SyncEarly) =>
             {
-                outputs.push(match link {
-                    Some(link) => send(link, Packet::Sync),
-                    None => Output::Synced,
-                });
-                None
+                outputs.push(link.map_or(Output::Synced, |link| send(link, Packet::Sync)));
+                return None;
             }
-            (_, input) => Some(input),
+            _ => {}
         }
+        Some(input)
     }
 
     /// Changes what a peer wants, and returns what it is told too early. `applied` is the last
@@ -195,9 +185,7 @@ impl MemberBug {
             if self == MemberBug::VoteEarly && matches!(output, Output::Looking { .. }) {
                 told.push(ALL_DURABLE);
             }
-            if !self.forgets(peer, &output) {
-                self.add(peer, applied, output, outputs);
-            }
+            self.add(peer, applied, output, outputs);
         }
         told
     }
@@ -206,13 +194,9 @@ impl MemberBug {
     fn tell_leader(self, output: &Output, votes: impl Fn(Link) -> bool) -> Vec<Input> {
         match (self, output) {
             (MemberBug::CountEarly, Output::Append { .. }) => vec![ALL_DURABLE],
-            (
-                MemberBug::LeadUnpromised,
-                Output::WriteEpoch {
-                    file: file @ EpochFile::Accepted,
-                    epoch,
-                },
-            ) => vec![epoch_written(*file, *epoch)],
+            (_, Output::WriteEpoch { file, epoch }) if self.skips(Role::Leading, *file) => {
+                vec![epoch_written(*file, *epoch)]
+            }
             (
                 MemberBug::LeadEarly,
                 Output::Send {
@@ -242,41 +226,33 @@ impl MemberBug {
             (MemberBug::JoinEarly, Output::Append { .. }) if !peer.is_serving() => {
                 Some(ALL_DURABLE)
             }
-            (
-                MemberBug::JoinEarly | MemberBug::ForgetCurrentEpoch,
-                Output::WriteEpoch {
-                    file: file @ EpochFile::Current,
-                    epoch,
-                },
-            )
-            | (
-                MemberBug::PromiseEarly | MemberBug::ForgetAcceptedEpoch,
-                Output::WriteEpoch {
-                    file: file @ EpochFile::Accepted,
-                    epoch,
-                },
-            ) => Some(epoch_written(*file, *epoch)),
+            (_, Output::WriteEpoch { file, epoch }) => {
+                let hurries = match file {
+                    EpochFile::Current => self == MemberBug::JoinEarly,
+                    EpochFile::Accepted => self == MemberBug::PromiseEarly,
+                };
+                let is_told = hurries || self.skips(Role::Following, *file);
+                is_told.then(|| epoch_written(*file, *epoch))
+            }
             _ => None,
         }
     }
 
-    /// Returns whether it does nothing of what the peer wants.
-    fn forgets(self, peer: &Peer, output: &Output) -> bool {
-        let Output::WriteEpoch { file, .. } = output else {
-            return false;
-        };
+    /// Returns whether it never writes this epoch in this role.
+    fn skips(self, role: Role, file: EpochFile) -> bool {
         let forgotten = match self {
             MemberBug::ForgetCurrentEpoch => (Role::Following, EpochFile::Current),
             MemberBug::ForgetAcceptedEpoch => (Role::Following, EpochFile::Accepted),
             MemberBug::LeadUnpromised => (Role::Leading, EpochFile::Accepted),
             _ => return false,
         };
-        forgotten == (peer.role(), *file)
+        forgotten == (role, file)
     }
 
     /// Adds an output to those before it, in the wrong place or changed.
     fn add(self, peer: &Peer, applied: Zxid, output: Output, outputs: &mut Vec<Output>) {
         match output {
+            Output::WriteEpoch { file, .. } if self.skips(peer.role(), file) => {}
             Output::Send { link, packet } => self.add_packet(link, packet, outputs),
             Output::Append { entries, position } => {
                 let joins = peer.role() == Role::Following && !peer.is_serving();
@@ -307,13 +283,8 @@ impl MemberBug {
                 if self == MemberBug::DumpTooSoon
                     && matches!(outputs.last(), Some(Output::Apply { .. })) =>
             {
-                outputs.insert(
-                    outputs.len() - 1,
-                    Output::SendSnapshot {
-                        link,
-                        zxid: Zxid(0),
-                    },
-                );
+                let zxid = Zxid(0);
+                outputs.insert(outputs.len() - 1, Output::SendSnapshot { link, zxid });
             }
             Output::ProposeConfig { config }
                 if self == MemberBug::ActivateProposed && config.is_change() =>
@@ -357,29 +328,13 @@ impl MemberBug {
                 outputs.push(send(link, Packet::Diff { zxid }));
             }
             (MemberBug::TruncateTooMuch, _, Packet::Truncate { zxid }) if zxid.counter() > 1 => {
-                outputs.push(send(
-                    link,
-                    Packet::Truncate {
-                        zxid: Zxid(zxid.0 - 1),
-                    },
-                ));
+                let zxid = Zxid(zxid.0 - 1);
+                outputs.push(send(link, Packet::Truncate { zxid }));
             }
-            (
-                MemberBug::PromiseTwice,
-                _,
-                Packet::AckEpoch {
-                    last_zxid,
-                    current: None,
-                    features,
-                    digest,
-                },
-            ) => {
-                let packet = Packet::AckEpoch {
-                    last_zxid,
-                    current: Some(0),
-                    features,
-                    digest,
-                };
+            (MemberBug::PromiseTwice, _, mut packet) => {
+                if let Packet::AckEpoch { current, .. } = &mut packet {
+                    current.get_or_insert(0);
+                }
                 outputs.push(send(link, packet));
             }
             (_, _, packet) => outputs.push(send(link, packet)),

@@ -159,10 +159,8 @@ impl Op {
                 Answer::Node(Some((data.parse().unwrap_or_default(), node.stat.version)))
             }
             Op::Children { .. } => {
-                let names = GetChildrenResponse::from_slice(body)
-                    .expect(READABLE)
-                    .children;
-                let mut names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+                let response = GetChildrenResponse::from_slice(body).expect(READABLE);
+                let mut names: Vec<_> = response.children.into_iter().map(str::to_owned).collect();
                 names.sort_unstable();
                 Answer::Names(Some(names))
             }
@@ -214,12 +212,9 @@ pub struct Model {
 
 impl Default for Model {
     fn default() -> Self {
-        let mut znodes = BTreeMap::new();
-        for path in ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"] {
-            znodes.insert(path.to_owned(), Znode::default());
-        }
+        let paths = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
         Model {
-            znodes,
+            znodes: paths.map(|path| (path.to_owned(), Znode::default())).into(),
             sessions: BTreeSet::new(),
         }
     }
@@ -228,10 +223,7 @@ impl Default for Model {
 impl Model {
     /// Does what a session asks.
     pub fn apply(&mut self, session: SessionId, op: &Op) -> Answer {
-        match self.outcome(session, op) {
-            Ok(answer) => answer,
-            Err(err) => Answer::Failed(err),
-        }
+        self.outcome(session, op).unwrap_or_else(Answer::Failed)
     }
 
     /// Returns the data and the version of a znode.
@@ -249,9 +241,7 @@ impl Model {
                 self.sessions.remove(&session);
                 self.znodes.retain(|_, znode| znode.owner != Some(session));
             }
-            Op::Create { path, data, mode } => {
-                return self.create(session, path, *data, *mode);
-            }
+            Op::Create { path, data, mode } => return self.create(session, path, *data, *mode),
             Op::Set {
                 path,
                 data,
@@ -347,11 +337,8 @@ pub fn dump(tree: &Tree) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     while let Some(node) = left.pop().and_then(|path| tree.get(&path)) {
         let (path, stat) = (node.path(), node.persisted());
-        lines.push(format!(
-            "{path} {:?} {stat:?} {:?}",
-            node.data(),
-            tree.acl(node)
-        ));
+        let (data, acl) = (node.data(), tree.acl(node));
+        lines.push(format!("{path} {data:?} {stat:?} {acl:?}"));
         left.extend(tree.children(node).map(|child| child.path().to_owned()));
     }
     lines.extend(tree.sessions().map(|session| format!("{session:x?}")));

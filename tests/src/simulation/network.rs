@@ -66,11 +66,8 @@ impl<T> Lane<T> {
 
     /// What has arrived by now.
     pub fn pop(&mut self, now: Micros) -> Option<T> {
-        let (due, _) = self.queue.front()?;
-        if *due > now {
-            return None;
-        }
-        self.queue.pop_front().map(|(_, item)| item)
+        let arrived = self.queue.pop_front_if(|(due, _)| *due <= now);
+        arrived.map(|(_, item)| item)
     }
 
     /// The next to arrive.
@@ -113,7 +110,7 @@ pub enum Load {
 }
 
 /// One end of a connection, and what its process keeps for it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct End {
     /// Whose.
     pub member: usize,
@@ -134,21 +131,6 @@ pub struct End {
     pub deadline: Option<Micros>,
 }
 
-impl End {
-    fn new(member: usize, inbox: Inbox) -> Self {
-        End {
-            member,
-            life: 0,
-            number: None,
-            link: None,
-            open: false,
-            inbox,
-            writes_later: false,
-            deadline: None,
-        }
-    }
-}
-
 /// The number of a connection.
 pub type WireId = u64;
 
@@ -156,7 +138,7 @@ pub type WireId = u64;
 pub type WireEnd = (WireId, usize);
 
 /// A connection of the quorum port. What end 0 sends is on lane 0.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Wire {
     /// First who connects, then who accepts.
     pub ends: [End; 2],
@@ -288,21 +270,14 @@ impl Network {
         let [quorum, election] = &mut self.cuts[from][to];
         for (counter, other) in [(quorum, Ports::Election), (election, Ports::Quorum)] {
             if ports != other {
-                *counter = if cut {
-                    *counter + 1
-                } else {
-                    counter.saturating_sub(1)
-                };
+                *counter = counter.saturating_add_signed(if cut { 1 } else { -1 });
             }
         }
     }
 
     /// Takes back all cuts.
     pub fn heal(&mut self) {
-        self.cuts
-            .iter_mut()
-            .flatten()
-            .for_each(|cuts| *cuts = [0; 2]);
+        self.cuts.iter_mut().for_each(|cuts| cuts.fill([0; 2]));
         self.slowness = 1;
         self.transfer = 0;
         self.narrow.clear();
@@ -325,21 +300,18 @@ impl Network {
     pub fn connect(&mut self, from: usize, life: u64, number: Link, to: usize) -> WireId {
         let id = self.next_wire;
         self.next_wire += 1;
-        let from = End {
-            life,
-            number: Some(number),
-            open: true,
-            ..End::new(from, Inbox::from_leader())
-        };
-        let wire = Wire {
-            ends: [from, End::new(to, Inbox::from_learner(MAX_PACKET_BYTES))],
-            lanes: Default::default(),
-            stuck: [false; 2],
-            installing: false,
-            shown: Zxid(0),
-        };
+        let mut wire = Wire::default();
+        let [near, far] = &mut wire.ends;
+        (near.member, near.inbox) = (from, Inbox::from_leader());
+        (near.life, near.number, near.open) = (life, Some(number), true);
+        (far.member, far.inbox) = (to, Inbox::from_learner(MAX_PACKET_BYTES));
         self.wires.insert(id, wire);
         id
+    }
+
+    /// A connection that is not over yet.
+    pub(super) fn wire(&mut self, id: WireId) -> &mut Wire {
+        self.wires.get_mut(&id).expect("the connection is there")
     }
 
     /// The lane of the election port from one member to another.

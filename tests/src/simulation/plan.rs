@@ -226,22 +226,12 @@ const KINDS: &[(u32, Draw)] = &[
         Fault::Crash(Whom::Leader, Death::AtOutput(rng.u32(..30)), down(rng))
     }),
     (1, |rng| Fault::Blackout(death(rng), down(rng))),
-    (2, |rng| {
-        Fault::Pause(whom(rng), rng.u64(20 * MILLI..2 * SECOND))
-    }),
-    (4, |rng| {
-        Fault::Cut(shape(rng), ports(rng), rng.u64(50 * MILLI..3 * SECOND))
-    }),
-    (2, |rng| {
-        Fault::Desert(whom(rng), rng.u64(50 * MILLI..2 * SECOND))
-    }),
+    (2, |rng| Fault::Pause(whom(rng), pause(rng))),
+    (4, |rng| Fault::Cut(shape(rng), ports(rng), length(rng, 3))),
+    (2, |rng| Fault::Desert(whom(rng), length(rng, 2))),
     (4, |rng| Fault::Break(whom(rng))),
-    (2, |rng| {
-        Fault::Stall(whom(rng), rng.u64(50 * MILLI..3 * SECOND))
-    }),
-    (2, |rng| {
-        Fault::Narrow(whom(rng), rng.u64(50 * MILLI..3 * SECOND))
-    }),
+    (2, |rng| Fault::Stall(whom(rng), length(rng, 3))),
+    (2, |rng| Fault::Narrow(whom(rng), length(rng, 3))),
     (4, |rng| Fault::Strand(rng.u64(1_500 * MILLI..3 * SECOND))),
     (1, |rng| {
         Fault::SlowNetwork(rng.u64(5..100), rng.u64(..SECOND))
@@ -249,9 +239,7 @@ const KINDS: &[(u32, Draw)] = &[
     (1, |rng| {
         Fault::SlowDisk(whom(rng), rng.u64(10..300), rng.u64(..2 * SECOND))
     }),
-    (1, |rng| {
-        Fault::Hang(whom(rng), rng.u64(50 * MILLI..2 * SECOND))
-    }),
+    (1, |rng| Fault::Hang(whom(rng), length(rng, 2))),
     (1, |rng| {
         Fault::Drift(
             whom(rng),
@@ -265,6 +253,16 @@ const KINDS: &[(u32, Draw)] = &[
     (2, |_| Fault::HandOver),
     (8, |rng| Fault::Ambush(point(rng), rng.u32(..4), blow(rng))),
 ];
+
+/// How long a member pauses.
+fn pause(rng: &mut Rng) -> Micros {
+    rng.u64(20 * MILLI..2 * SECOND)
+}
+
+/// How long a fault lasts, up to so many seconds.
+fn length(rng: &mut Rng, seconds: u64) -> Micros {
+    rng.u64(50 * MILLI..seconds * SECOND)
+}
 
 fn whom(rng: &mut Rng) -> Whom {
     match rng.u8(..4) {
@@ -318,8 +316,8 @@ fn blow(rng: &mut Rng) -> Blow {
     match rng.u8(..6) {
         0..3 => Blow::Die(rng.bool(), down(rng)),
         3 => Blow::Break,
-        4 => Blow::Pause(rng.u64(20 * MILLI..2 * SECOND)),
-        _ => Blow::Isolate(rng.u64(50 * MILLI..2 * SECOND)),
+        4 => Blow::Pause(pause(rng)),
+        _ => Blow::Isolate(length(rng, 2)),
     }
 }
 
@@ -355,16 +353,11 @@ impl Plan {
     /// Draws a plan.
     pub fn draw(rng: &mut Rng) -> Self {
         let voters = if rng.u8(..4) == 0 { 5 } else { 3 };
-        let observers = if rng.u8(..5) == 0 {
-            rng.usize(1..=2)
-        } else {
-            0
+        let mut extra = |one_in: u8, most: usize| match rng.u8(..one_in) {
+            0 => rng.usize(1..=most),
+            _ => 0,
         };
-        let spares = if rng.u8(..3) == 0 {
-            rng.usize(1..=3)
-        } else {
-            0
-        };
+        let (observers, spares) = (extra(5, 2), extra(3, 3));
         let trouble = rng.u64(2 * SECOND..8 * SECOND);
         let foreign = if rng.u8(..4) == 0 {
             (0..voters).filter(|_| rng.bool()).collect()

@@ -6,7 +6,8 @@ use quorate_proto::TxnHeader;
 use quorate_proto::jute::Decode as _;
 use quorate_server::member;
 use quorate_server::zab::{Entry, Input, Link, Output, Packet, Recovered, Settings};
-use quorate_simulation::{Checked, Violation};
+use quorate_simulation::Checked;
+use quorate_simulation::stage::broken;
 
 use super::around::{Around, Deed, Handle, WireSocket};
 use super::checker::{Change, Z, demand, index, sid};
@@ -71,23 +72,18 @@ impl World {
             self.healed.is_none() && self.interrupted[at].is_some() && self.rng.u8(..) < 20;
         if stumbles {
             // The power goes again while it recovers.
-            member
-                .disk
-                .cut_power_at_sync(member.disk.syncs() + self.rng.u64(1..8));
+            let sync = member.disk.syncs() + self.rng.u64(1..8);
+            member.disk.cut_power_at_sync(sync);
         }
-        let found = DiskHost::recover(member, &member.disk, flaw);
-        let found = match found {
+        let found = match DiskHost::recover(member, &member.disk, flaw) {
             Ok(found) => found,
             Err(_) if stumbles => {
                 member.disk = member.disk.lose_power(self.rng.u64(..));
-                self.trace
-                    .note(self.now, || format!("{}: dies while it recovers", at + 1));
+                self.note(|| format!("{}: dies while it recovers", at + 1));
                 self.after(50 * MILLI, Event::Start(at));
                 return Ok(());
             }
-            Err(err) => {
-                return self.refuses(at, &err);
-            }
+            Err(err) => return self.refuses(at, &err),
         };
         if stumbles {
             member.disk = member.disk.kill();
@@ -108,35 +104,19 @@ impl World {
     /// Gives a member a process with what it has found on its disk.
     fn begin_life(&mut self, at: usize, found: Found) -> Checked {
         let change = self.interrupted[at].take();
+        self.checker.started(at, &found, change.as_ref())?;
+        let (last_zxid, epochs) = (found.last_zxid, found.epochs);
         let (committed, proposed) = found.configs;
-        self.checker.started(
-            at,
-            &committed,
-            found.last_zxid,
-            found.epochs,
-            &found.tree,
-            change.as_ref(),
-        )?;
-        let recent = found
-            .host
-            .recent(found.last_zxid, self.plan.commit_log_count);
-        let recent = recent.map_err(|err| Violation {
-            rule: "P8",
-            what: err.to_string(),
-        })?;
+        let recent = found.host.recent(last_zxid, self.plan.commit_log_count);
+        let recent = recent.or_else(|err| broken("P8", err.to_string()))?;
         self.members[at].life += 1;
-        let epochs = found.epochs;
-        self.trace.note(self.now, || {
-            format!(
-                "{}: starts with {} and {epochs:?}, configuration {:x}",
-                at + 1,
-                Z(found.last_zxid),
-                committed.version
-            )
+        let (own, last, version) = (at + 1, Z(last_zxid), committed.version);
+        self.note(|| {
+            format!("{own}: starts with {last} and {epochs:?}, configuration {version:x}")
         });
         let mut recovered = Recovered {
             epochs,
-            last_zxid: found.last_zxid,
+            last_zxid,
             recent,
             committed,
             proposed,
@@ -170,7 +150,6 @@ impl World {
         }
         let tick = self.rng.u64(60..140);
         Settings {
-            id: sid(member),
             tick,
             init_limit: tick * 10,
             sync_limit: tick * 5,
@@ -179,11 +158,7 @@ impl World {
             disk_limit: tick * self.rng.u64(5..20),
             notification_interval: (self.rng.u64(20..200), self.rng.u64(500..3_000)),
             finalize_wait: self.rng.u64(10..200),
-            commit_log_count: self.plan.commit_log_count,
-            commit_log_bytes: 1 << 20,
-            force_snapshot: self.plan.force_snapshot,
-            observer: self.plan.observes(member),
-            reconfig: self.plan.spares > 0,
+            ..self.default_settings(member)
         }
     }
 
@@ -202,7 +177,7 @@ impl World {
             commit_log_count: self.plan.commit_log_count,
             commit_log_bytes: 1 << 20,
             force_snapshot: self.plan.force_snapshot,
-            observer: false,
+            observer: self.plan.observes(member),
             reconfig: self.plan.spares > 0,
         }
     }
@@ -228,9 +203,6 @@ impl World {
     }
 
     pub(super) fn next_call(&mut self, at: usize, life: u64) -> Checked {
-        if self.postponed(at, Event::Call(at, life)) {
-            return Ok(());
-        }
         let Some(process) = self.process(at, life) else {
             return Ok(());
         };
@@ -269,9 +241,6 @@ impl World {
     }
 
     pub(super) fn wake(&mut self, at: usize, life: u64) -> Checked {
-        if self.postponed(at, Event::Wake(at, life)) {
-            return Ok(());
-        }
         let now = self.members[at].clock.millis(self.now);
         let Some(process) = self.process(at, life) else {
             return Ok(());
@@ -366,8 +335,7 @@ impl World {
                 _ => None,
             };
             if self.dies_before(at, &deed) || matches!(blow, Some(Blow::Die(false, _))) {
-                self.trace
-                    .note(self.now, || format!("{} dies before {deed:?}", at + 1));
+                self.note(|| format!("{} dies before {deed:?}", at + 1));
                 self.crash(at, Death::Power);
             } else {
                 self.happens(at, deed)?;
@@ -405,8 +373,7 @@ impl World {
             Deed::Tells(input) => self.hears(at, &input)?,
             Deed::Becomes(role) => self.checker.becomes(at, role)?,
             Deed::Begins(output) => {
-                self.trace
-                    .note(self.now, || format!("{} > {}", at + 1, Show(&output)));
+                self.note(|| format!("{} > {}", at + 1, Show(&output)));
                 self.decides(at, output)?;
             }
             Deed::Votes(to, vote) => self.send_vote(at, index(to), vote),
@@ -437,13 +404,9 @@ impl World {
     /// The peer of a member is told something.
     fn hears(&mut self, at: usize, input: &Input) -> Checked {
         self.counts.steps += 1;
-        demand!(
-            "livelock",
-            self.counts.steps < MOST_STEPS,
-            "it goes round in circles"
-        );
-        self.trace
-            .note(self.now, || format!("{} < {}", at + 1, Show(input)));
+        let goes_on = self.counts.steps < MOST_STEPS;
+        demand!("livelock", goes_on, "it goes round in circles");
+        self.note(|| format!("{} < {}", at + 1, Show(input)));
         let process = self.members[at].process.as_deref();
         let wire_of = |link| process.and_then(|process| process.links.get(link).copied());
         match input {
@@ -485,9 +448,8 @@ impl World {
             Output::Broadcast { entries, .. } => self.checker.proposes(at, &entries)?,
             Output::SendSnapshot { link, .. } => {
                 if let Some(process) = self.members[at].process.as_deref_mut() {
-                    process
-                        .committed_before
-                        .insert(link, self.checker.committed);
+                    let committed = self.checker.committed;
+                    process.committed_before.insert(link, committed);
                 }
             }
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
@@ -536,14 +498,6 @@ impl World {
         }
     }
 
-    /// The applier of a member may go on.
-    pub(super) fn go_on_applying(&mut self, at: usize, life: u64, event: Event) -> Checked {
-        if self.postponed(at, event) || self.process(at, life).is_none() {
-            return Ok(());
-        }
-        self.settle(at)
-    }
-
     /// Applies all that is committed, although the applier may have stood still.
     pub(super) fn finish_applying(&mut self, at: usize) -> Checked {
         if let Some(process) = self.members[at].process.as_deref_mut() {
@@ -563,9 +517,8 @@ impl World {
                 return Ok(());
             };
             process.since_snapshot += u32::try_from(applied.len()).unwrap_or(u32::MAX);
-            process
-                .left_behind
-                .retain(|packet| !applied.iter().any(|entry| is_done(packet, entry)));
+            let is_left = |packet: &Packet| !applied.iter().any(|entry| is_done(packet, entry));
+            process.left_behind.retain(is_left);
             let tree = process.service.tree();
             self.checker.shows(at, last.zxid, &tree)?;
         }
@@ -574,10 +527,7 @@ impl World {
 
     /// Lets a server look for sessions that have expired, and for clients that have waited for a
     /// leader for too long.
-    pub(super) fn check_sessions(&mut self, at: usize, life: u64, event: Event) -> Checked {
-        if self.postponed(at, event) || self.process(at, life).is_none() {
-            return Ok(());
-        }
+    pub(super) fn check_sessions(&mut self, at: usize, event: Event) -> Checked {
         let mut next = 0;
         self.serve(at, |hosted| {
             hosted.check_sessions();
@@ -594,8 +544,7 @@ impl World {
             return;
         };
         self.counts.crashes += 1;
-        self.trace
-            .note(self.now, || format!("{} dies: {death:?}", at + 1));
+        self.note(|| format!("{} dies: {death:?}", at + 1));
         // Nothing of it is done any more.
         drop(process.handle.deeds.take());
         let disk = &mut self.members[at].disk;
@@ -628,9 +577,7 @@ impl World {
             } else {
                 self.rng.u64(MILLI..2 * SECOND)
             };
-            let Some(wire) = self.net.wires.get_mut(&id) else {
-                continue;
-            };
+            let wire = self.net.wire(id);
             for end in 0..2 {
                 let side = &mut wire.ends[end];
                 if side.member == at && side.life == life {

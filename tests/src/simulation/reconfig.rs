@@ -100,8 +100,6 @@ impl World {
 fn remove(members: &mut Members, sid: ServerId, leave: bool) {
     match members.servers.get_mut(&sid) {
         Some(member) if !leave => member.role = PeerType::Observer,
-        _ => {
-            members.servers.remove(&sid);
-        }
+        _ => drop(members.servers.remove(&sid)),
     }
 }

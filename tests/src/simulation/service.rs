@@ -155,11 +155,10 @@ impl HostedService {
 
     /// Takes what a client has sent.
     pub fn ask(&mut self, id: ConnId, ask: Ask) {
-        let mut bytes = Vec::new();
         match ask {
             Ask::Connect(session, seen) => {
                 let address = SocketAddr::from(([127, 0, 0, 1], 1));
-                let end = ClientEnd {
+                let mut end = ClientEnd {
                     exchange: Exchange::new(&self.service, address),
                     sent: Vec::new(),
                     received: Vec::new(),
@@ -167,7 +166,6 @@ impl HostedService {
                     asked: VecDeque::new(),
                     bugged: self.bug.map(Bugged::new),
                 };
-                self.clients.insert(id, end);
                 let session = session.unwrap_or_default();
                 let request = ConnectRequest {
                     protocol_version: 0,
@@ -177,7 +175,8 @@ impl HostedService {
                     password: Some(&password(session)),
                     read_only: Some(false),
                 };
-                frame::write(&mut bytes, |out| request.encode(out));
+                frame::write(&mut end.sent, |out| request.encode(out));
+                self.clients.insert(id, end);
             }
             Ask::Request(xid, mut op) => {
                 let Some(end) = self.clients.get_mut(&id) else {
@@ -190,12 +189,7 @@ impl HostedService {
                 }
                 end.request(xid, op);
             }
-            Ask::Leave => {
-                self.clients.remove(&id);
-            }
-        }
-        if let Some(end) = self.clients.get_mut(&id) {
-            end.sent.extend(bytes);
+            Ask::Leave => drop(self.clients.remove(&id)),
         }
     }
 
@@ -299,10 +293,8 @@ impl ClientEnd {
         }
         let (asked, op) = self.asked.pop_front().expect("a reply to a request");
         assert_eq!(header.xid, asked, "answers come in the order of requests");
-        let mut answer = (
-            Zxid(header.zxid),
-            op.understand(header.err, reader.remaining()),
-        );
+        let understood = op.understand(header.err, reader.remaining());
+        let mut answer = (Zxid(header.zxid), understood);
         if let Some(bugged) = &mut self.bugged {
             answer = bugged.answer(asked, answer);
         }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_server::zab::election::Notification;
 use quorate_server::zab::{Entry, Input, LogRead, Output, Packet, ServerId};
 
 use super::checker::Z;
@@ -9,7 +10,13 @@ use super::checker::Z;
 /// Something that is shown in a trace.
 pub(super) struct Show<'a, T>(pub(super) &'a T);
 
-fn entries(entries: &[Entry]) -> String {
+fn vote(vote: &Notification) -> String {
+    let (leader, last, state) = (vote.leader, Z(vote.zxid), vote.state);
+    let (round, epoch) = (vote.round, vote.epoch);
+    format!("{leader} ({last}, epoch {epoch}, round {round}, {state:?})")
+}
+
+fn span(entries: &[Entry]) -> String {
     match entries {
         [] => "nothing".to_owned(),
         [one] => Z(one.zxid).to_string(),
@@ -54,20 +61,13 @@ impl fmt::Display for Show<'_, Input> {
         match self.0 {
             Input::Received { link, packet } => write!(f, "{link:?}: {}", Show(packet)),
             Input::Notified { from, notification } => {
-                let vote = notification;
-                let (leader, state) = (vote.leader, vote.state);
-                let (round, epoch) = (vote.round, vote.epoch);
-                write!(
-                    f,
-                    "vote of {from} for {leader} ({}, epoch {epoch}, round {round}, {state:?})",
-                    Z(vote.zxid)
-                )
+                write!(f, "vote of {from} for {}", vote(notification))
             }
-            Input::Propose { entries: some, .. } => write!(f, "propose {}", entries(some)),
+            Input::Propose { entries, .. } => write!(f, "propose {}", span(entries)),
             Input::LogRead {
                 link,
-                read: LogRead::Entries(some),
-            } => write!(f, "{link:?}: read {}", entries(some)),
+                read: LogRead::Entries(entries),
+            } => write!(f, "{link:?}: read {}", span(entries)),
             Input::Truncated {
                 last_zxid: Some(zxid),
             } => write!(f, "truncated to {}", Z(*zxid)),
@@ -82,25 +82,16 @@ impl fmt::Display for Show<'_, Output> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Output::Notify { to, notification } => {
-                let vote = notification;
-                let (leader, state) = (vote.leader, vote.state);
-                let (round, epoch) = (vote.round, vote.epoch);
-                write!(
-                    f,
-                    "to {to}: vote for {leader} ({}, epoch {epoch}, round {round}, {state:?})",
-                    Z(vote.zxid)
-                )
+                write!(f, "to {to}: vote for {}", vote(notification))
             }
             Output::Send { link, packet } => write!(f, "{link:?}: {}", Show(packet)),
-            Output::Broadcast {
-                links,
-                entries: some,
-            } => write!(f, "{links:?}: PROPOSALs {}", entries(some)),
-            Output::Append {
-                entries: some,
-                position,
-            } => write!(f, "append {} as {}", entries(some), position.0),
-            Output::Apply { entries: some } => write!(f, "apply {}", entries(some)),
+            Output::Broadcast { links, entries } => {
+                write!(f, "{links:?}: PROPOSALs {}", span(entries))
+            }
+            Output::Append { entries, position } => {
+                write!(f, "append {} as {}", span(entries), position.0)
+            }
+            Output::Apply { entries } => write!(f, "apply {}", span(entries)),
             Output::Truncate { zxid } => write!(f, "truncate to {}", Z(*zxid)),
             Output::ReadLog { link, after, upto } => {
                 write!(f, "{link:?}: read {} to {}", Z(*after), Z(*upto))

@@ -5,9 +5,10 @@ use quorate_server::member::DiskWork;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::zab::Link;
 use quorate_simulation::Checked;
+use quorate_simulation::stage::broken;
 
 use super::Mutant;
-use super::checker::{Change, demand};
+use super::checker::{Change, Name, demand};
 use super::member::{DiskHost, Effects, Job, Snapshot};
 use super::plan::{Death, MILLI};
 use super::process::Call;
@@ -72,12 +73,8 @@ impl World {
         let done = process.host.carry_out(job, &mut effects);
         self.checker.notes_committed(at, effects.committed)?;
         if let Err(err) = done {
-            demand!(
-                "storage",
-                self.members[at].failing,
-                "member {}: {err}",
-                at + 1
-            );
+            let failing = self.members[at].failing;
+            demand!("storage", failing, "{}: {err}", Name(at));
             self.interrupted[at] = Some(change);
             self.crash(at, Death::Disk);
             return Ok(());
@@ -103,8 +100,7 @@ impl World {
             self.settle(at)?;
         }
         for input in effects.told {
-            self.trace
-                .note(self.now, || format!("{} | done: {}", at + 1, Show(&input)));
+            self.note(|| format!("{} | done: {}", at + 1, Show(&input)));
             self.later(at, Call::Done(input));
         }
         self.work(at);
@@ -133,19 +129,8 @@ impl World {
     fn check_recovery(&mut self, at: usize, disk: &MemDisk, change: Option<&Change>) -> Checked {
         let disk = disk.lose_power(self.rng.u64(..));
         match DiskHost::recover(&self.members[at], &disk, self.flaw()) {
-            Ok(found) => {
-                self.checker
-                    .recovered(at, found.last_zxid, found.epochs, &found.tree, change)
-            }
-            Err(err) => {
-                demand!(
-                    "P8",
-                    false,
-                    "member {} would not start again: {err}",
-                    at + 1
-                );
-                Ok(())
-            }
+            Ok(found) => self.checker.recovered(at, &found, change),
+            Err(err) => broken("P8", format!("{} would not start again: {err}", Name(at))),
         }
     }
 
@@ -163,10 +148,8 @@ impl World {
             self.after(10 * MILLI, event);
             return;
         }
-        let read = self
-            .process(at, life)
-            .and_then(|process| process.host.read());
-        if let Some(input) = read {
+        let process = self.process(at, life);
+        if let Some(input) = process.and_then(|process| process.host.read()) {
             self.later(at, Call::Hear(input));
         }
     }
@@ -181,9 +164,6 @@ impl World {
     }
 
     pub(super) fn go_on_with_snapshot(&mut self, at: usize, life: u64, event: Event) {
-        if self.postponed(at, event) {
-            return;
-        }
         let delay = self.rng.u64(100..5_000);
         let Some(process) = self.process(at, life) else {
             return;

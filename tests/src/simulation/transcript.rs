@@ -129,7 +129,6 @@ impl Scene {
 impl World {
     /// Writes down what a member does, if somebody reads along.
     pub(super) fn write_down(&mut self, at: usize, deed: &Deed) {
-        let now = self.now;
         if self.transcript.is_none() {
             return;
         }
@@ -142,41 +141,10 @@ impl World {
                     "{own} → {to}  a vote for {leader}, which has {last}"
                 ))
             }
-            Deed::Works(work) => match work {
-                DiskWork::Append { entries, .. } => entries
-                    .last()
-                    .map(|last| format!("{own}      logs up to {}", Z(last.zxid))),
-                DiskWork::WriteEpoch { file, epoch } => {
-                    let name = format!("{file:?}").to_lowercase();
-                    Some(format!("{own}      writes {name}Epoch {epoch}"))
-                }
-                DiskWork::Install { tree, .. } => Some(format!(
-                    "{own}      installs the tree at {}",
-                    Z(tree.last_zxid())
-                )),
-                DiskWork::Activate(config) => {
-                    let voters = config.members.voters().count();
-                    Some(format!("{own}      goes by the new members: {voters} vote"))
-                }
-                DiskWork::Truncate { zxid } => {
-                    Some(format!("{own}      cuts its log behind {}", Z(*zxid)))
-                }
-                DiskWork::ProposeConfig(_) => None,
-            },
-            Deed::Tells(Input::SnapshotBegun { zxid, .. }) => {
-                Some(format!("{own}      sends its tree at {}", Z(*zxid)))
-            }
-            Deed::Begins(Output::Lead { epoch }) => Some(format!("{own}      leads epoch {epoch}")),
-            Deed::Begins(Output::Follow { leader, .. }) => {
-                Some(format!("{own}      follows {leader}, and serves"))
-            }
-            Deed::Begins(Output::Looking { reason, .. }) => {
-                Some(format!("{own}      looks for a leader: {reason}"))
-            }
-            _ => None,
+            deed => own_step(deed).map(|step| format!("{own}      {step}")),
         };
         if let (Some(line), Some(transcript)) = (line, &mut self.transcript) {
-            transcript.write(now, &line);
+            transcript.write(self.now, &line);
         }
     }
 
@@ -189,4 +157,31 @@ impl World {
         );
         is_told.then(|| format!("{own} → {to}  {}", Show(packet)))
     }
+}
+
+/// Puts into words what a member does by itself, if that is of interest.
+fn own_step(deed: &Deed) -> Option<String> {
+    Some(match deed {
+        Deed::Works(work) => match work {
+            DiskWork::Append { entries, .. } => format!("logs up to {}", Z(entries.last()?.zxid)),
+            DiskWork::WriteEpoch { file, epoch } => {
+                let name = format!("{file:?}").to_lowercase();
+                format!("writes {name}Epoch {epoch}")
+            }
+            DiskWork::Install { tree, .. } => {
+                format!("installs the tree at {}", Z(tree.last_zxid()))
+            }
+            DiskWork::Activate(config) => {
+                let voters = config.members.voters().count();
+                format!("goes by the new members: {voters} vote")
+            }
+            DiskWork::Truncate { zxid } => format!("cuts its log behind {}", Z(*zxid)),
+            DiskWork::ProposeConfig(_) => return None,
+        },
+        Deed::Tells(Input::SnapshotBegun { zxid, .. }) => format!("sends its tree at {}", Z(*zxid)),
+        Deed::Begins(Output::Lead { epoch }) => format!("leads epoch {epoch}"),
+        Deed::Begins(Output::Follow { leader, .. }) => format!("follows {leader}, and serves"),
+        Deed::Begins(Output::Looking { reason, .. }) => format!("looks for a leader: {reason}"),
+        _ => return None,
+    })
 }

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::fmt::Display;
 
 use fastrand::Rng;
 use quorate_proto::Zxid;
 use quorate_server::zab::Membership;
 use quorate_simulation::{Checked, Trace};
 
-use super::checker::{self, Checker, Z, demand, sid};
+use super::checker::{self, Checker, Name, Z, demand, sid};
 use super::client::Client;
 use super::clock::Clock;
 use super::faults::Active;
@@ -186,10 +187,8 @@ impl World {
             self.clients[client].reads = client > 0 && self.rng.bool();
             self.after(self.plan.thinks, Event::Client(client));
         }
-        for (fault, (when, _)) in self.plan.faults.iter().enumerate().collect::<Vec<_>>() {
-            let event = (*when, self.events, Event::Fault(fault));
-            self.events += 1;
-            self.queue.push(Reverse(event));
+        for fault in 0..self.plan.faults.len() {
+            self.at(self.plan.faults[fault].0, Event::Fault(fault));
         }
         self.after(self.plan.trouble, Event::Heal);
     }
@@ -220,6 +219,16 @@ impl World {
         }
     }
 
+    /// Adds a line to the trace.
+    pub(super) fn note<T: Display>(&mut self, text: impl FnOnce() -> T) {
+        self.trace.note(self.now, text);
+    }
+
+    /// When something arrives that is sent now.
+    pub(super) fn arrival(&mut self) -> Micros {
+        self.now + self.net.delay(&mut self.rng)
+    }
+
     /// Lets something happen later.
     pub(super) fn after(&mut self, delay: Micros, event: Event) {
         self.at(self.now + delay, event);
@@ -236,28 +245,35 @@ impl World {
     pub fn run(&mut self) -> Checked {
         while let Some(Reverse((when, _, event))) = self.queue.pop() {
             self.now = when;
-            if event == Event::Look {
-                if self.is_well() {
-                    return self.finish();
-                }
-                self.still_ill()?;
-            } else {
-                self.happen(event)?;
+            if event == Event::Look && self.is_well() {
+                return self.finish();
             }
+            self.happen(event)?;
         }
         Ok(())
     }
 
     fn happen(&mut self, event: Event) -> Checked {
         match event {
+            // What a paused process is to do happens when it goes on.
+            Event::Wake(member, _)
+            | Event::Call(member, _)
+            | Event::Snapshot(member, _)
+            | Event::Apply(member, _)
+            | Event::Tree(member, _)
+            | Event::Sessions(member, _)
+            | Event::Vote(_, member)
+                if self.postponed(member, event) => {}
+            Event::Apply(member, life) | Event::Sessions(member, life)
+                if self.process(member, life).is_none() => {}
             Event::Wake(member, life) => self.wake(member, life)?,
             Event::Call(member, life) => self.next_call(member, life)?,
             Event::Disk(member, life) => self.disk_done(member, life)?,
             Event::Read(member, life) => self.log_read(member, life, event),
             Event::Snapshot(member, life) => self.go_on_with_snapshot(member, life, event),
-            Event::Apply(member, life) => self.go_on_applying(member, life, event)?,
-            Event::Tree(member, life) => self.go_on_with_tree(member, life, event)?,
-            Event::Sessions(member, life) => self.check_sessions(member, life, event)?,
+            Event::Apply(member, _) => self.settle(member)?,
+            Event::Tree(member, life) => self.go_on_with_tree(member, life)?,
+            Event::Sessions(member, _) => self.check_sessions(member, event)?,
             Event::Arrive(wire, from) => self.arrive(wire, from)?,
             Event::Overdue(wire, end) => self.give_up((wire, end))?,
             Event::Vote(from, to) => self.vote_arrives(from, to)?,
@@ -269,7 +285,7 @@ impl World {
             Event::Fault(fault) => self.strike(fault)?,
             Event::FaultEnds(fault) => self.relent(fault)?,
             Event::Heal => self.heal()?,
-            Event::Look => {}
+            Event::Look => self.still_ill()?,
         }
         Ok(())
     }
@@ -280,12 +296,9 @@ impl World {
         let last = self.checker.committed;
         let mut members = self.members.iter().filter(|m| !self.must_wait(m.index));
         let in_step = members.all(|member| {
-            let process = member.process.as_ref();
             let serves = self.checker.serves(member.index) == Some(self.checker.established);
             let informed = self.checker.is_informed(member.index);
-            serves
-                && informed
-                && process.is_some_and(|process| process.service.tree().last_zxid() == last)
+            serves && informed && member.applied() == Some(last)
         });
         let served = |client: &Client| client.content && client.waiting.is_empty();
         leaders == 1 && in_step && self.clients.iter().all(served)
@@ -304,10 +317,6 @@ impl World {
         let ill_for = self.now - self.healed.unwrap_or(self.now);
         let members = self.members.iter().map(|member| {
             let at = member.index;
-            let tree = member
-                .process
-                .as_ref()
-                .map(|process| process.service.tree().last_zxid());
             format!(
                 "{}: {:?} serves {:?}, has {} and {:?}, shows {}, knows the members: {}",
                 at + 1,
@@ -315,7 +324,7 @@ impl World {
                 self.checker.serves(at),
                 Z(self.checker.logged(at)),
                 self.checker.epochs(at),
-                Z(tree.unwrap_or(Zxid(-1))),
+                Z(member.applied().unwrap_or(Zxid(-1))),
                 self.checker.is_informed(at)
             )
         });
@@ -332,28 +341,23 @@ impl World {
 
     fn finish(&mut self) -> Checked {
         let committed = self.checker.committed;
-        let trees: Vec<_> = self
-            .members
-            .iter()
-            .filter(|member| !self.must_wait(member.index))
-            .filter_map(|member| {
-                let process = member.process.as_ref()?;
-                Some((member.index, process.service.tree()))
-            })
-            .collect();
+        let members = self.members.iter();
+        let members = members.filter(|member| !self.must_wait(member.index));
+        let running = members.filter_map(|member| Some((member.index, member.process.as_ref()?)));
+        let trees = running.map(|(at, process)| (at, process.service.tree()));
+        let trees: Vec<_> = trees.collect();
         for (at, tree) in &trees {
+            let who = Name(*at);
             demand!(
                 "S13",
                 tree.digest().digest == self.checker.chain.digest(committed)
                     && super::model::dump(tree) == super::model::dump(&trees[0].1),
-                "member {} has another tree than member 1 in the end",
-                at + 1
+                "{who} has another tree than member 1 in the end"
             );
             demand!(
                 "C2",
                 tree.orphaning_sessions().is_empty(),
-                "member {} has ephemerals without a session",
-                at + 1
+                "{who} has ephemerals without a session"
             );
         }
         drop(trees);
@@ -370,8 +374,11 @@ impl World {
         leaders.max_by_key(newest).map(|member| member.index)
     }
 
-    /// Asks a leader to let another one lead.
-    pub(super) fn hand_over(&mut self, at: usize) -> Checked {
+    /// Asks the leader, if there is one, to let another one lead.
+    pub(super) fn hand_over(&mut self) -> Checked {
+        let Some(at) = self.leader() else {
+            return Ok(());
+        };
         self.using(at, |member, around| member.hand_over(around, None))
     }
 }

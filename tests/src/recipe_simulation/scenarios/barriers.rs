@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::{Barrier, Client, CreateMode, DoubleBarrier, Error, Inside, Layout};
 use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 use tokio::select;
 
-use super::{Bypass, Recipe, Round, Scenario, parts, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, any_layout, parts, rounds};
 
 pub(super) const BARRIER: Recipe = Recipe {
     name: "barrier",
@@ -29,7 +27,7 @@ pub(super) const DOUBLE_BARRIER: Recipe = Recipe {
     make: |bypass| {
         Rc::new(Rooms {
             bypass,
-            layout: [Layout::Curator, Layout::Kazoo][fastrand::usize(..2)],
+            layout: any_layout(),
             room: RefCell::default(),
             last: RefCell::default(),
         })
@@ -59,15 +57,12 @@ impl Scenario for Barriers {
         false
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            rounds(&host, 200, async |client| match host.process.slot {
-                0 => self.keep(&host, client).await,
-                _ => self.pass(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot == 0 {
+            rounds(&self, host, 200, Self::keep)
+        } else {
+            rounds(&self, host, 200, Self::pass)
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -105,10 +100,8 @@ impl Barriers {
         }
         let now = *self.gate.borrow();
         if before.closed && now.closed && before.opened == now.opened {
-            return Ok(broken(
-                "early",
-                format!("{host:?} passed a closed barrier"),
-            )?);
+            let what = format!("{host:?} passed a closed barrier");
+            return Ok(broken("early", what)?);
         }
         Ok(())
     }
@@ -149,29 +142,18 @@ struct Room {
 }
 
 impl Scenario for Rooms {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            rounds(&host, 200, async |client| {
-                if host.is_over() {
-                    self.last_round(&host, client).await
-                } else {
-                    self.round(&host, client).await
-                }
-            })
-            .await
-        }
-        .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 200, Self::round)
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
-        let mut room = self.room.borrow_mut();
+        let (mut room, zxid) = (self.room.borrow_mut(), entry.header.zxid.0);
         for part in parts(entry) {
             match part {
                 Txn::Create(create) | Txn::Create2(create) => room.add(create.path)?,
-                Txn::Delete(delete) => room.remove(delete.path, entry.header.zxid.0),
+                Txn::Delete(delete) => room.remove(delete.path, zxid),
                 Txn::CloseSession(Some(paths)) => {
-                    let zxid = entry.header.zxid;
-                    paths.iter().for_each(|path| room.remove(path, zxid.0));
+                    paths.iter().for_each(|path| room.remove(path, zxid));
                 }
                 _ => {}
             }
@@ -208,6 +190,9 @@ impl Room {
 
 impl Rooms {
     async fn round(&self, host: &Host, client: &Client) -> Round {
+        if host.is_over() {
+            return self.last_round(host, client).await;
+        }
         if self.bypass == Some("enters-at-once") {
             host.prepare(client, PATH).await?;
             // With the number behind it, a name that a member could have.
@@ -219,9 +204,8 @@ impl Rooms {
         }
         let barrier = DoubleBarrier::new(client, PATH, MEMBERS).layout(self.layout);
         let inside = match barrier.enter_timeout(Duration::from_secs(2)).await {
-            Ok(inside) => inside,
             Err(Error::TimedOut { .. }) => return Ok(()),
-            Err(error) => return Err(error.into()),
+            inside => inside?,
         };
         let own = inside.node().to_owned();
         self.entered(host, &own, inside.fencing_token().get())?;
@@ -230,20 +214,17 @@ impl Rooms {
         match self.bypass {
             Some("leaves-at-once") => drop(inside),
             _ => match self.leave(inside, Duration::from_secs(5)).await {
-                Ok(told) => told?,
                 Err(Error::TimedOut { .. }) => return Ok(()),
-                Err(error) => return Err(error.into()),
+                told => told??,
             },
         }
         let room = self.room.borrow();
         let mut still = before.intersection(&room.inside);
-        match still.find(|node| **node != own) {
-            Some(node) => Ok(broken(
-                "early",
-                format!("{own} left, and {node} is inside"),
-            )?),
-            None => Ok(()),
+        if let Some(node) = still.find(|node| **node != own) {
+            let what = format!("{own} left, and {node} is inside");
+            return Ok(broken("early", what)?);
         }
+        Ok(())
     }
 
     /// Everybody gets in and out. Should somebody fail, as with its session, all begin anew.
@@ -306,19 +287,17 @@ impl Rooms {
         let mut room = self.room.borrow_mut();
         room.left.insert(own.clone());
         room.lost.extend(told.lost.iter().cloned());
-        let wrong = |what: &str, names: Vec<&String>| {
-            if names.is_empty() {
-                Ok(())
-            } else {
-                broken("told", format!("{own} is told that {names:?} {what}"))
-            }
-        };
         let finished = told.finished.iter();
         let finished = finished.filter(|name| !room.leaving.contains(*name));
         let lost = room.lost.intersection(&room.left);
-        let checked = wrong("have finished, and they have not", finished.collect())
-            .and_then(|()| wrong("have not finished, and they have", lost.collect()));
-        Ok(checked)
+        let wrong: [(Vec<&String>, _); 2] = [
+            (finished.collect(), "have finished, and they have not"),
+            (lost.collect(), "have not finished, and they have"),
+        ];
+        Ok(match wrong.iter().find(|(names, _)| !names.is_empty()) {
+            Some((names, what)) => broken("told", format!("{own} is told that {names:?} {what}")),
+            None => Ok(()),
+        })
     }
 
     /// Somebody has got past the entrance.
@@ -326,10 +305,8 @@ impl Rooms {
         host.note(|| format!("is inside by {node}"));
         let mut room = self.room.borrow_mut();
         if !room.open && room.closed_by < born {
-            return broken(
-                "early",
-                format!("{host:?} is inside, and the room is closed"),
-            );
+            let what = format!("{host:?} is inside, and the room is closed");
+            return broken("early", what);
         }
         if room.members.contains(node) {
             room.inside.insert(node.to_owned());

@@ -3,17 +3,15 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::{Client, Config, ConfigTree};
 use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 use tokio::time::timeout;
 
-use super::{Bypass, Recipe, Round, Scenario, parts, rounds};
+use super::{Bypass, LOOK, Main, Recipe, Round, Scenario, Through, is_tired, parts, rounds};
 
 pub(super) const CONFIG_TREE: Recipe = Recipe {
     name: "config-tree",
@@ -21,22 +19,18 @@ pub(super) const CONFIG_TREE: Recipe = Recipe {
     make: |bypass| {
         Rc::new(Trees {
             bypass,
-            next: Cell::default(),
-            history: RefCell::default(),
-            last: RefCell::default(),
-            through: Cell::default(),
+            ..Trees::default()
         })
     },
 };
 
 const PATH: &str = "/settings";
 const KEYS: [&str; 3] = ["limits/uploads", "limits/users", "motd"];
-/// How long a change is waited for before one looks whether it is over.
-const LOOK: Duration = Duration::from_millis(200);
 
 /// Values by key.
 type Values = BTreeMap<String, String>;
 
+#[derive(Default)]
 struct Trees {
     bypass: Bypass,
     /// The next value, which no other is like.
@@ -46,24 +40,16 @@ struct Trees {
     /// Those that were committed last.
     last: RefCell<Values>,
     /// Writers that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 impl Scenario for Trees {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < 2 {
-                rounds(&host, 100, async |client| self.write(client).await).await?;
-                self.through.set(self.through.get() + 1);
-                return Ok(());
-            }
-            rounds(&host, 100, async |client| match self.bypass {
-                Some("reads-anywhere") if !host.is_over() => self.read_anywhere(&host).await,
-                _ => self.follow(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < 2 {
+            self.through.count(rounds(&self, host, 100, Self::write))
+        } else {
+            rounds(&self, host, 100, Self::follow)
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -78,26 +64,21 @@ impl Scenario for Trees {
             if !KEYS.contains(&key) {
                 continue;
             }
-            let value = data.map(|data| String::from_utf8_lossy(data).into_owned());
-            let mut last = self.last.borrow_mut();
-            match value {
-                Some(value) => {
-                    let mut history = self.history.borrow_mut();
-                    history
-                        .entry(key.to_owned())
-                        .or_default()
-                        .push(value.clone());
-                    last.insert(key.to_owned(), value);
-                }
-                None => drop(last.remove(key)),
-            }
+            let (mut last, mut history) = (self.last.borrow_mut(), self.history.borrow_mut());
+            let Some(data) = data else {
+                last.remove(key);
+                continue;
+            };
+            let value = String::from_utf8_lossy(data).into_owned();
+            last.insert(key.to_owned(), value.clone());
+            history.entry(key.to_owned()).or_default().push(value);
         }
         Ok(())
     }
 }
 
 impl Trees {
-    async fn write(&self, client: &Client) -> Round {
+    async fn write(&self, _: &Host, client: &Client) -> Round {
         let key = KEYS[fastrand::usize(..KEYS.len())];
         let config: Config<String> = Config::new(client, format!("{PATH}/{key}"));
         if fastrand::u32(..5) == 0 {
@@ -109,6 +90,9 @@ impl Trees {
 
     /// Looks at what comes, until it is what is there when all is over.
     async fn follow(&self, host: &Host, client: &Client) -> Round {
+        if self.bypass == Some("reads-anywhere") && !host.is_over() {
+            return self.read_anywhere(host).await;
+        }
         let tree: ConfigTree<String> = ConfigTree::new(client, PATH);
         let mut changes = tree.changes();
         let (mut told, mut copied) = (Values::new(), Values::new());
@@ -129,7 +113,7 @@ impl Trees {
                         return Ok(());
                     }
                 }
-                Err(_) if !host.is_over() && fastrand::u32(..10) == 0 => return Ok(()),
+                Err(_) if is_tired(host) => return Ok(()),
                 Err(_) => {}
             }
             if self.bypass != Some("looks-once") || copied.is_empty() {

@@ -1,26 +1,22 @@
 //! What follows a part of the tree: in the end it is as the tree is, and it never goes back.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_recipes::client::{Error as ClientError, EventKind};
 use quorate_recipes::{Cache, CacheEvent, Client, CreateMode, Group};
 use quorate_server::tree::{Node, Tree};
-use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 use tokio::time::timeout;
 
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{Bypass, LOOK, Main, Recipe, Round, Scenario, Through, attempted, is_tired, rounds};
 
 pub(super) const CACHE: Recipe = Recipe {
     name: "cache",
     bypasses: &["ignores-gaps"],
     make: |bypass| {
-        let through = Cell::default();
+        let through = Through::default();
         Rc::new(Copies { bypass, through })
     },
 };
@@ -28,14 +24,12 @@ pub(super) const GROUP: Recipe = Recipe {
     name: "group",
     bypasses: &["looks-once"],
     make: |bypass| {
-        let through = Cell::default();
+        let through = Through::default();
         Rc::new(Groups { bypass, through })
     },
 };
 
 const PATH: &str = "/tree";
-/// How long a stream is waited for before one looks whether it is over.
-const LOOK: Duration = Duration::from_millis(200);
 
 /// Versions by path.
 type Versions = BTreeMap<String, (i64, i64)>;
@@ -52,32 +46,31 @@ pub(super) fn below(tree: &Tree, path: &str) -> Versions {
     found
 }
 
+/// What a cache has.
+pub(super) fn copied(cache: &Cache) -> Versions {
+    let nodes = cache.snapshot().into_iter();
+    let versions = nodes.map(|(path, node)| (path, (node.stat.czxid, node.stat.mzxid)));
+    versions.collect()
+}
+
 struct Copies {
     bypass: Bypass,
     /// Writers that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 impl Scenario for Copies {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < 2 {
-                rounds(&host, 100, async |client| self.write(client).await).await?;
-                self.through.set(self.through.get() + 1);
-                return Ok(());
-            }
-            rounds(&host, 100, async |client| match self.bypass {
-                Some(_) => self.copy_with_gaps(&host, client).await,
-                None => self.copy(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        match self.bypass {
+            _ if host.process.slot < 2 => self.through.count(rounds(&self, host, 100, Self::write)),
+            Some(_) => rounds(&self, host, 100, Self::copy_with_gaps),
+            None => rounds(&self, host, 100, Self::copy),
         }
-        .boxed_local()
     }
 }
 
 impl Copies {
-    async fn write(&self, client: &Client) -> Round {
+    async fn write(&self, _: &Host, client: &Client) -> Round {
         for _ in 0..fastrand::u32(1..6) {
             let paths = ["/tree", "/tree/a", "/tree/b"];
             let parent = paths[fastrand::usize(..paths.len())];
@@ -86,18 +79,10 @@ impl Copies {
                 0 => parent,
                 _ => &below,
             };
-            let written = match fastrand::u32(..4) {
-                0 | 1 => client
-                    .create(path, "", CreateMode::Persistent)
-                    .await
-                    .map(drop),
-                2 => client.set_data(path, "", None).await.map(drop),
-                _ => client.delete(path, None).await,
-            };
-            if let Err(error) = written
-                && error.is_session_over()
-            {
-                return Err(error.into());
+            match fastrand::u32(..4) {
+                0 | 1 => attempted(client.create(path, "", CreateMode::Persistent).await)?,
+                2 => attempted(client.set_data(path, "", None).await)?,
+                _ => attempted(client.delete(path, None).await)?,
             }
         }
         Ok(())
@@ -128,15 +113,9 @@ impl Copies {
                 },
                 Ok(None) => return Ok(()),
                 Err(_) => {
-                    let nodes = cache.snapshot().into_iter();
-                    let copied: Versions = nodes
-                        .map(|(path, node)| (path, (node.stat.czxid, node.stat.mzxid)))
-                        .collect();
                     let truth = host.truth(|tree| below(tree, PATH));
-                    if self.is_settled(host) && copied == truth && told == truth {
-                        return Ok(());
-                    }
-                    if !host.is_over() && fastrand::u32(..10) == 0 {
+                    let is_right = copied(&cache) == truth && told == truth;
+                    if (self.is_settled(host) && is_right) || is_tired(host) {
                         return Ok(());
                     }
                 }
@@ -175,20 +154,16 @@ impl Copies {
 struct Groups {
     bypass: Bypass,
     /// Members that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 impl Scenario for Groups {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < 3 {
-                rounds(&host, 200, async |client| self.join(&host, client).await).await?;
-                self.through.set(self.through.get() + 1);
-                return Ok(());
-            }
-            rounds(&host, 100, async |client| self.watch(&host, client).await).await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < 3 {
+            self.through.count(rounds(&self, host, 200, Self::join))
+        } else {
+            rounds(&self, host, 100, Self::watch)
         }
-        .boxed_local()
     }
 }
 
@@ -200,10 +175,7 @@ impl Groups {
         host.work(400).await;
         membership.set(&"second".to_owned())?;
         host.work(400).await;
-        match membership.leave().await {
-            Err(error) if error.is_session_over() => Err(error.into()),
-            left => Ok(left?),
-        }
+        Ok(membership.leave().await?)
     }
 
     async fn watch(&self, host: &Host, client: &Client) -> Round {
@@ -224,14 +196,9 @@ impl Groups {
             } else {
                 host.work(200).await;
             }
-            let truth: BTreeSet<String> = host.truth(|tree| {
-                let versions = below(tree, PATH).into_keys();
-                let names = versions.filter_map(|path| {
-                    let name = path.strip_prefix("/tree/")?;
-                    Some(name.to_owned())
-                });
-                names.collect()
-            });
+            let paths = host.truth(|tree| below(tree, PATH)).into_keys();
+            let names = paths.filter_map(|path| Some(path.strip_prefix("/tree/")?.to_owned()));
+            let truth: BTreeSet<String> = names.collect();
             if host.is_over() && self.through.get() == 3 && seen == truth {
                 return Ok(());
             }

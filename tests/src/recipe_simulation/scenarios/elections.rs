@@ -5,8 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_proto::TxnEntry;
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, Contender, Election, Error, Guard, Layout, Leadership};
@@ -15,7 +14,9 @@ use quorate_simulation::stage::{Host, broken};
 use tokio::time::timeout;
 
 use super::grants::{Grants, WORK};
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{
+    Bypass, LOOK, Main, Recipe, Round, Scenario, Through, any_layout, check_open, is_tired, rounds,
+};
 
 pub(super) const LEADERSHIP: Recipe = Recipe {
     name: "leadership",
@@ -23,11 +24,11 @@ pub(super) const LEADERSHIP: Recipe = Recipe {
     make: |bypass| {
         Rc::new(Elections {
             bypass,
-            layout: [Layout::Curator, Layout::Kazoo][fastrand::usize(..2)],
+            layout: any_layout(),
             like_selector: fastrand::bool(),
             grants: Grants::of(1),
             next: Cell::default(),
-            through: Cell::default(),
+            through: Through::default(),
         })
     },
 };
@@ -35,8 +36,6 @@ pub(super) const LEADERSHIP: Recipe = Recipe {
 const PATH: &str = "/election";
 /// Those who stand; others observe.
 const CANDIDATES: usize = 3;
-/// How long a change is waited for before one looks whether it is over.
-const LOOK: Duration = Duration::from_millis(200);
 
 struct Elections {
     bypass: Bypass,
@@ -46,7 +45,7 @@ struct Elections {
     /// What is proclaimed next.
     next: Cell<u32>,
     /// Candidates that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 impl Scenario for Elections {
@@ -54,20 +53,12 @@ impl Scenario for Elections {
         CANDIDATES + 2
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < CANDIDATES {
-                rounds(&host, 200, async |client| self.stand(&host, client).await).await?;
-                self.through.set(self.through.get() + 1);
-                return Ok(());
-            }
-            rounds(&host, 200, async |client| match self.bypass {
-                Some("looks-anywhere") if !host.is_over() => self.look_anywhere(&host).await,
-                _ => self.observe(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < CANDIDATES {
+            self.through.count(rounds(&self, host, 200, Self::stand))
+        } else {
+            rounds(&self, host, 200, Self::observe)
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -140,11 +131,8 @@ impl Elections {
                 break;
             }
             self.next.set(self.next.get() + 1);
-            if leadership
-                .proclaim(&self.next.get().to_string())
-                .await
-                .is_err()
-            {
+            let word = self.next.get().to_string();
+            if leadership.proclaim(&word).await.is_err() {
                 break;
             }
         }
@@ -153,6 +141,9 @@ impl Elections {
 
     /// Follows who leads, until nobody does any more.
     async fn observe(&self, host: &Host, client: &Client) -> Round {
+        if self.bypass == Some("looks-anywhere") && !host.is_over() {
+            return self.look_anywhere(host).await;
+        }
         let election = self.election(client);
         let mut leaders = election.observe();
         let mut sight = Sight::default();
@@ -166,38 +157,31 @@ impl Elections {
                 leader = Some(next);
                 continue;
             }
-            if host.is_over() && self.through.get() == CANDIDATES && leader == Some(None) {
-                return Ok(());
-            }
-            if !host.is_over() && fastrand::u32(..10) == 0 {
+            let is_settled = host.is_over() && self.through.get() == CANDIDATES;
+            if (is_settled && leader == Some(None)) || is_tired(host) {
                 return Ok(());
             }
             self.ask(&election).await?;
-            if client.state().is_over() {
-                return Err(ClientError::Closed.into());
-            }
+            check_open(client)?;
         }
     }
 
     /// Asks who leads, which is nobody who led before those who are known to have led by now.
     async fn ask(&self, election: &Election) -> Round {
         let newest = self.grants.newest();
-        match election.candidates().await {
-            Ok(candidates) => {
-                let tokens = candidates.iter().map(|candidate| candidate.token.get());
-                let older = |token: &i64| newest.is_some_and(|newest| *token < newest);
-                if !candidates.is_sorted_by_key(|candidate| candidate.token) {
-                    Ok(broken("order", format!("candidates: {candidates:?}"))?)
-                } else if let Some(token) = tokens.min().filter(older) {
-                    let what = format!("{token:x} leads after {newest:x?}");
-                    Ok(broken("order", what)?)
-                } else {
-                    Ok(())
-                }
-            }
-            Err(Error::Client(error)) if error.is_transient() => Ok(()),
-            Err(error) => Err(error.into()),
+        let candidates = match election.candidates().await {
+            Err(Error::Client(error)) if error.is_transient() => return Ok(()),
+            candidates => candidates?,
+        };
+        if !candidates.is_sorted_by_key(|candidate| candidate.token) {
+            return Ok(broken("order", format!("candidates: {candidates:?}"))?);
         }
+        let first = candidates.first().map(|candidate| candidate.token.get());
+        if let Some(token) = first.filter(|token| Some(*token) < newest) {
+            let what = format!("{token:x} leads after {newest:x?}");
+            return Ok(broken("order", what)?);
+        }
+        Ok(())
     }
 
     /// Observes by one session after the other.

@@ -25,7 +25,7 @@ struct Grant {
 }
 
 /// All grants of one thing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Grants {
     /// The znode that holders write into.
     work: String,
@@ -48,10 +48,7 @@ impl Grants {
             work: WORK.to_owned(),
             most,
             fair: most == 1 || most == usize::MAX,
-            shared_name: false,
-            granted: Mutex::default(),
-            newest: Mutex::default(),
-            committed: Mutex::default(),
+            ..Grants::default()
         }
     }
 
@@ -71,26 +68,18 @@ impl Grants {
     /// there, has it too.
     pub(super) fn granted(&self, host: &Host, node: &str, token: i64, exclusive: bool) -> Checked {
         host.note(|| format!("granted {token:x} by {node}"));
-        let czxid = host.truth(|tree| tree.get(node).map(|node| node.persisted().czxid.0));
+        let born = |path: &str| host.truth(|tree| Some(tree.get(path)?.persisted().czxid.0));
         let own = |czxid: &i64| !self.shared_name || *czxid == token;
-        let Some(czxid) = czxid.filter(own) else {
+        let Some(czxid) = born(node).filter(own) else {
             // The session has just ended, which its guard is about to hear.
             return Ok(());
         };
         let mut granted = lock(&self.granted);
         let rivals = granted.iter().filter(|grant| exclusive || grant.exclusive);
         let newest = rivals.map(|grant| grant.token).max();
-        let there = |grant: &&Grant| {
-            let found =
-                host.truth(|tree| tree.get(&grant.node).map(|node| node.persisted().czxid.0));
-            found == Some(grant.czxid) && grant.node != node
-        };
+        let there = |grant: &&Grant| born(&grant.node) == Some(grant.czxid) && grant.node != node;
         let others: Vec<&Grant> = granted.iter().filter(there).collect();
-        let conflict = if exclusive {
-            !others.is_empty()
-        } else {
-            others.iter().any(|grant| grant.exclusive)
-        };
+        let conflict = others.iter().any(|grant| exclusive || grant.exclusive);
         if conflict || others.len() >= self.most {
             let what = format!("{host:?} was granted {node}, and others hold it: {others:?}");
             return broken("exclusion", what);

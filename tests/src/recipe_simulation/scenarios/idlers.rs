@@ -1,21 +1,17 @@
 //! A process that waits for something and does not look, as in a loop around `select!` while another branch
 //! works: it holds up nobody.
 
-use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_recipes::{
     Client, CreateMode, Election, Error, Guard, Item, Leadership, Lock, Outcome, Queue, Semaphore,
 };
 use quorate_simulation::stage::Host;
-use quorate_simulation::{Checked, Scenario};
 use tokio::time::timeout;
 
-use super::{Bypass, Recipe, Round, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, Through, rounds};
 
 pub(super) const IDLERS: Recipe = Recipe {
     name: "idlers",
@@ -26,11 +22,10 @@ pub(super) const IDLERS: Recipe = Recipe {
             None => kinds[fastrand::usize(..kinds.len())],
             Some(_) => Kind::Lock,
         };
-        let through = Cell::default();
         Rc::new(Idlers {
             bypass,
             kind,
-            through,
+            through: Through::default(),
         })
     },
 };
@@ -49,7 +44,7 @@ struct Idlers {
     bypass: Bypass,
     kind: Kind,
     /// Those who look, and are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 /// What was waited for.
@@ -60,22 +55,13 @@ enum Held {
 }
 
 impl Scenario for Idlers {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot == 0 {
-                return rounds(&host, 300, async |client| self.idle(&host, client).await).await;
-            }
-            rounds(&host, 300, async |client| {
-                self.put(client).await?;
-                let held = self.acquire(client).await?;
-                host.work(50).await;
-                Ok(held.release().await?)
-            })
-            .await?;
-            self.through.set(self.through.get() + 1);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot == 0 {
+            rounds(&self, host, 300, Self::idle)
+        } else {
+            let turns = rounds(&self, host, 300, Self::take_turn);
+            self.through.count(turns)
         }
-        .boxed_local()
     }
 }
 
@@ -94,6 +80,13 @@ impl Held {
 }
 
 impl Idlers {
+    async fn take_turn(&self, host: &Host, client: &Client) -> Round {
+        self.put(client).await?;
+        let held = self.acquire(client).await?;
+        host.work(50).await;
+        Ok(held.release().await?)
+    }
+
     /// There is an item for each who takes one.
     async fn put(&self, client: &Client) -> Result<(), Error> {
         match self.kind {

@@ -6,8 +6,6 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_client::simulation::World as _;
 use quorate_recipes::{Client, CreateMode, DelayQueue, Error, Item, Items, PriorityQueue, Queue};
 use quorate_simulation::Checked;
@@ -16,7 +14,7 @@ use quorate_simulation::stage::{Host, Stage, broken};
 use tokio::time::timeout;
 
 use super::grants::Grants;
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, rounds};
 
 const BYPASSES: &[&str] = &["takes-unclaimed"];
 
@@ -69,9 +67,8 @@ struct Known {
 }
 
 impl Scenario for Queues {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 100, async |client| self.round(&host, client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 100, Self::round)
     }
 
     /// A claim has one name, whoever has it.
@@ -93,10 +90,7 @@ impl Scenario for Queues {
         }
         let known = self.known.borrow();
         for item in &known.put {
-            let there = left
-                .iter()
-                .filter(|data| data.contains(item.as_str()))
-                .count();
+            let there = left.iter().filter(|data| data.contains(item)).count();
             let gone = known.done.contains(item) || known.perhaps.contains(item);
             if there == 0 && !gone {
                 return broken("lost", format!("{item} was put, and nobody has removed it"));
@@ -114,11 +108,10 @@ impl Scenario for Queues {
 
 impl Queues {
     fn of(kind: Kind, bypass: Bypass) -> Rc<dyn Scenario> {
-        let known = RefCell::default();
         Rc::new(Queues {
             kind,
             bypass,
-            known,
+            known: RefCell::default(),
         })
     }
 
@@ -205,10 +198,8 @@ impl Queues {
         }
         let before = known.nodes.insert(item.to_owned(), node.to_owned());
         if before.as_deref().is_some_and(|before| before != node) {
-            return broken(
-                "doubled",
-                format!("{item} is at {node} and was at {before:?}"),
-            );
+            let what = format!("{item} is at {node} and was at {before:?}");
+            return broken("doubled", what);
         }
         let now = lock(&host.stage.ensemble).time_of_day();
         if known.due.get(item).is_some_and(|due| *due > now) {
@@ -245,20 +236,15 @@ impl Queues {
     /// Takes the first item that is there, without a claim that others respect.
     async fn grab(&self, host: &Host, client: &Client) -> Round {
         host.prepare(client, CLAIMS).await?;
-        let Ok(names) = client.get_children(PATH).await else {
-            return Ok(());
-        };
+        let names = client.get_children(PATH).await.unwrap_or_default();
         let Some(name) = names.iter().min() else {
             return Ok(());
         };
         let node = format!("{PATH}/{name}");
         let mark = format!("{CLAIMS}/mark-");
-        let (Ok((data, _)), Ok(mark)) = (
-            client.get_data(&node).await,
-            client
-                .create(&mark, "", CreateMode::EphemeralSequential)
-                .await,
-        ) else {
+        let found = client.get_data(&node).await;
+        let mark = client.create(&mark, "", CreateMode::EphemeralSequential);
+        let (Ok((data, _)), Ok(mark)) = (found, mark.await) else {
             return Ok(());
         };
         let data = String::from_utf8_lossy(&data).into_owned();

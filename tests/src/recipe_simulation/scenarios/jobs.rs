@@ -5,17 +5,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_client::simulation::World as _;
 use quorate_recipes::{Client, Job, JobRun};
 use quorate_simulation::stage::{Host, broken};
-use quorate_simulation::{Checked, FaultKind, Scenario};
+use quorate_simulation::{Checked, FaultKind};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::grants::Grants;
-use super::{Bypass, Recipe, Round, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, rounds};
 
 pub(super) const JOB: Recipe = Recipe {
     name: "job",
@@ -45,6 +43,20 @@ struct Jobs {
     done: Cell<SystemTime>,
 }
 
+impl Scenario for Jobs {
+    fn clock_error(&self) -> i64 {
+        5_000
+    }
+
+    fn bears(&self) -> &[FaultKind] {
+        &[FaultKind::Advance]
+    }
+
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 200, Self::round)
+    }
+}
+
 impl Jobs {
     fn new(bypass: Bypass, at_least_once: bool) -> Self {
         Jobs {
@@ -55,31 +67,12 @@ impl Jobs {
             done: Cell::new(UNIX_EPOCH),
         }
     }
-}
 
-impl Scenario for Jobs {
-    fn clock_error(&self) -> i64 {
-        5_000
-    }
-
-    fn bears(&self) -> &[FaultKind] {
-        &[FaultKind::Advance]
-    }
-
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 200, async |client| self.round(&host, client).await).await }
-            .boxed_local()
-    }
-}
-
-impl Jobs {
     async fn round(&self, host: &Host, client: &Client) -> Round {
-        let job = Job::new(client, PATH);
-        let job = if self.at_least_once && self.bypass.is_none() {
-            job.at_least_once()
-        } else {
-            job
-        };
+        let mut job = Job::new(client, PATH);
+        if self.at_least_once && self.bypass.is_none() {
+            job = job.at_least_once();
+        }
         let intervals = host.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let next = intervals.as_secs() / INTERVAL.as_secs() + 1;
         let moment = UNIX_EPOCH + INTERVAL * u32::try_from(next).unwrap_or(u32::MAX);

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_client::simulation::World as _;
 use quorate_recipes::{Client, Lease};
 use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, rounds};
 
 pub(super) const LEASE: Recipe = Recipe {
     name: "lease",
@@ -32,9 +30,8 @@ struct Leases {
 }
 
 impl Scenario for Leases {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 500, async |client| self.round(&host, client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 500, Self::round)
     }
 }
 
@@ -82,15 +79,11 @@ impl Leases {
     fn use_it(&self, host: &Host) -> Checked {
         let now = host.now();
         let terms = self.terms.borrow();
-        let other = terms
-            .iter()
-            .find(|(slot, end)| **slot != host.process.slot && now < **end);
-        match other {
-            None => Ok(()),
-            Some((slot, end)) => broken(
-                "exclusion",
-                format!("{host:?} uses at {now:?} what {slot} has until {end:?}"),
-            ),
+        let mut others = terms.iter().filter(|(slot, _)| **slot != host.process.slot);
+        if let Some((slot, end)) = others.find(|(_, end)| now < **end) {
+            let what = format!("{host:?} uses at {now:?} what {slot} has until {end:?}");
+            return broken("exclusion", what);
         }
+        Ok(())
     }
 }

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{
@@ -17,21 +16,20 @@ use quorate_simulation::stage::{Host, broken};
 use quorate_simulation::{Checked, FaultKind};
 use tokio::time::{Duration, sleep};
 
-use super::copies::below;
+use super::copies::{below, copied};
 use super::grants::Grants;
-use super::{Bypass, Fail, Recipe, Round, Scenario, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, Through, attempted, rounds};
 
 pub(super) const LIFE: Recipe = Recipe {
     name: "life",
     bypasses: &["one-session", "ends-with-an-error", "knows-one-server"],
     make: |bypass| {
-        let (written, settled, states) = Default::default();
         Rc::new(Lives {
             bypass,
             leaders: Grants::of(1),
-            written,
-            settled,
-            states,
+            writers: Through::default(),
+            settled: Cell::default(),
+            states: RefCell::default(),
         })
     },
 };
@@ -50,8 +48,8 @@ const ALIVE: usize = 3;
 struct Lives {
     bypass: Bypass,
     leaders: Grants,
-    /// Nothing changes any more that the others follow.
-    written: Cell<bool>,
+    /// Once one is through, nothing changes any more that the others follow.
+    writers: Through,
     /// Everything was right at once.
     settled: Cell<bool>,
     /// What each process sees, if all of it is right as far as it can tell by itself.
@@ -70,20 +68,11 @@ impl Scenario for Lives {
         &[FaultKind::Forbid, FaultKind::Litter, FaultKind::Deny]
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < ALIVE {
-                return match self.live(&host).await {
-                    Ok(()) => Ok(()),
-                    Err(Fail::Violation(violation)) => Err(violation),
-                    Err(Fail::Error(error)) => broken("error", format!("{host:?}: {error}")),
-                };
-            }
-            rounds(&host, 200, async |client| self.change(&host, client).await).await?;
-            self.written.set(true);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot >= ALIVE {
+            return self.writers.count(rounds(&self, host, 200, Self::change));
         }
-        .boxed_local()
+        Box::pin(async move { self.live(&host).await.map_err(|fail| fail.violation(&host)) })
     }
 }
 
@@ -104,22 +93,11 @@ struct Parts<S> {
 impl Lives {
     async fn change(&self, host: &Host, client: &Client) -> Round {
         let path = format!("{TREE}/{}", fastrand::u32(..10));
-        let written = match fastrand::u32(..4) {
-            0 => client.delete(&path, None).await,
-            1 => client.set_data(&path, "", None).await.map(drop),
-            2 => client
-                .create(TREE, "", CreateMode::Persistent)
-                .await
-                .map(drop),
-            _ => client
-                .create(&path, "", CreateMode::Persistent)
-                .await
-                .map(drop),
-        };
-        if let Err(error) = written
-            && error.is_session_over()
-        {
-            return Err(error.into());
+        match fastrand::u32(..4) {
+            0 => attempted(client.delete(&path, None).await)?,
+            1 => attempted(client.set_data(&path, "", None).await)?,
+            2 => attempted(client.create(TREE, "", CreateMode::Persistent).await)?,
+            _ => attempted(client.create(&path, "", CreateMode::Persistent).await)?,
         }
         let setting: Config<String> = Config::new(client, SETTING);
         match setting.set(&fastrand::u32(..).to_string()).await {
@@ -181,7 +159,7 @@ impl Lives {
                 }
                 self.leaders.still_held(host, node)?;
             }
-            let right = self.written.get() && host.truth(|tree| parts.are_right(tree));
+            let right = self.writers.get() > 0 && host.truth(|tree| parts.are_right(tree));
             self.judge(host.process.slot, right.then(|| parts.view()));
             host.work(100).await;
         }
@@ -218,10 +196,7 @@ async fn begun<T>(client: &Client, begin: impl AsyncFn() -> Result<T, Error>) ->
 
 /// Returns the next item of a stream that must not end.
 fn ended<T>(item: Option<T>) -> Checked<T> {
-    match item {
-        Some(item) => Ok(item),
-        None => broken("stream", "a stream has ended"),
-    }
+    item.map_or_else(|| broken("stream", "a stream has ended"), Ok)
 }
 
 impl<S: Stream> Parts<S> {
@@ -234,8 +209,6 @@ impl<S: Stream> Parts<S> {
             let owner = tree.get(path).map(|node| node.persisted().ephemeral_owner);
             owner == Some(session.id().0)
         };
-        let copied = self.cache.snapshot().into_iter();
-        let copied = copied.map(|(path, node)| (path, (node.stat.czxid, node.stat.mzxid)));
         let set = tree.get(SETTING).and_then(Node::data).unwrap_or_default();
         own(self.membership.node().path())
             && own(self.registration.path())
@@ -243,7 +216,7 @@ impl<S: Stream> Parts<S> {
             && self.resolver.instances().len() == ALIVE
             && self.resolver.is_current()
             && self.cache.is_current()
-            && copied.eq(below(tree, TREE))
+            && copied(&self.cache) == below(tree, TREE)
             && self.setting.is_current()
             && self.setting.borrow().as_bytes() == set
     }

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_proto::TxnEntry;
 use quorate_recipes::{
     Client, CreateMode, Election, Error, Guard, HoldState, Leadership, Lock, MultiGuard, MultiLock,
@@ -18,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::super::SYNCS_ALONE;
 use super::grants::{Grants, WORK};
 use super::ways::{Place, Way};
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, rounds};
 
 const EXCLUSIVE: &[&str] = &["waits-for-nobody", "ignores-loss"];
 const SHARED: &[&str] = &["waits-for-nobody"];
@@ -168,9 +166,8 @@ impl Held {
 }
 
 impl Scenario for Locks {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 300, async |client| self.round(&host, client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 300, Self::round)
     }
 
     /// The znode of the simple lock has one name, whoever holds it.
@@ -199,11 +196,10 @@ impl Locks {
             Kind::Semaphore => PERMITS,
             _ => 1,
         };
-        let grants = || match kind {
-            Kind::Simple => Grants::of(most).by_name(),
-            _ => Grants::of(most),
-        };
-        let grants = [PATH, OTHER].map(|path| (path, grants().below(way.root())));
+        let grants = [PATH, OTHER].map(|path| match kind {
+            Kind::Simple => (path, Grants::of(most).below(way.root()).by_name()),
+            _ => (path, Grants::of(most).below(way.root())),
+        });
         Rc::new(Locks {
             kind,
             way,
@@ -377,12 +373,8 @@ impl Locks {
         let (client, path) = (&place.client, place.path(PATH));
         host.prepare(client, &path).await?;
         let marker = ["lock-", "__lock__"][host.process.slot % 2];
-        let created = client.create(
-            &format!("{path}/{marker}"),
-            "",
-            CreateMode::EphemeralSequential,
-        );
-        let Ok(created) = created.await else {
+        let (name, mode) = (format!("{path}/{marker}"), CreateMode::EphemeralSequential);
+        let Ok(created) = client.create(&name, "", mode).await else {
             return Ok(());
         };
         let node = place.full(&created.path);

@@ -5,15 +5,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Barrier, Client, Config, Counter, CreateMode, Encoding, Error, Group, Lock};
+use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
-use quorate_simulation::{Checked, Scenario};
 
-use super::{Bypass, Recipe, Round, parts, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, parts, rounds};
 
 pub(super) const NEIGHBOURS: Recipe = Recipe {
     name: "neighbours",
@@ -40,15 +38,12 @@ impl Scenario for Neighbours {
         false
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            rounds(&host, 2_000, async |client| match host.process.slot {
-                0 => self.store(&host, client).await,
-                _ => self.pass_by(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot == 0 {
+            rounds(&self, host, 2_000, Self::store)
+        } else {
+            rounds(&self, host, 2_000, Self::pass_by)
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {

@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
-use quorate_proto::{Txn, TxnEntry};
+use futures::StreamExt as _;
+use quorate_proto::TxnEntry;
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, Config, Counter, Encoding, IdGenerator};
 use quorate_simulation::Checked;
@@ -16,19 +15,15 @@ use quorate_simulation::executor::lock;
 use quorate_simulation::stage::{Host, Stage, broken};
 use tokio::time::timeout;
 
-use super::{Bypass, Recipe, Round, Scenario, parts, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, parts, rounds, written};
 
 pub(super) const COUNTER: Recipe = Recipe {
     name: "counter",
     bypasses: &["sets-blindly", "adds-again"],
     make: |bypass| {
-        let (begun, added) = Default::default();
-        let seen = RefCell::default();
         Rc::new(Counters {
             bypass,
-            begun,
-            added,
-            seen,
+            ..Counters::default()
         })
     },
 };
@@ -46,9 +41,7 @@ pub(super) const SHARED_VALUE: Recipe = Recipe {
     make: |bypass| {
         Rc::new(Values {
             bypass,
-            last: RefCell::default(),
-            acked: RefCell::default(),
-            next: Cell::default(),
+            ..Values::default()
         })
     },
 };
@@ -67,6 +60,7 @@ async fn set_blindly(client: &Client) -> Result<i64, quorate_recipes::Error> {
     Ok(number)
 }
 
+#[derive(Default)]
 struct Counters {
     bypass: Bypass,
     /// Additions that were begun, and those that were acknowledged.
@@ -77,9 +71,8 @@ struct Counters {
 }
 
 impl Scenario for Counters {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 50, async |client| self.round(&host, client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 50, Self::round)
     }
 
     fn finished(&self, stage: &Stage) -> Checked {
@@ -88,14 +81,11 @@ impl Scenario for Counters {
         let text = node.and_then(|node| std::str::from_utf8(node.data()?).ok());
         let number: i64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
         let (added, begun) = (self.added.get(), self.begun.get());
-        if (added..=begun).contains(&number) {
-            Ok(())
-        } else {
-            broken(
-                "exact",
-                format!("{number} after {added} of {begun} additions"),
-            )
+        if !(added..=begun).contains(&number) {
+            let what = format!("{number} after {added} of {begun} additions");
+            return broken("exact", what);
         }
+        Ok(())
     }
 }
 
@@ -109,11 +99,10 @@ impl Counters {
         };
         self.added.set(self.added.get() + 1);
         host.note(|| format!("made it {number}"));
-        if self.seen.borrow_mut().insert(number) {
-            Ok(())
-        } else {
-            Ok(broken("exact", format!("two additions made it {number}"))?)
+        if !self.seen.borrow_mut().insert(number) {
+            return Ok(broken("exact", format!("two additions made it {number}"))?);
         }
+        Ok(())
     }
 
     /// Adds again where the answer to the first attempt was lost.
@@ -140,14 +129,13 @@ struct Ids {
 }
 
 impl Scenario for Ids {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 100, async |client| self.round(client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 100, Self::round)
     }
 }
 
 impl Ids {
-    async fn round(&self, client: &Client) -> Round {
+    async fn round(&self, _: &Host, client: &Client) -> Round {
         let ids = IdGenerator::new(counter(client), fastrand::u32(1..5));
         for _ in 0..fastrand::u32(1..10) {
             let id = match self.bypass {
@@ -162,6 +150,7 @@ impl Ids {
     }
 }
 
+#[derive(Default)]
 struct Values {
     bypass: Bypass,
     /// What was committed last.
@@ -172,25 +161,17 @@ struct Values {
 }
 
 impl Scenario for Values {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            rounds(&host, 100, async |client| match host.process.slot {
-                0 | 1 => self.follow(&host, client).await,
-                _ => self.change(client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < 2 {
+            rounds(&self, host, 100, Self::follow)
+        } else {
+            rounds(&self, host, 100, Self::change)
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
-        for part in parts(entry) {
-            let data = match part {
-                Txn::SetData(set) if set.path == PATH => set.data,
-                Txn::Create(create) | Txn::Create2(create) if create.path == PATH => create.data,
-                _ => continue,
-            };
-            let data = data.unwrap_or_default();
+        let writes = parts(entry).iter().filter_map(written);
+        for (_, data) in writes.filter(|(path, _)| *path == PATH) {
             let mut last = self.last.borrow_mut();
             if !data.starts_with(&last) {
                 let (data, last) = (data.escape_ascii(), last.escape_ascii());
@@ -215,7 +196,7 @@ impl Scenario for Values {
 
 impl Values {
     /// Appends a mark.
-    async fn change(&self, client: &Client) -> Round {
+    async fn change(&self, _: &Host, client: &Client) -> Round {
         let config: Config<String> = Config::new(client, PATH);
         self.next.set(self.next.get() + 1);
         let mark = format!("<{}>", self.next.get());

@@ -5,15 +5,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::PersistentNode;
 use quorate_simulation::stage::{Host, broken};
-use quorate_simulation::{Checked, FaultKind, Scenario};
+use quorate_simulation::{Checked, FaultKind};
 use tokio::time::Duration;
 
-use super::{Bypass, Fail, Recipe, Round, parts};
+use super::{Bypass, Main, Recipe, Round, Scenario, parts};
 
 pub(super) const OUTAGE: Recipe = Recipe {
     name: "outage",
@@ -35,20 +33,14 @@ impl Scenario for Outages {
         Some(&[FaultKind::Outage])
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        Box::pin(async move {
             while !host.is_over() {
-                match self.stay(&host).await {
-                    Ok(()) => {}
-                    Err(Fail::Violation(violation)) => return Err(violation),
-                    Err(Fail::Error(error)) => {
-                        return broken("error", format!("{host:?}: {error}"));
-                    }
-                }
+                let stayed = self.stay(&host).await;
+                stayed.map_err(|fail| fail.violation(&host))?;
             }
             Ok(())
-        }
-        .boxed_local()
+        })
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {

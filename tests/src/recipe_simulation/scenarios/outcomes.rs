@@ -5,16 +5,15 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use futures::FutureExt as _;
-use futures::future::{LocalBoxFuture, join};
-use quorate_proto::{Txn, TxnEntry};
+use futures::future::join;
+use quorate_proto::TxnEntry;
 use quorate_recipes::Client;
 use quorate_recipes::client::{CreateMode, Error, Outcome};
+use quorate_simulation::Checked;
 use quorate_simulation::executor::lock;
 use quorate_simulation::stage::{Host, Stage, broken};
-use quorate_simulation::{Checked, Scenario};
 
-use super::{Recipe, Round, parts, rounds_of};
+use super::{Main, Recipe, Round, Scenario, parts, rounds_of, written};
 
 pub(super) const OUTCOMES: Recipe = Recipe {
     name: "outcomes",
@@ -43,22 +42,16 @@ struct Outcomes {
 }
 
 impl Scenario for Outcomes {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        Box::pin(async move {
             let round = async |client: &Client| self.round(&host, client).await;
             rounds_of(&host, Host::lasting_client, 400, round).await
-        }
-        .boxed_local()
+        })
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
-        for part in parts(entry) {
-            let data = match part {
-                Txn::Create(create) | Txn::Create2(create) => create.data,
-                Txn::SetData(set) => set.data,
-                _ => None,
-            };
-            let mark = String::from_utf8_lossy(data.unwrap_or_default());
+        for (_, data) in parts(entry).iter().filter_map(written) {
+            let mark = String::from_utf8_lossy(data);
             if mark.starts_with('<') {
                 *self.committed.borrow_mut().entry(mark.into()).or_default() += 1;
             }
@@ -114,9 +107,8 @@ impl Outcomes {
         mark: &str,
         told: &Result<T, Error>,
     ) -> Checked {
-        let outcome = told
-            .as_ref()
-            .map_or_else(Error::outcome, |_| Outcome::Happened);
+        let error = told.as_ref().err();
+        let outcome = error.map_or(Outcome::Happened, Error::outcome);
         host.note(|| format!("{mark}: {outcome:?}"));
         let happened = match outcome {
             Outcome::Happened => Some(true),
@@ -127,10 +119,8 @@ impl Outcomes {
         let repeats = lock(&host.stage.ensemble).habits.repeats_replies;
         // A client that is cut off for long gives up: no server accepts its next session.
         if happened.is_none() && repeats && client.state().is_connected() {
-            return broken(
-                "known",
-                format!("{host:?} does not know what became of {mark}"),
-            );
+            let what = format!("{host:?} does not know what became of {mark}");
+            return broken("known", what);
         }
         Ok(())
     }

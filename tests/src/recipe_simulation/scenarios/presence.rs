@@ -3,79 +3,65 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, CreateMode, Instance, NameService, NodeState, PersistentNode, Pick};
-use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 use tokio::time::timeout;
 
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{
+    Bypass, LOOK, Main, Recipe, Round, Scenario, Through, attempted, check_open, is_tired, rounds,
+};
 
 pub(super) const PERSISTENT_NODE: Recipe = Recipe {
     name: "persistent-node",
     bypasses: &["creates-once"],
     make: |bypass| {
-        let quiet = Cell::default();
-        Rc::new(Nodes { bypass, quiet })
+        let meddlers = Through::default();
+        Rc::new(Nodes { bypass, meddlers })
     },
 };
 pub(super) const NAME_SERVICE: Recipe = Recipe {
     name: "name-service",
     bypasses: &["looks-once", "publishes"],
     make: |bypass| {
-        let (next, registered, found) = Default::default();
         Rc::new(Names {
             bypass,
-            next,
-            registered,
-            found,
+            ..Names::default()
         })
     },
 };
 
 const PATH: &str = "/here";
 const SERVICE: &str = "mail";
-/// How long a change is waited for before one looks whether it is over.
-const LOOK: Duration = Duration::from_millis(200);
 /// Those who are there; one more looks at them.
 const PRESENT: usize = 3;
 
 struct Nodes {
     bypass: Bypass,
-    /// Nobody interferes any more.
-    quiet: Cell<bool>,
+    /// Once one is through, nobody meddles any more.
+    meddlers: Through,
 }
 
 impl Scenario for Nodes {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < PRESENT {
-                return rounds(&host, 200, async |client| self.keep(&host, client).await).await;
-            }
-            rounds(&host, 500, async |client| self.interfere(client).await).await?;
-            self.quiet.set(true);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < PRESENT {
+            rounds(&self, host, 200, Self::keep)
+        } else {
+            self.meddlers.count(rounds(&self, host, 500, Self::meddle))
         }
-        .boxed_local()
     }
 }
 
 impl Nodes {
     /// Deletes or overwrites what others keep.
-    async fn interfere(&self, client: &Client) -> Round {
+    async fn meddle(&self, _: &Host, client: &Client) -> Round {
         let path = format!("{PATH}/{}", fastrand::usize(..PRESENT));
-        let outcome = if fastrand::bool() {
-            client.delete(&path, None).await
+        if fastrand::bool() {
+            attempted(client.delete(&path, None).await)
         } else {
-            client.set_data(&path, "another", None).await.map(drop)
-        };
-        match outcome {
-            Err(error) if error.is_session_over() => Err(error.into()),
-            _ => Ok(()),
+            attempted(client.set_data(&path, "another", None).await)
         }
     }
 
@@ -114,10 +100,8 @@ impl Nodes {
         let is_answered =
             heard.is_some_and(|(at, session)| at.elapsed() < session.timeout() * 2 / 3);
         if is_answered && self.is_there(host, client, &path, None) {
-            return Ok(broken(
-                "orphans",
-                format!("{path} is there though it was closed"),
-            )?);
+            let what = format!("{path} is there though it was closed");
+            return Ok(broken("orphans", what)?);
         }
         Ok(())
     }
@@ -136,10 +120,8 @@ impl Nodes {
     }
 
     async fn wait_until_there(&self, host: &Host, client: &Client, path: &str) -> Round {
-        while !self.quiet.get() || !self.is_there(host, client, path, Some("last")) {
-            if client.state().is_over() {
-                return Err(ClientError::Closed.into());
-            }
+        while self.meddlers.get() == 0 || !self.is_there(host, client, path, Some("last")) {
+            check_open(client)?;
             host.work(200).await;
         }
         Ok(())
@@ -151,10 +133,8 @@ impl Nodes {
             if !self.is_there(host, client, path, Some("last")) {
                 // Unless the session is over, of which this hears.
                 client.retry(|| client.sync(path)).await?;
-                return Ok(broken(
-                    "gone",
-                    format!("{path} has gone, and {host:?} lives"),
-                )?);
+                let what = format!("{path} has gone, and {host:?} lives");
+                return Ok(broken("gone", what)?);
             }
         }
         Ok(())
@@ -170,29 +150,23 @@ fn ports(instances: impl IntoIterator<Item = Instance<String>>) -> Ports {
     instances.filter_map(port).collect()
 }
 
+#[derive(Default)]
 struct Names {
     bypass: Bypass,
     next: Cell<u16>,
     /// What each place has registered in the end, if that stays.
     registered: RefCell<BTreeMap<usize, Option<(String, u16)>>>,
-    /// All have been found.
-    found: Cell<bool>,
+    /// Once one is through, all have been found.
+    finders: Through,
 }
 
 impl Scenario for Names {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < PRESENT {
-                return rounds(&host, 200, async |client| {
-                    self.register(&host, client).await
-                })
-                .await;
-            }
-            rounds(&host, 100, async |client| self.find(&host, client).await).await?;
-            self.found.set(true);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < PRESENT {
+            rounds(&self, host, 200, Self::register)
+        } else {
+            self.finders.count(rounds(&self, host, 100, Self::find))
         }
-        .boxed_local()
     }
 }
 
@@ -213,16 +187,12 @@ impl Names {
             _ => Some(names.register(&instance).await?),
         };
         host.work(400).await;
-        let stays = last && host.process.slot != 0;
+        let slot = host.process.slot;
+        let stays = last && slot != 0;
         if stays {
-            let registered = Some((id, port));
-            self.registered
-                .borrow_mut()
-                .insert(host.process.slot, registered);
-            while !self.found.get() {
-                if client.state().is_over() {
-                    return Err(ClientError::Closed.into());
-                }
+            self.registered.borrow_mut().insert(slot, Some((id, port)));
+            while self.finders.get() == 0 {
+                check_open(client)?;
                 host.work(200).await;
             }
         }
@@ -232,7 +202,7 @@ impl Names {
             None => names.withdraw(&instance).await?,
         }
         if last && !stays {
-            self.registered.borrow_mut().insert(host.process.slot, None);
+            self.registered.borrow_mut().insert(slot, None);
         }
         Ok(())
     }
@@ -267,10 +237,8 @@ impl Names {
             if settled && seen == Ports::from_iter(registered.into_values().flatten()) {
                 return Ok(());
             }
-            if client.state().is_over() {
-                return Err(ClientError::Closed.into());
-            }
-            if !host.is_over() && fastrand::u32(..10) == 0 {
+            check_open(client)?;
+            if is_tired(host) {
                 return Ok(());
             }
         }

@@ -1,21 +1,19 @@
 //! Things that are divided among processes: each has one owner at a time, and in the end it has one.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::{Client, CreateMode, Partitioner};
-use quorate_server::tree::Tree;
+use quorate_server::tree::Node;
 use quorate_simulation::Checked;
 use quorate_simulation::stage::{Host, broken};
 use tokio::time::timeout;
 
 use super::grants::Grants;
-use super::{Bypass, Recipe, Round, Scenario, rounds};
+use super::{Bypass, Main, Recipe, Round, Scenario, Through, rounds};
 
 pub(super) const PARTITIONER: Recipe = Recipe {
     name: "partitioner",
@@ -29,11 +27,9 @@ pub(super) const COORDINATION: Recipe = Recipe {
     name: "coordination",
     bypasses: &["serves-on"],
     make: |bypass| {
-        let (owned, through) = (Owned::default(), Cell::default());
         Rc::new(Clusters {
             bypass,
-            owned,
-            through,
+            ..Clusters::default()
         })
     },
 };
@@ -86,9 +82,8 @@ struct Partitions {
 }
 
 impl Scenario for Partitions {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move { rounds(&host, 200, async |client| self.round(&host, client).await).await }
-            .boxed_local()
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        rounds(&self, host, 200, Self::round)
     }
 }
 
@@ -99,9 +94,8 @@ impl Partitions {
         }
         let last = host.is_over();
         let partitioner = Partitioner::new(client, PATH, THINGS);
-        let mut share = partitioner
-            .join(&format!("member-{}", host.process.slot))
-            .await?;
+        let id = format!("member-{}", host.process.slot);
+        let mut share = partitioner.join(&id).await?;
         let mut mine: BTreeMap<String, String> = BTreeMap::new();
         for turn in 0.. {
             let guards = share.guards();
@@ -147,11 +141,12 @@ impl Partitions {
     }
 }
 
+#[derive(Default)]
 struct Clusters {
     bypass: Bypass,
     owned: Owned,
     /// Workers that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 const MASTERS: usize = 2;
@@ -167,16 +162,12 @@ impl Scenario for Clusters {
         false
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot < MASTERS {
-                return rounds(&host, 100, async |client| self.govern(&host, client).await).await;
-            }
-            rounds(&host, 200, async |client| self.serve(&host, client).await).await?;
-            self.through.set(self.through.get() + 1);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < MASTERS {
+            rounds(&self, host, 100, Self::govern)
+        } else {
+            self.through.count(rounds(&self, host, 200, Self::serve))
         }
-        .boxed_local()
     }
 }
 
@@ -244,11 +235,8 @@ impl Clusters {
         host.work(200).await;
         let name = worker.name();
         let assignments = format!("{PATH}/assign/{name}");
-        let has_any = |tree: &Tree| {
-            let node = tree.get(&assignments);
-            node.is_some_and(|node| node.child_count() > 0)
-        };
-        if host.truth(has_any) {
+        let tasks = host.truth(|tree| tree.get(&assignments).map(Node::child_count));
+        if tasks.is_some_and(|tasks| tasks > 0) {
             return Ok(broken("drained", format!("{name} has got another task"))?);
         }
         Ok(())

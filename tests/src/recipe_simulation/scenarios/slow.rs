@@ -3,14 +3,12 @@
 
 use std::rc::Rc;
 
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use quorate_recipes::{Client, Error, Lock};
+use quorate_simulation::FaultKind;
 use quorate_simulation::stage::Host;
-use quorate_simulation::{Checked, FaultKind, Scenario};
 
 use super::super::IN_ONE_PIECE;
-use super::{Recipe, Round, rounds};
+use super::{Main, Recipe, Round, Scenario, rounds};
 
 pub(super) const SLOW_NETWORK: Recipe = Recipe {
     name: "slow-network",
@@ -38,19 +36,16 @@ impl Scenario for Slow {
         Some(10)
     }
 
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            rounds(&host, 2_000, async |client| match host.process.slot {
-                0 => fill(&host, client).await,
-                _ => read(&host, client).await,
-            })
-            .await
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot == 0 {
+            rounds(&self, host, 2_000, fill)
+        } else {
+            rounds(&self, host, 2_000, read)
         }
-        .boxed_local()
     }
 }
 
-async fn fill(host: &Host, client: &Client) -> Round {
+async fn fill(_: &Slow, host: &Host, client: &Client) -> Round {
     host.prepare(client, LIST).await?;
     let names = client.retry(|| client.get_children(LIST)).await?;
     for number in names.len()..NAMES {
@@ -60,7 +55,7 @@ async fn fill(host: &Host, client: &Client) -> Round {
     Ok(())
 }
 
-async fn read(host: &Host, client: &Client) -> Round {
+async fn read(_: &Slow, host: &Host, client: &Client) -> Round {
     host.prepare(client, LIST).await?;
     let guard = Lock::new(client, "/lock").acquire().await?;
     let list = || client.get_children(LIST);

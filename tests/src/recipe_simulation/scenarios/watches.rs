@@ -1,22 +1,20 @@
 //! Processes that write down what a recursive watch tells: every change, once and in order, whatever
 //! becomes of connections, sessions and leaders.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use quorate_proto::{EventType, TxnEntry};
 use quorate_recipes::client::{EventKind, WatchedEvent};
 use quorate_recipes::{Client, CreateMode};
 use quorate_server::tree::{AclList, Observer, Tree};
+use quorate_simulation::Checked;
 use quorate_simulation::executor::lock;
 use quorate_simulation::stage::{Host, broken};
-use quorate_simulation::{Checked, Scenario};
 use tokio::time::timeout;
 
-use super::{Recipe, Round, rounds};
+use super::{LOOK, Main, Recipe, Round, Scenario, Through, attempted, rounds};
 
 pub(super) const WATCHES: Recipe = Recipe {
     name: "watches",
@@ -33,15 +31,13 @@ const PARENT: &str = "/quorate";
 const LIST: &str = "/quorate/list";
 /// Those who write; the others watch.
 const WRITERS: usize = 2;
-/// How long a stream is waited for before one looks whether it is over.
-const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 struct Watches {
     tree: RefCell<Tree>,
     history: RefCell<History>,
     /// Writers that are through.
-    through: Cell<usize>,
+    through: Through,
 }
 
 /// Number of the transaction, what happened, and where.
@@ -70,16 +66,12 @@ impl Observer for History {
 }
 
 impl Scenario for Watches {
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        async move {
-            if host.process.slot >= WRITERS {
-                return self.watch(&host).await;
-            }
-            rounds(&host, 100, async |client| write(&host, client).await).await?;
-            self.through.set(self.through.get() + 1);
-            Ok(())
+    fn main(self: Rc<Self>, host: Host) -> Main {
+        if host.process.slot < WRITERS {
+            self.through.count(rounds(&self, host, 100, write))
+        } else {
+            Box::pin(async move { self.watch(&host).await })
         }
-        .boxed_local()
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -91,33 +83,22 @@ impl Scenario for Watches {
     }
 }
 
-async fn write(host: &Host, client: &Client) -> Round {
+async fn write(_: &Watches, host: &Host, client: &Client) -> Round {
     host.prepare(client, PARENT).await?;
     host.prepare(client, LIST).await?;
     for _ in 0..fastrand::u32(1..6) {
         let path = format!("{LIST}/{}", fastrand::u32(..10));
-        let written = match fastrand::u32(..5) {
-            0 => client
-                .create(&path, "", CreateMode::Ephemeral)
-                .await
-                .map(drop),
-            1 => client
-                .create(&path, "", CreateMode::Persistent)
-                .await
-                .map(drop),
-            2 => client.set_data(&path, "", None).await.map(drop),
-            3 => client.delete(&path, None).await,
+        match fastrand::u32(..5) {
+            0 => attempted(client.create(&path, "", CreateMode::Ephemeral).await)?,
+            1 => attempted(client.create(&path, "", CreateMode::Persistent).await)?,
+            2 => attempted(client.set_data(&path, "", None).await)?,
+            3 => attempted(client.delete(&path, None).await)?,
             _ => {
                 let multi = client.transaction();
                 let multi = multi.create(&path, "", CreateMode::Persistent);
                 let multi = multi.set_data(&path, "", None).delete(&path, None);
-                multi.commit().await.map(drop)
+                attempted(multi.commit().await)?;
             }
-        };
-        if let Err(error) = written
-            && error.is_session_over()
-        {
-            return Err(error.into());
         }
     }
     Ok(())
@@ -178,15 +159,11 @@ impl Watches {
             Some(told) => Some(told).filter(|told| changes.get(*told).is_some_and(is_it)),
             None => changes.iter().rposition(is_it),
         };
-        match at {
-            Some(at) => Ok(Some(at + 1)),
-            None => {
-                let next = told.and_then(|told| changes.get(told));
-                broken(
-                    "order",
-                    format!("{host:?} is told {event:?} in place of {next:?}"),
-                )
-            }
-        }
+        let Some(at) = at else {
+            let next = told.and_then(|told| changes.get(told));
+            let what = format!("{host:?} is told {event:?} in place of {next:?}");
+            return broken("order", what);
+        };
+        Ok(Some(at + 1))
     }
 }

@@ -4,7 +4,7 @@
 use quorate_recipes::{Client, Layout};
 use quorate_simulation::stage::Host;
 
-use super::{Bypass, Fail};
+use super::{Bypass, Round};
 
 /// How the processes of a run use a recipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,12 +56,7 @@ impl Way {
     }
 
     /// Where a process is this time.
-    pub(super) async fn place(
-        self,
-        host: &Host,
-        client: &Client,
-        bypass: Bypass,
-    ) -> Result<Place, Fail> {
+    pub(super) async fn place(self, host: &Host, client: &Client, bypass: Bypass) -> Round<Place> {
         let client = client.clone();
         if self != Way::Chroot {
             return Ok(Place { client, base: "" });
@@ -69,25 +64,14 @@ impl Way {
         for path in ROOT {
             host.prepare(&client, path).await?;
         }
-        Ok(match fastrand::u32(..4) {
-            0 => Place {
-                client: client.with_chroot("/app/one")?,
-                base: "",
-            },
-            1 => Place {
-                client: client.with_chroot("/app")?,
-                base: "/one",
-            },
-            2 => Place {
-                client: client.with_chroot("/app")?.with_chroot("/one")?,
-                base: "",
-            },
-            _ if bypass == Some("forgets-chroot") => Place { client, base: "" },
-            _ => Place {
-                client,
-                base: "/app/one",
-            },
-        })
+        let (client, base) = match fastrand::u32(..4) {
+            0 => (client.with_chroot("/app/one")?, ""),
+            1 => (client.with_chroot("/app")?, "/one"),
+            2 => (client.with_chroot("/app")?.with_chroot("/one")?, ""),
+            _ if bypass == Some("forgets-chroot") => (client, ""),
+            _ => (client, "/app/one"),
+        };
+        Ok(Place { client, base })
     }
 
     /// Whose names the znodes of a process have this time.

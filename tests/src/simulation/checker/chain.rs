@@ -66,15 +66,12 @@ impl Chain {
 
     /// An epoch begins.
     pub fn begin(&mut self, epoch: u32, leader: usize, initial: Zxid) {
-        let txns = Vec::new();
-        self.epochs.insert(
-            epoch,
-            Epoch {
-                leader,
-                initial,
-                txns,
-            },
-        );
+        let begun = Epoch {
+            leader,
+            initial,
+            txns: Vec::new(),
+        };
+        self.epochs.insert(epoch, begun);
     }
 
     /// The transaction that is to be proposed next in an epoch.
@@ -85,18 +82,19 @@ impl Chain {
 
     /// The next transaction is proposed.
     pub fn propose(&mut self, entry: &Entry) {
+        let parent = self.parent(entry.zxid).unwrap_or(Zxid(0));
         let parsed = TxnEntry::from_slice(&entry.bytes).ok();
         let digest = match parsed.and_then(|entry| entry.digest) {
             Some(digest) => digest.digest,
             // A transaction that failed changes nothing.
-            None => self.digest(self.parent(entry.zxid).unwrap_or(Zxid(0))),
+            None => self.digest(parent),
         };
         let change = match config_in(entry) {
             Some(config) => {
                 self.configs.insert(entry.zxid, config);
                 entry.zxid
             }
-            None => self.change(self.parent(entry.zxid).unwrap_or(Zxid(0))),
+            None => self.change(parent),
         };
         if let Some(epoch) = self.epochs.get_mut(&entry.zxid.epoch()) {
             epoch.txns.push(Proposed {
@@ -146,10 +144,8 @@ impl Chain {
 
     /// The header of a transaction that was proposed.
     pub fn header(&self, zxid: Zxid) -> Option<TxnHeader> {
-        let entry = self.entry(zxid)?;
-        TxnEntry::from_slice(&entry.bytes)
-            .ok()
-            .map(|entry| entry.header)
+        let entry = TxnEntry::from_slice(&self.entry(zxid)?.bytes).ok()?;
+        Some(entry.header)
     }
 
     /// The digest of the tree behind a transaction.
@@ -206,11 +202,9 @@ impl Chain {
 
 /// The members that the ensemble has from a transaction on, if that changes them.
 fn config_in(entry: &Entry) -> Option<Membership> {
-    match TxnEntry::from_slice(&entry.bytes).ok()?.txn {
-        Txn::Reconfig(set_data) => {
-            let text = std::str::from_utf8(set_data.data.unwrap_or_default());
-            text.ok()?.parse().ok()
-        }
-        _ => None,
-    }
+    let Txn::Reconfig(set_data) = TxnEntry::from_slice(&entry.bytes).ok()?.txn else {
+        return None;
+    };
+    let text = std::str::from_utf8(set_data.data.unwrap_or_default());
+    text.ok()?.parse().ok()
 }

@@ -44,21 +44,14 @@ impl Dialogue {
             Packet::Diff { .. } => self.begin(self.had)?,
             Packet::Truncate { zxid } | Packet::Snapshot { zxid } => self.begin(*zxid)?,
             Packet::Proposal(entry) => {
-                demand!(
-                    "M6",
-                    !(self.observer && self.up_to_date),
-                    "an observer is sent the proposal {}",
-                    Z(entry.zxid)
-                );
+                let txn = Z(entry.zxid);
+                let expected = !(self.observer && self.up_to_date);
+                demand!("M6", expected, "an observer is sent the proposal {txn}");
                 self.send(entry.zxid, chain)?;
             }
             Packet::Inform(entry) | Packet::InformAndActivate { entry, .. } => {
-                demand!(
-                    "M6",
-                    self.observer,
-                    "a follower is informed of {}",
-                    Z(entry.zxid)
-                );
+                let txn = Z(entry.zxid);
+                demand!("M6", self.observer, "a follower is informed of {txn}");
                 self.send(entry.zxid, chain)?;
             }
             Packet::Commit { zxid } | Packet::CommitAndActivate { zxid, .. } => {
@@ -68,11 +61,8 @@ impl Dialogue {
             Packet::NewLeader { epoch, .. } => {
                 let expected = self.sent.is_some() && !self.new_leader;
                 demand!("M1", expected, "NEWLEADER out of its place");
-                demand!(
-                    "M1",
-                    self.epoch == Some(*epoch),
-                    "NEWLEADER of epoch {epoch}"
-                );
+                let is_named = self.epoch == Some(*epoch);
+                demand!("M1", is_named, "NEWLEADER of epoch {epoch}");
                 self.new_leader = true;
             }
             Packet::UpToDate => {
@@ -111,19 +101,14 @@ impl Dialogue {
     }
 
     fn commit(&mut self, zxid: Zxid, chain: &Chain) -> Checked {
-        demand!(
-            "M6",
-            !(self.observer && self.up_to_date),
-            "an observer is sent the commit of {}",
-            Z(zxid)
-        );
+        let (txn, committed) = (Z(zxid), Z(self.committed));
+        let expected = !(self.observer && self.up_to_date);
+        demand!("M6", expected, "an observer is sent the commit of {txn}");
         let sent = self.sent.unwrap_or(Zxid(0));
         demand!(
             "M2",
             zxid > self.committed && chain.contains(sent, zxid),
-            "the commit of {} behind that of {}, and {} was proposed",
-            Z(zxid),
-            Z(self.committed),
+            "the commit of {txn} behind that of {committed}, and {} was proposed",
             Z(sent)
         );
         self.committed = zxid;

@@ -3,12 +3,11 @@
 use quorate_proto::Zxid;
 use quorate_server::member::DiskWork;
 use quorate_server::storage::epoch::{EpochFile, Epochs};
-use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, Input, Membership, Role, ServerId};
 use quorate_simulation::Checked;
 
-use super::{Checker, Z, demand, index, name};
-use crate::simulation::member::Job;
+use super::{Checker, NO_EPOCHS, Name, Z, demand, index};
+use crate::simulation::member::{Found, Job};
 
 /// What a disk is changing. If the power goes meanwhile, it may have any part of it.
 #[derive(Debug)]
@@ -119,10 +118,7 @@ impl Checker {
         let seen = &mut self.members[member];
         seen.blank = true;
         (seen.logged, seen.applied, seen.fuzzy) = (Zxid(-1), Zxid(0), Zxid(0));
-        seen.epochs = Epochs {
-            accepted: 0,
-            current: 0,
-        };
+        seen.epochs = NO_EPOCHS;
     }
 
     /// A member has received a tree that shows nothing behind the transaction `end`.
@@ -132,24 +128,17 @@ impl Checker {
 
     /// A process has recovered from the disk, with what it knows of the ensemble. The `change` was
     /// under way when the last one died.
-    pub fn started(
-        &mut self,
-        member: usize,
-        config: &Membership,
-        last_zxid: Zxid,
-        epochs: Epochs,
-        tree: &Tree,
-        change: Option<&Change>,
-    ) -> Checked {
-        self.recovered(member, last_zxid, epochs, tree, change)?;
+    pub fn started(&mut self, member: usize, found: &Found, change: Option<&Change>) -> Checked {
+        self.recovered(member, found, change)?;
+        let last_zxid = found.last_zxid;
         let seen = &mut self.members[member];
         if let Some(Change::Install(zxid)) = change
             && last_zxid == *zxid
         {
             seen.fuzzy = seen.fuzzy.max(seen.received);
         }
-        seen.config = config.clone();
-        seen.epochs = epochs;
+        seen.config = found.configs.0.clone();
+        seen.epochs = found.epochs;
         seen.logged = last_zxid;
         seen.appended = last_zxid;
         seen.applied = last_zxid.max(Zxid(0));
@@ -164,32 +153,19 @@ impl Checker {
 
     /// What a process recovers from the disk: exactly what was durable, and perhaps a part of what
     /// was being written.
-    pub fn recovered(
-        &self,
-        member: usize,
-        last_zxid: Zxid,
-        epochs: Epochs,
-        tree: &Tree,
-        change: Option<&Change>,
-    ) -> Checked {
+    pub fn recovered(&self, member: usize, found: &Found, change: Option<&Change>) -> Checked {
         let seen = &self.members[member];
-        let chain = &self.chain;
-        let before = seen.logged;
-        let fits = last_zxid == before
-            || match change {
-                Some(Change::Append(entries)) => {
-                    entries.iter().any(|entry| entry.zxid == last_zxid)
-                }
-                Some(Change::Truncate(zxid) | Change::Install(zxid)) => last_zxid == *zxid,
-                _ => false,
-            };
+        let (last_zxid, epochs) = (found.last_zxid, found.epochs);
+        let (who, last, logged) = (Name(member), Z(last_zxid), Z(seen.logged));
+        let is_changed = match change {
+            Some(Change::Append(entries)) => entries.iter().any(|entry| entry.zxid == last_zxid),
+            Some(Change::Truncate(zxid) | Change::Install(zxid)) => last_zxid == *zxid,
+            _ => false,
+        };
         demand!(
             "P8",
-            fits,
-            "{} recovers {}, and had {} on its disk",
-            name(member),
-            Z(last_zxid),
-            Z(before)
+            last_zxid == seen.logged || is_changed,
+            "{who} recovers {last}, and had {logged} on its disk"
         );
         let Epochs { accepted, current } = seen.epochs;
         let (mut most_accepted, mut most_current) = (accepted, current);
@@ -204,23 +180,22 @@ impl Checker {
             "P1",
             [accepted, most_accepted].contains(&epochs.accepted)
                 && [current, most_current, repaired].contains(&epochs.current),
-            "{} recovers {epochs:?}, and had {:?}",
-            name(member),
+            "{who} recovers {epochs:?}, and had {:?}",
             seen.epochs
         );
         let fuzzy = last_zxid < seen.fuzzy || matches!(change, Some(Change::Install(_)));
         demand!(
             "P11",
-            fuzzy || tree.digest().digest == chain.digest(last_zxid),
-            "{} recovers another tree than there was at {}",
-            name(member),
-            Z(last_zxid)
+            fuzzy || found.tree.digest().digest == self.chain.digest(last_zxid),
+            "{who} recovers another tree than there was at {last}"
         );
         Ok(())
     }
 
     /// The disk has changed something, and the peer is `told` so.
     pub fn disk(&mut self, member: usize, change: &Change, told: &[Input]) -> Checked {
+        let seen = &mut self.members[member];
+        let (who, logged, committed) = (Name(member), Z(seen.logged), Z(self.committed));
         match change {
             Change::Append(entries) => {
                 for entry in entries {
@@ -231,13 +206,10 @@ impl Checker {
             // It could not, and has changed nothing.
             Change::Truncate(_) if matches!(told, [Input::Truncated { last_zxid: None }]) => {}
             Change::Truncate(zxid) => {
-                let seen = &mut self.members[member];
                 demand!(
                     "M5",
                     self.chain.contains(seen.logged, *zxid),
-                    "{} cuts {} behind {}, which is not in it",
-                    name(member),
-                    Z(seen.logged),
+                    "{who} cuts {logged} behind {}, which is not in it",
                     Z(*zxid)
                 );
                 seen.logged = *zxid;
@@ -245,7 +217,6 @@ impl Checker {
                 self.nothing_lost()?;
             }
             Change::Install(zxid) => {
-                let seen = &mut self.members[member];
                 seen.logged = *zxid;
                 seen.applied = *zxid;
                 seen.fuzzy = seen.received;
@@ -256,10 +227,8 @@ impl Checker {
                 demand!(
                     "P12",
                     self.chain.contains(self.committed, *zxid),
-                    "{} writes a snapshot of {}, and {} is committed",
-                    name(member),
-                    Z(*zxid),
-                    Z(self.committed)
+                    "{who} writes a snapshot of {}, and {committed} is committed",
+                    Z(*zxid)
                 );
             }
             Change::Config => {}
@@ -269,20 +238,16 @@ impl Checker {
 
     fn logs(&mut self, member: usize, entry: &Entry) -> Checked {
         let seen = &mut self.members[member];
+        let (who, txn, logged) = (Name(member), Z(entry.zxid), Z(seen.logged));
         demand!(
             "P10",
             self.chain.parent(entry.zxid) == Some(seen.logged.max(Zxid(0))),
-            "{} logs {} behind {}",
-            name(member),
-            Z(entry.zxid),
-            Z(seen.logged)
+            "{who} logs {txn} behind {logged}"
         );
         demand!(
             "S2",
             self.chain.entry(entry.zxid) == Some(entry),
-            "{} logs another {} than was proposed",
-            name(member),
-            Z(entry.zxid)
+            "{who} logs another {txn} than was proposed"
         );
         seen.logged = entry.zxid;
         Ok(())
@@ -292,6 +257,7 @@ impl Checker {
         let initial = self.chain.initial(epoch);
         let leads = self.chain.leader(epoch) == Some(member);
         let seen = &mut self.members[member];
+        let (who, logged) = (Name(member), Z(seen.logged));
         let old = match file {
             EpochFile::Accepted => std::mem::replace(&mut seen.epochs.accepted, epoch),
             EpochFile::Current => std::mem::replace(&mut seen.epochs.current, epoch),
@@ -299,17 +265,14 @@ impl Checker {
         demand!(
             "P1",
             old <= epoch && seen.epochs.current <= seen.epochs.accepted,
-            "{} writes {file:?} {epoch} over {old}: {:?}",
-            name(member),
+            "{who} writes {file:?} {epoch} over {old}: {:?}",
             seen.epochs
         );
         if file == EpochFile::Current && !leads {
             demand!(
                 "P5",
                 initial.is_some_and(|initial| self.chain.contains(seen.logged, initial)),
-                "{} joins epoch {epoch} with {}, and the leader began with {}",
-                name(member),
-                Z(seen.logged),
+                "{who} joins epoch {epoch} with {logged}, and the leader began with {}",
                 Z(initial.unwrap_or(Zxid(-1)))
             );
             seen.blank = false;
@@ -334,13 +297,11 @@ impl Checker {
 
     /// A member writes down that everything up to `zxid` is committed.
     pub fn notes_committed(&self, member: usize, zxid: Zxid) -> Checked {
+        let (who, txn, committed) = (Name(member), Z(zxid), Z(self.committed));
         demand!(
             "S12",
             self.chain.contains(self.committed, zxid),
-            "{} takes {} for committed, and {} is",
-            name(member),
-            Z(zxid),
-            Z(self.committed)
+            "{who} takes {txn} for committed, and {committed} is"
         );
         Ok(())
     }

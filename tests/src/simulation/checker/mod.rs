@@ -27,10 +27,7 @@ use super::network::WireId;
 macro_rules! demand {
     ($rule:literal, $holds:expr, $($what:tt)*) => {
         if !$holds {
-            return Err(quorate_simulation::Violation {
-                rule: $rule,
-                what: format!($($what)*),
-            });
+            return quorate_simulation::stage::broken($rule, format!($($what)*));
         }
     };
 }
@@ -44,6 +41,21 @@ impl fmt::Display for Z {
         write!(f, "{}.{}", self.0.0 >> 32, self.0.counter())
     }
 }
+
+/// A member, as messages call it.
+pub(super) struct Name(pub(super) usize);
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "member {}", sid(self.0))
+    }
+}
+
+/// The epochs of an empty disk.
+const NO_EPOCHS: Epochs = Epochs {
+    accepted: 0,
+    current: 0,
+};
 
 /// What is known of a member.
 #[derive(Debug)]
@@ -107,10 +119,7 @@ impl Checker {
     pub fn new(config: Membership, known: Vec<Membership>) -> Self {
         let seen = |config| Seen {
             config,
-            epochs: Epochs {
-                accepted: 0,
-                current: 0,
-            },
+            epochs: NO_EPOCHS,
             logged: Zxid(0),
             appended: Zxid(0),
             applied: Zxid(0),
@@ -177,6 +186,7 @@ impl Checker {
     /// A leader sends out what is new, or has it appended, whatever comes first.
     pub fn proposes(&mut self, member: usize, entries: &[Entry]) -> Checked {
         for entry in entries {
+            let (who, txn) = (Name(member), Z(entry.zxid));
             let epoch = entry.zxid.epoch();
             if self.chain.leader(epoch) != Some(member) || self.chain.entry(entry.zxid).is_some() {
                 continue;
@@ -184,27 +194,18 @@ impl Checker {
             demand!(
                 "S11",
                 self.chain.next(epoch) == Some(entry.zxid),
-                "{} proposes {} out of order",
-                name(member),
-                Z(entry.zxid)
+                "{who} proposes {txn} out of order"
             );
             demand!(
                 "S8",
                 self.members[member].serves == Some(epoch),
-                "{} proposes {} before it leads",
-                name(member),
-                Z(entry.zxid)
+                "{who} proposes {txn} before it leads"
             );
+            let before = Zxid(entry.zxid.0 - 1);
             demand!(
                 "R1",
-                !entry.is_reconfig()
-                    || self
-                        .chain
-                        .changes(self.committed, Zxid(entry.zxid.0 - 1))
-                        .is_empty(),
-                "{} changes the members by {} before the last change is committed",
-                name(member),
-                Z(entry.zxid)
+                !entry.is_reconfig() || self.chain.changes(self.committed, before).is_empty(),
+                "{who} changes the members by {txn} before the last change is committed"
             );
             self.chain.propose(entry);
         }
@@ -222,6 +223,7 @@ impl Checker {
 
     /// A member wants an epoch to be written. By its current epoch a leader begins to lead.
     pub fn wants_epoch(&mut self, member: usize, file: EpochFile, epoch: u32) -> Checked {
+        let who = Name(member);
         let seen = &self.members[member];
         if file == EpochFile::Accepted || seen.role != Role::Leading {
             return Ok(());
@@ -229,9 +231,8 @@ impl Checker {
         demand!(
             "S1",
             self.chain.leader(epoch).is_none(),
-            "{} leads epoch {epoch}, and {} has led it",
-            name(member),
-            name(self.chain.leader(epoch).unwrap_or(member))
+            "{who} leads epoch {epoch}, and {} has led it",
+            Name(self.chain.leader(epoch).unwrap_or(member))
         );
         let own = (seen.epochs.current, seen.appended);
         let yields = |sid: ServerId| {
@@ -241,8 +242,7 @@ impl Checker {
         demand!(
             "E3",
             self.is_quorum(seen.appended, yields),
-            "{} leads epoch {epoch} with {own:?}, and no quorum has promised to follow that",
-            name(member)
+            "{who} leads epoch {epoch} with {own:?}, and no quorum has promised to follow that"
         );
         self.chain.begin(epoch, member, seen.appended);
         Ok(())
@@ -263,14 +263,14 @@ impl Checker {
     /// A leader has a quorum that follows it. It may not serve itself, if it is to lead no more by
     /// what is committed now.
     fn founds(&mut self, member: usize, epoch: u32) -> Checked {
+        let who = Name(member);
         if self.members[member].founded == epoch {
             return Ok(());
         }
         demand!(
             "S1",
             self.chain.leader(epoch) == Some(member),
-            "{} leads epoch {epoch}, which it has not begun",
-            name(member)
+            "{who} leads epoch {epoch}, which it has not begun"
         );
         let initial = self.chain.initial(epoch).unwrap_or(Zxid(0));
         // A leader that hears late of its quorum may find that a newer one has gone on.
@@ -278,8 +278,7 @@ impl Checker {
         demand!(
             "S8",
             self.chain.contains(initial, before),
-            "{} leads epoch {epoch} from {}, and {} is committed",
-            name(member),
+            "{who} leads epoch {epoch} from {}, and {} is committed",
             Z(initial),
             Z(before)
         );
@@ -287,16 +286,14 @@ impl Checker {
         demand!(
             "S10",
             self.is_quorum(initial, joined),
-            "{} leads epoch {epoch}, which no quorum has joined",
-            name(member)
+            "{who} leads epoch {epoch}, which no quorum has joined"
         );
         self.decides(member, initial)?;
         let seen = &mut self.members[member];
         demand!(
             "S8",
             seen.applied == initial,
-            "{} leads epoch {epoch} from {}, and has applied {}",
-            name(member),
+            "{who} leads epoch {epoch} from {}, and has applied {}",
             Z(initial),
             Z(seen.applied)
         );
@@ -304,8 +301,7 @@ impl Checker {
         demand!(
             "L",
             !self.steady || self.leaders == 0,
-            "{} leads epoch {epoch}, although nothing was wrong with the leader before",
-            name(member)
+            "{who} leads epoch {epoch}, although nothing was wrong with the leader before"
         );
         self.established = self.established.max(epoch);
         self.leaders += 1;
@@ -314,16 +310,14 @@ impl Checker {
 
     /// A leader decides that everything up to `zxid` is committed.
     pub fn decides(&mut self, member: usize, zxid: Zxid) -> Checked {
+        let (who, txn, committed) = (Name(member), Z(zxid), Z(self.committed));
         if self.chain.contains(self.committed, zxid) {
             return Ok(());
         }
         demand!(
             "S11",
             self.chain.contains(zxid, self.committed),
-            "{} commits {}, and {} is committed",
-            name(member),
-            Z(zxid),
-            Z(self.committed)
+            "{who} commits {txn}, and {committed} is committed"
         );
         // A change of the members needs both the old and the new ones, what is behind it only these.
         let changes = self.chain.changes(self.committed, zxid);
@@ -332,27 +326,21 @@ impl Checker {
         for (before, step) in steps {
             let durable =
                 |sid: ServerId| self.chain.contains(self.members[index(sid)].logged, step);
+            let has_quorum = |history| self.chain.config(history).is_quorum(durable);
             demand!(
                 "S10",
-                [before, step]
-                    .iter()
-                    .all(|z| self.chain.config(*z).is_quorum(durable)),
-                "{} commits {}, and the disks have {}",
-                name(member),
+                has_quorum(before) && has_quorum(step),
+                "{who} commits {}, and the disks have {}",
                 Z(step),
                 self.disks()
             );
         }
         let own = self.members[member].serves == Some(zxid.epoch());
-        let in_force = self
-            .chain
-            .config(self.chain.parent(zxid).unwrap_or(Zxid(0)));
+        let parent = self.chain.parent(zxid).unwrap_or(Zxid(0));
         demand!(
             "R5",
-            !own || in_force.is_voter(sid(member)),
-            "{} commits {}, and does not vote any more",
-            name(member),
-            Z(zxid)
+            !own || self.chain.config(parent).is_voter(sid(member)),
+            "{who} commits {txn}, and does not vote any more"
         );
         self.committed = zxid;
         Ok(())
@@ -368,20 +356,17 @@ impl Checker {
             self.decides(member, zxid)?;
         }
         let old = self.members[member].config.version;
+        let (who, txn, committed) = (Name(member), Z(zxid), Z(self.committed));
         demand!(
             "R2",
             config.version > old && self.chain.config(zxid).members == config.members,
-            "{} goes from configuration {old:x} to another than was agreed on: {config:?}",
-            name(member)
+            "{who} goes from configuration {old:x} to another than was agreed on: {config:?}"
         );
         // That with which an ensemble begins is given a number by its leader.
         demand!(
             "R3",
             is_label || self.chain.contains(self.committed, zxid),
-            "{} goes by the members of {}, and {} is committed",
-            name(member),
-            Z(zxid),
-            Z(self.committed)
+            "{who} goes by the members of {txn}, and {committed} is committed"
         );
         self.members[member].config = config.clone();
         self.members[member].told = true;
@@ -402,19 +387,16 @@ impl Checker {
     /// A learner serves from now on.
     pub fn follows(&mut self, member: usize, epoch: u32) -> Checked {
         let seen = &mut self.members[member];
+        let (who, applied, committed) = (Name(member), Z(seen.applied), Z(self.committed));
         demand!(
             "S12",
             self.chain.contains(self.committed, seen.applied),
-            "{} serves {}, and {} is committed",
-            name(member),
-            Z(seen.applied),
-            Z(self.committed)
+            "{who} serves {applied}, and {committed} is committed"
         );
         demand!(
             "S1",
             epoch <= self.established,
-            "{} serves in epoch {epoch}, whose leader has no quorum",
-            name(member)
+            "{who} serves in epoch {epoch}, whose leader has no quorum"
         );
         seen.serves = Some(epoch);
         Ok(())
@@ -427,35 +409,27 @@ impl Checker {
             self.decides(member, entry.zxid)?;
         }
         let seen = &mut self.members[member];
+        let (who, txn, committed) = (Name(member), Z(entry.zxid), Z(self.committed));
         demand!(
             "S6",
             self.chain.parent(entry.zxid) == Some(seen.applied),
-            "{} applies {} behind {}",
-            name(member),
-            Z(entry.zxid),
+            "{who} applies {txn} behind {}",
             Z(seen.applied)
         );
         demand!(
             "S3",
             self.chain.entry(entry.zxid) == Some(entry),
-            "{} applies another {} than was proposed",
-            name(member),
-            Z(entry.zxid)
+            "{who} applies another {txn} than was proposed"
         );
         demand!(
             "S12",
             seen.serves.is_none() || self.chain.contains(self.committed, entry.zxid),
-            "{} applies {}, and {} is committed",
-            name(member),
-            Z(entry.zxid),
-            Z(self.committed)
+            "{who} applies {txn}, and {committed} is committed"
         );
         demand!(
             "S12",
             self.chain.contains(seen.appended, entry.zxid),
-            "{} applies {}, and has no more than {} in its log",
-            name(member),
-            Z(entry.zxid),
+            "{who} applies {txn}, and has no more than {} in its log",
             Z(seen.appended)
         );
         seen.applied = entry.zxid;
@@ -464,12 +438,11 @@ impl Checker {
 
     /// The tree of a member shows a transaction.
     pub fn shows(&self, member: usize, zxid: Zxid, tree: &Tree) -> Checked {
+        let (who, txn) = (Name(member), Z(zxid));
         demand!(
             "S13",
             zxid < self.members[member].fuzzy || tree.digest().digest == self.chain.digest(zxid),
-            "{} has another tree at {} than its leader had",
-            name(member),
-            Z(zxid)
+            "{who} has another tree at {txn} than its leader had"
         );
         Ok(())
     }
@@ -484,57 +457,51 @@ impl Checker {
     ) -> Checked {
         let dialogue = self.dialogues.entry(wire).or_default();
         if by_learner {
-            let epoch = dialogue.epoch;
             dialogue.learner_sends(packet, self.foreign.contains(&member))?;
+            let epoch = dialogue.epoch.unwrap_or(0);
             self.learner_sends(member, epoch, packet)
         } else {
             dialogue.leader_sends(packet, &self.chain)?;
             let epoch = dialogue.epoch;
-            let established = epoch.filter(|epoch| self.members[member].serves == Some(*epoch));
-            if let Packet::CommitAndActivate { zxid, leader }
-            | Packet::InformAndActivate {
-                entry: Entry { zxid, .. },
-                leader,
-            } = packet
-            {
-                let named = self.members.get(index(*leader));
-                let has_it = named.is_some_and(|seen| self.chain.contains(seen.logged, *zxid));
-                demand!(
-                    "R4",
-                    has_it || index(*leader) == member,
-                    "{} names {leader} to lead behind {}, and the disks have {}",
-                    name(member),
-                    Z(*zxid),
-                    self.disks()
-                );
-            }
-            match packet {
-                Packet::UpToDate => self.founds(member, epoch.unwrap_or(0)),
-                Packet::Commit { zxid } | Packet::CommitAndActivate { zxid, .. }
-                    if Some(zxid.epoch()) == established =>
-                {
-                    self.decides(member, *zxid)
-                }
-                Packet::Inform(entry) | Packet::InformAndActivate { entry, .. }
-                    if Some(entry.zxid.epoch()) == established =>
-                {
-                    self.decides(member, entry.zxid)
-                }
-                _ => Ok(()),
-            }
+            self.leader_sends(member, epoch, packet)
         }
     }
 
-    fn learner_sends(&mut self, member: usize, epoch: Option<u32>, packet: &Packet) -> Checked {
+    fn leader_sends(&mut self, member: usize, epoch: Option<u32>, packet: &Packet) -> Checked {
+        let established = epoch.filter(|epoch| self.members[member].serves == Some(*epoch));
+        let (zxid, successor) = match packet {
+            Packet::UpToDate => return self.founds(member, epoch.unwrap_or(0)),
+            Packet::Commit { zxid } => (*zxid, None),
+            Packet::Inform(entry) => (entry.zxid, None),
+            Packet::CommitAndActivate { zxid, leader } => (*zxid, Some(*leader)),
+            Packet::InformAndActivate { entry, leader } => (entry.zxid, Some(*leader)),
+            _ => return Ok(()),
+        };
+        if let Some(leader) = successor {
+            let (who, txn) = (Name(member), Z(zxid));
+            let named = self.members.get(index(leader));
+            let has_it = named.is_some_and(|seen| self.chain.contains(seen.logged, zxid));
+            demand!(
+                "R4",
+                has_it || index(leader) == member,
+                "{who} names {leader} to lead behind {txn}, and the disks have {}",
+                self.disks()
+            );
+        }
+        if Some(zxid.epoch()) == established {
+            self.decides(member, zxid)?;
+        }
+        Ok(())
+    }
+
+    fn learner_sends(&mut self, member: usize, epoch: u32, packet: &Packet) -> Checked {
         let seen = &mut self.members[member];
-        let epoch = epoch.unwrap_or(0);
+        let (who, logged, epochs) = (Name(member), Z(seen.logged), seen.epochs);
         if let Packet::AckEpoch { .. } = packet {
             demand!(
                 "P2",
                 seen.epochs.accepted == epoch,
-                "{} takes part in epoch {epoch}, and {:?} is on its disk",
-                name(member),
-                seen.epochs
+                "{who} takes part in epoch {epoch}, and {epochs:?} is on its disk"
             );
         }
         match packet {
@@ -546,8 +513,7 @@ impl Checker {
                 demand!(
                     "P3",
                     seen.promised < epoch || seen.blank,
-                    "{} takes part in epoch {epoch}, and has in {}",
-                    name(member),
+                    "{who} takes part in epoch {epoch}, and has in {}",
                     seen.promised
                 );
                 seen.promised = epoch;
@@ -560,21 +526,16 @@ impl Checker {
                     self.chain.contains(seen.logged, initial)
                         && (seen.logged == initial || seen.logged.epoch() == epoch)
                         && seen.epochs.current == epoch,
-                    "{} joins epoch {epoch}, which began with {}, with {} and {:?} on its disk",
-                    name(member),
-                    Z(initial),
-                    Z(seen.logged),
-                    seen.epochs
+                    "{who} joins epoch {epoch}, which began with {}, with {logged} and {epochs:?} on its disk",
+                    Z(initial)
                 );
             }
             Packet::Ack { zxid } => {
                 demand!(
                     "P6",
                     self.chain.contains(seen.logged, *zxid),
-                    "{} acknowledges {}, and has {} on its disk",
-                    name(member),
-                    Z(*zxid),
-                    Z(seen.logged)
+                    "{who} acknowledges {}, and has {logged} on its disk",
+                    Z(*zxid)
                 );
             }
             _ => {}
@@ -591,12 +552,11 @@ impl Checker {
     /// A leader has begun to send its tree. Who receives it gives up what it has, and may be one of
     /// those that everything relies on which was `committed` when it joined.
     pub fn dumps(&mut self, wire: WireId, member: usize, zxid: Zxid, committed: Zxid) -> Checked {
+        let (who, txn) = (Name(member), Z(zxid));
         demand!(
             "S9",
             self.chain.newest_leader() != Some(member) || self.chain.contains(zxid, committed),
-            "{} sends its tree at {}, and {} is committed",
-            name(member),
-            Z(zxid),
+            "{who} sends its tree at {txn}, and {} is committed",
             Z(committed)
         );
         let dialogue = self.dialogues.entry(wire).or_default();
@@ -617,8 +577,4 @@ pub fn sid(index: usize) -> ServerId {
 /// The place of a member.
 pub fn index(sid: ServerId) -> usize {
     usize::try_from(sid.0 - 1).unwrap_or(usize::MAX)
-}
-
-fn name(member: usize) -> String {
-    format!("member {}", sid(member))
 }

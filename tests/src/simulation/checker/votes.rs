@@ -5,7 +5,7 @@ use quorate_server::zab::election::Notification;
 use quorate_server::zab::{Membership, Role, ServerId};
 use quorate_simulation::Checked;
 
-use super::{Checker, Seen, Z, demand, name, sid};
+use super::{Checker, Name, Seen, Z, demand, sid};
 
 impl Seen {
     /// Was this member, which is `own`, told of a quorum that votes for `leader`?
@@ -50,14 +50,14 @@ impl Checker {
     pub fn elects(&mut self, member: usize, leader: ServerId) -> Checked {
         let found = self.members[member].found.replace(leader);
         let seen = &self.members[member];
+        let who = Name(member);
         if seen.told || found == Some(leader) {
             return Ok(());
         }
         demand!(
             "E1",
             seen.has_votes_for(leader, sid(member)),
-            "{} takes {leader} for its leader on the votes {:?}",
-            name(member),
+            "{who} takes {leader} for its leader on the votes {:?}",
             seen.votes
         );
         let proposed = self.chain.config(seen.appended);
@@ -66,8 +66,7 @@ impl Checker {
             seen.config.is_voter(leader)
                 || proposed.is_voter(leader)
                 || seen.heard.contains(&leader),
-            "{} takes {leader} for its leader, who does not vote",
-            name(member)
+            "{who} takes {leader} for its leader, who does not vote"
         );
         Ok(())
     }
@@ -80,22 +79,22 @@ impl Checker {
         if let Ok(proposed) = proposed
             && seen.config.is_voter(from)
         {
-            seen.heard
-                .extend(proposed.members.voters().map(|(sid, _)| sid));
+            let voters = proposed.members.voters();
+            seen.heard.extend(voters.map(|(sid, _)| sid));
         }
     }
 
     /// A member votes.
     pub fn votes(&mut self, member: usize, vote: &Notification) -> Checked {
         let seen = &mut self.members[member];
+        let (who, logged, epochs) = (Name(member), Z(seen.logged), seen.epochs);
         if vote.state != Role::Looking {
             return Ok(());
         }
         demand!(
             "E4",
             vote.round >= seen.round,
-            "{} goes back from round {} to {}",
-            name(member),
+            "{who} goes back from round {} to {}",
             seen.round,
             vote.round
         );
@@ -107,19 +106,15 @@ impl Checker {
             demand!(
                 "P7",
                 vote.zxid == seen.logged && vote.epoch <= i64::from(seen.epochs.current),
-                "{} offers {} of epoch {}, and has {} of {:?} on its disk",
-                name(member),
+                "{who} offers {} of epoch {}, and has {logged} of {epochs:?} on its disk",
                 Z(vote.zxid),
-                vote.epoch,
-                Z(seen.logged),
-                seen.epochs
+                vote.epoch
             );
             demand!(
                 "P7",
                 seen.config.is_voter(sid(member))
                     || self.chain.config(seen.logged).is_voter(sid(member)),
-                "{} offers to lead, and must not vote",
-                name(member)
+                "{who} offers to lead, and must not vote"
             );
         }
         Ok(())
