@@ -123,6 +123,8 @@ struct Recovery<'a> {
     used: Vec<PathBuf>,
     /// How far the server has got by now.
     watermarks: Watermarks,
+    /// The snapshot is as [`Replica::install`](super::replica::Replica::install) writes a leader's tree.
+    is_received: bool,
 }
 
 impl<'a> Recovery<'a> {
@@ -146,6 +148,7 @@ impl<'a> Recovery<'a> {
             },
             used: Vec::new(),
             watermarks: Watermarks::default(),
+            is_received: false,
         }
     }
 
@@ -190,8 +193,12 @@ impl<'a> Recovery<'a> {
             }
             self.report.findings.push(finding(Case::EndCutElsewhere));
         }
-        // A snapshot is taken of a tree that serves.
-        let committed = watermarks.committed.max(self.report.snapshot_zxid);
+        // A server takes snapshots of a tree that serves; the leader who sent one may never have had a quorum.
+        let committed = if self.is_received && watermarks != Watermarks::default() {
+            watermarks.committed
+        } else {
+            watermarks.committed.max(self.report.snapshot_zxid)
+        };
         self.watermarks = Watermarks {
             durable: last.max(Zxid(0)),
             committed,
@@ -227,6 +234,7 @@ impl<'a> Recovery<'a> {
         self.report.snapshot = Some(loaded.path.clone());
         self.used.push(loaded.path);
         self.tree = loaded.tree;
+        self.is_received = matches!(loaded.tail.digest, Some((Zxid(0), _)));
         self.compare_with_snapshot(loaded.tail);
         Ok(Some(check))
     }

@@ -227,8 +227,8 @@ impl Replica {
     pub fn install(&mut self, tree: &Tree) -> Result<(), StorageError> {
         self.roll()?;
         // Its leader went on while it sent the tree, which may show parts of later transactions, so
-        // that its digest is that of none. All of them are committed, so that nothing that the tree
-        // shows is ever truncated: the snapshot counts as one that ends with the tree's zxid.
+        // that its digest is that of none. Only a leader with a quorum goes on, so that none of
+        // those is ever truncated: the snapshot counts as one that ends with the tree's zxid.
         let mut received = StillTree::new(tree);
         // Transaction 0 stands for no digest, and leaves the rest of the tail in place.
         received.tail.digest = Some((Zxid(0), tree.digest()));

@@ -553,10 +553,12 @@ fn committed_transactions_that_a_leader_lacks_are_kept_beside_the_data() {
 fn a_tree_from_a_leader_does_not_count_as_committed() {
     let history = three_epochs();
     let known = history.zxids()[1];
-    let (_, _, mut replica) = new_member();
+    let (_, storage, mut replica) = new_member();
     replica.note_committed(known);
     replica.install(&history.tree(Zxid::new(3, 3))).unwrap();
     assert_eq!(replica.newest_committed().unwrap(), known);
+    storage.recover().unwrap();
+    assert_eq!(replica.newest_committed().unwrap(), known, "after a start");
 }
 
 #[test]
