@@ -182,10 +182,14 @@ impl Registry {
     /// Has those who watch the children of `path` look again, also those whose reply is still to come. On the server,
     /// a recursive watch may have replaced theirs, and nobody keeps that up any more.
     fn wake_children(&mut self, path: &str) {
-        if let Some(slot) = self.children.get_mut(path) {
-            slot.unserved = slot.pending;
+        let Some(slot) = self.children.get_mut(path) else {
+            return;
+        };
+        slot.unserved = slot.pending;
+        // Without a connection they are set anew anyway.
+        if slot.on_server {
+            fire(&mut self.children, path, EventKind::ChildrenChanged, None);
         }
-        fire(&mut self.children, path, EventKind::ChildrenChanged, None);
     }
 
     fn has_stream_on(&self, path: &str) -> bool {
@@ -519,6 +523,22 @@ mod tests {
             chunks.next(path);
         }
         assert_eq!(chunks.done.len(), 3);
+    }
+
+    #[test]
+    fn a_stream_that_is_dropped_without_a_connection_wakes_nobody() {
+        let mut registry = Registry::default();
+        let (control, _drops) = mpsc::unbounded_channel();
+        let [stream, _children] =
+            [WatchKind::PersistentRecursive, WatchKind::Children].map(|kind| {
+                let watch = Subscription::new("/a", Chroot::default(), control.clone(), true);
+                registry.expect(kind, "/a");
+                assert_eq!(registry.settle(kind, watch.mailbox(), true), None);
+                watch
+            });
+        registry.disconnected(5);
+        assert_eq!(registry.release(stream.mailbox()), None);
+        assert_eq!(registry.set_again(5)[0].child, ["/a"]);
     }
 
     /// A registry, a server, and the two queues between them.
