@@ -153,8 +153,14 @@ mod beside_apache {
             assert_eq!(sorted(&mine), sorted(&theirs), "{name}");
         }
         // Theirs tells more than ours; what ours tells, theirs has under the same name, apart from these.
-        let ours_alone = ["zk_digest", "zk_digest_zxid", "zk_disk_free_bytes"].map(str::to_owned);
-        let ours_alone = BTreeSet::from(ours_alone);
+        let ours_alone = [
+            "zk_digest",
+            "zk_digest_zxid",
+            "zk_disk_free_bytes",
+            "zk_learner_snapshot_count",
+            "zk_learner_truncation_count",
+        ];
+        let ours_alone = BTreeSet::from(ours_alone.map(str::to_owned));
         // Servers of Apache ZooKeeper have these from 3.10 on.
         let is_later = |key: &str| {
             let later = ["zk_op_count_", "zk_ttl_node_"];

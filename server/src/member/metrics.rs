@@ -1,10 +1,10 @@
-//! The metrics of a member: they follow from what its peer decides.
+//! The metrics of a member: they follow from what its peer decides, and what its disk has done.
 
 use quorate_proto::TxnHeader;
 use quorate_proto::jute::Decode;
 
 use crate::pipeline::{Service, Summary};
-use crate::zab::{Entry, Millis, Output, Packet, Peer, Role};
+use crate::zab::{Entry, Input, Millis, Output, Packet, Peer, Role};
 
 /// The role of a member, and since when it has had it.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +79,16 @@ impl Tenure {
             }
             _ => {}
         }
+    }
+}
+
+/// Counts a rewrite of the history, if `input` says that one is durable.
+pub(super) fn count_rewrite(input: &Input, service: &Service) {
+    let metrics = &service.metrics;
+    match input {
+        Input::Truncated { last_zxid: Some(_) } => metrics.learner_truncation_count.add(1),
+        Input::Installed { .. } => metrics.learner_snapshot_count.add(1),
+        _ => {}
     }
 }
 

@@ -363,6 +363,7 @@ impl<S: Socket> Member<S> {
 
     /// The disk has done something.
     pub fn done(&self, outside: &impl Outside<Socket = S>, input: Input) {
+        metrics::count_rewrite(&input, &self.service);
         let after = self.step(outside, [input]);
         // The thread of the disk has its own work.
         self.finish(outside, after, ApplyOn::ApplierThread);

@@ -158,6 +158,22 @@ fn a_link_is_over_only_when_its_tree_is_installed() {
 }
 
 #[test]
+fn only_rewrites_of_the_history_that_took_place_are_counted() {
+    let (member, outside) = (member(), Noted::default());
+    let counts_after = |input| {
+        member.done(&outside, input);
+        let metrics = &member.service.metrics;
+        let truncations = metrics.learner_truncation_count.get();
+        (truncations, metrics.learner_snapshot_count.get())
+    };
+    let (link, zxid, shown) = (Link(7), Zxid(0), None);
+    let truncated = |last_zxid| Input::Truncated { last_zxid };
+    assert_eq!(counts_after(truncated(None)), (0, 0));
+    assert_eq!(counts_after(truncated(Some(zxid))), (1, 0));
+    assert_eq!(counts_after(Input::Installed { link, zxid, shown }), (1, 1));
+}
+
+#[test]
 fn a_tree_of_a_leader_that_was_given_up_is_dropped() {
     let (member, outside) = (member(), Noted::default());
     let link = LinkEnd::new(Link(7), Deaf::default());

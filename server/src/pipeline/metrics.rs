@@ -162,6 +162,10 @@ metrics! {
         snap_count,
         /// Servers that this leader brought up to date by what they lacked.
         diff_count,
+        /// How often this server has removed the end of its log, which its leader did not have.
+        learner_truncation_count,
+        /// How often this server has replaced its history by a leader's snapshot.
+        learner_snapshot_count,
         /// Sessions that followers and observers asked this leader about.
         revalidate_count,
         /// How often this server has begun to look for a leader.
