@@ -128,6 +128,8 @@ pub(crate) struct Received {
     pub(crate) auths: Vec<(usize, ErrorCode)>,
     /// The server has closed the session.
     pub(crate) closed: bool,
+    /// The number of watch events.
+    pub(crate) events: usize,
 }
 
 impl Connection {
@@ -462,7 +464,10 @@ impl Connection {
                 }
             }
             match frame.header.xid {
-                xid::NOTIFICATION => notify(&frame, registry, status)?,
+                xid::NOTIFICATION => {
+                    received.events += 1;
+                    notify(&frame, registry, status)?;
+                }
                 xid::PING => heartbeat = self.pings.pop_front().or(heartbeat),
                 xid::AUTH => {
                     let position = self.auths.pop_front().ok_or_else(|| unexpected(&frame))?;

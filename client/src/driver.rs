@@ -39,6 +39,9 @@ const MAX_UNSENT_BYTES: usize = 256 * 1024;
 const SLOW_ATTEMPT: Duration = Duration::from_secs(2);
 /// For how many session timeouts requests wait for a connection.
 const PATIENCE: u32 = 2;
+/// After so many watch events other tasks get their turn: a stream keeps a limited number for its reader,
+/// who may be waiting for this thread.
+const EVENTS_PER_TURN: usize = 512;
 /// The number of requests taken from the queue at once.
 const REQUESTS_PER_BATCH: usize = 256;
 
@@ -616,6 +619,7 @@ impl Driver {
         connection: &mut Connection,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<SessionEnd>> {
+        let mut events = 0;
         loop {
             let mut moved = false;
             while let Poll::Ready(Some(control)) = self.control.poll_recv(cx) {
@@ -625,7 +629,9 @@ impl Driver {
             moved |= self.poll_commands(connection, cx);
             let received = connection.poll_read(cx, &mut self.registry, &self.status);
             if let Poll::Ready(received) = received {
-                if let Some(end) = self.received(received?)? {
+                let received = received?;
+                events += received.events;
+                if let Some(end) = self.received(received)? {
                     return Poll::Ready(Ok(end));
                 }
                 moved = true;
@@ -656,6 +662,10 @@ impl Driver {
                     connection.wire.shrink();
                 }
                 self.observe(connection);
+                return Poll::Pending;
+            }
+            if events >= EVENTS_PER_TURN {
+                cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
         }

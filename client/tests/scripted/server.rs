@@ -280,13 +280,14 @@ impl Peer {
     }
 
     pub(crate) async fn event(&mut self, kind: EventType, path: &str, zxid: i64) {
-        let header = ReplyHeader {
-            xid: xid::NOTIFICATION,
-            zxid,
-            err: ErrorCode::OK,
-        };
-        let mut out = header.to_vec();
-        WatcherEvent::new(kind, path).encode(&mut out);
-        self.send(&out).await;
+        self.send(&notification(kind, path, zxid)).await;
     }
+}
+
+/// Returns the body of the frame with an event.
+pub(crate) fn notification(kind: EventType, path: &str, zxid: i64) -> Vec<u8> {
+    let (xid, err) = (xid::NOTIFICATION, ErrorCode::OK);
+    let mut out = ReplyHeader { xid, zxid, err }.to_vec();
+    WatcherEvent::new(kind, path).encode(&mut out);
+    out
 }

@@ -9,10 +9,10 @@ use quorate_proto::{
     OpCode, SetWatches, SetWatches2, Stat, StatResponse, WatchRequest, WatchedRequest, WatcherType,
     xid,
 };
-use quorate_testkit::raw::Nothing;
+use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::{assert_matches, soon};
 
-use crate::server::{Peer, Server, connect_with, connected, connected_to_app};
+use crate::server::{Peer, Server, connect_with, connected, connected_to_app, notification};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -503,6 +503,21 @@ async fn a_znode_that_is_not_there_can_be_watched_for_good() {
     let mut watch = soon("the watch", reply).await.unwrap();
     peer.event(EventType::NodeCreated, "/a", 3).await;
     assert_eq!(next(&mut watch).await, event(EventKind::Created, "/a"));
+}
+
+#[tokio::test]
+async fn a_reader_on_the_same_thread_keeps_up_with_a_burst_of_events() {
+    const EVENTS: usize = 200_000;
+    let (_server, client, mut peer) = connected().await;
+    let mut stream = watch_all(&client, &mut peer, "/a", AddWatchMode::Persistent).await;
+    let reader = tokio::spawn(async move {
+        for _ in 0..EVENTS {
+            assert_eq!(next(&mut stream).await, event(EventKind::Created, "/a"));
+        }
+    });
+    let one = framed(&notification(EventType::NodeCreated, "/a", -1));
+    peer.send_raw(&one.repeat(EVENTS)).await;
+    reader.await.unwrap();
 }
 
 #[tokio::test]

@@ -227,7 +227,7 @@ async fn a_change_costs_one_event_and_one_read() {
 }
 
 /// More changes than the client keeps for a reader come while the subtree is read.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_busy_subtree_is_read_once() {
     const NODES: usize = 2_000;
     const ROUNDS: usize = 6;
