@@ -1,6 +1,6 @@
 //! A member: what survives its processes, and the process that runs, if one does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,6 +153,8 @@ pub struct Process {
     pub next_link: u64,
     /// Its connections.
     pub links: BTreeMap<Link, WireEnd>,
+    /// Those that its peer has given up.
+    pub given_up: BTreeSet<Link>,
 }
 
 impl Process {
@@ -182,6 +184,7 @@ impl Process {
             left_behind: Vec::new(),
             next_link: 0,
             links: BTreeMap::new(),
+            given_up: BTreeSet::new(),
         }
     }
 
@@ -222,14 +225,57 @@ pub struct Effects {
     pub told: Vec<Input>,
     /// Takes the place of the member's tree.
     pub tree: Option<Tree>,
+    /// The disk, which has nothing more to write once the peer is told.
+    pub disk: MemDisk,
+    /// What has happened beside the disk, in its order, and how often the disk had written and synced by then.
+    pub order: Vec<(Effect, (u64, u64))>,
+}
+
+/// What the work of a disk does beside the disk, in the order that it has to keep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// It waits for the applier.
+    FinishesApplying,
+    /// It replaces the tree.
+    ReplacesTree,
+    /// It tells the peer that it is done.
+    Tells,
+    /// It lets a snapshot begin.
+    Logged,
+}
+
+impl Effects {
+    fn note(&mut self, effect: Effect) {
+        self.order.push((effect, self.work()));
+    }
+
+    fn work(&self) -> (u64, u64) {
+        (self.disk.writes(), self.disk.syncs())
+    }
+
+    /// A run carries all this out at once, where in a server other threads go on in between. Would they be
+    /// told of nothing too early?
+    pub fn is_in_order(&self) -> bool {
+        use Effect::{FinishesApplying, Logged, ReplacesTree, Tells};
+        match self.order[..] {
+            [] => true,
+            [(Tells, work), (Logged, later)] => work == later,
+            [(Tells, work)]
+            | [(FinishesApplying, _), (Tells, work)]
+            | [(FinishesApplying, _), (ReplacesTree, _), (Tells, work)] => work == self.work(),
+            _ => false,
+        }
+    }
 }
 
 impl Host for Effects {
     fn tell(&mut self, input: Input) {
+        self.note(Effect::Tells);
         self.told.push(input);
     }
 
     fn finish_applying(&mut self) -> Zxid {
+        self.note(Effect::FinishesApplying);
         self.applied
     }
 
@@ -242,10 +288,12 @@ impl Host for Effects {
     }
 
     fn replace_tree(&mut self, tree: Tree) {
+        self.note(Effect::ReplacesTree);
         self.tree = Some(tree);
     }
 
     fn logged(&mut self, _: u64, _: u64, _: Duration) -> Result<bool, ServerError> {
+        self.note(Effect::Logged);
         Ok(self.dumps)
     }
 }

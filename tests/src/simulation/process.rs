@@ -378,7 +378,7 @@ impl World {
             }
             Deed::Votes(to, vote) => self.send_vote(at, index(to), vote),
             Deed::Dials(link, to) => self.dial(at, link, index(to)),
-            Deed::Works(work) => self.queue_work(at, work),
+            Deed::Works(work) => self.queue_work(at, work)?,
             Deed::ReadsLog(link, after, upto) => self.read_log(at, link, after, upto),
             Deed::SendsTree(tree) => self.send_tree(at, tree),
             Deed::Says((wire, end), packet) => {
@@ -450,6 +450,11 @@ impl World {
                 if let Some(process) = self.members[at].process.as_deref_mut() {
                     let committed = self.checker.committed;
                     process.committed_before.insert(link, committed);
+                }
+            }
+            Output::Close { link, .. } => {
+                if let Some(process) = self.members[at].process.as_deref_mut() {
+                    process.given_up.insert(link);
                 }
             }
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,

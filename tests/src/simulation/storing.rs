@@ -16,11 +16,21 @@ use super::show::Show;
 use super::world::{Event, World};
 
 impl World {
-    pub(super) fn queue_work(&mut self, at: usize, work: DiskWork) {
+    pub(super) fn queue_work(&mut self, at: usize, work: DiskWork) -> Checked {
         if let Some(process) = self.members[at].process.as_deref_mut() {
+            if let DiskWork::Install { link, .. } = &work {
+                let is_wanted = !process.given_up.contains(link);
+                demand!(
+                    "M7",
+                    is_wanted,
+                    "{} takes the tree of a former leader",
+                    Name(at)
+                );
+            }
             process.host.backlog.push(work);
         }
         self.work(at);
+        Ok(())
     }
 
     /// Lets an idle disk begin with what waits.
@@ -59,6 +69,7 @@ impl World {
         if rewrites {
             self.finish_applying(at)?;
         }
+        let disk = self.members[at].disk.clone();
         let Some(process) = self.process(at, life) else {
             return Ok(());
         };
@@ -68,6 +79,7 @@ impl World {
             committed: process.member.committed(),
             lost: matches!(&job, Job::Work(DiskWork::Install { tree, .. }) if lost(tree)),
             dumps: process.since_snapshot >= snap_count && process.may_take_snapshot(),
+            disk,
             ..Effects::default()
         };
         let done = process.host.carry_out(job, &mut effects);
@@ -79,21 +91,29 @@ impl World {
             self.crash(at, Death::Disk);
             return Ok(());
         }
-        self.checker.disk(at, &change, &effects.told)?;
-        let is_routine = matches!(
-            change,
-            Change::Append(_) | Change::Epoch(..) | Change::Config
+        let (who, order) = (Name(at), &effects.order);
+        demand!(
+            "P14",
+            effects.is_in_order(),
+            "{who} works in the order {order:?}"
         );
-        if !is_routine || self.rng.u8(..) < 2 {
+        self.checker.disk(at, &change, &effects.told)?;
+        if !change.is_routine() || self.rng.u8(..) < 2 {
             self.check_disk(at)?;
         }
         if matches!(change, Change::Append(_)) && effects.dumps {
             self.take_snapshot(at);
         }
         self.counts.rewrites += u64::from(rewrites);
-        let keeps_tree =
-            self.mutant == Some(Mutant::OldTree) && matches!(change, Change::Truncate(_));
-        if let Some(tree) = effects.tree.filter(|_| !keeps_tree)
+        if self.mutant == Some(Mutant::OldTree) && matches!(change, Change::Truncate(_)) {
+            effects.tree = None;
+        }
+        self.take_effect(at, life, effects)
+    }
+
+    /// Carries out what the work of a disk comes to, and lets the disk go on.
+    fn take_effect(&mut self, at: usize, life: u64, effects: Effects) -> Checked {
+        if let Some(tree) = effects.tree
             && let Some(process) = self.process(at, life)
         {
             process.replace(tree);

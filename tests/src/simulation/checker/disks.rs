@@ -27,6 +27,15 @@ pub enum Change {
 }
 
 impl Change {
+    /// Is it so common that only some are followed by a recovery on trial?
+    pub fn is_routine(&self) -> bool {
+        match self {
+            Change::Append(entries) => !entries.iter().any(Entry::is_reconfig),
+            Change::Epoch(..) | Change::Config => true,
+            Change::Truncate(_) | Change::Install(_) | Change::Snapshot(_) => false,
+        }
+    }
+
     /// What a job changes.
     pub fn by(job: &Job) -> Self {
         match job {
@@ -188,6 +197,14 @@ impl Checker {
             "P11",
             fuzzy || found.tree.digest().digest == self.chain.digest(last_zxid),
             "{who} recovers another tree than there was at {last}"
+        );
+        let (committed, proposed) = &found.configs;
+        let shown = Membership::shown_by(&found.tree);
+        let pending = shown.filter(|shown| shown.is_change() && shown.version > committed.version);
+        demand!(
+            "P15",
+            pending.is_none() || pending == *proposed,
+            "{who} has forgotten the change of members in its history: {pending:?}"
         );
         Ok(())
     }
