@@ -123,8 +123,8 @@ struct Recovery<'a> {
     used: Vec<PathBuf>,
     /// How far the server has got by now.
     watermarks: Watermarks,
-    /// The snapshot is as [`Replica::install`](super::replica::Replica::install) writes a leader's tree.
-    is_received: bool,
+    /// The snapshot has no digest, as the tree of a leader that was [installed](super::replica::Replica::install).
+    may_be_received: bool,
 }
 
 impl<'a> Recovery<'a> {
@@ -148,7 +148,7 @@ impl<'a> Recovery<'a> {
             },
             used: Vec::new(),
             watermarks: Watermarks::default(),
-            is_received: false,
+            may_be_received: false,
         }
     }
 
@@ -194,7 +194,7 @@ impl<'a> Recovery<'a> {
             self.report.findings.push(finding(Case::EndCutElsewhere));
         }
         // A server takes snapshots of a tree that serves; the leader who sent one may never have had a quorum.
-        let committed = if self.is_received && watermarks != Watermarks::default() {
+        let committed = if self.may_be_received && watermarks != Watermarks::default() {
             watermarks.committed
         } else {
             watermarks.committed.max(self.report.snapshot_zxid)
@@ -234,7 +234,7 @@ impl<'a> Recovery<'a> {
         self.report.snapshot = Some(loaded.path.clone());
         self.used.push(loaded.path);
         self.tree = loaded.tree;
-        self.is_received = matches!(loaded.tail.digest, Some((Zxid(0), _)));
+        self.may_be_received = loaded.tail.digest.is_none();
         self.compare_with_snapshot(loaded.tail);
         Ok(Some(check))
     }

@@ -223,7 +223,8 @@ impl Replica {
         Ok(Some(tree))
     }
 
-    /// Replaces the whole history by `tree`, which came from the leader, durably.
+    /// Replaces the whole history by `tree`, which came from the leader, durably. It counts as committed as
+    /// far as that was [noted](Replica::note_committed).
     pub fn install(&mut self, tree: &Tree) -> Result<(), StorageError> {
         self.roll()?;
         // Its leader went on while it sent the tree, which may show parts of later transactions, so

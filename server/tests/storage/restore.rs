@@ -6,6 +6,7 @@ use std::path::Path;
 use quorate_proto::Zxid;
 use quorate_server::storage::disk::LatchedDisk;
 use quorate_server::storage::mem_disk::MemDisk;
+use quorate_server::storage::replica::Replica;
 use quorate_server::storage::{Case, StorageError, backup};
 use quorate_server::tree::Tree;
 
@@ -39,6 +40,15 @@ fn start(disk: &MemDisk, what: &str) -> Tree {
         assert_eq!(replaced.finish(Zxid(LAST)).digest(), digest_at(LAST));
     }
     tree
+}
+
+#[test]
+fn restored_data_counts_as_committed() {
+    let disk = database();
+    restore(&disk).unwrap();
+    let last = start(&disk, "restored").last_zxid();
+    let replica = Replica::new(storage(&disk), last);
+    assert_eq!(replica.newest_committed().unwrap(), last);
 }
 
 #[test]
