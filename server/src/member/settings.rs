@@ -41,6 +41,7 @@ pub fn settings(config: &Config) -> Settings {
         finalize_wait: millis(FINALIZE_WAIT),
         commit_log_count: (config.commit_log_count as usize).max(COMMIT_LOG_COUNT),
         commit_log_bytes: COMMIT_LOG_BYTES,
+        chunk_bytes: 256 << 10,
         force_snapshot: config.force_snapshot_sync,
         observer: config.peer_type == PeerType::Observer,
         reconfig: config.reconfig_enabled,

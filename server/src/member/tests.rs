@@ -174,6 +174,16 @@ fn only_rewrites_of_the_history_that_took_place_are_counted() {
 }
 
 #[test]
+fn a_mark_that_the_service_sends_past_is_still_reported() {
+    let (member, outside) = (member(), Noted::default());
+    let link = LinkEnd::new(Link(7), Deaf::default());
+    member.accepted(&outside, Arc::clone(&link));
+    link.mark();
+    member.links.send(link.id, &[Packet::Sync]);
+    assert_eq!(member.send_rest(&outside, &link), Flushed::Drained);
+}
+
+#[test]
 fn a_tree_of_a_leader_that_was_given_up_is_dropped() {
     let (member, outside) = (member(), Noted::default());
     let link = LinkEnd::new(Link(7), Deaf::default());

@@ -145,9 +145,18 @@ impl ApplyQueue {
     /// Runs the next jobs, up to the first that applies transactions. Returns false if there was
     /// none.
     pub(super) fn run_next(&self) -> bool {
-        let has_jobs = !self.inner.lock().jobs.is_empty();
+        let mut inner = self.inner.lock();
+        let has_jobs = !inner.jobs.is_empty();
+        inner.wake_requested = false;
+        drop(inner);
         self.run_jobs(0);
         has_jobs
+    }
+
+    /// Returns true if there are jobs, and the thread has not been told.
+    pub(super) fn is_forgotten(&self) -> bool {
+        let inner = self.inner.lock();
+        !inner.jobs.is_empty() && !inner.wake_requested
     }
 
     /// Runs jobs on the applier's thread until the applier stops. Returns the error that stopped

@@ -152,6 +152,11 @@ impl Service {
         self.apply_queue.run_next()
     }
 
+    /// Returns true if the applier has jobs for which its thread would not wake: for simulators.
+    pub fn is_applier_forgotten(&self) -> bool {
+        self.apply_queue.is_forgotten()
+    }
+
     /// Serves as the leader of `epoch`, once everything committed before is applied.
     pub fn lead(&self, epoch: u32) {
         let mut queue = self.queue.lock();

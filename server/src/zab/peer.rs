@@ -40,6 +40,8 @@ pub struct Settings {
     pub commit_log_count: usize,
     /// How many bytes of them at most.
     pub commit_log_bytes: usize,
+    /// How many bytes a learner is sent before its link has to report that it has written them.
+    pub chunk_bytes: usize,
     /// Whether learners are always sent a snapshot (`forceSnapshotSync`).
     pub force_snapshot: bool,
     /// Whether this member is an observer (`peerType`).

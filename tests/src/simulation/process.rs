@@ -10,7 +10,7 @@ use quorate_simulation::Checked;
 use quorate_simulation::stage::broken;
 
 use super::around::{Around, Deed, Handle, WireSocket};
-use super::checker::{Change, Z, demand, index, sid};
+use super::checker::{Change, Name, Z, demand, index, sid};
 use super::member::{DiskHost, Effects, Found, Process};
 use super::network::{WireEnd, WireId};
 use super::plan::{Blow, Death, MILLI, SECOND};
@@ -158,6 +158,8 @@ impl World {
             disk_limit: tick * self.rng.u64(5..20),
             notification_interval: (self.rng.u64(20..200), self.rng.u64(500..3_000)),
             finalize_wait: self.rng.u64(10..200),
+            // So small that learners fall behind by the few bytes of a run.
+            chunk_bytes: 32 << self.rng.u32(..8),
             ..self.default_settings(member)
         }
     }
@@ -176,6 +178,7 @@ impl World {
             finalize_wait: 200,
             commit_log_count: self.plan.commit_log_count,
             commit_log_bytes: 1 << 20,
+            chunk_bytes: 256 << 10,
             force_snapshot: self.plan.force_snapshot,
             observer: self.plan.observes(member),
             reconfig: self.plan.spares > 0,
@@ -517,6 +520,8 @@ impl World {
         while let Some(process) = self.members[at].process.as_deref_mut()
             && process.lags_until <= now
         {
+            let is_woken = !process.service.service.is_applier_forgotten();
+            demand!("L", is_woken, "nobody wakes the applier of {}", Name(at));
             let applied = process.service.apply_next();
             let Some(last) = applied.last() else {
                 return Ok(());

@@ -15,10 +15,8 @@ use crate::zab::{
     Entry, Features, Link, LogRead, Millis, NEXT_PING_SOON, Output, Packet, ServerId,
 };
 
-/// How many bytes are sent before the link has to report that it has written them.
-const CHUNK_BYTES: usize = 256 << 10;
-/// How many bytes may be queued for a live learner.
-const MAX_BACKLOG_BYTES: usize = 4 << 20;
+/// How many [chunks](crate::zab::Settings::chunk_bytes) may be queued for a live learner.
+const MAX_BACKLOG_CHUNKS: usize = 16;
 /// The reason given to a learner that acknowledges what does not exist, for the log.
 pub(super) const UNSENT: &str = "it has acknowledged what it was not sent";
 /// The approximate size of a packet without its data.
@@ -282,7 +280,8 @@ impl LearnerProgress {
             } else if self.sent < member.history.floor() {
                 self.read_log(member, member.history.floor().min(target));
             } else {
-                let entries = member.history.entries_after(self.sent, target, CHUNK_BYTES);
+                let chunk = member.settings.chunk_bytes;
+                let entries = member.history.entries_after(self.sent, target, chunk);
                 self.send_entries(member, status, entries);
             }
         }
@@ -491,11 +490,12 @@ impl LearnerProgress {
     }
 
     fn mark_if_due(&mut self, member: &mut MemberState) {
-        if self.flow.marked.is_none() && self.flow.unmarked >= CHUNK_BYTES {
+        let chunk = member.settings.chunk_bytes;
+        if self.flow.marked.is_none() && self.flow.unmarked >= chunk {
             self.mark(member);
         }
         let waiting = self.flow.unmarked + self.flow.marked.unwrap_or(0);
-        self.flow.live &= waiting <= MAX_BACKLOG_BYTES;
+        self.flow.live &= waiting <= MAX_BACKLOG_CHUNKS * chunk;
     }
 
     fn mark(&mut self, member: &mut MemberState) {

@@ -76,6 +76,7 @@ pub(in crate::zab) fn settings(id: i64) -> Settings {
         finalize_wait: 200,
         commit_log_count: 500,
         commit_log_bytes: 1 << 20,
+        chunk_bytes: 256 << 10,
         force_snapshot: false,
         observer: false,
         reconfig: false,
