@@ -116,6 +116,8 @@ struct Search {
     /// The histories of servers that vote only in the proposed configuration, and are no candidates
     /// yet.
     offers: BTreeMap<ServerId, Vote>,
+    /// Voters that have said that they have no data. Their promises do not count.
+    without_data: BTreeSet<ServerId>,
     /// The newest proposed configuration that a voter has reported. The member's own history may
     /// lack it.
     heard: Option<Membership>,
@@ -328,6 +330,7 @@ impl Election {
             votes: BTreeMap::new(),
             established: BTreeMap::new(),
             offers: BTreeMap::new(),
+            without_data: BTreeSet::new(),
             heard: None,
             nonvoters_told: BTreeMap::new(),
             seekers: BTreeMap::new(),
@@ -587,10 +590,7 @@ impl Election {
             let vote = &mut received.vote;
             (vote.epoch, vote.zxid) = (vote.epoch, vote.zxid).min(own);
         }
-        if received.state == Role::Looking
-            && !self.is_candidate(from)
-            && (leader == NOBODY || leader == from)
-        {
+        if received.state == Role::Looking {
             self.take_offer(from, received.vote, out);
         }
         if !self.is_voter(leader) {
@@ -605,12 +605,21 @@ impl Election {
         }
     }
 
-    /// Notes the history of a voter that is no candidate.
-    fn take_offer(&mut self, from: ServerId, offer: Vote, out: &mut Vec<Output>) {
+    /// Notes what a vote says of a voter that cannot stand: the history of one that is no candidate, or that it has
+    /// no data.
+    fn take_offer(&mut self, from: ServerId, vote: Vote, out: &mut Vec<Output>) {
+        let is_offer = !self.is_candidate(from) && (vote.leader == NOBODY || vote.leader == from);
         let Some(search) = &mut self.search else {
             return;
         };
-        search.offers.insert(from, offer);
+        if is_offer {
+            search.offers.insert(from, vote);
+        }
+        if vote.zxid == NO_DATABASE {
+            search.without_data.insert(from);
+        } else if !is_offer {
+            return;
+        }
         let proposal = search.proposal;
         if self.nominee(&proposal).is_some() {
             self.propose(proposal);
@@ -619,7 +628,7 @@ impl Election {
     }
 
     /// Returns whom to vote for instead, if no quorum of the proposed configuration would follow
-    /// the leader of `vote` because too many are ahead of it. The newest of them has to lead, and
+    /// the leader of `vote` because too many are ahead of it, away, or without data. The newest has to lead, and
     /// is no candidate before a voter of the committed configuration votes for it.
     fn nominee(&self, vote: &Vote) -> Option<Vote> {
         let search = self.search.as_ref()?;
@@ -627,7 +636,8 @@ impl Election {
             return None;
         }
         let mut pending = self.pending();
-        pending.find_map(|proposed| search.nominee(proposed, vote))
+        let is_away = |sid| self.unreachable.contains_key(&sid);
+        pending.find_map(|proposed| search.nominee(proposed, vote, is_away))
     }
 
     /// Counts the vote of a server that searches, too.
@@ -920,15 +930,21 @@ impl Search {
     }
 
     /// Returns the nominee for one proposed configuration; see [`Election::nominee`].
-    fn nominee(&self, proposed: &Membership, vote: &Vote) -> Option<Vote> {
+    fn nominee(
+        &self,
+        proposed: &Membership,
+        vote: &Vote,
+        is_away: impl Fn(ServerId) -> bool,
+    ) -> Option<Vote> {
         let rank = |vote: &Vote| (vote.epoch, vote.zxid);
         let offer = |sid| self.offers.get(&sid);
         let is_ahead = |sid| offer(sid).is_some_and(|offer| rank(offer) > rank(vote));
-        if proposed.is_quorum(|sid| !is_ahead(sid)) {
+        let can_promise = |sid| !is_away(sid) && !self.without_data.contains(&sid);
+        if proposed.is_quorum(|sid| can_promise(sid) && !is_ahead(sid)) {
             return None;
         }
         let able = self.offers.iter();
-        let able = able.filter(|(sid, _)| proposed.members.weight(**sid) != 0);
+        let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
         let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
         Some(Vote {
             leader: *leader,

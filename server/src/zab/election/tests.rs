@@ -636,6 +636,27 @@ fn who_is_needed_and_ahead_is_voted_for_without_standing() {
     }
 }
 
+#[test]
+fn who_is_ahead_is_needed_if_others_are_away_or_without_data() {
+    let proposed = versioned(2, ensemble(5, &[]));
+    let committed = versioned(1, ensemble(3, &[]));
+    for running in [
+        &[1, 2, 4][..],
+        &[1, 2, 4, 3],
+        &[1, 2, 4, 3, 5],
+        &[5, 3, 4, 2, 1],
+    ] {
+        let mut net = Net::of(&committed, running.iter().copied());
+        net.propose([1, 2, 4], &committed, &proposed);
+        for &sid in running {
+            net.start(sid, having([6, 5, -1, 7, -1][sid as usize - 1], 0));
+        }
+        net.pass(1000);
+        let leaders = [1, 2, 4].map(|sid| net.leader(sid));
+        assert_eq!(leaders, [Some(4); 3], "{running:?}");
+    }
+}
+
 /// The old members are 1 and 2, the new ones are ahead, and one of the old ones has lost the change.
 #[test]
 fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
