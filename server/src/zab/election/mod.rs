@@ -943,7 +943,9 @@ impl Search {
         if proposed.is_quorum(|sid| can_promise(sid) && !is_ahead(sid)) {
             return None;
         }
-        let able = self.offers.iter();
+        // One that has only heard of the change has no vote by its own history.
+        let offers = self.offers.iter();
+        let able = offers.filter(|(_, offer)| offer.zxid >= proposed.version);
         let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
         let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
         Some(Vote {

@@ -657,6 +657,19 @@ fn who_is_ahead_is_needed_if_others_are_away_or_without_data() {
     }
 }
 
+#[test]
+fn who_lacks_the_change_that_would_give_it_a_vote_is_not_voted_for() {
+    let proposed = versioned(8, ensemble(5, &[]));
+    let committed = versioned(1, ensemble(3, &[]));
+    let mut net = Net::of(&committed, [1, 2, 4]);
+    net.propose([1, 2, 4], &committed, &proposed);
+    for (sid, zxid) in [(1, 6), (2, 5), (4, 7)] {
+        net.start(sid, having(zxid, 0));
+    }
+    net.pass(1000);
+    assert_eq!([1, 2].map(|sid| net.leader(sid)), [Some(1); 2]);
+}
+
 /// The old members are 1 and 2, the new ones are ahead, and one of the old ones has lost the change.
 #[test]
 fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
