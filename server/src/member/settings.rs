@@ -12,6 +12,8 @@ const MAX_LOG_WRITE_TIME: Duration = Duration::from_secs(1);
 const FINALIZE_WAIT: Duration = Duration::from_millis(200);
 /// Bytes of transactions that are kept for learners that come back.
 const COMMIT_LOG_BYTES: usize = 64 << 20;
+/// Bytes that a learner is sent before its link has to report that it has written them.
+const CHUNK_BYTES: usize = 256 << 10;
 /// Transactions that are kept at least, whatever `commitLogCount` says.
 const COMMIT_LOG_COUNT: usize = 500;
 
@@ -41,7 +43,7 @@ pub fn settings(config: &Config) -> Settings {
         finalize_wait: millis(FINALIZE_WAIT),
         commit_log_count: (config.commit_log_count as usize).max(COMMIT_LOG_COUNT),
         commit_log_bytes: COMMIT_LOG_BYTES,
-        chunk_bytes: 256 << 10,
+        chunk_bytes: CHUNK_BYTES,
         force_snapshot: config.force_snapshot_sync,
         observer: config.peer_type == PeerType::Observer,
         reconfig: config.reconfig_enabled,
