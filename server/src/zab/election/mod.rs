@@ -939,15 +939,17 @@ impl Search {
         let rank = |vote: &Vote| (vote.epoch, vote.zxid);
         let offer = |sid| self.offers.get(&sid);
         let is_ahead = |sid| offer(sid).is_some_and(|offer| rank(offer) > rank(vote));
-        let can_promise = |sid| !is_away(sid) && !self.without_data.contains(&sid);
-        if proposed.is_quorum(|sid| can_promise(sid) && !is_ahead(sid)) {
-            return None;
-        }
         // One that has only heard of the change has no vote by its own history.
         let offers = self.offers.iter();
         let able = offers.filter(|(_, offer)| offer.zxid >= proposed.version);
         let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
         let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
+        // A later epoch may have dropped the change: then the others do without the nominee, and would not vote for it.
+        let has_change = newest.epoch == i64::from(proposed.version.epoch());
+        let is_missed = |sid| has_change && (is_away(sid) || self.without_data.contains(&sid));
+        if proposed.is_quorum(|sid| !is_missed(sid) && !is_ahead(sid)) {
+            return None;
+        }
         Some(Vote {
             leader: *leader,
             // None of them returns to an older round.

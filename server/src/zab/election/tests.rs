@@ -670,6 +670,21 @@ fn who_lacks_the_change_that_would_give_it_a_vote_is_not_voted_for() {
     assert_eq!([1, 2].map(|sid| net.leader(sid)), [Some(1); 2]);
 }
 
+/// 1 alone has logged that 4 joins. In the next epoch, 4 has followed 3 without a vote.
+#[test]
+fn a_change_that_a_later_epoch_has_dropped_keeps_nobody_from_electing() {
+    let zxid = |epoch, counter| Zxid::new(epoch, counter).0;
+    let proposed = versioned(zxid(1, 8), ensemble(4, &[]));
+    let committed = versioned(1, ensemble(3, &[]));
+    let mut net = Net::of(&committed, [1, 2, 4]);
+    net.propose([1], &committed, &proposed);
+    for (sid, epoch, counter) in [(1, 1, 8), (2, 2, 2), (4, 2, 3)] {
+        net.start(sid, having(zxid(epoch, counter), epoch));
+    }
+    net.pass(1000);
+    assert_eq!([1, 2].map(|sid| net.leader(sid)), [Some(2); 2]);
+}
+
 /// The old members are 1 and 2, the new ones are ahead, and one of the old ones has lost the change.
 #[test]
 fn who_does_not_know_of_a_change_votes_for_whom_another_needs() {
