@@ -188,7 +188,6 @@ impl Logger {
         let epoch = epoch::after_restore(newest, SystemTime::now());
         let zxid = Zxid::new(epoch, 0);
         let tree = loaded.finish(zxid);
-        self.replica.note_committed(tree.last_zxid());
         self.replica.install(&tree)?;
         tracing::warn!(
             %zxid, znodes = tree.len(), replaced = %replaced.display(),

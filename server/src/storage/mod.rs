@@ -380,10 +380,7 @@ impl Storage {
             self.write_epoch(EpochFile::Accepted, epoch)?;
         }
         let tree = backup.finish(Zxid::new(epoch, 0));
-        let mut replica = replica::Replica::new(self.clone(), last_zxid);
-        // The operator's word counts as a quorum's: no leader replaces it without a copy.
-        replica.note_committed(tree.last_zxid());
-        replica.install(&tree)?;
+        replica::Replica::new(self.clone(), last_zxid).install(&tree)?;
         if member {
             self.write_epoch(EpochFile::Current, epoch)?;
         }

@@ -234,7 +234,8 @@ impl<'a> Recovery<'a> {
         self.report.snapshot = Some(loaded.path.clone());
         self.used.push(loaded.path);
         self.tree = loaded.tree;
-        self.may_be_received = loaded.tail.digest.is_none();
+        // A restored backup begins an epoch, and the operator's word counts as a quorum's.
+        self.may_be_received = loaded.tail.digest.is_none() && loaded.zxid.counter() != 0;
         self.compare_with_snapshot(loaded.tail);
         Ok(Some(check))
     }

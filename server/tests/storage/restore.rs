@@ -46,9 +46,12 @@ fn start(disk: &MemDisk, what: &str) -> Tree {
 fn restored_data_counts_as_committed() {
     let disk = database();
     restore(&disk).unwrap();
-    let last = start(&disk, "restored").last_zxid();
-    let replica = Replica::new(storage(&disk), last);
-    assert_eq!(replica.newest_committed().unwrap(), last);
+    for seed in 0..8 {
+        let disk = disk.lose_power(seed);
+        let last = start(&disk, "restored").last_zxid();
+        let replica = Replica::new(storage(&disk), last);
+        assert_eq!(replica.newest_committed().unwrap(), last, "seed {seed}");
+    }
 }
 
 #[test]
