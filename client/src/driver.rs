@@ -6,7 +6,7 @@ use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -665,8 +665,8 @@ impl Driver {
                 return Poll::Pending;
             }
             if events >= EVENTS_PER_TURN {
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
+                // Unlike a plain wake, this lets the future go first that the runtime blocks on.
+                ready!(std::pin::pin!(tokio::task::yield_now()).poll(cx));
             }
         }
     }

@@ -508,16 +508,27 @@ async fn a_znode_that_is_not_there_can_be_watched_for_good() {
 #[tokio::test]
 async fn a_reader_on_the_same_thread_keeps_up_with_a_burst_of_events() {
     const EVENTS: usize = 200_000;
-    let (_server, client, mut peer) = connected().await;
-    let mut stream = watch_all(&client, &mut peer, "/a", AddWatchMode::Persistent).await;
-    let reader = tokio::spawn(async move {
-        for _ in 0..EVENTS {
-            assert_eq!(next(&mut stream).await, event(EventKind::Created, "/a"));
+    // Tokio schedules tasks in another way than the future that it blocks on.
+    for is_task in [true, false] {
+        let (_server, client, mut peer) = connected().await;
+        let mut stream = watch_all(&client, &mut peer, "/a", AddWatchMode::Persistent).await;
+        let reader = async move {
+            for _ in 0..EVENTS {
+                assert_eq!(next(&mut stream).await, event(EventKind::Created, "/a"));
+            }
+        };
+        let sender = tokio::spawn(async move {
+            let one = framed(&notification(EventType::NodeCreated, "/a", -1));
+            peer.send_raw(&one.repeat(EVENTS)).await;
+            peer
+        });
+        if is_task {
+            tokio::spawn(reader).await.unwrap();
+        } else {
+            reader.await;
         }
-    });
-    let one = framed(&notification(EventType::NodeCreated, "/a", -1));
-    peer.send_raw(&one.repeat(EVENTS)).await;
-    reader.await.unwrap();
+        drop(sender.await.unwrap());
+    }
 }
 
 #[tokio::test]
