@@ -564,7 +564,7 @@ impl Peer {
                 self.carry_out(decision)
             }
             State::Leading(_) | State::Learning(_) if self.is_serving() => {
-                self.election.set_epoch(self.epoch());
+                self.election.serves_in(self.epoch());
                 self.role_began_at = None;
                 Ok(())
             }

@@ -72,8 +72,7 @@ pub struct Election {
     proposed_text: Bytes,
     /// The voters that cannot be reached or have fallen silent, and when that was reported.
     unreachable: BTreeMap<ServerId, Millis>,
-    /// A leader that could not be followed, and until when it is not joined.
-    avoided: Option<(ServerId, Millis)>,
+    avoided: Option<Avoided>,
 
     /// The current round (ZooKeeper's logical clock). It never decreases, and starts anew with each
     /// process.
@@ -84,6 +83,15 @@ pub struct Election {
     /// Voters that have voted for another leader since the member was elected.
     deserters: BTreeSet<ServerId>,
     search: Option<Search>,
+}
+
+/// A leader that could not be followed. See [`Election::avoid`].
+#[derive(Debug, Clone, Copy)]
+struct Avoided {
+    leader: ServerId,
+    /// How often in a row it could not.
+    failures: u32,
+    until: Millis,
 }
 
 /// Whom a server votes for, and why.
@@ -198,9 +206,9 @@ impl Election {
         self.finish(vote, out);
     }
 
-    /// Sets the epoch of the leader that was found. All its followers report it, however they found
-    /// the leader.
-    pub fn set_epoch(&mut self, epoch: u32) {
+    /// Notes that the member serves. All followers of a leader report its epoch, however they found it.
+    pub fn serves_in(&mut self, epoch: u32) {
+        self.avoided = None;
         self.elected.epoch = i64::from(epoch);
     }
 
@@ -252,8 +260,17 @@ impl Election {
     ///
     /// Votes are short, and pass where long packets get lost. Without this, each member in turn would believe the
     /// others, and try again.
+    ///
+    /// A leader may also be silent because it waits for a member that avoids it, and two could take turns at that
+    /// for ever. So only the first, second, fourth, eighth ... failure in a row has this effect.
     pub fn avoid(&mut self, leader: ServerId, until: Millis) {
-        self.avoided = Some((leader, until));
+        let before = self.avoided.filter(|avoided| avoided.leader == leader);
+        let failures = before.map_or(1, |before| before.failures.saturating_add(1));
+        self.avoided = Some(Avoided {
+            leader,
+            failures,
+            until: if failures.is_power_of_two() { until } else { 0 },
+        });
     }
 
     /// Returns when [`Election::wake`] is due.
@@ -695,8 +712,8 @@ impl Election {
     }
 
     fn avoids(&self, leader: ServerId, now: Millis) -> bool {
-        let avoided = self.avoided.as_ref();
-        avoided.is_some_and(|(sid, until)| *sid == leader && now < *until)
+        self.avoided
+            .is_some_and(|avoided| avoided.leader == leader && now < avoided.until)
     }
 
     /// Counts the vote of a server that follows or leads already.

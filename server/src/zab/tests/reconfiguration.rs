@@ -140,6 +140,26 @@ fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
     }
 }
 
+/// Any three elect server 3, which needs both 2 and 4. Each of these gives up on it while the other is not there.
+#[test]
+fn members_that_a_leader_needs_do_not_avoid_it_in_turns() {
+    let change = change(Zxid::new(1, 1), &text("ovov"));
+    let (accepted, current) = (1, 1);
+    let epochs = Epochs { accepted, current };
+    for late in (0..4_000).step_by(250) {
+        let mut cluster = Cluster::new(4, 0);
+        cluster.reconfig = true;
+        let old = || config("vvvv", Zxid::new(1, 0));
+        let members = (old(), Some(config("ovov", change.zxid)));
+        cluster.start_with(3, epochs, (Vec::new(), vec![change.clone()]), members);
+        for (sid, pause) in [(1, 0), (2, late), (4, 30_000)] {
+            cluster.start_with(sid, epochs, Default::default(), (old(), None));
+            cluster.advance(pause);
+        }
+        assert!(cluster.nodes.values().all(Node::is_serving), "{late}");
+    }
+}
+
 /// As after a loss of the disks but not of the configuration files.
 #[test]
 fn a_configuration_of_an_epoch_to_come_is_completed() {
