@@ -150,6 +150,8 @@ pub struct Around {
     now: Cell<Millis>,
     deadline: Cell<Option<Millis>>,
     role: Cell<Role>,
+    /// Whether the thread that commits may apply, too.
+    pub may_apply: bool,
     bug: Option<MemberBug>,
     /// See [`Plan`](super::plan::Plan).
     foreign: BTreeSet<usize>,
@@ -169,6 +171,7 @@ impl Around {
             now: Cell::new(0),
             deadline: Cell::new(None),
             role: Cell::new(Role::Looking),
+            may_apply: false,
             bug,
             foreign,
         }
@@ -257,9 +260,8 @@ impl Outside for Around {
         self.note(Deed::Installed(link));
     }
 
-    // The applier may lag here, whatever has committed.
     fn may_apply(&self) -> bool {
-        false
+        self.may_apply
     }
 
     fn tells(&self, peer: &Peer, mut input: Input, outputs: &mut Vec<Output>) -> Option<Input> {

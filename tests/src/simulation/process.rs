@@ -303,6 +303,8 @@ impl World {
         let process = self.members[at].process.as_deref_mut()?;
         process.service.set_clock(now);
         process.around.set_clock(now);
+        // In a server the applier's thread may be at work, and then it gets the job.
+        process.around.may_apply = process.lags_until <= self.now && self.rng.bool();
         Some(process)
     }
 

@@ -140,17 +140,16 @@ impl HostedService {
         self.committed.push_back(entry);
     }
 
-    /// Lets the applier go on, and returns the transactions that it has applied together; none if nothing is
-    /// queued any more.
+    /// Returns the transactions that were applied together, and lets the applier go on if there are none. None are
+    /// returned once nothing is queued any more.
     pub fn apply_next(&mut self) -> Vec<Entry> {
-        let mut applied = Vec::new();
-        while applied.is_empty() && self.service.run_applier() {
+        loop {
             let last = self.service.tree().last_zxid();
-            while let Some(entry) = self.committed.pop_front_if(|entry| entry.zxid <= last) {
-                applied.push(entry);
+            let shown = self.committed.partition_point(|entry| entry.zxid <= last);
+            if shown > 0 || !self.service.run_applier() {
+                return self.committed.drain(..shown).collect();
             }
         }
-        applied
     }
 
     /// Takes what a client has sent.
