@@ -1,5 +1,7 @@
 //! Fast leader election (spec: election, sections 4 to 7 and 9).
 
+mod abstention;
+mod change;
 mod notification;
 #[cfg(test)]
 mod tests;
@@ -378,73 +380,6 @@ impl Election {
         }
     }
 
-    /// Returns the configuration of another server, if it is valid and newer than the committed
-    /// one.
-    fn newer_config(&self, from: ServerId, text: &Bytes) -> Option<Membership> {
-        let known = text.is_empty() || *text == self.text;
-        if self.search.is_none() || !self.adopts_newer_configs || known {
-            return None;
-        }
-        match String::from_utf8_lossy(text).parse::<Membership>() {
-            Ok(config) => (config.version > self.committed.version).then_some(config),
-            Err(error) => {
-                tracing::warn!("server {from} has a configuration that cannot be read: {error}");
-                None
-            }
-        }
-    }
-
-    fn adopt_config(&mut self, now: Millis, newer: Membership) -> Decision {
-        let proposed = self.proposed.take();
-        self.set_membership(newer.clone(), proposed);
-        if let Some(search) = &self.search {
-            self.begin(now, search.candidacy);
-        }
-        Decision::Reconfigured(newer)
-    }
-
-    /// Notes a proposed configuration that another voter reports. Members that lack it in their own
-    /// history may be needed to elect a leader that has it.
-    ///
-    /// One of an older epoch than the member has taken part in would be in its history, or never happened:
-    /// whoever reports it was cut off since then.
-    fn hear_of_config(&mut self, from: ServerId, text: &Bytes, out: &mut Vec<Output>) {
-        let Some(newer) = self
-            .newer_config(from, text)
-            .filter(|_| self.is_candidate(from))
-        else {
-            return;
-        };
-        let Some(search) = &mut self.search else {
-            return;
-        };
-        let version = |known: &Option<Membership>| known.as_ref().map(|known| known.version);
-        let is_own = version(&self.proposed) == Some(newer.version);
-        let is_over = newer.version.epoch() < search.candidacy.current_epoch;
-        if is_own || is_over || version(&search.heard) >= Some(newer.version) {
-            return;
-        }
-        search.heard = Some(newer.clone());
-        out.push(Output::HeardOfConfig { config: newer });
-        self.reconsider_vote(out);
-    }
-
-    /// Votes again, since the newly heard configuration may give the member a vote: until then it
-    /// may have voted for a server with less history.
-    fn reconsider_vote(&mut self, out: &mut Vec<Output>) {
-        let Some(search) = &self.search else {
-            return;
-        };
-        let (initial, proposal) = (self.initial_vote(search.candidacy), search.proposal);
-        if let Some(search) = &mut self.search {
-            search.initial = initial;
-        }
-        if initial.beats(&proposal, &self.committed) {
-            self.propose(initial);
-            self.send_proposal(out);
-        }
-    }
-
     /// Sends the current vote to a searching server that has none. During its own search the member
     /// repeats nothing, or the two would answer each other for ever.
     fn answer_nonvoter(&mut self, to: ServerId, out: &mut Vec<Output>) {
@@ -470,123 +405,6 @@ impl Election {
             }
         };
         out.push(self.notify(to, vote));
-    }
-
-    /// Hears the vote of a voter: counts it, and notes what it says of histories.
-    fn hear(
-        &mut self,
-        now: Millis,
-        from: ServerId,
-        received: ReceivedVote,
-        out: &mut Vec<Output>,
-    ) -> Option<Decision> {
-        let before = (self.may_have_forgotten(), self.abstains());
-        self.note_history(from, &received);
-        let after = (self.may_have_forgotten(), self.abstains());
-        if after != before
-            && let Some(search) = &mut self.search
-        {
-            search.votes.remove(&self.id);
-        }
-        let decision = self.count(now, from, received, out);
-        if decision.is_none() && after != before && after == (true, false) {
-            return self.take_part(now, out);
-        }
-        decision
-    }
-
-    fn may_have_forgotten(&self) -> bool {
-        let search = self.search.as_ref();
-        search.is_some_and(|search| search.may_have_forgotten)
-    }
-
-    /// Votes for the newest history that anybody has told of, after all voters have.
-    fn take_part(&mut self, now: Millis, out: &mut Vec<Output>) -> Option<Decision> {
-        let search = self.search.as_ref()?;
-        // Who votes for this member knows what it had, and not what it has.
-        let votes = search.seekers.values().flatten();
-        let votes = votes.filter(|vote| vote.leader != self.id);
-        let newest = votes.fold(search.proposal, |newest, vote| {
-            if vote.beats(&newest, &self.committed) {
-                *vote
-            } else {
-                newest
-            }
-        });
-        self.propose(newest);
-        self.send_proposal(out);
-        self.conclude(now, out)
-    }
-
-    /// Notes what others have, in case this member has nothing.
-    fn note_history(&mut self, from: ServerId, received: &ReceivedVote) {
-        let vote = received.vote;
-        // In epoch 0 a server stood alone, and nobody else has acknowledged anything.
-        let has_history = vote.epoch > 0
-            && vote.zxid != NO_DATABASE
-            && self.is_voter(vote.leader)
-            && self.committed.members.weight(vote.leader) != 0;
-        let votes = self.is_voter(self.id);
-        let Some(search) = &mut self.search else {
-            return;
-        };
-        if received.state == Role::Looking {
-            search.seekers.insert(from, has_history.then_some(vote));
-        }
-        search.may_have_forgotten |= has_history && votes && search.candidacy.is_without_history();
-    }
-
-    /// Returns whether the member does not vote, because it may have lost what it has acknowledged: its
-    /// database is missing, or new while others have a history.
-    ///
-    /// ```text
-    /// server 1   1.1 .. 1.9    leads, and is off for a moment
-    /// server 2   1.1 .. 1.5    was cut off until now
-    /// server 3   nothing       had 1.1 .. 1.9 until its folder was replaced
-    /// ```
-    ///
-    /// 2 and 3 are a quorum, which would drop 1.6 to 1.9. So 3 only joins a leader that others have elected; or it
-    /// votes for the newest history once all other voters have told theirs, because there is none to be lost then.
-    fn abstains(&self) -> bool {
-        let Some(search) = &self.search else {
-            return false;
-        };
-        if search.initial.zxid == NO_DATABASE {
-            return true;
-        }
-        search.may_have_forgotten && self.unheard().next().is_some()
-    }
-
-    /// Returns the other voters that have not been heard searching.
-    fn unheard(&self) -> impl Iterator<Item = ServerId> {
-        let others = self.voters().into_iter().filter(|sid| *sid != self.id);
-        others.filter(|sid| {
-            !self
-                .search
-                .iter()
-                .any(|search| search.seekers.contains_key(sid))
-        })
-    }
-
-    /// Says in the log why a member without a history does not vote.
-    fn explain_abstention(&mut self) {
-        let unheard: Vec<i64> = self.unheard().map(|sid| sid.0).collect();
-        let abstains = self.abstains();
-        let Some(search) = &mut self.search else {
-            return;
-        };
-        if !abstains
-            || !search.may_have_forgotten
-            || std::mem::replace(&mut search.is_explained, true)
-        {
-            return;
-        }
-        tracing::warn!(
-            ?unheard,
-            "this server has no data, but others have some: it may have lost what it had acknowledged, and does \
-             not vote before a leader with that data is found. Start the servers that have not been heard. If their \
-             data is lost for good, put an empty file named initialize into the dataLogDir of this server (without one, its dataDir), and restart it"
-        );
     }
 
     /// Counts the vote of a voter.
@@ -620,41 +438,6 @@ impl Election {
             Role::Following | Role::Leading if self.avoids(leader, now) => None,
             Role::Following | Role::Leading => self.count_established(from, received, out),
         }
-    }
-
-    /// Notes what a vote says of a voter that cannot stand: the history of one that is no candidate, or that it has
-    /// no data.
-    fn take_offer(&mut self, from: ServerId, vote: Vote, out: &mut Vec<Output>) {
-        let is_offer = !self.is_candidate(from) && (vote.leader == NOBODY || vote.leader == from);
-        let Some(search) = &mut self.search else {
-            return;
-        };
-        if is_offer {
-            search.offers.insert(from, vote);
-        }
-        if vote.zxid == NO_DATABASE {
-            search.without_data.insert(from);
-        } else if !is_offer {
-            return;
-        }
-        let proposal = search.proposal;
-        if self.nominee(&proposal).is_some() {
-            self.propose(proposal);
-            self.send_proposal(out);
-        }
-    }
-
-    /// Returns whom to vote for instead, if no quorum of the proposed configuration would follow
-    /// the leader of `vote` because too many are ahead of it, away, or without data. The newest has to lead, and
-    /// is no candidate before a voter of the committed configuration votes for it.
-    fn nominee(&self, vote: &Vote) -> Option<Vote> {
-        let search = self.search.as_ref()?;
-        if !self.is_candidate(self.id) || search.initial.zxid == NO_DATABASE {
-            return None;
-        }
-        let mut pending = self.pending();
-        let is_away = |sid| self.unreachable.contains_key(&sid);
-        pending.find_map(|proposed| search.nominee(proposed, vote, is_away))
     }
 
     /// Counts the vote of a server that searches, too.
@@ -851,18 +634,6 @@ impl Election {
         out.extend(others.map(|sid| self.notify(sid, own)));
     }
 
-    /// Returns the vote to tell others. Whoever abstains says so, as a server without a database does.
-    fn own_vote(&self, search: &Search) -> Vote {
-        if search.may_have_forgotten && self.abstains() {
-            return Vote {
-                zxid: NO_DATABASE,
-                round: self.round,
-                ..search.initial
-            };
-        }
-        search.proposal
-    }
-
     fn notify(&self, to: ServerId, vote: Vote) -> Output {
         Output::Notify {
             to,
@@ -922,13 +693,6 @@ impl Election {
     }
 }
 
-impl Candidacy {
-    /// Returns whether the member has no history, and may have had one.
-    fn is_without_history(&self) -> bool {
-        (self.last_zxid, self.current_epoch) == (Zxid(0), 0) && !self.declared_new
-    }
-}
-
 impl Search {
     /// Notes a vote for a server that lacks what this member has seen committed.
     ///
@@ -944,35 +708,6 @@ impl Search {
                  waits for another. If no other server has the data, remove version-2 of that one, and restart it"
             );
         }
-    }
-
-    /// Returns the nominee for one proposed configuration; see [`Election::nominee`].
-    fn nominee(
-        &self,
-        proposed: &Membership,
-        vote: &Vote,
-        is_away: impl Fn(ServerId) -> bool,
-    ) -> Option<Vote> {
-        let rank = |vote: &Vote| (vote.epoch, vote.zxid);
-        let offer = |sid| self.offers.get(&sid);
-        let is_ahead = |sid| offer(sid).is_some_and(|offer| rank(offer) > rank(vote));
-        // One that has only heard of the change has no vote by its own history.
-        let offers = self.offers.iter();
-        let able = offers.filter(|(_, offer)| offer.zxid >= proposed.version);
-        let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
-        let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
-        // A later epoch may have dropped the change: then the others do without the nominee, and would not vote for it.
-        let has_change = newest.epoch == i64::from(proposed.version.epoch());
-        let is_missed = |sid| has_change && (is_away(sid) || self.without_data.contains(&sid));
-        if proposed.is_quorum(|sid| !is_missed(sid) && !is_ahead(sid)) {
-            return None;
-        }
-        Some(Vote {
-            leader: *leader,
-            // None of them returns to an older round.
-            round: self.offers.values().map(|offer| offer.round).max()?,
-            ..*newest
-        })
     }
 }
 

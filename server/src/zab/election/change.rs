@@ -1,0 +1,141 @@
+//! Elections in the middle of a change of the members (spec: election, section 9).
+
+use bytes::Bytes;
+
+use super::{Decision, Election, NO_DATABASE, NOBODY, Search, Vote};
+use crate::zab::{Membership, Millis, Output, ServerId};
+
+impl Election {
+    /// Returns the configuration of another server, if it is valid and newer than the committed
+    /// one.
+    pub(super) fn newer_config(&self, from: ServerId, text: &Bytes) -> Option<Membership> {
+        let known = text.is_empty() || *text == self.text;
+        if self.search.is_none() || !self.adopts_newer_configs || known {
+            return None;
+        }
+        match String::from_utf8_lossy(text).parse::<Membership>() {
+            Ok(config) => (config.version > self.committed.version).then_some(config),
+            Err(error) => {
+                tracing::warn!("server {from} has a configuration that cannot be read: {error}");
+                None
+            }
+        }
+    }
+
+    pub(super) fn adopt_config(&mut self, now: Millis, newer: Membership) -> Decision {
+        let proposed = self.proposed.take();
+        self.set_membership(newer.clone(), proposed);
+        if let Some(search) = &self.search {
+            self.begin(now, search.candidacy);
+        }
+        Decision::Reconfigured(newer)
+    }
+
+    /// Notes a proposed configuration that another voter reports. Members that lack it in their own
+    /// history may be needed to elect a leader that has it.
+    ///
+    /// One of an older epoch than the member has taken part in would be in its history, or never happened:
+    /// whoever reports it was cut off since then.
+    pub(super) fn hear_of_config(&mut self, from: ServerId, text: &Bytes, out: &mut Vec<Output>) {
+        let Some(newer) = self
+            .newer_config(from, text)
+            .filter(|_| self.is_candidate(from))
+        else {
+            return;
+        };
+        let Some(search) = &mut self.search else {
+            return;
+        };
+        let version = |known: &Option<Membership>| known.as_ref().map(|known| known.version);
+        let is_own = version(&self.proposed) == Some(newer.version);
+        let is_over = newer.version.epoch() < search.candidacy.current_epoch;
+        if is_own || is_over || version(&search.heard) >= Some(newer.version) {
+            return;
+        }
+        search.heard = Some(newer.clone());
+        out.push(Output::HeardOfConfig { config: newer });
+        self.reconsider_vote(out);
+    }
+
+    /// Votes again, since the newly heard configuration may give the member a vote: until then it
+    /// may have voted for a server with less history.
+    fn reconsider_vote(&mut self, out: &mut Vec<Output>) {
+        let Some(search) = &self.search else {
+            return;
+        };
+        let (initial, proposal) = (self.initial_vote(search.candidacy), search.proposal);
+        if let Some(search) = &mut self.search {
+            search.initial = initial;
+        }
+        if initial.beats(&proposal, &self.committed) {
+            self.propose(initial);
+            self.send_proposal(out);
+        }
+    }
+
+    /// Notes what a vote says of a voter that cannot stand: the history of one that is no candidate, or that it has
+    /// no data.
+    pub(super) fn take_offer(&mut self, from: ServerId, vote: Vote, out: &mut Vec<Output>) {
+        let is_offer = !self.is_candidate(from) && (vote.leader == NOBODY || vote.leader == from);
+        let Some(search) = &mut self.search else {
+            return;
+        };
+        if is_offer {
+            search.offers.insert(from, vote);
+        }
+        if vote.zxid == NO_DATABASE {
+            search.without_data.insert(from);
+        } else if !is_offer {
+            return;
+        }
+        let proposal = search.proposal;
+        if self.nominee(&proposal).is_some() {
+            self.propose(proposal);
+            self.send_proposal(out);
+        }
+    }
+
+    /// Returns whom to vote for instead, if no quorum of the proposed configuration would follow
+    /// the leader of `vote` because too many are ahead of it, away, or without data. The newest has to lead, and
+    /// is no candidate before a voter of the committed configuration votes for it.
+    pub(super) fn nominee(&self, vote: &Vote) -> Option<Vote> {
+        let search = self.search.as_ref()?;
+        if !self.is_candidate(self.id) || search.initial.zxid == NO_DATABASE {
+            return None;
+        }
+        let mut pending = self.pending();
+        let is_away = |sid| self.unreachable.contains_key(&sid);
+        pending.find_map(|proposed| search.nominee(proposed, vote, is_away))
+    }
+}
+
+impl Search {
+    /// Returns the nominee for one proposed configuration; see [`Election::nominee`].
+    fn nominee(
+        &self,
+        proposed: &Membership,
+        vote: &Vote,
+        is_away: impl Fn(ServerId) -> bool,
+    ) -> Option<Vote> {
+        let rank = |vote: &Vote| (vote.epoch, vote.zxid);
+        let offer = |sid| self.offers.get(&sid);
+        let is_ahead = |sid| offer(sid).is_some_and(|offer| rank(offer) > rank(vote));
+        // One that has only heard of the change has no vote by its own history.
+        let offers = self.offers.iter();
+        let able = offers.filter(|(_, offer)| offer.zxid >= proposed.version);
+        let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
+        let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
+        // A later epoch may have dropped the change: then the others do without the nominee, and would not vote for it.
+        let has_change = newest.epoch == i64::from(proposed.version.epoch());
+        let is_missed = |sid| has_change && (is_away(sid) || self.without_data.contains(&sid));
+        if proposed.is_quorum(|sid| !is_missed(sid) && !is_ahead(sid)) {
+            return None;
+        }
+        Some(Vote {
+            leader: *leader,
+            // None of them returns to an older round.
+            round: self.offers.values().map(|offer| offer.round).max()?,
+            ..*newest
+        })
+    }
+}
