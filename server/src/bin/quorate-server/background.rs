@@ -5,12 +5,12 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use quorate_server::config::{Config, LoadedConfig, Source};
+use quorate_server::config::{Config, Source};
 use rustix::process::{Pid, Signal};
 
 use crate::{
@@ -19,7 +19,8 @@ use crate::{
     notify,
     pid_file::{self, Holder},
     processes,
-    server_files::{self, ServerFiles, absolute},
+    server_files::{self, ServerFiles, absolute, cannot},
+    warn,
 };
 
 /// Starts a server and waits until it serves. Returns false if the start has failed, and true if it
@@ -30,40 +31,32 @@ pub(crate) fn start(
     patience: Duration,
 ) -> io::Result<bool> {
     let mut out = io::stdout();
+    let failed = |why: String| writeln!(io::stdout(), "FAILED TO START\n{why}").map(|()| false);
     let loaded = files.load();
-    for notice in loaded.iter().flat_map(|loaded| &loaded.notices) {
-        writeln!(io::stderr(), "warning: {notice}")?;
-    }
-    let serves_nobody = |LoadedConfig { config, .. }: &LoadedConfig| {
-        config.client_port.or(config.secure_client_port).is_none()
-    };
-    if loaded.as_ref().is_ok_and(serves_nobody) {
-        writeln!(
-            io::stderr(),
-            "warning: clients cannot connect: clientPort is not set"
-        )?;
+    if let Ok(loaded) = &loaded {
+        for notice in &loaded.notices {
+            warn(notice)?;
+        }
+        if loaded.config.client_port.is_none() && loaded.config.secure_client_port.is_none() {
+            warn("clients cannot connect: clientPort is not set")?;
+        }
     }
     write!(out, "Starting zookeeper ... ")?;
     out.flush()?;
     let config = match loaded {
         Ok(loaded) => loaded.config,
-        Err(error) => {
-            writeln!(
-                out,
-                "FAILED TO START\n{error}\nInvalid config, exiting abnormally"
-            )?;
-            return Ok(false);
-        }
+        Err(error) => return failed(format!("{error}\nInvalid config, exiting abnormally")),
     };
     let pid_path = server_files::pid_file(&config, options);
-    if let Ok(Holder::Server(pid) | Holder::Apache(pid)) = pid_file::holder(&pid_path) {
+    if let Some(pid) = pid_file::server(&pid_path) {
         writeln!(out, "already running as process {pid}.")?;
         return Ok(false);
     }
     let log_path = server_files::log_file(&config, options);
     let log_start = fs::metadata(&log_path).map_or(0, |log| log.len());
     let outcome = create_directories(&config, &pid_path, &log_path)
-        .and_then(|()| Launch::new(files, options, &log_path)?.wait(patience));
+        .and_then(|()| launch(files, options, &log_path, patience));
+    let (log, seconds) = (log_path.display(), patience.as_secs());
     match outcome {
         Ok(Outcome::Serving) => {
             writeln!(out, "STARTED")?;
@@ -72,22 +65,13 @@ pub(crate) fn start(
         }
         Ok(Outcome::Starting(pid)) => writeln!(
             out,
-            "STILL STARTING\nProcess {pid} runs and does not serve yet after {} s; its log is {}",
-            patience.as_secs(),
-            log_path.display()
+            "STILL STARTING\nProcess {pid} runs and does not serve yet after {seconds} s; its log is {log}"
         )?,
-        Ok(Outcome::Ended { status, said }) => {
-            writeln!(
-                out,
-                "FAILED TO START\n{said}\n{status}; the log is {}",
-                log_path.display()
-            )?;
-            return Ok(false);
+        Ok(Outcome::Ended(status)) => {
+            let said = last_words(&log_path, log_start).unwrap_or_default();
+            return failed(format!("{said}\n{status}; the log is {log}"));
         }
-        Err(error) => {
-            writeln!(out, "FAILED TO START\n{error}")?;
-            return Ok(false);
-        }
+        Err(error) => return failed(error.to_string()),
     }
     Ok(true)
 }
@@ -95,17 +79,16 @@ pub(crate) fn start(
 /// Prints what a start has opened, and what it has warned of, as its part of the log says.
 fn tell_start(log: &Path, start: u64, out: &mut dyn Write) -> io::Result<()> {
     let text = log_since(log, start)?;
-    let lines = || text.lines();
     // The settings' own warnings are printed before the start.
     let is_new = |line: &&str| !line.contains(" quorate_server::run: ");
     let is_bad = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
-    for line in lines().filter(is_bad).filter(is_new) {
+    for line in text.lines().filter(is_bad).filter(is_new) {
         let message = line
             .split_once(' ')
             .map_or(line, |(_, message)| message.trim_start());
         writeln!(io::stderr(), "{message}")?;
     }
-    for line in lines() {
+    for line in text.lines() {
         let Some((_, served)) = line.split_once(": serving ") else {
             continue;
         };
@@ -124,35 +107,28 @@ pub(crate) fn stop(config: &Config, options: &Options, patience: Duration) -> io
     write!(out, "Stopping zookeeper ... ")?;
     out.flush()?;
     let path = server_files::pid_file(config, options);
+    let shown = path.display();
     let pid = match pid_file::holder(&path) {
         Ok(Holder::Server(pid) | Holder::Apache(pid)) => pid,
         Ok(Holder::Nobody) => {
-            writeln!(
-                out,
-                "no zookeeper to stop (could not find file {})",
-                path.display()
-            )?;
+            writeln!(out, "no zookeeper to stop (could not find file {shown})")?;
             return Ok(true);
         }
         Ok(Holder::Stale(why)) => {
             pid_file::remove_stale(&path);
-            writeln!(
-                out,
-                "no zookeeper to stop (stale pid file {}: {why})",
-                path.display()
-            )?;
+            writeln!(out, "no zookeeper to stop (stale pid file {shown}: {why})")?;
             return Ok(true);
         }
         Err(error) => {
-            writeln!(out, "cannot read {}: {error}", path.display())?;
+            writeln!(out, "cannot read {shown}: {error}")?;
             return Ok(false);
         }
     };
     if let Some(other) = other_data(pid, config) {
-        let (path, other) = (path.display(), other.display());
+        let other = other.display();
         writeln!(
             out,
-            "process {pid} in {path} is a server of Apache ZooKeeper with its data in {other}. Remove the file, or \
+            "process {pid} in {shown} is a server of Apache ZooKeeper with its data in {other}. Remove the file, or \
              stop that server with its own settings"
         )?;
         return Ok(false);
@@ -259,93 +235,54 @@ fn create_directories(config: &Config, pid_file: &Path, log_file: &Path) -> io::
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
-    [pid_file, log_file]
-        .into_iter()
-        .filter_map(Path::parent)
-        .try_for_each(create)
+    for directory in [pid_file, log_file].into_iter().filter_map(Path::parent) {
+        fs::create_dir_all(directory)
+            .map_err(|error| cannot("create the directory", directory, &error))?;
+    }
+    Ok(())
 }
 
-fn create(directory: &Path) -> io::Result<()> {
-    fs::create_dir_all(directory).map_err(|error| {
-        let what = format!(
-            "cannot create the directory {}: {error}",
-            directory.display()
-        );
-        io::Error::new(error.kind(), what)
-    })
-}
-
-/// A server process that was started.
-struct Launch {
-    child: Child,
-    ready: notify::NotifySocket,
-    log: PathBuf,
-    /// The offset in the log at which this server's own lines begin.
-    log_start: u64,
-}
-
-/// What the process has come to.
+/// What the process of a server has come to.
 enum Outcome {
     Serving,
     /// It runs, but does not serve yet.
     Starting(u32),
-    Ended {
-        status: ExitStatus,
-        /// The last lines of its log.
-        said: String,
-    },
+    Ended(ExitStatus),
 }
 
-impl Launch {
-    /// Runs this program again, in a session of its own, with its output in the log.
-    fn new(files: &ServerFiles, options: &Options, log: &Path) -> io::Result<Launch> {
-        let output = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(log)
-            .map_err(|error| {
-                let what = format!("cannot write the log {}: {error}", log.display());
-                io::Error::new(error.kind(), what)
-            })?;
-        let log_start = output.metadata()?.len();
-        let ready = notify::NotifySocket::open()?;
-        let child = Command::new(env::current_exe()?)
-            .args(["start-foreground", "--detach"])
-            .args(options.to_args())
-            .args(files.file.as_deref().map(absolute))
-            .env(notify::VARIABLE, ready.name())
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output.try_clone()?)
-            .spawn()?;
-        Ok(Launch {
-            child,
-            ready,
-            log: log.to_owned(),
-            log_start,
-        })
-    }
-
-    /// Waits until the server serves or ends, but no longer than `patience`.
-    fn wait(mut self, patience: Duration) -> io::Result<Outcome> {
-        // Between two looks whether the process has ended; a message wakes at once.
-        const BETWEEN: Duration = Duration::from_millis(20);
-        let deadline = Instant::now() + patience;
-        loop {
-            if self
-                .ready
-                .receive(BETWEEN)?
-                .is_some_and(|message| message.contains(notify::READY))
-            {
-                return Ok(Outcome::Serving);
-            }
-            if let Some(status) = self.child.try_wait()? {
-                let said = last_words(&self.log, self.log_start).unwrap_or_default();
-                return Ok(Outcome::Ended { status, said });
-            }
-            if Instant::now() >= deadline {
-                return Ok(Outcome::Starting(self.child.id()));
-            }
+/// Runs this program again, in a session of its own, with its output in the log. Waits until that server serves or
+/// ends, but no longer than `patience`.
+fn launch(
+    files: &ServerFiles,
+    options: &Options,
+    log: &Path,
+    patience: Duration,
+) -> io::Result<Outcome> {
+    // Between two looks whether the process has ended; a message wakes at once.
+    const BETWEEN: Duration = Duration::from_millis(20);
+    let output = OpenOptions::new().create(true).append(true).open(log);
+    let output = output.map_err(|error| cannot("write the log", log, &error))?;
+    let ready = notify::NotifySocket::open()?;
+    let mut child = Command::new(env::current_exe()?)
+        .args(["start-foreground", "--detach"])
+        .args(options.to_args())
+        .args(files.file.as_deref().map(absolute))
+        .env(notify::VARIABLE, ready.name())
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .spawn()?;
+    let deadline = Instant::now() + patience;
+    loop {
+        let message = ready.receive(BETWEEN)?;
+        if message.is_some_and(|message| message.contains(notify::READY)) {
+            return Ok(Outcome::Serving);
+        }
+        if let Some(status) = child.try_wait()? {
+            return Ok(Outcome::Ended(status));
+        }
+        if Instant::now() >= deadline {
+            return Ok(Outcome::Starting(child.id()));
         }
     }
 }
@@ -354,10 +291,8 @@ impl Launch {
 fn log_since(log: &Path, start: u64) -> io::Result<String> {
     const MOST_BYTES: u64 = 64 << 10;
     let mut file = File::open(log)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(
-        start.max(length.saturating_sub(MOST_BYTES)),
-    ))?;
+    let earliest = file.metadata()?.len().saturating_sub(MOST_BYTES);
+    file.seek(SeekFrom::Start(start.max(earliest)))?;
     let mut text = Vec::new();
     file.take(MOST_BYTES).read_to_end(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())

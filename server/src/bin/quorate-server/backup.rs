@@ -68,10 +68,8 @@ pub(crate) fn describe(tree: &Tree) -> String {
 fn read(config: &Config, at: Option<Zxid>) -> io::Result<Tree> {
     const PATIENCE: Duration = Duration::from_secs(30);
     const PAUSE: Duration = Duration::from_millis(100);
-    let (storage, deadline) = (
-        Storage::new(config.storage_options()),
-        Instant::now() + PATIENCE,
-    );
+    let storage = Storage::new(config.storage_options());
+    let deadline = Instant::now() + PATIENCE;
     let mut applied = status::zxid(config);
     let at = at.or(applied);
     loop {

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 
-use quorate_proto::{CreateTxn, Txn, TxnEntry, Zxid};
+use quorate_proto::{Acl, CreateTxn, Txn, TxnEntry, Zxid};
 use quorate_server::storage::{
     FileKind, Finding, RecoveryAction, StorageError, disk::LatchedDisk, log::LogReader,
 };
@@ -76,13 +76,9 @@ fn is_damage(finding: &Finding) -> bool {
 
 /// Prints a transaction: time, session, cxid, zxid, type and content.
 fn print(entry: &TxnEntry<'_>, format: &DumpFormat, out: &mut dyn Write) -> io::Result<()> {
-    let TxnEntry {
-        header,
-        txn,
-        digest,
-    } = entry;
-    let mut content = content(txn, format);
-    if let Some(digest) = digest {
+    let header = &entry.header;
+    let mut content = content(&entry.txn, format);
+    if let Some(digest) = &entry.digest {
         content.insert("digest".to_owned(), hex(digest.digest));
     }
     if !format.json {
@@ -107,13 +103,17 @@ fn print(entry: &TxnEntry<'_>, format: &DumpFormat, out: &mut dyn Write) -> io::
 
 /// Returns the type of a transaction, and what it does.
 fn content(txn: &Txn<'_>, format: &DumpFormat) -> Fields {
-    let create = |create: &CreateTxn<'_>| {
+    let znode = |path: &str, list: Option<&[Acl<'_>]>, parent_cversion: i32| {
         fields([
-            ("path", json!(create.path)),
-            ("acl", acl(create.acl.as_deref())),
-            ("ephemeral", json!(create.ephemeral)),
-            ("parent_cversion", json!(create.parent_cversion)),
+            ("path", json!(path)),
+            ("acl", acl(list)),
+            ("parent_cversion", json!(parent_cversion)),
         ])
+    };
+    let create = |txn: &CreateTxn<'_>| {
+        let mut created = znode(txn.path, txn.acl.as_deref(), txn.parent_cversion);
+        created.insert("ephemeral".to_owned(), json!(txn.ephemeral));
+        created
     };
     let path = |path: &str| fields([("path", json!(path))]);
     let at =
@@ -131,20 +131,12 @@ fn content(txn: &Txn<'_>, format: &DumpFormat) -> Fields {
         Txn::Create(txn) => ("create", create(txn), Some(txn.data)),
         Txn::Create2(txn) => ("create2", create(txn), Some(txn.data)),
         Txn::CreateContainer(txn) => {
-            let container = fields([
-                ("path", json!(txn.path)),
-                ("acl", acl(txn.acl.as_deref())),
-                ("parent_cversion", json!(txn.parent_cversion)),
-            ]);
+            let container = znode(txn.path, txn.acl.as_deref(), txn.parent_cversion);
             ("createContainer", container, Some(txn.data))
         }
         Txn::CreateTtl(txn) => {
-            let temporary = fields([
-                ("path", json!(txn.path)),
-                ("acl", acl(txn.acl.as_deref())),
-                ("parent_cversion", json!(txn.parent_cversion)),
-                ("ttl", json!(txn.ttl)),
-            ]);
+            let mut temporary = znode(txn.path, txn.acl.as_deref(), txn.parent_cversion);
+            temporary.insert("ttl".to_owned(), json!(txn.ttl));
             ("createTTL", temporary, Some(txn.data))
         }
         Txn::Delete(txn) => ("delete", path(txn.path), None),
@@ -205,9 +197,7 @@ fn verify(mut log: LogReader, out: &mut (impl Write + IsTerminal)) -> io::Result
         }
     }
     for span in spans {
-        let Span {
-            first, last, count, ..
-        } = span;
+        let (count, first, last) = (span.count, span.first, span.last);
         let what = format!("{count} transactions, {first:#x} to {last:#x}");
         report.about(span.file).ok(what);
     }
@@ -215,11 +205,10 @@ fn verify(mut log: LogReader, out: &mut (impl Write + IsTerminal)) -> io::Result
         let name = finding.path.file_name().unwrap_or_default();
         let mut about = report.about(name.to_string_lossy());
         if is_damage(finding) {
-            about.error(finding.to_string(), "");
+            about.error(finding, "");
         } else {
-            about.warning(finding.to_string(), "");
+            about.warning(finding, "");
         }
     }
-    report.print(out)?;
-    Ok(report.passed())
+    report.print(out)
 }

@@ -20,6 +20,7 @@ mod snapshot;
 mod status;
 
 use std::{
+    fmt::Display,
     io::{self, Write},
     process::ExitCode,
     time::Duration,
@@ -47,11 +48,8 @@ fn main() -> ExitCode {
         None if server.len() < 2 => {
             let files = ServerFiles::find(server.first().map(String::as_str), &options);
             let exists = files.file.as_ref().is_none_or(|file| file.exists());
-            match server
-                .first()
-                .filter(|_| !exists)
-                .and_then(|word| meant(word))
-            {
+            let unknown = server.first().filter(|_| !exists);
+            match unknown.and_then(|word| meant(word)) {
                 Some(command) => misspelt(&server[0], &command),
                 None => Ok(run::foreground(&files, &options, false)),
             }
@@ -60,11 +58,10 @@ fn main() -> ExitCode {
         None if server[0].parse::<u16>().is_err() => {
             dispatch(CommandLine::parse().command, &options)
         }
-        None => Ok(run::foreground(
-            &ServerFiles::from_arguments(&server, &options),
-            &options,
-            false,
-        )),
+        None => {
+            let files = ServerFiles::from_arguments(&server, &options);
+            Ok(run::foreground(&files, &options, false))
+        }
     };
     ended.unwrap_or_else(|error| {
         // A reader such as `head` stops when it has enough.
@@ -96,33 +93,17 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
         }
         Command::Restart {
             target,
-            wait,
-            dry_run,
-        } => {
-            let files = find(&target);
-            if dry_run {
-                background::may_restart(&check::before_restart(&files, options))?
-            } else {
-                background::restart(&files, options, Duration::from_secs(wait))?
-            }
+            dry_run: true,
+            ..
+        } => background::may_restart(&check::before_restart(&find(&target), options))?,
+        Command::Restart { target, wait, .. } => {
+            background::restart(&find(&target), options, Duration::from_secs(wait))?
         }
         Command::Status { target } => status::print(&find(&target).of_port()?, options, &mut out)?,
         Command::Check {
             target,
-            before_restore: None,
-        } => {
-            let report = check::run(&find(&target), options);
-            report.print(&mut out)?;
-            report.passed()
-        }
-        Command::Check {
-            target,
-            before_restore: Some(bytes),
-        } => {
-            let report = check::before_restore(&find(&target), options, bytes);
-            write!(out, "{}", report.errors())?;
-            report.passed()
-        }
+            before_restore,
+        } => check::print(&find(&target), options, before_restore, &mut out)?,
         Command::Purge { target, keep } => purge::run(&find(&target).of_data()?, keep, &mut out)?,
         Command::Backup { to, target, moment } => {
             backup::run(&find(&target).of_data()?, &to, moment.at, &mut out)?
@@ -160,6 +141,10 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+fn warn(what: impl Display) -> io::Result<()> {
+    writeln!(io::stderr(), "warning: {what}")
 }
 
 fn print_completions(shell: clap_complete::Shell, out: &mut dyn Write) -> io::Result<bool> {
@@ -207,7 +192,6 @@ fn misspelt(word: &str, command: &str) -> io::Result<ExitCode> {
 }
 
 fn usage() -> io::Result<ExitCode> {
-    let mut stderr = io::stderr();
-    write!(stderr, "{}", Cli::command().render_long_help())?;
+    write!(io::stderr(), "{}", Cli::command().render_long_help())?;
     Ok(ExitCode::from(USAGE))
 }

@@ -117,20 +117,11 @@ pub(crate) fn word(name: &str, value: &Value) -> String {
         }
         (_, Value::String(text)) if !text.is_empty() && text.chars().all(is_plain) => text.clone(),
         (_, Value::Array(items)) => {
-            let mut list = String::new();
-            for item in items {
-                let before = if list.is_empty() { "[" } else { "; " };
-                let item = match item {
-                    Value::Object(fields) => text(fields),
-                    item => word("", item),
-                };
-                let _ = write!(list, "{before}{item}");
-            }
-            if list.is_empty() {
-                "[]".to_owned()
-            } else {
-                list + "]"
-            }
+            let items = items.iter().map(|item| match item {
+                Value::Object(fields) => text(fields),
+                item => word("", item),
+            });
+            format!("[{}]", items.collect::<Vec<_>>().join("; "))
         }
         _ => escaped(&value.to_string()),
     }

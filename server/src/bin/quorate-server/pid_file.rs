@@ -60,6 +60,14 @@ pub(crate) fn holder(path: &Path) -> io::Result<Holder> {
     })
 }
 
+/// Returns the pid of the server, of whichever kind, that holds the pid file at `path`.
+pub(crate) fn server(path: &Path) -> Option<u32> {
+    match holder(path) {
+        Ok(Holder::Server(pid) | Holder::Apache(pid)) => Some(pid),
+        _ => None,
+    }
+}
+
 /// The pid file of this process. Dropping it removes the file.
 #[derive(Debug)]
 pub(crate) struct PidFile {
@@ -213,13 +221,8 @@ mod tests {
             .stdout(std::process::Stdio::piped())
             .spawn()
             .unwrap();
-        let mut line = [0];
-        server
-            .stdout
-            .as_mut()
-            .unwrap()
-            .read_exact(&mut line)
-            .unwrap();
+        let said = server.stdout.as_mut().unwrap();
+        said.read_exact(&mut [0]).unwrap();
         // A process that runs, and has nothing to do with the file.
         let other = std::os::unix::process::parent_id();
         fs::write(&path, other.to_string()).unwrap();

@@ -1,7 +1,6 @@
 //! Looks up processes, and which of them listen on a port.
 
 use std::{
-    collections::HashSet,
     ffi::OsStr,
     fs::{self, File, Metadata},
     io,
@@ -34,13 +33,13 @@ pub(crate) fn is_paused(pid: u32) -> bool {
 
 /// Returns true if there is memory for another process that takes as much as process `pid`.
 pub(crate) fn has_room_beside(pid: u32) -> bool {
-    let kib = |file: &str, name: &str| -> Option<u64> {
+    let kib = |file: &Path, name: &str| -> Option<u64> {
         let text = fs::read_to_string(file).ok()?;
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().next()?.parse().ok()
     };
-    let taken = kib(&proc_path(pid, "status").to_string_lossy(), "VmRSS:");
-    let free = kib("/proc/meminfo", "MemAvailable:");
+    let taken = kib(&proc_path(pid, "status"), "VmRSS:");
+    let free = kib(Path::new("/proc/meminfo"), "MemAvailable:");
     taken.zip(free).is_none_or(|(taken, free)| taken < free)
 }
 
@@ -125,7 +124,7 @@ pub(crate) fn listeners(port: u16) -> Vec<ListeningProcess> {
     let on_port = listening_sockets().filter(|(address, _)| address.port() == port);
     let found = on_port.map(|(address, inode)| ListeningProcess {
         address,
-        pid: pids().into_iter().find(|pid| holds(*pid, inode)),
+        pid: pids().find(|pid| holds(*pid, inode)),
     });
     found.collect()
 }
@@ -138,13 +137,12 @@ pub(crate) fn addresses_of(pid: u32) -> Vec<SocketAddr> {
 
 /// Returns the address and the inode of each TCP socket that takes connections.
 fn listening_sockets() -> impl Iterator<Item = (SocketAddr, u64)> {
-    ["/proc/net/tcp", "/proc/net/tcp6"]
-        .into_iter()
-        .flat_map(|table| {
-            let table = fs::read_to_string(table).unwrap_or_default();
-            let found = table.lines().skip(1).filter_map(parse_listener);
-            found.collect::<Vec<_>>()
-        })
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter();
+    tables.flat_map(|table| {
+        let table = fs::read_to_string(table).unwrap_or_default();
+        let found = table.lines().skip(1).filter_map(parse_listener);
+        found.collect::<Vec<_>>()
+    })
 }
 
 /// Describes the processes that listen on a TCP port.
@@ -171,10 +169,8 @@ fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     }
     let (address, port) = local.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    Some((
-        SocketAddr::new(parse_address(address)?, port),
-        inode.parse().ok()?,
-    ))
+    let address = SocketAddr::new(parse_address(address)?, port);
+    Some((address, inode.parse().ok()?))
 }
 
 /// The kernel writes an address as hexadecimal 32-bit words of the machine's own byte order.
@@ -218,10 +214,8 @@ pub(crate) fn who_has_open(file: &File, likely: u32) -> Option<u32> {
     if has_open(likely).unwrap_or_else(|error| !is_gone(&error)) {
         return Some(likely);
     }
-    let others = pids().into_iter().filter(|pid| *pid != std::process::id());
-    others
-        .into_iter()
-        .find(|pid| has_open(*pid).unwrap_or(false))
+    let mut others = pids().filter(|pid| *pid != std::process::id());
+    others.find(|pid| has_open(*pid).unwrap_or(false))
 }
 
 /// Returns true if `path` leads to this file.
@@ -229,11 +223,9 @@ pub(crate) fn is_file(path: &Path, file: &Metadata) -> bool {
     fs::metadata(path).is_ok_and(|found| (found.dev(), found.ino()) == (file.dev(), file.ino()))
 }
 
-fn pids() -> HashSet<u32> {
+fn pids() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .collect()
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn proc_path(pid: u32, file: &str) -> PathBuf {

@@ -12,12 +12,8 @@ pub(crate) fn run(config: &Config, keep: Option<u32>, out: &mut dyn Write) -> io
             for path in &purged.removed {
                 writeln!(out, "removed {}", path.display())?;
             }
-            writeln!(
-                out,
-                "{} files removed, {} bytes",
-                purged.removed.len(),
-                purged.bytes
-            )?;
+            let (files, bytes) = (purged.removed.len(), purged.bytes);
+            writeln!(out, "{files} files removed, {bytes} bytes")?;
             Ok(true)
         }
         Err(error) => {

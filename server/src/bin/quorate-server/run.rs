@@ -1,6 +1,7 @@
 //! Runs the server in the foreground, from its settings to its end.
 
 use std::{
+    fs::{self, File},
     io::{self, IsTerminal, Write},
     process::ExitCode,
     sync::Arc,
@@ -57,17 +58,11 @@ pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -
     for notice in notices {
         warn!("{notice}");
     }
-    let pid_file = match hold_pid_file(&config, options) {
-        Ok(pid_file) => pid_file,
-        Err(held) => {
-            error!("{held}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let data = match pid_file::lock_data(&config.data_dir) {
-        Ok(data) => data,
-        Err(busy) => {
-            error!("{busy}");
+    // They are released in the opposite order: the data first.
+    let (_pid_file, _data) = match hold_files(&config, options) {
+        Ok(held) => held,
+        Err(taken) => {
+            error!("{taken}");
             return ExitCode::FAILURE;
         }
     };
@@ -82,8 +77,6 @@ pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -
     let ended = runtime.block_on(serve(config));
     // If the start was given up, its data may still be being read.
     runtime.shutdown_background();
-    drop(data);
-    drop(pid_file);
     ended
 }
 
@@ -100,21 +93,22 @@ fn return_large_buffers() {
     }
 }
 
-/// Takes the pid file. If it cannot be written the server runs without one, unless the data
-/// directory itself is unusable, which the start reports better.
-fn hold_pid_file(config: &Config, options: &Options) -> Result<Option<PidFile>, TakeError> {
+/// Takes the pid file, and locks the data. If the pid file cannot be written the server runs without one, unless the
+/// data directory itself is unusable, which the start reports better.
+fn hold_files(config: &Config, options: &Options) -> io::Result<(Option<PidFile>, Option<File>)> {
     let path = server_files::pid_file(config, options);
     if config.datadir_autocreate && path.starts_with(&config.data_dir) {
-        let _ = std::fs::create_dir_all(&config.data_dir);
+        let _ = fs::create_dir_all(&config.data_dir);
     }
-    match PidFile::take(&path) {
-        Ok(file) => Ok(Some(file)),
+    let pid_file = match PidFile::take(&path) {
+        Ok(file) => Some(file),
         Err(error @ TakeError::Io { .. }) => {
             warn!("{error}; `stop` and `check` will not find this server");
-            Ok(None)
+            None
         }
-        Err(held) => Err(held),
-    }
+        Err(held) => return Err(io::Error::other(held)),
+    };
+    Ok((pid_file, pid_file::lock_data(&config.data_dir)?))
 }
 
 async fn serve(config: Config) -> ExitCode {
@@ -230,16 +224,11 @@ impl Signals {
 /// Logs to standard error, one line for each event. The level is that of `--log`, or `RUST_LOG`, or
 /// `info`.
 fn log_events(options: &Options) -> Result<(), tracing_subscriber::filter::ParseError> {
-    let from_environment = std::env::var(EnvFilter::DEFAULT_ENV)
-        .ok()
-        .filter(|text| !text.is_empty());
-    let wanted = options
-        .log
-        .clone()
-        .or(from_environment)
-        .unwrap_or_else(|| "info".to_owned());
+    let from_environment = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let from_environment = from_environment.filter(|text| !text.is_empty());
+    let wanted = options.log.as_deref().or(from_environment.as_deref());
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_new(wanted)?)
+        .with_env_filter(EnvFilter::try_new(wanted.unwrap_or("info"))?)
         // A full disk would otherwise end the server: what cannot be logged is complained about where it
         // cannot be written either.
         .log_internal_errors(false)

@@ -6,7 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_server::config::{Config, ConfigError, PartialConfig, Problem, ProblemKind, Source};
+use quorate_server::config::{
+    Config, ConfigError, LoadedConfig, PartialConfig, Problem, ProblemKind, Source,
+};
 
 use crate::cli::Options;
 
@@ -27,17 +29,12 @@ impl ServerFiles {
             || named_settings_dir(options).is_some()
             || env_path("ZOOCFG").is_some();
         let file = (named || options.data_dir.is_none()).then(|| find_file(target, options));
-        let mut source = match &file {
-            Some(file) => Source::file(file),
-            None => Source::defaults(),
-        };
-        source = source.start_options(
-            scripts_dir(file.as_deref(), options).as_deref(),
-            variables(),
+        let source = file.as_ref().map_or_else(Source::defaults, Source::file);
+        let scripts = scripts_dir(file.as_deref(), options);
+        let source = with_flags(
+            source.start_options(scripts.as_deref(), variables()),
+            options,
         );
-        for (flag, key, value) in options.settings() {
-            source = source.flag(&flag, &key, &value);
-        }
         let is_by_default = |name: &&str| {
             let is_elsewhere = file.as_ref().is_some_and(|file| !file.starts_with(name));
             is_elsewhere && named_settings_dir(options).is_none()
@@ -64,13 +61,10 @@ impl ServerFiles {
         }
         let cnxns = arguments.get(3).map_or("0", String::as_str);
         source = source.flag("CNXNS", "maxClientCnxns", cnxns);
-        for (flag, key, value) in options.settings() {
-            source = source.flag(&flag, &key, &value);
-        }
         ServerFiles {
             file: None,
             not_here: None,
-            source,
+            source: with_flags(source, options),
         }
     }
 
@@ -79,26 +73,19 @@ impl ServerFiles {
         self.source.clone().read()
     }
 
-    /// Reads the settings as far as possible, and fails if the file cannot be read at all.
-    pub(crate) fn readable(&self) -> io::Result<Config> {
-        let PartialConfig {
-            config, problems, ..
-        } = self.read();
-        let unreadable = |problem: &&Problem| problem.kind == ProblemKind::Unreadable;
-        match problems.iter().find(unreadable) {
-            Some(problem) => Err(io::Error::other(problem.to_string())),
-            None => Ok(config),
-        }
-    }
-
-    /// Likewise, and tells what is wrong with a port for clients that the settings were meant to name.
+    /// Reads the settings as far as possible, and tells what is wrong with a port for clients that they were meant
+    /// to name. Fails if the file cannot be read at all.
     pub(crate) fn of_port(&self) -> io::Result<Config> {
-        for problem in self.read().problems {
+        let reading = self.read();
+        for problem in &reading.problems {
             if ["clientPort", "secureClientPort"].contains(&problem.key.as_str()) {
                 let _ = writeln!(io::stderr(), "{problem}");
             }
         }
-        self.readable()
+        match unreadable(&reading) {
+            Some(problem) => Err(io::Error::other(problem.to_string())),
+            None => Ok(reading.config),
+        }
     }
 
     /// Reads the settings as far as possible, and fails if they do not say where the data is.
@@ -119,7 +106,7 @@ impl ServerFiles {
     }
 
     /// Reads settings that a server can run with.
-    pub(crate) fn load(&self) -> Result<quorate_server::config::LoadedConfig, ConfigError> {
+    pub(crate) fn load(&self) -> Result<LoadedConfig, ConfigError> {
         self.source.clone().load()
     }
 
@@ -135,6 +122,19 @@ impl ServerFiles {
             );
         }
     }
+}
+
+fn with_flags(mut source: Source, options: &Options) -> Source {
+    for (flag, key, value) in options.settings() {
+        source = source.flag(&flag, &key, &value);
+    }
+    source
+}
+
+/// Returns why a file of the settings cannot be read at all, if that is so.
+pub(crate) fn unreadable(reading: &PartialConfig) -> Option<&Problem> {
+    let mut problems = reading.problems.iter();
+    problems.find(|problem| problem.kind == ProblemKind::Unreadable)
 }
 
 /// The pid file's name in the data directory, unless the environment or a flag has another.
@@ -177,7 +177,7 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 
 fn find_file(target: Option<&str>, options: &Options) -> PathBuf {
     let named = named_settings_dir(options);
-    let directory = settings_dir(options);
+    let directory = named.clone().unwrap_or_else(default_settings_dir);
     let file = match target {
         None => directory.join(env_path("ZOOCFG").unwrap_or_else(|| PathBuf::from("zoo.cfg"))),
         Some(path) if path.contains('/') => PathBuf::from(path),
@@ -207,12 +207,8 @@ fn named_settings_dir(options: &Options) -> Option<PathBuf> {
     options.config_dir.clone().or_else(|| env_path("ZOOCFGDIR"))
 }
 
-/// Returns the directory of settings: the one that was given, or else the first default one with a
-/// `zoo.cfg`.
-fn settings_dir(options: &Options) -> PathBuf {
-    if let Some(named) = named_settings_dir(options) {
-        return named;
-    }
+/// Returns the first default directory of settings that has a `zoo.cfg`.
+fn default_settings_dir() -> PathBuf {
     let beside_program = env::current_exe()
         .ok()
         .and_then(|exe| Some(exe.parent()?.parent()?.join("conf")));
@@ -232,4 +228,10 @@ fn env_path(variable: &str) -> Option<PathBuf> {
 /// Makes a path absolute, so that it stays valid after a change of directory.
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns an error that says what cannot be done with a file, and why.
+pub(crate) fn cannot(what: &str, path: &Path, error: &io::Error) -> io::Error {
+    let text = format!("cannot {what} {}: {error}", path.display());
+    io::Error::new(error.kind(), text)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Ordering,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     io::{self, BufWriter, IsTerminal, Write},
     path::Path,
     rc::Rc,
@@ -33,8 +33,7 @@ pub(crate) fn run(
             for file in files(&given, FileKind::Snapshot)? {
                 verify(&file, &mut report);
             }
-            report.print(out)?;
-            Ok(report.passed())
+            report.print(out)
         }
         SnapshotCommand::Diff { old, new, depth } => {
             diff(&read(&old)?, &read(&new)?, depth, &mut BufWriter::new(out))
@@ -59,7 +58,7 @@ fn dump(file: &Path, format: &DumpFormat, out: &mut dyn Write) -> io::Result<boo
         out,
         failed: None,
     };
-    let read = snapshot::read(&LatchedDisk::real(), file, &mut printer);
+    let read = visit(file, &mut printer);
     if let Some(error) = printer.failed {
         return Err(error);
     }
@@ -184,11 +183,10 @@ fn verify(file: &Path, report: &mut CheckReport) {
                 ),
             }
         }
-        Err(error @ StorageError::Snapshot { .. }) => about.error(
-            error.to_string(),
+        Err(error @ StorageError::Snapshot { .. }) => about.error(error,
             "a start loads the next older snapshot instead; restore the file from a copy, or remove it",
         ),
-        Err(error) => about.error(error.to_string(), ""),
+        Err(error) => about.error(error, ""),
     }
 }
 
@@ -343,12 +341,7 @@ impl Sizes {
 
     /// Prints the subtrees whose size is another in `new`.
     fn print_growth(&self, new: &Sizes, out: &mut dyn Write) -> io::Result<()> {
-        let gone = self
-            .totals
-            .keys()
-            .filter(|path| !new.totals.contains_key(*path));
-        let mut paths: Vec<_> = new.totals.keys().chain(gone).collect();
-        paths.sort_unstable();
+        let paths: BTreeSet<_> = self.totals.keys().chain(new.totals.keys()).collect();
         for path in paths {
             let size = |sizes: &Sizes| sizes.totals.get(path).copied().unwrap_or_default();
             let ((znodes, bytes), (new_znodes, new_bytes)) = (size(self), size(new));

@@ -8,12 +8,11 @@ use std::{
 
 use quorate_proto::Zxid;
 use quorate_server::{ask_with_tls, config::Config};
-use tokio::time::timeout;
+use tokio::{runtime::Runtime, time::timeout};
 
 use crate::{
     cli::{self, Options},
-    pid_file::{self, Holder},
-    processes, server_files,
+    pid_file, processes, server_files,
 };
 
 /// Where a server serves clients, and is asked for its state.
@@ -48,8 +47,8 @@ impl StatePort<'_> {
     /// With [`io::ErrorKind::InvalidData`] certificates do not allow to ask a server that may well run.
     pub(crate) fn ask(&self, addresses: &[SocketAddr]) -> io::Result<String> {
         match self.tls {
-            None => ask(addresses, "srvr"),
-            Some(config) => ask_securely(config, addresses, "srvr"),
+            None => ask(addresses),
+            Some(config) => ask_securely(config, addresses),
         }
     }
 }
@@ -67,10 +66,7 @@ pub(crate) fn print(config: &Config, options: &Options, out: &mut dyn Write) -> 
     };
     use io::ErrorKind::{ConnectionRefused, InvalidData, NotFound};
     let nobody_there = matches!(why.kind(), ConnectionRefused | InvalidData | NotFound);
-    let pid = match pid_file::holder(&server_files::pid_file(config, options)) {
-        Ok(Holder::Server(pid) | Holder::Apache(pid)) if nobody_there => Some(pid),
-        _ => None,
-    };
+    let pid = pid_file::server(&server_files::pid_file(config, options)).filter(|_| nobody_there);
     let elsewhere = pid.and_then(|pid| Some((pid, ask_process(config, pid)?)));
     let Some((pid, (at, answer))) = elsewhere else {
         writeln!(out, "{why}")?;
@@ -149,8 +145,8 @@ pub(crate) fn ask_process(config: &Config, pid: u32) -> Option<(SocketAddr, Stri
         if between_servers.contains(&at.port()) {
             continue;
         }
-        let plain = ask(&[at], "srvr").ok().filter(is_state);
-        let secure = || ask_securely(config, &[at], "srvr").ok().filter(is_state);
+        let plain = ask(&[at]).ok().filter(is_state);
+        let secure = || ask_securely(config, &[at]).ok().filter(is_state);
         if let Some(answer) = plain.or_else(secure) {
             return Some((at, answer));
         }
@@ -170,12 +166,12 @@ pub(crate) fn refusal_at(address: SocketAddr) -> Option<String> {
 
 /// Returns what the server that takes clients at this address answers to `srvr`.
 pub(crate) fn state_at(address: SocketAddr) -> Option<String> {
-    ask(&[address], "srvr").ok()
+    ask(&[address]).ok()
 }
 
 /// Returns the version of the server that takes clients at this address, if it serves.
 pub(crate) fn version_at(address: SocketAddr) -> Option<String> {
-    let answer = ask(&[address], "srvr").ok()?;
+    let answer = state_at(address)?;
     let version = answer.strip_prefix("Zookeeper version: ")?;
     version.split([',', '\n']).next().map(str::to_owned)
 }
@@ -214,15 +210,20 @@ fn no_answer() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what)
 }
 
-/// Like [`ask`], with TLS.
-fn ask_securely(config: &Config, addresses: &[SocketAddr], word: &str) -> io::Result<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+/// Returns a runtime for asking servers on this thread.
+pub(crate) fn runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?;
+        .build()
+}
+
+/// Like [`ask`], with TLS.
+fn ask_securely(config: &Config, addresses: &[SocketAddr]) -> io::Result<String> {
+    let runtime = runtime()?;
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for address in addresses {
         let asking = async {
-            let asked = timeout(PATIENCE, ask_with_tls(config, *address, word));
+            let asked = timeout(PATIENCE, ask_with_tls(config, *address, "srvr"));
             asked.await.unwrap_or_else(|_| Err(no_answer()))
         };
         match runtime.block_on(asking) {
@@ -233,16 +234,15 @@ fn ask_securely(config: &Config, addresses: &[SocketAddr], word: &str) -> io::Re
     Err(last)
 }
 
-/// Sends a four-letter word to the first of `addresses` that can be reached, and returns the
-/// answer.
-fn ask(addresses: &[SocketAddr], word: &str) -> io::Result<String> {
+/// Sends `srvr` to the first of `addresses` that can be reached, and returns the answer.
+pub(crate) fn ask(addresses: &[SocketAddr]) -> io::Result<String> {
     const LONGEST: u64 = 1 << 20;
-    let mut socket = connect(addresses, PATIENCE)?;
+    let mut socket = connect(addresses)?;
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.set_write_timeout(Some(PATIENCE))?;
     let mut answer = Vec::new();
     let answered = socket
-        .write_all(word.as_bytes())
+        .write_all(b"srvr")
         .and_then(|()| socket.shutdown(Shutdown::Write))
         .and_then(|()| socket.take(LONGEST).read_to_end(&mut answer));
     answered.map_err(|error| match error.kind() {
@@ -252,10 +252,10 @@ fn ask(addresses: &[SocketAddr], word: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-fn connect(addresses: &[SocketAddr], patience: Duration) -> io::Result<TcpStream> {
+fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for address in addresses {
-        match TcpStream::connect_timeout(address, patience) {
+        match TcpStream::connect_timeout(address, PATIENCE) {
             Ok(socket) => return Ok(socket),
             Err(error) => last = error,
         }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use quorate_server::config::Config;
 use quorate_server::{Certificate, Untimely, own_certificate};
 
-use super::{CheckReport, Subject};
+use super::{CheckReport, Subject, peer_addresses};
 
 pub(super) fn check(config: &Config, report: &mut CheckReport) {
     if config.offers_tls() {
@@ -26,30 +26,29 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
                 let hosts = certificate.hosts.join(", ");
                 about.ok(format!("{}, valid for {hosts}", certificate.subject));
             }
-            Err(error) => about.error(error.to_string(), ""),
+            Err(error) => about.error(error, ""),
         }
     }
     if config.secure_prometheus_address().is_some() {
         let mut about = report.about("certificate for metrics");
         match own_certificate(&config.metrics_tls, "metricsProvider.ssl.") {
             Ok(certificate) => validity(&certificate, &mut about),
-            Err(error) => about.error(error.to_string(), ""),
+            Err(error) => about.error(error, ""),
         }
     }
     let with_tls = config.ssl_quorum || config.port_unification;
-    let Some(ensemble) = config.ensemble.as_ref().filter(|_| with_tls) else {
+    if config.ensemble.is_none() || !with_tls {
         if config.offers_https()
             && let Err(error) = own_certificate(&config.quorum_tls, "ssl.quorum.")
         {
-            let mut about = report.about("certificate for operators");
-            about.error(error.to_string(), "");
+            report.about("certificate for operators").error(error, "");
         }
         return;
-    };
+    }
     let mut about = report.about("certificate for servers");
     let certificate = match own_certificate(&config.quorum_tls, "ssl.quorum.") {
         Ok(certificate) => certificate,
-        Err(error) => return about.error(error.to_string(), ""),
+        Err(error) => return about.error(error, ""),
     };
     validity(&certificate, &mut about);
     if !certificate.for_servers || !certificate.for_clients {
@@ -63,16 +62,14 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
             "see that both files are of the same authority: all servers have to trust each other",
         );
     }
-    let own = ensemble.members.servers.get(&ensemble.my_id);
-    for address in own.into_iter().flat_map(|member| &member.addresses) {
+    for address in peer_addresses(config) {
         let host = &address.host;
         if certificate.covers(host) {
             about.ok(format!("{}, valid for {host}", certificate.subject));
         } else if config.quorum_tls.verify_host_name {
-            about.error(format!(
-                    "it is valid for {}, and not for {host}, the host in this server's line",
-                    certificate.hosts.join(", ")
-                ),
+            let hosts = certificate.hosts.join(", ");
+            about.error(
+                format!("it is valid for {hosts}, and not for {host}, the host in this server's line"),
                 "issue one for that host, or set ssl.quorum.hostnameVerification=false on all servers",
             );
         }
@@ -82,8 +79,8 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
 fn validity(certificate: &Certificate, about: &mut Subject<'_>) {
     let advice = "renew it; the server takes the new file without a restart";
     match certificate.untimely(SystemTime::now()) {
-        Some(soon @ Untimely::EndsSoon(_)) => about.warning(soon.to_string(), advice),
-        Some(fault) => about.error(fault.to_string(), advice),
+        Some(soon @ Untimely::EndsSoon(_)) => about.warning(soon, advice),
+        Some(fault) => about.error(fault, advice),
         None => {}
     }
 }

@@ -11,7 +11,7 @@ use quorate_server::{
     config::Config,
     storage::{
         Case, FileKind, INITIALIZE, REPLACED_DIR, RESTORING, RecoveryAction, Storage, StorageError,
-        disk::LatchedDisk, recovery::RecoveryReport, scan,
+        VERSION_DIR, disk::LatchedDisk, recovery::RecoveryReport, scan,
     },
 };
 use rustix::fs::statvfs;
@@ -27,7 +27,7 @@ pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckRep
 }
 
 /// Checks the data directories, and that each has its own kind of files. Returns true if all is well.
-pub(super) fn directories(config: &Config, report: &mut CheckReport) -> bool {
+fn directories(config: &Config, report: &mut CheckReport) -> bool {
     if config.data_dir.as_os_str().is_empty() {
         return false;
     }
@@ -49,11 +49,8 @@ pub(super) fn before_restore(config: &Config, bytes: u64, report: &mut CheckRepo
     let Some(existing) = writable(&aside, &mut about) else {
         return;
     };
-    let snapshots = scan(
-        &LatchedDisk::real(),
-        &config.snapshot_dir(),
-        FileKind::Snapshot,
-    );
+    let disk = LatchedDisk::real();
+    let snapshots = scan(&disk, &config.snapshot_dir(), FileKind::Snapshot);
     let present = snapshots.iter().flatten().last().map_or(0, |file| file.len);
     // The backup is copied to the server, and written as its snapshot, and what it replaces is kept.
     let needed = bytes.saturating_mul(2).saturating_add(present);
@@ -62,10 +59,8 @@ pub(super) fn before_restore(config: &Config, bytes: u64, report: &mut CheckRepo
         && free < needed
     {
         let (shown, free, needed) = (existing.display(), human(free), human(needed));
-        about.error(
-            format!("{shown} has room for {free}, and {needed} are needed"),
-            MAKE_ROOM,
-        );
+        let what = format!("{shown} has room for {free}, and {needed} are needed");
+        about.error(what, MAKE_ROOM);
     }
 }
 
@@ -73,14 +68,11 @@ pub(super) fn before_restore(config: &Config, bytes: u64, report: &mut CheckRepo
 pub(super) fn newest_file(config: &Config) -> Option<(PathBuf, SystemTime)> {
     let directories = [config.snapshot_dir(), config.log_dir()];
     let files = directories.iter().flat_map(|directory| {
-        names(directory)
-            .into_iter()
-            .map(|name| directory.join(name))
+        let names = names(directory).into_iter();
+        names.map(|name| directory.join(name))
     });
     let written = files.filter_map(|path| {
-        let time = fs::metadata(&path)
-            .and_then(|metadata| metadata.modified())
-            .ok()?;
+        let time = fs::metadata(&path).ok()?.modified().ok()?;
         Some((path, time))
     });
     written.max_by_key(|(_, time)| *time)
@@ -89,16 +81,12 @@ pub(super) fn newest_file(config: &Config) -> Option<(PathBuf, SystemTime)> {
 /// Checks that a directory exists or can be created, is writable, and has room.
 fn directory(key: &str, path: &Path, config: &Config, report: &mut CheckReport) -> bool {
     let mut about = report.about(key);
-    let versioned = path.join("version-2");
+    let versioned = path.join(VERSION_DIR);
     let shown = path.display();
     if !versioned.exists() && !config.datadir_autocreate {
-        about.error(
-            format!(
-                "{} is missing, and datadir.autocreate is off",
-                versioned.display()
-            ),
-            "create it, or mount the disk that holds it",
-        );
+        let missing = versioned.display();
+        let what = format!("{missing} is missing, and datadir.autocreate is off");
+        about.error(what, "create it, or mount the disk that holds it");
         return false;
     }
     let Some(existing) = writable(&versioned, &mut about) else {
@@ -145,10 +133,8 @@ fn writable<'a>(directory: &'a Path, about: &mut Subject<'_>) -> Option<&'a Path
         }
         _ => "name another directory, or see what the system's log says of it",
     };
-    about.error(
-        format!("{shown} cannot be written by this user: {error}"),
-        advice,
-    );
+    let what = format!("{shown} cannot be written by this user: {error}");
+    about.error(what, advice);
     None
 }
 
@@ -172,10 +158,8 @@ fn room(key: &str, path: &Path, config: &Config, report: &mut CheckReport) {
     } else if percent < FEW_PERCENT && free < LITTLE {
         about.warning(format!("{what}: the disk is nearly full"), MAKE_ROOM);
     } else if disk.f_files > 0 && disk.f_favail < FEW_FILES {
-        about.warning(
-            format!("{what}, but only {} more files", disk.f_favail),
-            MAKE_ROOM,
-        );
+        let what = format!("{what}, but only {} more files", disk.f_favail);
+        about.warning(what, MAKE_ROOM);
     } else {
         about.ok(what);
     }
@@ -189,7 +173,7 @@ fn above(config: &Config, report: &mut CheckReport) {
         if let Some(first) = strays.first() {
             let (count, shown) = (strays.len(), root.display());
             let what = format!("{count} data files lie in {shown}, {first} among them");
-            let advice = if root.ends_with("version-2") {
+            let advice = if root.ends_with(VERSION_DIR) {
                 "name the directory above version-2 in zoo.cfg"
             } else {
                 "a server reads only what is in version-2 below it; move them there"
@@ -219,11 +203,16 @@ fn are_exchanged(config: &Config, report: &mut CheckReport) -> bool {
         let found = scan(&LatchedDisk::real(), &directory, kind);
         if let Some(first) = found.iter().flatten().next() {
             any = true;
-            let what = format!("{}: {}", first.path.display(), case.cause());
-            about.error(what, case.advice());
+            refuse(&first.path, case, &mut about);
         }
     }
     any
+}
+
+/// Reports a file because of which a start would be refused.
+fn refuse(file: &Path, case: Case, about: &mut Subject<'_>) {
+    let what = format!("{}: {}", file.display(), case.cause());
+    about.error(what, case.advice());
 }
 
 /// Reads all data as a start would, and reports what recovery would do.
@@ -232,30 +221,26 @@ fn content(config: &Config, running: Option<u32>, report: &mut CheckReport) {
     if running.is_some_and(|pid| !processes::has_room_beside(pid)) {
         let held = config.data_dir.join(RESTORING);
         if held.exists() {
-            let case = Case::RestoreUnfinished;
-            about.error(
-                format!("{}: {}", held.display(), case.cause()),
-                case.advice(),
-            );
+            refuse(&held, Case::RestoreUnfinished, &mut about);
         }
         return about
             .ok("not read, because there is no memory for all data beside the running server");
     }
     let read = match read(config, running.is_some()) {
         Ok(read) => read,
-        Err(error) => return about.error(error.to_string(), ""),
+        Err(error) => return about.error(error, ""),
     };
     for finding in &read.findings {
         match finding.case {
             Case::Empty => return,
             // Members get the data from the others.
             Case::EmptyUnexpected if config.ensemble.is_none() => {
-                return about.error(finding.to_string(), "");
+                return about.error(finding, "");
             }
-            Case::EmptyUnexpected => return about.warning(finding.to_string(), ""),
+            Case::EmptyUnexpected => return about.warning(finding, ""),
             // That is what the server is writing.
             case if running.is_some() && case.decision() == RecoveryAction::Repair => {}
-            _ => about.warning(finding.to_string(), ""),
+            _ => about.warning(finding, ""),
         }
     }
     match &read.snapshot {

@@ -17,16 +17,17 @@ use quorate_server::{
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use tokio::{
     net::TcpStream,
-    runtime::Runtime,
     task::{JoinSet, spawn_blocking},
     time::timeout,
 };
 
-use super::{CheckReport, Subject, network::port, version};
+use super::{CheckReport, Subject, network::port, peer_addresses, version};
 use crate::{processes, status};
 
 /// How long another server may take for each step of an answer.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+const MEND_NAME: &str = "correct the name, or see that DNS or /etc/hosts knows it";
 
 /// The answer from an address of another server.
 struct ProbeResult {
@@ -47,20 +48,18 @@ pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckRep
         return;
     };
     same_addresses(&ensemble.members, report);
-    let Some(own) = ensemble.members.servers.get(&ensemble.my_id) else {
+    if !ensemble.members.servers.contains_key(&ensemble.my_id) {
         // That was told with the settings. The server would take itself for one of the others.
         return;
-    };
-    let runtime = match runtime() {
+    }
+    let runtime = match status::runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            report
-                .about("ensemble")
-                .error(format!("the others cannot be asked: {error}"), "");
-            return;
+            let what = format!("the others cannot be asked: {error}");
+            return report.about("ensemble").error(what, "");
         }
     };
-    own_addresses(config, ensemble, own, running, report);
+    own_addresses(config, ensemble, running, report);
     own_ports(config, running, report);
     let members = &ensemble.members;
     let mut found = runtime.block_on(ask_all(config, members, ensemble.my_id));
@@ -80,14 +79,10 @@ pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckRep
 /// Checks that the ensemble can do without this server while it restarts. It cannot if other voters are missing, and
 /// the rest is no quorum. Of two voters it can do without none, which is no reason against a restart.
 pub(super) fn can_spare(config: &Config, report: &mut CheckReport) {
-    let (Some(ensemble), Ok(runtime)) = (&config.ensemble, runtime()) else {
+    let (Some(own), Ok(runtime)) = (peer_addresses(config).first(), status::runtime()) else {
         return;
     };
-    let my_id = ensemble.my_id;
-    let own = ensemble.members.servers.get(&my_id);
-    let Some(own) = own.and_then(|own| own.addresses.first()) else {
-        return;
-    };
+    let my_id = config.server_id();
     // It says who the members are by now, whatever its new settings are.
     let asked = runtime.block_on(ask(my_id, own.clone(), Arc::new(config.clone())));
     let vote = asked.election.ok().and_then(|answer| answer.vote);
@@ -187,14 +182,9 @@ fn numbers(version: &str) -> Vec<u32> {
 pub(super) fn same_addresses(members: &Members, report: &mut CheckReport) {
     let mut known: BTreeMap<(&str, u16), ServerId> = BTreeMap::new();
     for (sid, member) in &members.servers {
-        for PeerAddress {
-            host,
-            quorum_port,
-            election_port,
-            ..
-        } in &member.addresses
-        {
-            let ports = [*quorum_port, *election_port].into_iter();
+        for address in &member.addresses {
+            let host = &address.host;
+            let ports = [address.quorum_port, address.election_port].into_iter();
             let taken = ports.filter_map(|port| Some((port, known.insert((host, port), *sid)?)));
             for (port, other) in taken.filter(|(_, other)| other != sid) {
                 report.about(format!("server.{sid}")).error(
@@ -241,7 +231,6 @@ fn is_mounted(file: &Path) -> bool {
 fn own_addresses(
     config: &Config,
     ensemble: &Ensemble,
-    own: &Member,
     running: Option<u32>,
     report: &mut CheckReport,
 ) {
@@ -256,7 +245,7 @@ fn own_addresses(
         .filter(|(sid, _)| **sid != ensemble.my_id)
         .flat_map(|(_, member)| &member.addresses)
         .any(|other| !is_own_everywhere(&other.host));
-    for address in &own.addresses {
+    for address in peer_addresses(config) {
         let host = &address.host;
         let Ok(ip) = look_up(address) else {
             continue;
@@ -286,20 +275,16 @@ fn own_addresses(
 
 /// Checks that this server can listen on its ports for the others.
 pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut CheckReport) {
-    let Some(ensemble) = &config.ensemble else {
-        return;
-    };
-    let own = ensemble.members.servers.get(&ensemble.my_id);
-    for address in own.into_iter().flat_map(|own| &own.addresses) {
-        let subject = format!("server.{}", ensemble.my_id);
+    let subject = format!("server.{}", config.server_id());
+    for address in peer_addresses(config) {
         let ip = match look_up(address) {
             _ if config.quorum_listen_on_all_ips => IpAddr::from([0_u16; 8]),
             Ok(ip) => ip,
             Err(error) => {
                 let host = &address.host;
-                report.about(subject).error(
+                report.about(&subject).error(
                     format!("the name of this server, {host:?}, has no address: {error}"),
-                    "correct the name, or see that DNS or /etc/hosts knows it",
+                    MEND_NAME,
                 );
                 continue;
             }
@@ -328,12 +313,6 @@ fn look_up(address: &PeerAddress) -> io::Result<IpAddr> {
     let mut found = (address.host.as_str(), address.quorum_port).to_socket_addrs()?;
     let first = found.next().ok_or(ErrorKind::NotFound)?;
     Ok(first.ip())
-}
-
-fn runtime() -> io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
 }
 
 /// Asks all members but `my_id` at the same time.
@@ -372,22 +351,16 @@ async fn ask(sid: ServerId, address: PeerAddress, config: Arc<Config>) -> ProbeR
     let sought = address.clone();
     let found = spawn_blocking(move || look_up(&sought)).await;
     let ip = found.map_err(io::Error::other).flatten();
-    let unresolved = || Err(ErrorKind::NotFound.into());
     let (election, quorum) = match &ip {
-        Err(_) => (unresolved(), Err(ErrorKind::NotFound.into())),
+        Err(_) => (
+            Err(ErrorKind::NotFound.into()),
+            Err(ErrorKind::NotFound.into()),
+        ),
         Ok(ip) => {
             let election = SocketAddr::new(*ip, address.election_port);
-            let quorum = SocketAddr::new(*ip, address.quorum_port);
-            let connected = timeout(PATIENCE, TcpStream::connect(quorum));
-            tokio::join!(
-                probe::ask(&config, &address.host, election, PATIENCE),
-                async {
-                    match connected.await {
-                        Ok(connected) => connected.map(drop),
-                        Err(_) => Err(ErrorKind::TimedOut.into()),
-                    }
-                }
-            )
+            let election = probe::ask(&config, &address.host, election, PATIENCE);
+            let connected = timeout(PATIENCE, TcpStream::connect((*ip, address.quorum_port)));
+            tokio::join!(election, async { connected.await?.map(drop) })
         }
     };
     ProbeResult {
@@ -403,25 +376,14 @@ async fn ask(sid: ServerId, address: PeerAddress, config: Arc<Config>) -> ProbeR
 /// Reports what another server has answered, with TLS or without.
 fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut CheckReport) {
     let mut about = report.about(format!("server.{}", found.sid));
-    let PeerAddress {
-        host,
-        quorum_port,
-        election_port,
-        ..
-    } = &found.address;
-    let ip = match &found.ip {
-        Ok(ip) => ip,
-        Err(_) => {
-            return about.warning(
-                format!("the host {host:?} has no address"),
-                "correct the name, or see that DNS or /etc/hosts knows it",
-            );
-        }
+    let (host, election_port) = (&found.address.host, found.address.election_port);
+    let Ok(ip) = &found.ip else {
+        return about.warning(format!("the host {host:?} has no address"), MEND_NAME);
     };
     let at = named(host, *ip);
     let answer = match &found.election {
         Ok(answer) => answer,
-        Err(error) => return no_answer(&at, *election_port, error, &mut about),
+        Err(error) => return no_answer(&at, election_port, error, &mut about),
     };
     let Some(vote) = &answer.vote else {
         if with_tls {
@@ -445,17 +407,15 @@ fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut C
     let version = found.version.as_deref();
     let stated = version.map_or_else(String::new, |version| format!(", version {version}"));
     about.ok(format!("{at} {state}{stated}"));
-    match &found.quorum {
-        // Apache's servers open this port only while they lead.
-        Err(error)
-            if error.kind() != ErrorKind::ConnectionRefused || vote.state == Role::Leading =>
-        {
-            about.error(
-                format!("its quorum port {quorum_port} cannot be reached: {error}"),
-                "see that no firewall is between: a follower connects to it when that server leads",
-            );
-        }
-        _ => {}
+    // Apache's servers open this port only while they lead.
+    if let Err(error) = &found.quorum
+        && (error.kind() != ErrorKind::ConnectionRefused || vote.state == Role::Leading)
+    {
+        let quorum_port = found.address.quorum_port;
+        about.error(
+            format!("its quorum port {quorum_port} cannot be reached: {error}"),
+            "see that no firewall is between: a follower connects to it when that server leads",
+        );
     }
     let is_3_4 = vote.config.is_empty();
     version::check(version, is_3_4, &mut about);
@@ -471,7 +431,7 @@ fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut C
 }
 
 /// Tells why the server `at` has not answered on its election port.
-fn no_answer(at: &str, port: u16, error: &std::io::Error, about: &mut Subject<'_>) {
+fn no_answer(at: &str, port: u16, error: &io::Error, about: &mut Subject<'_>) {
     match error.kind() {
         ErrorKind::InvalidData | ErrorKind::PermissionDenied => about.warning(
             format!("{at} cannot be asked on its election port {port}: {error}"),
@@ -492,10 +452,8 @@ fn same_lists(ensemble: &Ensemble, theirs: &Membership, about: &mut Subject<'_>)
     }
     let what = differences.join("; ");
     if theirs.version > ensemble.version {
-        about.warning(format!(
-                "its configuration is newer (version {:x}): {what}",
-                theirs.version
-            ),
+        about.warning(
+            format!("its configuration is newer (version {:x}): {what}", theirs.version),
             "this server takes it over when it joins; until then the line of each must reach the other",
         );
     } else {
@@ -509,10 +467,7 @@ fn same_lists(ensemble: &Ensemble, theirs: &Membership, about: &mut Subject<'_>)
 /// Describes how another server's members differ from this one's.
 fn differences(ours: &Members, theirs: &Members) -> Vec<String> {
     let mut found = Vec::new();
-    let sids = ours.servers.keys().chain(theirs.servers.keys());
-    let mut sids: Vec<&ServerId> = sids.collect();
-    sids.sort();
-    sids.dedup();
+    let sids: BTreeSet<&ServerId> = ours.servers.keys().chain(theirs.servers.keys()).collect();
     for sid in sids {
         match (ours.servers.get(sid), theirs.servers.get(sid)) {
             (Some(_), None) => found.push(format!("server.{sid} is missing there")),
@@ -539,13 +494,10 @@ fn same_member(here: &Member, there: &Member) -> bool {
             (here.quorum_port, here.election_port) == (there.quorum_port, there.election_port);
         same_host && same_ports
     };
+    let mut pairs = here.addresses.iter().zip(&there.addresses);
     here.role == there.role
         && here.addresses.len() == there.addresses.len()
-        && here
-            .addresses
-            .iter()
-            .zip(&there.addresses)
-            .all(same_address)
+        && pairs.all(same_address)
 }
 
 /// Checks that each server has the id of its line, and that no two have the same.
@@ -558,11 +510,7 @@ fn same_ids(ensemble: &Ensemble, found: &[ProbeResult], report: &mut CheckReport
         let Ok(Answer { sid: Some(sid), .. }) = &found.election else {
             continue;
         };
-        let PeerAddress {
-            host,
-            election_port,
-            ..
-        } = &found.address;
+        let (host, election_port) = (&found.address.host, found.address.election_port);
         let one = format!("the one at {host}:{election_port}");
         said.entry(*sid).or_default().insert(found.sid, one);
         if *sid != found.sid {

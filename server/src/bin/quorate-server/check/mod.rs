@@ -13,7 +13,7 @@ use std::{
 };
 
 use quorate_server::{
-    config::{Config, FourLetterWords, PartialConfig, Problem, ProblemKind},
+    config::{Config, FourLetterWords, PartialConfig, PeerAddress},
     operators::is_four_letter_word,
 };
 use rustix::process::{Resource, getrlimit};
@@ -66,24 +66,24 @@ pub(crate) struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    fn add(&mut self, level: Level, what: impl Into<String>, advice: &str) {
+    fn add(&mut self, level: Level, what: impl fmt::Display, advice: &str) {
         self.report.findings.push(CheckResult {
             level,
             subject: self.name.clone(),
-            what: what.into(),
+            what: what.to_string(),
             advice: advice.to_owned(),
         });
     }
 
-    pub(crate) fn ok(&mut self, what: impl Into<String>) {
+    pub(crate) fn ok(&mut self, what: impl fmt::Display) {
         self.add(Level::Ok, what, "");
     }
 
-    pub(crate) fn warning(&mut self, what: impl Into<String>, advice: &str) {
+    pub(crate) fn warning(&mut self, what: impl fmt::Display, advice: &str) {
         self.add(Level::Warning, what, advice);
     }
 
-    pub(crate) fn error(&mut self, what: impl Into<String>, advice: &str) {
+    pub(crate) fn error(&mut self, what: impl fmt::Display, advice: &str) {
         self.add(Level::Error, what, advice);
     }
 }
@@ -96,22 +96,19 @@ impl CheckReport {
         }
     }
 
-    fn count(&self, level: Level) -> usize {
-        self.findings
-            .iter()
-            .filter(|finding| finding.level == level)
-            .count()
+    fn at(&self, level: Level) -> impl Iterator<Item = &CheckResult> {
+        let findings = self.findings.iter();
+        findings.filter(move |finding| finding.level == level)
     }
 
     /// Returns true if nothing keeps a server from running.
     pub(crate) fn passed(&self) -> bool {
-        self.count(Level::Error) == 0
+        self.at(Level::Error).next().is_none()
     }
 
     /// Returns what keeps a server from running, one a line, each followed by what to do.
     pub(crate) fn errors(&self) -> String {
-        let errors = self.findings.iter();
-        let errors = errors.filter(|finding| finding.level == Level::Error);
+        let errors = self.at(Level::Error);
         let lines = errors.map(|error| match error.advice.as_str() {
             "" => format!("{}: {}\n", error.subject, error.what),
             advice => format!("{}: {} -> {advice}\n", error.subject, error.what),
@@ -119,22 +116,14 @@ impl CheckReport {
         lines.collect()
     }
 
-    /// Prints the findings, one a line, each followed by what to do, and a summary.
-    pub(crate) fn print(&self, out: &mut (impl Write + IsTerminal)) -> io::Result<()> {
+    /// Prints the findings, one a line, each followed by what to do, and a summary. Returns true if none is an
+    /// error.
+    pub(crate) fn print(&self, out: &mut (impl Write + IsTerminal)) -> io::Result<bool> {
         let colour = out.is_terminal();
-        let width = self
-            .findings
-            .iter()
-            .map(|found| found.subject.len())
-            .max()
-            .unwrap_or(0);
-        for CheckResult {
-            level,
-            subject,
-            what,
-            advice,
-        } in &self.findings
-        {
+        let widths = self.findings.iter().map(|found| found.subject.len());
+        let width = widths.max().unwrap_or(0);
+        for found in &self.findings {
+            let (level, subject, what) = (found.level, &found.subject, &found.what);
             let (on, off) = match level {
                 Level::Ok if colour => ("\x1b[32m", "\x1b[0m"),
                 Level::Warning if colour => ("\x1b[33m", "\x1b[0m"),
@@ -142,26 +131,41 @@ impl CheckReport {
                 _ => ("", ""),
             };
             writeln!(out, "{on}{level:<8}{off} {subject:<width$}  {what}")?;
-            if !advice.is_empty() {
-                writeln!(out, "{:8} {:<width$}  -> {advice}", "", "")?;
+            if !found.advice.is_empty() {
+                writeln!(out, "{:8} {:<width$}  -> {}", "", "", found.advice)?;
             }
         }
-        let (errors, warnings) = (self.count(Level::Error), self.count(Level::Warning));
-        writeln!(
-            out,
-            "{} checked: {errors} errors, {warnings} warnings",
-            self.findings.len()
-        )
+        let [errors, warnings] = [Level::Error, Level::Warning].map(|level| self.at(level).count());
+        let all = self.findings.len();
+        writeln!(out, "{all} checked: {errors} errors, {warnings} warnings")?;
+        Ok(self.passed())
     }
 }
 
+/// Prints the results of all checks; or what could keep a server, which may run, from being restored from a backup of
+/// `restored` bytes, and from serving then. Returns true if there is no error.
+pub(crate) fn print(
+    files: &ServerFiles,
+    options: &Options,
+    restored: Option<u64>,
+    out: &mut (impl Write + IsTerminal),
+) -> io::Result<bool> {
+    let Some(bytes) = restored else {
+        return everything(files, options).print(out);
+    };
+    let mut report = CheckReport::default();
+    let (config, _) = without_data(files, options, &mut report);
+    data::before_restore(&config, bytes, &mut report);
+    write!(out, "{}", report.errors())?;
+    Ok(report.passed())
+}
+
 /// Checks everything that a server needs. Changes nothing.
-pub(crate) fn run(files: &ServerFiles, options: &Options) -> CheckReport {
+fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
     let mut report = CheckReport::default();
     let reading = files.read();
     settings(files, &reading, &mut report);
-    let unreadable = |problem: &Problem| problem.kind == ProblemKind::Unreadable;
-    if reading.problems.iter().any(unreadable) {
+    if server_files::unreadable(&reading).is_some() {
         // The other checks need the settings.
         return report;
     }
@@ -190,15 +194,6 @@ pub(crate) fn before_restart(files: &ServerFiles, options: &Options) -> CheckRep
 pub(crate) fn before_stop(files: &ServerFiles, options: &Options) -> CheckReport {
     let mut report = before_restart(files, options);
     ensemble::can_spare(&files.read().config, &mut report);
-    report
-}
-
-/// Checks what could keep a server, which may run, from being restored from a backup of so many bytes, and from
-/// serving then.
-pub(crate) fn before_restore(files: &ServerFiles, options: &Options, bytes: u64) -> CheckReport {
-    let mut report = CheckReport::default();
-    let (config, _) = without_data(files, options, &mut report);
-    data::before_restore(&config, bytes, &mut report);
     report
 }
 
@@ -236,7 +231,7 @@ fn settings(files: &ServerFiles, reading: &PartialConfig, report: &mut CheckRepo
         about.error(problem.without_advice(), &problem.advice);
     }
     for notice in &reading.notices {
-        about.warning(notice.to_string(), "");
+        about.warning(notice, "");
     }
     if let FourLetterWords::Only(words) = &reading.config.four_letter_words {
         for unknown in words.iter().filter(|word| !is_four_letter_word(word)) {
@@ -318,6 +313,13 @@ fn process(config: &Config, options: &Options, report: &mut CheckReport) -> Opti
         ),
     }
     None
+}
+
+/// Returns the addresses for other servers in this server's own line, if it has one.
+fn peer_addresses(config: &Config) -> &[PeerAddress] {
+    let ensemble = config.ensemble.as_ref();
+    let own = ensemble.and_then(|ensemble| ensemble.members.servers.get(&ensemble.my_id));
+    own.map_or(&[], |own| &own.addresses)
 }
 
 fn my_id(config: &Config, report: &mut CheckReport) {

@@ -7,7 +7,7 @@ use std::{
 
 use quorate_server::config::{Config, PartialConfig, Problem, ProblemKind};
 
-use super::{CheckReport, Subject};
+use super::{CheckReport, Subject, peer_addresses};
 use crate::processes;
 
 /// Whether a port can be listened on.
@@ -24,12 +24,8 @@ pub(super) fn check(reading: &PartialConfig, running: Option<u32>, report: &mut 
     let config = &reading.config;
     same_ports(config, report);
     if let Some(address) = config.secure_client_address() {
-        port(
-            &mut report.about("secureClientPort"),
-            address,
-            config,
-            running,
-        );
+        let mut about = report.about("secureClientPort");
+        port(&mut about, address, config, running);
     }
     let mut about = report.about("clientPort");
     match config.client_address() {
@@ -41,15 +37,7 @@ pub(super) fn check(reading: &PartialConfig, running: Option<u32>, report: &mut 
             "add clientPort=2181",
         ),
     }
-    // Without these the server starts all the same.
-    for (key, address) in [
-        ("admin.serverPort", config.operators_address()),
-        ("metricsProvider.httpPort", config.prometheus_address()),
-        (
-            "metricsProvider.httpsPort",
-            separate_metrics_address(config),
-        ),
-    ] {
+    for (key, address) in optional_ports(config) {
         let Some(address) = address else {
             continue;
         };
@@ -71,10 +59,18 @@ fn hides_client_port(problem: &Problem) -> bool {
     problem.key == "clientPort" || not_found
 }
 
-/// Returns the address for Prometheus with TLS, unless that is the one without it, too.
-fn separate_metrics_address(config: &Config) -> Option<SocketAddr> {
-    let address = config.secure_prometheus_address();
-    address.filter(|_| address != config.prometheus_address())
+/// Returns the ports without which the server starts all the same. Prometheus may have one for TLS and without it.
+fn optional_ports(config: &Config) -> [(&'static str, Option<SocketAddr>); 3] {
+    let plain = config.prometheus_address();
+    let secure = config.secure_prometheus_address();
+    [
+        ("admin.serverPort", config.operators_address()),
+        ("metricsProvider.httpPort", plain),
+        (
+            "metricsProvider.httpsPort",
+            secure.filter(|_| secure != plain),
+        ),
+    ]
 }
 
 /// Checks that the server does not have to listen twice on the same port of an address.
@@ -84,20 +80,12 @@ fn same_ports(config: &Config, report: &mut CheckReport) {
         ("clientPort", config.client_address()),
         ("secureClientPort", config.secure_client_address()),
     ];
-    let ensemble = config.ensemble.as_ref();
-    let own = ensemble.and_then(|ensemble| ensemble.members.servers.get(&ensemble.my_id));
-    for peer in own.into_iter().flat_map(|own| &own.addresses) {
+    for peer in peer_addresses(config) {
         let address = |port| Some((peer.host.parse().unwrap_or(ANYWHERE), port).into());
         ports.push(("the quorum port", address(peer.quorum_port)));
         ports.push(("the election port", address(peer.election_port)));
     }
-    ports.push(("admin.serverPort", config.operators_address()));
-    ports.push(("metricsProvider.httpPort", config.prometheus_address()));
-    ports.push((
-        "metricsProvider.httpsPort",
-        separate_metrics_address(config),
-    ));
-    let ports = ports.into_iter();
+    let ports = ports.into_iter().chain(optional_ports(config));
     let ports: Vec<(&str, SocketAddr)> = ports
         .filter_map(|(name, address)| Some((name, address.filter(|at| at.port() != 0)?)))
         .collect();

@@ -33,14 +33,10 @@ fn stated_in(answer: &str) -> Option<&str> {
     let version = answer.lines().next()?.strip_prefix("Zookeeper version: ")?;
     let (version, _) = version.split_once(',').unwrap_or((version, ""));
     // Apache's number is followed by the revision that it was built from.
-    let is_ours = version.contains("-quorate-");
-    Some(
-        version
-            .split('-')
-            .next()
-            .filter(|_| !is_ours)
-            .unwrap_or(version),
-    )
+    match version.split_once('-') {
+        Some((number, _)) if !version.contains("-quorate-") => Some(number),
+        _ => Some(version),
+    }
 }
 
 /// Reports what a member cannot do that has an old `version`, or `is_3_4` by its vote.

@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
-    process::{Child, Output, Stdio},
+    process::{Child, Stdio},
     time::SystemTime,
 };
 
@@ -15,11 +15,7 @@ use quorate_server::{
 };
 use tempfile::NamedTempFile;
 
-use super::{
-    failure, finish, layout,
-    member::{ManagedServer, ServerState},
-    start, stop, succeeded,
-};
+use super::{failure, finish, layout, member::ManagedServer, start, stop, succeeded};
 use crate::{
     backup::describe,
     cli::{Options, Patience, zxid},
@@ -112,10 +108,7 @@ pub(super) fn take(members: &[ManagedServer], to: &Path, out: &mut dyn Write) ->
 
 /// Returns the last transaction that a server has applied, if it serves.
 fn applied(member: &ManagedServer) -> Option<Zxid> {
-    match member.ask() {
-        ServerState::Serves(serving) => zxid(&serving.zxid).ok(),
-        _ => None,
-    }
+    zxid(&member.ask().serving()?.zxid).ok()
 }
 
 /// Returns true if the data of a server ends in a later epoch than the transaction `at`, which others have just
@@ -127,29 +120,23 @@ fn is_later(member: &ManagedServer, at: Option<Zxid>) -> bool {
 
 /// Asks for the data of a server after the transaction `at`, or after its newest.
 fn state(member: &ManagedServer, at: Option<Zxid>) -> io::Result<State> {
-    let mut arguments = vec!["digest".to_owned()];
-    arguments.extend(at.map(|at| format!("--at={at:#x}")));
+    let at = at.map(|at| format!("--at={at:#x}"));
+    let mut arguments = vec!["digest"];
+    arguments.extend(at.as_deref());
     let said = output(member, &arguments, Stdio::piped())?;
     State::read(&said).ok_or_else(|| failure(format!("`digest` answered {said:?}")))
 }
 
 /// Runs the program on a server's host, and returns what it has printed.
-fn output(member: &ManagedServer, arguments: &[String], to: Stdio) -> io::Result<String> {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = member
-        .command(arguments)?
-        .stdout(to)
-        .stderr(Stdio::piped())
-        .output()?;
-    if status.success() {
-        return Ok(String::from_utf8_lossy(&stdout).into_owned());
+fn output(member: &ManagedServer, arguments: &[&str], to: Stdio) -> io::Result<String> {
+    let mut command = member.command(arguments)?;
+    let output = command.stdout(to).stderr(Stdio::piped()).output()?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&stderr);
+    let said = String::from_utf8_lossy(&output.stderr);
     let last = said.lines().last().unwrap_or_default();
-    Err(failure(format!("{last} ({status})")))
+    Err(failure(format!("{last} ({})", output.status)))
 }
 
 /// Writes a server's data to the directory `to`. Returns the file, and what can be read from it.
@@ -157,7 +144,7 @@ fn fetch(member: &ManagedServer, state: State, to: &Path) -> io::Result<(PathBuf
     let at = state.zxid;
     layout::create_dir(to)?;
     let file = NamedTempFile::with_prefix_in("tmp-backup-", to)?;
-    let arguments = ["backup".to_owned(), "-".to_owned(), format!("--at={at:#x}")];
+    let arguments = ["backup", "-", &format!("--at={at:#x}")];
     output(member, &arguments, file.reopen()?.into())?;
     let tree = load(file.path(), true)?.finish(at);
     if tree.digest().digest != state.digest {
@@ -252,11 +239,11 @@ pub(super) fn restore(
     };
     let mut well = true;
     for member in members {
-        let held = member.restoring().to_string_lossy().into_owned();
-        let mut command = vec!["restore".to_owned(), format!("--epoch={epoch}"), held];
-        command.extend(force.then(|| "--force".to_owned()));
-        let child = member.run(&command);
-        well &= finish(member, "restored", child, out)?;
+        let (held, epoch) = (member.restoring(), format!("--epoch={epoch}"));
+        let held = held.to_string_lossy();
+        let mut command = vec!["restore", &epoch, &held];
+        command.extend(force.then_some("--force"));
+        well &= finish(member, "restored", member.run(&command), out)?;
     }
     if !well {
         writeln!(
@@ -274,7 +261,7 @@ pub(super) fn restore(
 fn may_restore(members: &[ManagedServer], bytes: u64, out: &mut dyn Write) -> io::Result<bool> {
     let checks = members.iter().map(|member| {
         member.prepare()?;
-        member.run(&["check".to_owned(), format!("--before-restore={bytes}")])
+        member.run(&["check", &format!("--before-restore={bytes}")])
     });
     let checks: Vec<io::Result<Child>> = checks.collect();
     let mut well = true;

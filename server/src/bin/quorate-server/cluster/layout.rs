@@ -2,6 +2,7 @@
 //! …, with the `zoo.cfg` of that server, which is written once and then belongs to the user.
 
 use std::{
+    collections::BTreeMap,
     fmt::{self, Write as _},
     fs,
     io::{self, ErrorKind},
@@ -19,7 +20,7 @@ use super::{
 use crate::{
     cli::{ClusterLocation, ClusterPlan},
     processes,
-    server_files::absolute,
+    server_files::{absolute, cannot},
 };
 
 /// The file that says which servers run on other hosts: a line each with id, host and directory.
@@ -37,16 +38,14 @@ pub(super) fn open(location: &ClusterLocation) -> io::Result<Vec<ManagedServer>>
     let entries = match fs::read_dir(&location.dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(about(&location.dir, "read", &error)),
+        Err(error) => return Err(cannot("read", &location.dir, &error)),
     };
     for entry in entries {
         let path = entry?.path();
         let id = path.file_name().and_then(|name| id_of(name.to_str()?));
         let file = path.join("zoo.cfg");
         if let Some(id) = id.filter(|_| file.is_file()) {
-            let at = remotes.iter().position(|(of, _)| *of == id);
-            let remote = at.map(|at| remotes.swap_remove(at).1);
-            found.push((id, file, remote));
+            found.push((id, file, remotes.remove(&id)));
         }
     }
     found.sort_by_key(|(id, ..)| *id);
@@ -60,32 +59,28 @@ fn id_of(directory: &str) -> Option<ServerId> {
     Some(ServerId(id))
 }
 
-fn read_hosts(location: &ClusterLocation) -> io::Result<Vec<(ServerId, RemoteDir)>> {
+fn read_hosts(location: &ClusterLocation) -> io::Result<BTreeMap<ServerId, RemoteDir>> {
     let path = location.dir.join(HOSTS_FILE);
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(about(&path, "read", &error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        Err(error) => return Err(cannot("read", &path, &error)),
     };
-    let lines = text.lines().zip(1..).map(|(line, number)| {
-        let line = line.trim();
+    let mut remotes = BTreeMap::new();
+    for (line, number) in text.lines().map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
-            return Ok(None);
+            continue;
         }
         let mut words = line.splitn(3, ' ');
         let id = words.next().and_then(|id| id.parse().ok());
-        match (id, words.next(), words.next()) {
-            (Some(id), Some(host), Some(dir)) => Ok(Some((
-                ServerId(id),
-                RemoteDir::new(&location.ssh, host, dir),
-            ))),
-            _ => Err(failure(format!(
-                "{}:{number}: {line:?} is not ID HOST DIRECTORY",
-                path.display()
-            ))),
-        }
-    });
-    lines.filter_map(Result::transpose).collect()
+        let (Some(id), Some(host), Some(dir)) = (id, words.next(), words.next()) else {
+            let at = format!("{}:{number}", path.display());
+            return Err(failure(format!("{at}: {line:?} is not ID HOST DIRECTORY")));
+        };
+        let remote = RemoteDir::new(&location.ssh, host, dir);
+        remotes.entry(ServerId(id)).or_insert(remote);
+    }
+    Ok(remotes)
 }
 
 /// Writes the files of a new ensemble, the data directories first: a server that has its `zoo.cfg` has had
@@ -204,12 +199,11 @@ impl NewServer {
             write(&new, "")?;
             return write(&my_id, &format!("{id}\n"));
         };
-        let [data, my_id, new] =
-            [&self.data, &my_id, &new].map(|path| quote(&path.to_string_lossy()));
+        let [data, my_id, new] = [&self.data, &my_id, &new].map(quote);
         let line = format!(
             "mkdir -p {data} && {{ test -e {my_id} || {{ : > {new} && echo {id} > {my_id}; }}; }}"
         );
-        remote.run(&line, "").map(drop)
+        remote.run(&line).map(drop)
     }
 }
 
@@ -351,11 +345,8 @@ fn zoo_cfg(server: &NewServer, all: &[NewServer]) -> io::Result<String> {
         );
     }
     if let [_] = all {
-        let _ = write!(
-            file,
-            "\n# Where clients connect\nclientPort={}\n",
-            server.ports.client
-        );
+        let port = server.ports.client;
+        let _ = write!(file, "\n# Where clients connect\nclientPort={port}\n");
         if server.bound {
             let _ = writeln!(file, "clientPortAddress={host}");
         }
@@ -378,7 +369,8 @@ fn zoo_cfg(server: &NewServer, all: &[NewServer]) -> io::Result<String> {
     Ok(file)
 }
 
-fn bracketed(host: &str) -> String {
+/// Returns a host as it is written before a port.
+pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")
     } else {
@@ -387,32 +379,23 @@ fn bracketed(host: &str) -> String {
 }
 
 fn text(path: &Path) -> io::Result<&str> {
-    let unusual = || {
-        failure(format!(
-            "{} is not UTF-8; choose another --dir",
-            path.display()
-        ))
-    };
-    path.to_str().ok_or_else(unusual)
+    let shown = path.display();
+    path.to_str()
+        .ok_or_else(|| failure(format!("{shown} is not UTF-8; choose another --dir")))
 }
 
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
-    fs::create_dir_all(path).map_err(|error| about(path, "create", &error))
+    fs::create_dir_all(path).map_err(|error| cannot("create", path, &error))
 }
 
 pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
-    fs::write(path, text).map_err(|error| about(path, "write", &error))
-}
-
-fn about(path: &Path, what: &str, error: &io::Error) -> io::Error {
-    io::Error::new(
-        error.kind(),
-        format!("cannot {what} {}: {error}", path.display()),
-    )
+    fs::write(path, text).map_err(|error| cannot("write", path, &error))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use quorate_server::config::Source;
 
     use super::*;
@@ -436,28 +419,19 @@ mod tests {
         };
         create(&location, &plan(5, 0), 0, &[]).unwrap();
         let members = open(&location).unwrap();
-        assert_eq!(
-            members.iter().map(|member| member.id).collect::<Vec<_>>(),
-            [1, 2, 3, 4, 5].map(ServerId)
-        );
-        let mut ports = Vec::new();
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+        assert_eq!(ids, [1, 2, 3, 4, 5]);
+        let mut ports = BTreeSet::new();
         for member in &members {
             let loaded = Source::file(&member.file).load().unwrap();
             assert!(loaded.notices.is_empty(), "{:?}", loaded.notices);
             let ensemble = loaded.config.ensemble.unwrap();
-            assert_eq!(
-                (ensemble.my_id, ensemble.members.voters().count()),
-                (member.id, 5)
-            );
+            assert_eq!(ensemble.my_id, member.id);
+            assert_eq!(ensemble.members.voters().count(), 5);
             let own = &ensemble.members.servers[&member.id].addresses[0];
-            ports.extend([
-                own.quorum_port,
-                own.election_port,
-                loaded.config.client_port.unwrap(),
-            ]);
+            ports.extend([own.quorum_port, own.election_port]);
+            ports.insert(loaded.config.client_port.unwrap());
         }
-        ports.sort_unstable();
-        ports.dedup();
         assert_eq!(ports.len(), 15, "{ports:?}");
     }
 

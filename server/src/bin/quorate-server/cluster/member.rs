@@ -16,14 +16,14 @@ use quorate_server::{
 
 use super::{
     failure,
+    layout::bracketed,
     reconfigured::Reconfigured,
     remote::{RemoteDir, quote},
 };
 use crate::{
     background,
     cli::Options,
-    pid_file::{self, Holder},
-    processes,
+    pid_file, processes,
     server_files::{LOG_FILE, OF_ONE_SERVER, PID_FILE, ServerFiles},
     status::{self, StatePort},
 };
@@ -146,8 +146,9 @@ impl ManagedServer {
             if let Some(now) = Reconfigured::read(remote, &text)? {
                 text = now.put_into(&text);
             }
-            let (dir, file) = (quote(&remote.dir), quote(&self.file_there(remote)));
-            remote.run(&format!("mkdir -p {dir} && cat > {file}"), &text)?;
+            let (dir, file) = (quote(&remote.dir), quote(remote.zoo_cfg()));
+            let line = format!("mkdir -p {dir} && cat > {file}");
+            remote.feed(&line, &mut text.as_bytes())?;
         }
         let data = &self.config.data_dir;
         if data.as_os_str().is_empty() {
@@ -185,16 +186,6 @@ impl ManagedServer {
         )))
     }
 
-    /// Returns true if a file exists on the server's host.
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        let Some(remote) = &self.remote else {
-            return path.try_exists();
-        };
-        let path = quote(&path.to_string_lossy());
-        let said = remote.run(&format!("if test -e {path}; then echo yes; fi"), "")?;
-        Ok(!said.is_empty())
-    }
-
     /// Reads a small file on the server's host; `None` if there is none, or nothing is in it.
     pub(super) fn read(&self, path: &Path) -> io::Result<Option<String>> {
         let text = match &self.remote {
@@ -203,33 +194,28 @@ impl ManagedServer {
                 read => read?,
             },
             Some(remote) => {
-                let path = quote(&path.to_string_lossy());
-                remote.run(&format!("if test -e {path}; then cat {path}; fi"), "")?
+                let path = quote(path);
+                remote.run(&format!("if test -e {path}; then cat {path}; fi"))?
             }
         };
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
 
-    fn file_there(&self, remote: &RemoteDir) -> String {
-        format!("{}/zoo.cfg", remote.dir)
-    }
-
     /// Returns a command that runs this program on the server's host, with its `zoo.cfg`.
-    pub(super) fn command(&self, arguments: &[String]) -> io::Result<Command> {
+    pub(super) fn command(&self, arguments: &[&str]) -> io::Result<Command> {
         let mut command = match &self.remote {
             None => {
                 let mut command = Command::new(std::env::current_exe()?);
                 command.args(arguments).arg(&self.file);
                 // They would give all servers on this host the same files.
-                OF_ONE_SERVER.iter().for_each(|name| {
+                for name in OF_ONE_SERVER {
                     command.env_remove(name);
-                });
+                }
                 command
             }
             Some(remote) => {
-                let file = self.file_there(remote);
-                let words = arguments.iter().chain([&file]).map(|word| quote(word));
-                let words: Vec<String> = words.collect();
+                let mut words: Vec<String> = arguments.iter().map(quote).collect();
+                words.push(quote(remote.zoo_cfg()));
                 remote.command(&format!("quorate-server {}", words.join(" ")))
             }
         };
@@ -238,18 +224,11 @@ impl ManagedServer {
     }
 
     /// Runs this program on the server's host, with its `zoo.cfg`.
-    pub(super) fn run(&self, arguments: &[String]) -> io::Result<Child> {
+    pub(super) fn run(&self, arguments: &[&str]) -> io::Result<Child> {
         let mut command = self.command(arguments)?;
-        command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|error| {
-                failure(format!(
-                    "server {}: cannot run {command:?}: {error}",
-                    self.id
-                ))
-            })
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let (id, child) = (self.id, command.spawn());
+        child.map_err(|error| failure(format!("server {id}: cannot run {command:?}: {error}")))
     }
 
     /// Returns this server's entry in its own list.
@@ -302,7 +281,7 @@ impl ManagedServer {
         let host = member.and_then(|member| member.addresses.first());
         let host = host.map(|address| address.host.as_str());
         let host = host.or(self.remote.as_ref().map(RemoteDir::address));
-        address(host.unwrap_or("localhost"), port)
+        format!("{}:{port}", bracketed(host.unwrap_or("localhost")))
     }
 
     /// Asks the server for its state.
@@ -324,9 +303,9 @@ impl ManagedServer {
             let unknown = || ServerState::Unknown(why.to_owned());
             return self.ask_process().unwrap_or_else(unknown);
         };
-        let found = address.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
+        let found = address.to_socket_addrs();
         let gone = |error: &io::Error| ServerState::Gone(format!("{address}: {error}"));
-        let failed = match found.and_then(|found| port.ask(&found)) {
+        let failed = match found.and_then(|found| port.ask(found.as_slice())) {
             Ok(answer) => return ServerState::read(&answer),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 ServerState::Unknown(format!(
@@ -347,17 +326,13 @@ impl ManagedServer {
             _ if self.unreachable.is_some() => return None,
             None => status::ask_process(&self.config, self.pid()?)?.1,
             Some(_) => {
-                let asked = self.command(&["status".to_owned()]).ok()?.output().ok()?;
+                let asked = self.command(&["status"]).ok()?.output().ok()?;
                 String::from_utf8_lossy(&asked.stdout).into_owned()
             }
         };
-        match ServerState::read(&said) {
-            ServerState::Serves(serving) => Some(ServerState::Serves(Serving {
-                is_outdated: true,
-                ..serving
-            })),
-            _ => None,
-        }
+        let mut serving = ServerState::read(&said).serving()?.clone();
+        serving.is_outdated = true;
+        Some(ServerState::Serves(serving))
     }
 
     /// Returns the pid of the server, if it runs.
@@ -365,12 +340,9 @@ impl ManagedServer {
         let path = self.config.data_dir.join(PID_FILE);
         match &self.remote {
             _ if self.unreachable.is_some() => None,
-            None => match pid_file::holder(&path) {
-                Ok(Holder::Server(pid) | Holder::Apache(pid)) => Some(pid),
-                _ => None,
-            },
+            None => pid_file::server(&path),
             Some(remote) => {
-                let said = remote.run(&format!("cat {}", quote(&path.to_string_lossy())), "");
+                let said = remote.run(&format!("cat {}", quote(path)));
                 said.ok()?.trim().parse().ok()
             }
         }
@@ -397,7 +369,12 @@ impl ManagedServer {
 
     /// Returns true if it is kept from starting by a backup.
     pub(super) fn is_held(&self) -> io::Result<bool> {
-        self.exists(&self.restoring())
+        let held = self.restoring();
+        let Some(remote) = &self.remote else {
+            return held.try_exists();
+        };
+        let said = remote.run(&format!("if test -e {}; then echo yes; fi", quote(held)))?;
+        Ok(!said.is_empty())
     }
 
     /// Copies a backup to the server, durably. From then on it does not start with its old data.
@@ -412,7 +389,7 @@ impl ManagedServer {
                 .and_then(|()| File::open(&self.config.data_dir)?.sync_all());
             return copied.map_err(|error| failure(format!("{}: {error}", held.display())));
         };
-        let [part, held] = [part, held].map(|path| quote(&path.to_string_lossy()));
+        let [part, held] = [part, held].map(quote);
         let line = format!("cat > {part} && sync && mv -f {part} {held} && sync");
         remote.feed(&line, &mut File::open(backup)?).map(drop)
     }
@@ -425,10 +402,7 @@ impl ManagedServer {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
             },
-            Some(remote) => {
-                let line = format!("rm -f {}", quote(&held.to_string_lossy()));
-                remote.run(&line, "").map(drop)
-            }
+            Some(remote) => remote.run(&format!("rm -f {}", quote(held))).map(drop),
         }
     }
 
@@ -453,7 +427,7 @@ impl ManagedServer {
         let read = match &self.remote {
             _ if self.unreachable.is_some() => return String::new(),
             None => background::last_words(&log, self.log_start),
-            Some(remote) => remote.run(&format!("tail {}", quote(&log.to_string_lossy())), ""),
+            Some(remote) => remote.run(&format!("tail {}", quote(&log))),
         };
         read.unwrap_or_else(|error| format!("{}: {error}", log.display()))
     }
@@ -470,27 +444,13 @@ pub(super) fn ask_elsewhere(member: &Member) -> (Option<String>, ServerState) {
     } else {
         &client.host
     };
-    let port = StatePort {
-        bound: None,
-        port: client.port,
-        tls: None,
-    };
     let found = (host.as_str(), client.port).to_socket_addrs();
-    let answer = found.and_then(|found| port.ask(&found.collect::<Vec<_>>()));
+    let answer = found.and_then(|found| status::ask(found.as_slice()));
     let state = match answer {
         Ok(answer) => ServerState::read(&answer),
         Err(error) => ServerState::Gone(error.to_string()),
     };
-    (Some(address(host, client.port)), state)
-}
-
-/// Returns `host:port`.
-fn address(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
+    (Some(format!("{}:{}", bracketed(host), client.port)), state)
 }
 
 #[cfg(test)]
@@ -502,13 +462,8 @@ mod tests {
         let answer = "Zookeeper version: 3.9.4\nConnections: 2\nZxid: 0x100000007\nMode: leader\n";
         let state = ServerState::read(answer);
         assert!(state.leads());
-        let ServerState::Serves(serving) = state else {
-            panic!("it serves");
-        };
-        assert_eq!(
-            (serving.zxid.as_str(), serving.connections.as_str()),
-            ("0x100000007", "2")
-        );
+        let serving = state.serving().unwrap();
+        assert_eq!([&serving.zxid, &serving.connections], ["0x100000007", "2"]);
         let refusal = "This ZooKeeper instance is not currently serving requests\n";
         let waits = |why: &str| ServerState::Waits(why.to_owned());
         assert_eq!(ServerState::read(refusal), waits(""));

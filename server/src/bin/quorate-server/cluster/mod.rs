@@ -16,7 +16,7 @@ use std::{
     io::{self, Write},
     panic,
     path::Path,
-    process::{Child, Output},
+    process::Child,
     thread,
     time::{Duration, Instant},
 };
@@ -25,7 +25,7 @@ use quorate_server::{ServerId, config::Source};
 
 use crate::{
     cli::{ClusterCommand, ClusterLocation, ClusterPlan, Options, Patience},
-    pid_file,
+    pid_file, warn,
 };
 
 use backup::Backup;
@@ -77,12 +77,8 @@ pub(crate) fn run(
             patience,
         } => {
             let found = find_or_create(&location, &plan, options, out)?;
-            start(
-                &status::without_former(found, out)?,
-                options,
-                &patience,
-                out,
-            )
+            let members = status::without_former(found, out)?;
+            start(&members, options, &patience, out)
         }
         ClusterCommand::Stop { location, patience } => stop(&found(&location)?, &patience, out),
         ClusterCommand::Restart { location, patience } => {
@@ -123,7 +119,7 @@ fn check_options(command: &ClusterCommand, options: &Options) -> io::Result<()> 
         given.retain(|flag| FOR_NEW_SERVERS.contains(flag));
         given.dedup();
         for flag in given {
-            warn(&format!(
+            warn(format!(
                 "{flag} has no effect here: servers go by their zoo.cfg, and `cluster restart` applies what has \
                  changed there"
             ))?;
@@ -147,10 +143,6 @@ fn lock(location: &ClusterLocation) -> io::Result<Option<File>> {
             location.dir.display()
         ))
     })
-}
-
-fn warn(what: &str) -> io::Result<()> {
-    writeln!(io::stderr(), "warning: {what}")
 }
 
 /// Returns true if `pair`, such as `KEY=VALUE`, sets the key.
@@ -181,12 +173,8 @@ fn find_or_create(
         }
         return Ok(members);
     }
-    layout::create(
-        location,
-        plan,
-        port.unwrap_or(layout::CLIENT_PORT),
-        &settings,
-    )?;
+    let port = port.unwrap_or(layout::CLIENT_PORT);
+    layout::create(location, plan, port, &settings)?;
     let members = layout::open(location)?;
     for member in &members {
         writeln!(out, "wrote {}", member.file.display())?;
@@ -220,7 +208,7 @@ fn compare(
         if let (Some(wanted @ 1..), Some(found)) = (wanted, found)
             && wanted != found
         {
-            warn(&format!(
+            warn(format!(
                 "{flag} {wanted} has no effect: the first server of {} has port {found}. Change each zoo.cfg \
                  there, and then run `cluster restart`",
                 location.dir.display()
@@ -240,7 +228,7 @@ fn add(settings: &[Line], members: &[ManagedServer], out: &mut dyn Write) -> io:
         for line in settings {
             match line.rival_in(&text) {
                 Some(rival) if line.is_like(rival) => {}
-                Some(rival) => warn(&format!(
+                Some(rival) => warn(format!(
                     "--set {line} has no effect: {shown} has {rival}. Change it there, and then run `cluster restart`"
                 ))?,
                 None => missing.push(line),
@@ -318,14 +306,12 @@ fn start(
             "server {leader} leads, and all serve, after {took:.2} s"
         )?,
     }
-    let addresses = members.iter().filter_map(ManagedServer::client_address);
-    writeln!(
-        out,
-        "connect to {}",
-        addresses.collect::<Vec<_>>().join(",")
-    )?;
-    let secure = members.iter().filter_map(ManagedServer::secure_address);
-    let secure = secure.collect::<Vec<_>>().join(",");
+    let all = |address: fn(&ManagedServer) -> Option<String>| {
+        let addresses: Vec<String> = members.iter().filter_map(address).collect();
+        addresses.join(",")
+    };
+    writeln!(out, "connect to {}", all(ManagedServer::client_address))?;
+    let secure = all(ManagedServer::secure_address);
     if !secure.is_empty() {
         writeln!(out, "with TLS, connect to {secure}")?;
     }
@@ -339,11 +325,13 @@ fn launch(
     patience: &Patience,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
+    let wait = format!("--wait={}", patience.wait);
+    let log = options.log.as_ref().map(|log| format!("--log={log}"));
     // They may need each other to serve, so that all are started before any is waited for.
     let launched = servers.iter().map(|(member, command)| {
         member.prepare()?;
-        let mut arguments = vec![(*command).to_owned(), format!("--wait={}", patience.wait)];
-        arguments.extend(options.log.iter().map(|log| format!("--log={log}")));
+        let mut arguments = vec![*command, &wait];
+        arguments.extend(log.as_deref());
         member.run(&arguments)
     });
     let launched: Vec<io::Result<Child>> = launched.collect();
@@ -378,22 +366,18 @@ fn succeeded(
     out: &mut dyn Write,
 ) -> io::Result<Option<String>> {
     let id = member.id;
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = match child.and_then(Child::wait_with_output) {
+    let output = match child.and_then(Child::wait_with_output) {
         Ok(output) => output,
         Err(error) => {
             writeln!(out, "server {id}: {error}")?;
             return Ok(None);
         }
     };
-    if status.success() {
-        return Ok(Some(String::from_utf8_lossy(&stderr).into_owned()));
+    if output.status.success() {
+        return Ok(Some(String::from_utf8_lossy(&output.stderr).into()));
     }
-    writeln!(out, "server {id} is not {done}: {status}")?;
-    let said = [stdout, stderr].concat();
+    writeln!(out, "server {id} is not {done}: {}", output.status)?;
+    let said = [output.stdout, output.stderr].concat();
     indent(&String::from_utf8_lossy(&said), out)?;
     Ok(None)
 }
@@ -473,23 +457,19 @@ fn leader_last<'a>(members: impl IntoIterator<Item = &'a ManagedServer>) -> Vec<
 fn stop(members: &[ManagedServer], patience: &Patience, out: &mut dyn Write) -> io::Result<bool> {
     let mut well = true;
     for member in leader_last(members) {
+        let id = member.id;
         if let Some(why) = &member.unreachable {
             well = false;
-            writeln!(out, "server {} is not stopped: {why}", member.id)?;
-            continue;
+            writeln!(out, "server {id} is not stopped: {why}")?;
+        } else if member.pid().is_some() {
+            let child = member.run(&["stop", &format!("--wait={}", patience.wait)]);
+            well &= finish(member, "stopped", child, out)?;
+        } else if member.runs() {
+            well = false;
+            writeln!(out, "server {id} is not stopped: {}", member.without_pid())?;
+        } else {
+            writeln!(out, "server {id} does not run")?;
         }
-        if member.pid().is_none() {
-            if member.runs() {
-                well = false;
-                let id = member.id;
-                writeln!(out, "server {id} is not stopped: {}", member.without_pid())?;
-            } else {
-                writeln!(out, "server {} does not run", member.id)?;
-            }
-            continue;
-        }
-        let child = member.run(&["stop".to_owned(), format!("--wait={}", patience.wait)]);
-        well &= finish(member, "stopped", child, out)?;
     }
     Ok(well)
 }
@@ -511,7 +491,7 @@ fn may_restart(members: &[ManagedServer], out: &mut dyn Write) -> io::Result<boo
     for member in members {
         let check = member
             .prepare()
-            .and_then(|()| member.run(&["restart".to_owned(), "--dry-run".to_owned()]));
+            .and_then(|()| member.run(&["restart", "--dry-run"]));
         well &= succeeded(member, "restarted", check, out)?.is_some();
     }
     Ok(well)

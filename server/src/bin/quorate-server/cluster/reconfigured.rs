@@ -26,36 +26,26 @@ impl Reconfigured {
     /// Returns the members if the server has others than `zoo_cfg`, from which its copy was made. Returns `None` also if
     /// those in `zoo_cfg` were changed by hand since then: they are wanted.
     pub(super) fn read(remote: &RemoteDir, zoo_cfg: &str) -> io::Result<Option<Reconfigured>> {
-        let copy = quote(&format!("{}/zoo.cfg", remote.dir));
+        let copy = quote(remote.zoo_cfg());
         // The server keeps the copy that it got as zoo.cfg.bak.
-        let said = remote.run(
-            &format!(
-                "if test -e {copy}.bak; then sed -n 's/^dynamicConfigFile=//p' {copy} | while read -r file; do \
-                 echo \"$file\"; cat {copy}.bak; echo '{}'; cat \"$file\"; done; fi",
-                NEXT_FILE.trim_end()
-            ),
-            "",
-        )?;
-        let Some((file, (copied, members))) = said
-            .split_once('\n')
-            .and_then(|(file, rest)| Some((file, rest.split_once(NEXT_FILE)?)))
-        else {
+        let said = remote.run(&format!(
+            "if test -e {copy}.bak; then sed -n 's/^dynamicConfigFile=//p' {copy} | while read -r file; do \
+             echo \"$file\"; cat {copy}.bak; echo '{}'; cat \"$file\"; done; fi",
+            NEXT_FILE.trim_end()
+        ))?;
+        let (file, files) = said.split_once('\n').unwrap_or_default();
+        let Some((copied, members)) = files.split_once(NEXT_FILE) else {
             return Ok(None);
         };
         if member_lines(copied).ne(member_lines(zoo_cfg)) {
             return Ok(None);
         }
         let malformed = |what| failure(format!("{}: {file}: {what}", remote.host));
-        let members = members.parse::<Membership>().map_err(malformed)?;
+        let mut members = members.parse::<Membership>().map_err(malformed)?;
         let suffix = file.rsplit('.').next().unwrap_or_default();
-        let version = i64::from_str_radix(suffix, 16).unwrap_or_default();
-        Ok(Some(Reconfigured {
-            file: file.to_owned(),
-            members: Membership {
-                version: Zxid(version),
-                ..members
-            },
-        }))
+        members.version = Zxid(i64::from_str_radix(suffix, 16).unwrap_or_default());
+        let file = file.to_owned();
+        Ok(Some(Reconfigured { file, members }))
     }
 
     /// Returns a `zoo.cfg` with these members in the place of its own.

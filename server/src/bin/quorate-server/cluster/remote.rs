@@ -1,9 +1,10 @@
 //! Runs commands on other hosts.
 
 use std::{
+    ffi::OsStr,
     io::{self, Read},
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Command, Stdio},
 };
 
 use super::failure;
@@ -39,13 +40,18 @@ impl RemoteDir {
     pub(super) fn found(ssh: &str, host: &str, dir: &str) -> io::Result<RemoteDir> {
         let mut remote = RemoteDir::new(ssh, host, dir);
         let dir = quote(dir);
-        let said = remote.run(&format!("mkdir -p {dir} && cd {dir} && pwd"), "")?;
+        let said = remote.run(&format!("mkdir -p {dir} && cd {dir} && pwd"))?;
         remote.dir = said.trim_end_matches(['\r', '\n']).to_owned();
         if remote.dir.starts_with('/') {
             Ok(remote)
         } else {
             Err(failure(format!("{host}: `pwd` answered {:?}", remote.dir)))
         }
+    }
+
+    /// Returns the path of the server's copy of its `zoo.cfg`.
+    pub(super) fn zoo_cfg(&self) -> String {
+        format!("{}/zoo.cfg", self.dir)
     }
 
     /// Returns the host's name for everybody else: without the user.
@@ -68,12 +74,12 @@ impl RemoteDir {
         command
     }
 
-    /// Runs a command with `input` on its standard input, and returns its output.
-    pub(super) fn run(&self, line: &str, input: &str) -> io::Result<String> {
-        self.feed(line, &mut input.as_bytes())
+    /// Runs a command, and returns its output.
+    pub(super) fn run(&self, line: &str) -> io::Result<String> {
+        self.feed(line, &mut io::empty())
     }
 
-    /// The same with an input of any size.
+    /// The same with `input` on its standard input.
     ///
     /// # Errors
     /// With [`io::ErrorKind::HostUnreachable`] the host cannot be reached.
@@ -92,15 +98,11 @@ impl RemoteDir {
         {
             return Err(about(error.to_string()));
         }
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = child.wait_with_output()?;
-        let said = String::from_utf8_lossy(&stderr);
-        let said = said.trim();
+        let output = child.wait_with_output()?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        let (status, said) = (output.status, said.trim());
         if status.success() {
-            Ok(String::from_utf8_lossy(&stdout).into_owned())
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else if status.code() == Some(NO_CONNECTION) {
             let error = about(said.to_owned());
             Err(io::Error::new(io::ErrorKind::HostUnreachable, error))
@@ -111,10 +113,11 @@ impl RemoteDir {
 }
 
 /// Quotes `text` as one word for the shell.
-pub(super) fn quote(text: &str) -> String {
+pub(super) fn quote(text: impl AsRef<OsStr>) -> String {
+    let text = text.as_ref().to_string_lossy();
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,@%+".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
-        text.to_owned()
+        text.into_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
     }
@@ -140,11 +143,11 @@ mod tests {
     fn what_fails_there_is_told() {
         // `env -u HOST COMMAND` just runs the command.
         let remote = RemoteDir::new("env -u", "NONE", "/");
-        assert!(remote.run("pwd", "").unwrap().starts_with('/'));
-        let error = remote.run("false", "").unwrap_err().to_string();
+        assert!(remote.run("pwd").unwrap().starts_with('/'));
+        let error = remote.run("false").unwrap_err().to_string();
         assert!(error.contains("env -u NONE: `false` ended with"), "{error}");
         let error = RemoteDir::new("/none/ssh", "h", "/")
-            .run("true", "")
+            .run("true")
             .unwrap_err();
         assert!(error.to_string().contains("see --ssh"), "{error}");
     }

@@ -24,12 +24,12 @@ const HEADING: [&str; 6] = [
 /// Prints a table of the servers. Returns true if all members of the ensemble serve.
 pub(super) fn print(servers: &[ManagedServer], out: &mut dyn Write) -> io::Result<bool> {
     let mut listed = listed(servers);
-    let count = if listed.is_empty() {
+    let stands_alone = listed.is_empty();
+    let count = if stands_alone {
         servers.len()
     } else {
         listed.len()
     };
-    let stands_alone = listed.is_empty();
     let (mut rows, mut remarks, mut serving) = (vec![HEADING.map(str::to_owned)], Vec::new(), 0);
     let found = at_once(servers, |server| {
         let is_member = stands_alone || listed.contains_key(&server.id);
@@ -111,8 +111,9 @@ fn removed(server: &ManagedServer) -> String {
     let dir = file.parent().unwrap_or(file).display();
     let end = match &server.remote {
         Some(remote) => format!(
-            "`quorate-server stop {}/zoo.cfg` on {}",
-            remote.dir, remote.host
+            "`quorate-server stop {}` on {}",
+            remote.zoo_cfg(),
+            remote.host
         ),
         None => format!("`quorate-server stop {}`", file.display()),
     };
