@@ -53,7 +53,7 @@ fn a_log_is_dumped_as_text_and_as_json() {
     let (data, manifest) = fixture("standalone-plain");
     let said = run(&["log", "dump", "--json", "--data", text(&data)]);
     let transactions = objects(said.ends_with(0));
-    let last = manifest["recovered"]["lastZxid"].clone();
+    let last = &manifest["recovered"]["lastZxid"];
     let zxids: Vec<i64> = transactions
         .iter()
         .map(|transaction| transaction["zxid"].as_i64().unwrap())
@@ -178,10 +178,8 @@ fn two_snapshots_are_compared() {
     let grown = run(&["snapshot", "diff", first, last]);
     grown.ends_with(1).has("\n= / znodes=4->");
     let count = |said: &Said, sign: &str| {
-        said.out
-            .lines()
-            .filter(|line| line.starts_with(sign))
-            .count()
+        let lines = said.out.lines();
+        lines.filter(|line| line.starts_with(sign)).count()
     };
     let created = count(&grown, "+ ");
     assert!(created > 10);

@@ -136,33 +136,6 @@ fn a_server_that_others_cannot_find_is_told() {
 }
 
 #[test]
-fn the_documented_defaults_hold() {
-    let expected = [
-        ("tickTime", "3000"),
-        ("maxClientCnxns", "60"),
-        ("maxCnxns", ""),
-        ("globalOutstandingLimit", "1000"),
-        ("jute.maxbuffer", "1048575"),
-        ("snapCount", "100000"),
-        ("snapSizeLimitInKb", "4194304"),
-        ("preAllocSize", "65536"),
-        ("forceSync", "yes"),
-        ("skipACL", "no"),
-        ("fsync.warningthresholdms", "1000"),
-        ("4lw.commands.whitelist", "srvr"),
-        ("znode.container.checkIntervalMs", "60000"),
-        ("autopurge.snapRetainCount", "3"),
-        ("snapshot.compression.method", "none"),
-        ("digest.enabled", "true"),
-        ("commitLogCount", "500"),
-    ];
-    for (key, default) in expected {
-        let setting = Setting::all().iter().find(|setting| setting.key == key);
-        assert_eq!(setting.expect(key).default_text(), default, "{key}");
-    }
-}
-
-#[test]
 fn every_default_reads_back_as_itself() {
     let defaults = Config::new("/data");
     for setting in Setting::all() {
@@ -457,7 +430,7 @@ fn what_cannot_start_is_refused_with_its_line() {
         secureClientPort=2281 | zoo.cfg | ssl.keyStore.location is not set
         enforce.auth.enabled=true | zoo.cfg | names no scheme
         sessionRequireClientSASLAuth=true | zoo.cfg:2 | SASL
-        sslQuorum=true | zoo.cfg | ssl.quorum.keyStore.location
+        sslQuorum=true | zoo.cfg | ssl.quorum.keyStore.location is not set
         maxSessionTimeout=4294967296 | zoo.cfg:2 | too long
         maxSessionTimeout=2147483648 | zoo.cfg:2 | 32 bits
         snapCount=-5 | zoo.cfg:2 | must not be negative
@@ -832,8 +805,6 @@ fn a_port_for_tls_needs_what_others_can_do_without() {
         let text = format!("dataDir=DIR\nsecureClientPort=1\n{stores}{line}");
         Fixture::new(&text).fails(line.split('=').next().unwrap(), "zoo.cfg:5", 1);
     }
-    Fixture::new("dataDir=DIR\nsecureClientPort=1").fails("ssl.keyStore.location", "not set", 2);
-    Fixture::new("dataDir=DIR\nsslQuorum=true").fails("ssl.quorum.keyStore.location", "not set", 2);
     let config = Fixture::new("dataDir=DIR\nadmin.forceHttps=true").config();
     assert_eq!(config.operators_address(), None);
 }

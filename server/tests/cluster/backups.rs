@@ -42,9 +42,7 @@ fn a_restore_that_failed_half_way_is_completed_by_repeating_it() {
         .has("server 3 is not restored")
         .has("replaced is not a directory")
         .has("no server was stopped");
-    site.cluster("status")
-        .ends_with(0)
-        .has("3 of 3 servers serve");
+    site.assert_serving(3, 3);
     fs::remove_file(replaced).unwrap();
 
     site.cluster("stop").ends_with(0);

@@ -133,6 +133,15 @@ impl Site {
         ))
     }
 
+    /// Checks by `status` that so many of the servers serve, and returns what it has said.
+    #[track_caller]
+    fn assert_serving(&self, serving: usize, all: usize) -> Said {
+        let said = self.cluster("status");
+        let summary = format!("{serving} of {all} servers serve");
+        said.ends_with(i32::from(serving < all)).has(&summary);
+        said
+    }
+
     /// Takes a backup, and returns its file.
     #[track_caller]
     fn back_up(&self) -> String {
@@ -197,8 +206,7 @@ fn an_ensemble_of_one() {
         .has("server 1 started")
         .has("it serves after")
         .has("connect to 127.0.0.1:");
-    let said = site.cluster("status");
-    said.ends_with(0).has("1 of 1 servers serve");
+    let said = site.assert_serving(1, 1);
     assert_eq!(rows(&said)[0][..2], ["1", "standalone"]);
     // Each server is one like any other.
     site.command("status zk/server-1/zoo.cfg")
@@ -213,10 +221,7 @@ fn an_ensemble_of_one() {
     let said_again = site.cluster("status");
     assert_restarted_in_place(&said, &said_again);
     site.cluster("stop").ends_with(0).has("server 1 stopped");
-    site.cluster("status")
-        .ends_with(1)
-        .has("not running")
-        .has("0 of 1 servers serve");
+    site.assert_serving(0, 1).has("not running");
     site.cluster("stop")
         .ends_with(0)
         .has("server 1 does not run");
@@ -229,9 +234,7 @@ fn the_system_can_choose_the_ports() {
     site.cluster("start --host=127.0.0.10 --client-port=0 --quorum-port=0 --election-port=0")
         .ends_with(0)
         .has("connect to 127.0.0.10:");
-    site.cluster("status")
-        .ends_with(0)
-        .has("3 of 3 servers serve");
+    site.assert_serving(3, 3);
 }
 
 #[test]
@@ -258,9 +261,7 @@ fn a_restart_stops_no_server_that_would_not_come_back() {
         .ends_with(1)
         .has("server 1 is not restarted")
         .has("left as it is");
-    site.cluster("status")
-        .ends_with(0)
-        .has("1 of 1 servers serve");
+    site.assert_serving(1, 1);
 }
 
 #[test]
@@ -294,10 +295,7 @@ fn a_restart_does_not_take_the_quorum_away() {
     site.on_server(3, "stop").ends_with(0);
     // As if somebody else looked after it.
     fs::rename(site.path("zk/server-3"), site.path("elsewhere")).unwrap();
-    site.cluster("status")
-        .ends_with(1)
-        .has("3   not reached")
-        .has("2 of 3 servers serve");
+    site.assert_serving(2, 3).has("3   not reached");
     let said = site.cluster("restart");
     said.ends_with(1)
         .has("the ensemble would stop serving, because it lacks server 3 already");
@@ -386,10 +384,7 @@ fn a_server_does_not_start_under_the_number_of_another() {
     site.write(1, "data/myid", "3\n");
     let wrong = "says \"3\", but the directory server-1 belongs to server 1";
     site.cluster("start").ends_with(1).has(wrong);
-    site.cluster("status")
-        .ends_with(1)
-        .has(wrong)
-        .has("2 of 3 servers serve");
+    site.assert_serving(2, 3).has(wrong);
     site.write(1, "data/myid", "1\n");
     site.cluster("start").ends_with(0);
 }
@@ -588,8 +583,7 @@ fn an_ensemble_of_three_is_started_restarted_and_stopped_with_its_leader_last() 
     let site = Site::new();
     let said = site.start(3);
     said.ends_with(0).has("connect to 127.0.0.1:");
-    let before = site.cluster("status");
-    before.ends_with(0).has("3 of 3 servers serve");
+    let before = site.assert_serving(3, 3);
     let leader = leader_of(&before);
     said.has(&format!("server {leader} leads, and all serve, after"));
     site.command(&format!("status zk/server-{leader}/zoo.cfg"))
@@ -622,9 +616,7 @@ fn an_ensemble_of_three_is_started_restarted_and_stopped_with_its_leader_last() 
 
     let stopped = ids_of(site.cluster("stop").ends_with(0), "stopped");
     assert_eq!((stopped.len(), stopped.last()), (3, Some(&leader)));
-    site.cluster("status")
-        .ends_with(1)
-        .has("0 of 3 servers serve");
+    site.assert_serving(0, 3);
 }
 
 #[test]

@@ -53,8 +53,10 @@ fn check_of_settings() {
         .has_warning("settings", "zoo.cfg:4: foo: unknown")
         .has_warning("settings", "did you mean clientPort?")
         .has_warning("settings", "nio.numWorkerThreads: known, and has no effect");
-    let said = Site::with("skipACL=yes\nmemoryLimit=512\n").run("check");
+    let risks = "skipACL=yes\nmemoryLimit=512\nSASLAuthenticationProvider.superPassword=secret";
+    let said = Site::with(risks).run("check");
     said.ends_with(0)
+        .has_warning("SASL", "from 3.9.4 on")
         .has_warning("skipACL", "every client may read")
         .has_warning("memoryLimit", "once the tree takes 512 bytes");
     let said = Site::with("tickTime=x\ninitLimit=-1\n").run("check");
@@ -168,10 +170,10 @@ fn check_of_a_taken_port() {
 #[test]
 fn check_of_ports_and_words_that_collide_or_do_not_exist() {
     let site = Site::member(1, "4lw.commands.whitelist=rouk,mntr");
-    let (known, port) = (site.read("zoo.cfg"), site.port);
+    let port = site.port;
     let lines =
         format!("server.1=127.0.0.1:2:{port}\nserver.2=127.0.0.1:4:5\nserver.3=127.0.0.1:4:6\n");
-    site.write("zoo.cfg", &format!("{known}{lines}"));
+    site.add_settings(&lines);
     site.run("check")
         .ends_with(1)
         .has_error("the election port", "is clientPort, too")
@@ -184,9 +186,9 @@ fn check_of_ports_and_words_that_collide_or_do_not_exist() {
     // One address may be for those within, and another for all others.
     for (address, collides) in [("127.0.0.2", false), ("127.0.0.1", true), ("0.0.0.0", true)] {
         let site = Site::new();
-        let (known, port) = (site.read("zoo.cfg"), site.port);
+        let port = site.port;
         let secure = format!("secureClientPort={port}\nsecureClientPortAddress={address}\n");
-        site.write("zoo.cfg", &format!("{known}{secure}"));
+        site.add_settings(&secure);
         let out = site.run("check").out;
         assert_eq!(out.contains("is clientPort, too"), collides, "{out}");
     }
@@ -457,10 +459,12 @@ fn check_of_a_server_that_stands_alone() {
 fn jvm_options_in_the_environment_count() {
     let site = Site::new();
     let flags = "-Dzookeeper.snapCount=many -Xmx1g";
-    site.run_with("SERVER_JVMFLAGS", flags, "check")
-        .ends_with(1)
-        .has_error("settings", "environment variable SERVER_JVMFLAGS")
-        .has_warning("settings", "options for a JVM have no effect: -Xmx1g");
+    for variable in ["SERVER_JVMFLAGS", "KAFKA_OPTS"] {
+        site.run_with(variable, flags, "check")
+            .ends_with(1)
+            .has_error("settings", &format!("environment variable {variable}"))
+            .has_warning("settings", "options for a JVM have no effect: -Xmx1g");
+    }
 }
 
 /// Options in the files of variables that `zkServer.sh` reads, whichever way the settings are named.
@@ -506,14 +510,6 @@ fn what_only_a_shell_can_tell_keeps_a_server_from_starting() {
 }
 
 #[test]
-fn the_options_of_kafka_count() {
-    let site = Site::new();
-    site.run_with("KAFKA_OPTS", "-Dzookeeper.snapCount=many", "check")
-        .ends_with(1)
-        .has_error("settings", "environment variable KAFKA_OPTS");
-}
-
-#[test]
 fn who_starts_a_server_without_a_port_for_clients_is_told() {
     let site = Site::new();
     let settings = format!("dataDir={}\nadmin.serverPort=0\n", site.data().display());
@@ -521,12 +517,4 @@ fn who_starts_a_server_without_a_port_for_clients_is_told() {
     site.run("start")
         .ends_with(0)
         .has("clients cannot connect: clientPort is not set");
-}
-
-#[test]
-fn check_tells_who_cannot_log_in_by_sasl() {
-    let site = Site::with("SASLAuthenticationProvider.superPassword=secret");
-    site.run("check")
-        .ends_with(0)
-        .has_warning("SASL", "from 3.9.4 on");
 }

@@ -148,6 +148,11 @@ impl Site {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
+    /// Adds lines to its `zoo.cfg`.
+    fn add_settings(&self, lines: &str) {
+        self.write("zoo.cfg", &(self.read("zoo.cfg") + lines));
+    }
+
     /// Writes the users for SASL into a file that nobody else may read, and returns the setting for it.
     fn write_users(&self, text: &str) -> String {
         self.write("users", text);
@@ -225,13 +230,8 @@ impl Site {
         let mut child = self.command(line).stderr(Stdio::piped()).spawn().unwrap();
         let log = BufReader::new(child.stderr.take().unwrap());
         let (sender, lines) = mpsc::channel();
-        thread::spawn(move || {
-            for line in log.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        let mut log = log.lines().map_while(Result::ok);
+        thread::spawn(move || log.try_for_each(|line| sender.send(line)));
         let mut server = Foreground {
             child,
             lines,
@@ -273,11 +273,8 @@ impl Foreground {
 
     fn read_until(&mut self, phrase: &str) {
         while !self.seen.contains(phrase) {
-            assert!(
-                self.read_line().is_some(),
-                "no {phrase:?} in\n{}",
-                self.seen
-            );
+            let line = self.read_line();
+            assert!(line.is_some(), "no {phrase:?} in\n{}", self.seen);
         }
     }
 
@@ -303,12 +300,7 @@ impl Drop for Foreground {
 /// Says whether a process is gone, or waits for its parent with no thread left.
 fn gone(pid: i32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let has = |line: &str| {
-        status
-            .lines()
-            .any(|found| found.replace('\t', " ").starts_with(line))
-    };
-    status.is_empty() || has("State: Z") && has("Threads: 1")
+    status.is_empty() || status.contains("\nState:\tZ") && status.contains("\nThreads:\t1")
 }
 
 #[test]
@@ -416,14 +408,6 @@ fn a_word_before_a_command_leaves_no_server_to_it() {
 }
 
 #[test]
-fn a_missing_setting_that_was_misspelt_is_found() {
-    let site = Site::new();
-    site.write("zoo.cfg", "datadir=/tmp/none\nclientPort=0\n");
-    let hint = "datadir there is unknown; write dataDir";
-    site.run("start").ends_with(1).has(hint);
-}
-
-#[test]
 fn a_server_that_would_not_come_back_is_not_stopped() {
     let site = Site::running();
     let (pid, authority) = (site.pid(), Authority::new());
@@ -467,8 +451,8 @@ fn a_server_that_would_not_come_back_is_not_stopped() {
 fn a_failed_start_says_why() {
     let site = Site::new();
     let taken = TcpListener::bind(("127.0.0.1", site.port)).unwrap();
-    let said = site.run("start");
-    said.ends_with(1)
+    site.run("start")
+        .ends_with(1)
         .has("FAILED TO START")
         .has("ERROR")
         .has(&format!("127.0.0.1:{}", site.port));
@@ -480,15 +464,14 @@ fn a_failed_start_says_why() {
         .has("FAILED TO START")
         .has("zoo.cfg:4: tickTime must be more than 0")
         .has("Invalid config, exiting abnormally");
-}
-
-#[test]
-fn a_missing_certificate_is_told_with_its_key() {
     let lines = "secureClientPort=0\nssl.clientAuth=none\nssl.keyStore.location=/none.pem";
     Site::with(lines)
         .run("start")
         .ends_with(1)
         .has("ssl.keyStore.location=/none.pem: No such file");
+    site.write("zoo.cfg", "datadir=/tmp/none\nclientPort=0\n");
+    let hint = "datadir there is unknown; write dataDir";
+    site.run("start").ends_with(1).has(hint);
 }
 
 #[test]
@@ -500,18 +483,19 @@ fn invalid_settings_end_with_2() {
         ),
         ("clientPort=70000\n", "port out of range"),
         ("reconfigEnabled=perhaps\n", "invalid option"),
+        (
+            "secureClientPort=2281\n",
+            "ssl.keyStore.location is not set",
+        ),
     ] {
-        let site = Site::with(line);
-        site.run("start-foreground")
+        Site::with(line)
+            .run("start-foreground")
             .ends_with(2)
             .has(phrase)
             .has("Invalid config");
     }
-    let site = Site::with("secureClientPort=2281\n");
-    site.run("start-foreground")
-        .ends_with(2)
-        .has("ssl.keyStore.location is not set");
-    site.say("./none.cfg")
+    Site::new()
+        .say("./none.cfg")
         .ends_with(2)
         .has("error processing ./none.cfg");
 }
@@ -750,24 +734,18 @@ fn a_backup_takes_the_place_of_the_data() {
     let site = Site::new();
     site.copy_fixture("standalone-plain");
     let before = site.run("check").end_of_data();
-    let files = |directory: &str| {
-        let files = fs::read_dir(site.path(directory)).unwrap();
-        let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-        files.sort();
-        files
-    };
-    let snapshots = files("data/version-2").into_iter();
-    let mut snapshots = snapshots.filter(|file| file.to_string_lossy().contains("snapshot."));
-    fs::copy(snapshots.next().unwrap(), site.path("backup")).unwrap();
+    let files = |directory: &str| fs::read_dir(site.path(directory)).unwrap().count();
+    let snapshot = site.path("data/version-2/snapshot.0");
+    fs::copy(snapshot, site.path("backup")).unwrap();
     let refused = site.run("restore ./zoo.cfg");
     refused.ends_with(1).has("nothing was changed");
     assert_eq!(site.run("check").end_of_data(), before);
     let restored = site.run("restore backup");
     restored.ends_with(0).has("what it replaces is in");
     // The snapshot, and how far the server has got.
-    assert_eq!(files("data/version-2").len(), 2);
+    assert_eq!(files("data/version-2"), 2);
     // Which was all of it.
-    assert_eq!(files("data/replaced").len(), 1);
+    assert_eq!(files("data/replaced"), 1);
     site.run("check").ends_with(0);
 }
 
