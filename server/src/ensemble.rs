@@ -76,12 +76,8 @@ impl Ensemble {
 
     /// Returns the clients' addresses of all servers, as `host:port,host:port`.
     pub fn connect_string(&self) -> String {
-        let addresses: Vec<String> = self
-            .members
-            .values()
-            .filter_map(ServerSlot::client_addr)
-            .map(|address| address.to_string())
-            .collect();
+        let addresses = self.members.values().filter_map(ServerSlot::client_addr);
+        let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
         addresses.join(",")
     }
 

@@ -19,7 +19,8 @@ pub(crate) struct Property {
 }
 
 /// A line that is not in the format.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {what}")]
 pub(crate) struct Malformed {
     pub(crate) line: usize,
     pub(crate) what: String,
@@ -67,8 +68,7 @@ pub(crate) fn decode(mut bytes: Vec<u8>) -> String {
     if bytes.starts_with(BYTE_ORDER_MARK) {
         bytes.drain(..BYTE_ORDER_MARK.len());
     }
-    String::from_utf8(bytes)
-        .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
+    String::from_utf8(bytes).unwrap_or_else(|error| decode_as_java(error.as_bytes()))
 }
 
 /// Returns the value before what looks like a comment, if there is one. The format has comments
@@ -165,6 +165,7 @@ fn has_odd_escape(raw: &str) -> bool {
 }
 
 fn unescape(raw: &str) -> Result<String, String> {
+    const MALFORMED: &str = "malformed \\uXXXX escape; write \\\\ for a backslash";
     let mut text = String::with_capacity(raw.len());
     let mut chars = raw.chars();
     while let Some(c) = chars.next() {
@@ -177,7 +178,7 @@ fn unescape(raw: &str) -> Result<String, String> {
             Some('n') => text.push('\n'),
             Some('r') => text.push('\r'),
             Some('f') => text.push('\u{c}'),
-            Some('u') => text.push(unicode_escape(&mut chars)?),
+            Some('u') => text.push(unicode_escape(&mut chars).ok_or(MALFORMED)?),
             Some(other) => text.push(other),
             None => {}
         }
@@ -186,26 +187,13 @@ fn unescape(raw: &str) -> Result<String, String> {
 }
 
 /// Parses what follows `\u`: four hex digits, twice for a character beyond 16 bits.
-fn unicode_escape(chars: &mut Chars<'_>) -> Result<char, String> {
-    let malformed = || "malformed \\uXXXX escape; write \\\\ for a backslash".to_owned();
-    let first = code_unit(chars).ok_or_else(malformed)?;
-    let mut units = vec![first];
-    if (0xd800..0xdc00).contains(&first) {
-        let escaped = chars.next() == Some('\\') && chars.next() == Some('u');
-        units.push(
-            escaped
-                .then(|| code_unit(chars))
-                .flatten()
-                .ok_or_else(malformed)?,
-        );
+fn unicode_escape(chars: &mut Chars<'_>) -> Option<char> {
+    let first = code_unit(chars)?;
+    if !(0xd800..0xdc00).contains(&first) {
+        return char::from_u32(first.into());
     }
-    match char::decode_utf16(units)
-        .collect::<Result<Vec<char>, _>>()
-        .as_deref()
-    {
-        Ok(&[c]) => Ok(c),
-        _ => Err(malformed()),
-    }
+    *chars = chars.as_str().strip_prefix("\\u")?.chars();
+    char::decode_utf16([first, code_unit(chars)?]).next()?.ok()
 }
 
 fn code_unit(chars: &mut Chars<'_>) -> Option<u16> {
@@ -251,19 +239,11 @@ pub(crate) fn port(text: &str) -> Result<u16, String> {
 mod tests {
     use super::*;
 
-    fn pairs(text: &str) -> Vec<(String, String)> {
-        parse(text)
-            .unwrap()
-            .into_iter()
-            .map(|entry| (entry.key, entry.value))
-            .collect()
-    }
-
-    fn owned(expected: &[(&str, &str)]) -> Vec<(String, String)> {
-        expected
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-            .collect()
+    #[track_caller]
+    fn assert_pairs(text: &str, expected: &[(&str, &str)]) {
+        let entries = parse(text).unwrap();
+        let pairs = entries.iter().map(|entry| (&*entry.key, &*entry.value));
+        assert_eq!(pairs.collect::<Vec<_>>(), expected);
     }
 
     #[test]
@@ -280,16 +260,13 @@ mod tests {
             ("h", ": 7"),
             ("", "8"),
         ];
-        assert_eq!(pairs(text), owned(&expected));
+        assert_pairs(text, &expected);
     }
 
     #[test]
     fn comments_and_line_ends() {
         let text = "# x=1\r\n ! y=2\r\n\r\na=1\rb=2 # not a comment\n";
-        assert_eq!(
-            pairs(text),
-            owned(&[("a", "1"), ("b", "2 # not a comment")])
-        );
+        assert_pairs(text, &[("a", "1"), ("b", "2 # not a comment")]);
     }
 
     #[test]
@@ -308,7 +285,7 @@ mod tests {
             ("u", "é😀"),
             ("k", "q"),
         ];
-        assert_eq!(pairs(text), owned(&expected));
+        assert_pairs(text, &expected);
     }
 
     #[test]
@@ -316,7 +293,7 @@ mod tests {
         let value = "/data/zÃ¼rich 😀\\x";
         let line = format!("a={}", escape(value));
         assert!(line.is_ascii());
-        assert_eq!(pairs(&line), owned(&[("a", value)]));
+        assert_pairs(&line, &[("a", value)]);
     }
 
     #[test]

@@ -386,25 +386,20 @@ mod tests {
         let ensemble = ensemble.configure(|config| config.snap_count = 100);
         let mut ensemble = ensemble.start().await.unwrap();
         let snapshots = |ensemble: &Ensemble| {
-            let dir = ensemble
-                .server(ServerId(1))
-                .unwrap()
-                .service
-                .config
-                .snapshot_dir();
-            let files = std::fs::read_dir(dir).unwrap().flatten();
+            let config = &ensemble.server(1).unwrap().service.config;
+            let files = std::fs::read_dir(config.snapshot_dir()).unwrap().flatten();
             let names = files.filter_map(|file| file.file_name().into_string().ok());
             names.filter(|name| name.starts_with("snapshot.")).count()
         };
         // Each time too few for a snapshot, which is due after 50 to 100.
         for _ in 0..3 {
             ensemble.settled().await.unwrap();
-            write(ensemble.server(ServerId(1)).unwrap(), 40).await;
-            ensemble.kill(ServerId(1)).await;
-            ensemble.restart(ServerId(1)).await.unwrap();
+            write(ensemble.server(1).unwrap(), 40).await;
+            ensemble.kill(1).await;
+            ensemble.restart(1).await.unwrap();
         }
         ensemble.settled().await.unwrap();
-        write(ensemble.server(ServerId(1)).unwrap(), 1).await;
+        write(ensemble.server(1).unwrap(), 1).await;
         until("a snapshot", async || snapshots(&ensemble) > 1).await;
     }
 

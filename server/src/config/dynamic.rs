@@ -282,13 +282,12 @@ impl Location {
                 || has_client && CLIENT_ADDRESS.contains(&key)
                 || has_secure_client && SECURE_CLIENT_ADDRESS.contains(&key)
         };
-        let malformed = |what| self.malformed(&self.base, what);
+        let refused = |what| malformed(&self.base, what);
         let dynamic = dynamic
             .to_str()
-            .ok_or_else(|| malformed("its path is not UTF-8; rename it".to_owned()))?;
+            .ok_or_else(|| refused("its path is not UTF-8; rename it".to_owned()))?;
         let without = |unwanted: &dyn Fn(&str) -> bool| {
-            properties::without(&text, unwanted)
-                .map_err(|err| malformed(format!("line {}: {}", err.line, err.what)))
+            properties::without(&text, unwanted).map_err(|err| refused(err.to_string()))
         };
         if without(&Members::owns)? != without(&|_| false)? {
             self.replace(&self.with_suffix(".bak"), &text)?;
@@ -297,9 +296,7 @@ impl Location {
         if !rewritten.is_empty() && !rewritten.ends_with('\n') {
             rewritten.push('\n');
         }
-        rewritten.push_str("dynamicConfigFile=");
-        rewritten.push_str(&dynamic.replace('\\', "\\\\"));
-        rewritten.push('\n');
+        rewritten += &format!("dynamicConfigFile={}\n", dynamic.replace('\\', "\\\\"));
         self.replace(&self.base, &rewritten)
     }
 
@@ -307,17 +304,8 @@ impl Location {
         let Some(text) = self.read(path)? else {
             return Ok(None);
         };
-        let config = text.parse();
-        config
-            .map(Some)
-            .map_err(|what| self.malformed(path, format!("{what}; mend the file or remove it")))
-    }
-
-    fn malformed(&self, path: &Path, reason: String) -> StorageError {
-        StorageError::Content {
-            path: path.to_owned(),
-            reason,
-        }
+        let advised = |what| malformed(path, format!("{what}; mend the file or remove it"));
+        text.parse().map(Some).map_err(advised)
     }
 
     /// Returns the content of a file, or `None` if it is missing.
@@ -335,9 +323,7 @@ impl Location {
     /// Writes a file atomically: after a crash it has its old content or `text`, and once this
     /// returns it has `text`.
     fn replace(&self, path: &Path, text: &str) -> Result<(), StorageError> {
-        let mut temporary = path.to_owned().into_os_string();
-        temporary.push(".tmp");
-        let temporary = PathBuf::from(temporary);
+        let temporary = path.with_added_extension("tmp");
         let written = disk::replace(&*self.disk, path, &temporary, text.as_bytes());
         written.map_err(|err| {
             // A leftover does no harm, and the caller gets the first error.
@@ -345,6 +331,11 @@ impl Location {
             StorageError::io("write", path, err)
         })
     }
+}
+
+fn malformed(path: &Path, reason: String) -> StorageError {
+    let path = path.to_owned();
+    StorageError::Content { path, reason }
 }
 
 #[cfg(test)]
@@ -381,12 +372,9 @@ mod tests {
     }
 
     fn files(disk: &MemDisk) -> DynamicFiles {
+        let beside = Location::beside(Arc::new(disk.clone()), ServerId(2), "conf/zoo.cfg");
         DynamicFiles {
-            locations: vec![Location::beside(
-                Arc::new(disk.clone()),
-                ServerId(2),
-                "conf/zoo.cfg",
-            )],
+            locations: vec![beside],
         }
     }
 
@@ -466,17 +454,13 @@ mod tests {
             files.activate(&configured).unwrap();
             files.propose(&second).unwrap();
             // The settings themselves say what the configuration file names.
-            let configured = if named {
-                first.clone()
-            } else {
-                configured.clone()
-            };
+            let configured = if named { &first } else { &configured };
             let loaded = files.load(configured.clone(), Some(second.clone()));
             assert_eq!(loaded.unwrap(), (first.clone(), Some(second.clone())));
             files.activate(&second).unwrap();
             files.propose(&first).unwrap();
-            let configured = if named { second.clone() } else { configured };
-            let loaded = files.load(configured, Some(first)).unwrap();
+            let configured = if named { &second } else { configured };
+            let loaded = files.load(configured.clone(), Some(first)).unwrap();
             assert_eq!(loaded, (second, None));
         }
     }
@@ -555,10 +539,8 @@ mod tests {
         };
         let configured = membership(0x2_0000_0122, 1..=3);
         let before = text(&disk, "zoo.cfg");
-        let (first, second) = (
-            membership(0x3_0000_0001, 1..=4),
-            membership(0x3_0000_0007, 1..=2),
-        );
+        let first = membership(0x3_0000_0001, 1..=4);
+        let second = membership(0x3_0000_0007, 1..=2);
         let mut member = files();
         // The directory can be written, but the file is mounted by itself.
         let at = disk.writes() + 2;

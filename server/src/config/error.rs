@@ -1,6 +1,10 @@
 //! Problems of a configuration, and remarks about it.
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Where a setting was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,19 @@ pub enum SettingOrigin {
     Flag(String),
     /// Set in code.
     Code,
+}
+
+impl SettingOrigin {
+    /// Returns the origin of what is written in a line of a file.
+    pub(super) fn line(path: &Path, line: usize) -> Self {
+        let path = Arc::new(path.to_owned());
+        SettingOrigin::File { path, line }
+    }
+
+    /// Returns the origin of what is about a file as a whole.
+    pub(super) fn whole(path: &Path) -> Self {
+        SettingOrigin::WholeFile(Arc::new(path.to_owned()))
+    }
 }
 
 impl fmt::Display for SettingOrigin {
@@ -77,9 +94,7 @@ pub enum ProblemKind {
 impl Problem {
     /// Returns where the setting was written, its key, and what is wrong.
     pub fn without_advice(&self) -> String {
-        let Problem {
-            origin, key, what, ..
-        } = self;
+        let (origin, key, what) = (&self.origin, &self.key, &self.what);
         if what.starts_with(key) {
             format!("{origin}: {what}")
         } else {
@@ -128,12 +143,8 @@ impl ConfigError {
     /// Returns the exit code of a server with this error: 2 for an invalid configuration, 1 for a
     /// valid one that this server cannot serve.
     pub fn exit_code(&self) -> u8 {
-        let cannot_serve = |problem: &Problem| {
-            matches!(
-                problem.kind,
-                ProblemKind::Unsupported | ProblemKind::NotAMember
-            )
-        };
+        use ProblemKind::{NotAMember, Unsupported};
+        let cannot_serve = |problem: &Problem| matches!(problem.kind, Unsupported | NotAMember);
         if self.problems.iter().all(cannot_serve) {
             1
         } else {

@@ -18,9 +18,9 @@ impl JaasFile {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut tokens = Tokens(text);
         let mut sections = Vec::new();
-        while let Some(name) = tokens.next_word()? {
+        while !tokens.is_at_end() {
             let mut section = Section {
-                name,
+                name: tokens.word()?,
                 ..Section::default()
             };
             tokens.expect('{')?;
@@ -114,15 +114,12 @@ impl Tokens<'_> {
         Err(format!("{wanted:?} is missing before {found:?}"))
     }
 
-    /// Takes a word or a quoted text; `None` at the end.
-    fn next_word(&mut self) -> Result<Option<String>, String> {
+    fn is_at_end(&mut self) -> bool {
         self.skip_blanks();
-        if self.0.is_empty() {
-            return Ok(None);
-        }
-        self.word().map(Some)
+        self.0.is_empty()
     }
 
+    /// Takes a word or a quoted text.
     fn word(&mut self) -> Result<String, String> {
         self.skip_blanks();
         if let Some(quoted) = self.0.strip_prefix('"') {

@@ -5,10 +5,9 @@ mod apache;
 use std::{
     collections::HashMap,
     fs::File,
-    io::Read,
+    io::{self, ErrorKind, Read},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -24,6 +23,9 @@ use crate::properties::{self, Property, hexadecimal, integer};
 
 /// What a notice says of a key that looks like another.
 const MISSPELT: &str = "unknown, and has no effect; did you mean ";
+
+/// The key that names the JAAS file.
+const JAAS_KEY: &str = "java.security.auth.login.config";
 
 /// Where the settings of a server come from.
 ///
@@ -175,10 +177,7 @@ impl Reader {
             origins: HashMap::new(),
             jvm_options: HashMap::new(),
             sasl_provider: None,
-            whole: match file {
-                Some(path) => SettingOrigin::WholeFile(Arc::new(path.to_owned())),
-                None => SettingOrigin::Code,
-            },
+            whole: file.map_or(SettingOrigin::Code, SettingOrigin::whole),
             problems: Vec::new(),
             notices: Vec::new(),
         }
@@ -202,12 +201,21 @@ impl Reader {
     }
 
     fn notice(&mut self, origin: &SettingOrigin, key: &str, text: impl Into<String>) {
-        let notice = Notice {
+        self.notices.push(Notice {
             origin: origin.clone(),
             key: key.to_owned(),
             text: text.into(),
-        };
-        self.notices.push(notice);
+        });
+    }
+
+    /// Adds a problem with a setting, wherever that was made; with an empty key, one with the settings as a whole.
+    fn problem_with(&mut self, key: &str, kind: ProblemKind, what: String, advice: &str) {
+        self.problem(&self.origin(key), key, kind, what, advice);
+    }
+
+    /// Adds a remark likewise.
+    fn notice_on(&mut self, key: &str, text: impl Into<String>) {
+        self.notice(&self.origin(key), key, text);
     }
 
     /// Returns where `key` was set, or else the file as a whole.
@@ -226,7 +234,7 @@ impl Reader {
                 .strip_prefix("-D")
                 .map(|rest| rest.split_once('=').unwrap_or((rest, "")));
             match property {
-                Some((name, value)) if Self::is_ours(name) => {
+                Some((name, value)) if is_ours(name) => {
                     self.read_jvm_property(name, value, origin);
                 }
                 _ => for_a_jvm.push(option),
@@ -244,7 +252,7 @@ impl Reader {
             .strip_prefix("-D")
             .map(|rest| rest.split('=').next().unwrap_or(rest));
         let is_harmless = match name {
-            Some(name) => !name.contains(UNKNOWN) && !Self::is_ours(name),
+            Some(name) => !name.contains(UNKNOWN) && !is_ours(name),
             None => option.starts_with('-'),
         };
         if !is_harmless {
@@ -255,11 +263,6 @@ impl Reader {
         }
     }
 
-    fn is_ours(property: &str) -> bool {
-        let jvm = |setting: &Setting| setting.scope == Scope::Jvm && setting.key == property;
-        property.starts_with("zookeeper.") || Setting::all().iter().any(jvm)
-    }
-
     /// Reads a `-Dname=value` option. A key of [`Scope::File`] does not work as a property.
     fn read_jvm_property(&mut self, name: &str, value: &str, origin: &SettingOrigin) {
         let key = name.strip_prefix("zookeeper.").unwrap_or(name);
@@ -268,10 +271,7 @@ impl Reader {
             let text = format!("has no effect as a JVM property; write {key}={value} in zoo.cfg");
             self.notice(origin, name, text);
         } else {
-            if Setting::all()
-                .iter()
-                .any(|setting| setting.scope == Scope::Jvm && setting.key == name)
-            {
+            if is_jvm_key(name) {
                 self.jvm_options.insert(name.to_owned(), origin.clone());
             }
             self.read_setting(name, value, origin);
@@ -280,60 +280,37 @@ impl Reader {
 
     /// Reads the entries of a file, and reports a problem if it cannot be read.
     fn read_properties(&mut self, path: &Path) -> Option<Vec<Property>> {
-        let shared = Arc::new(path.to_owned());
-        let whole = SettingOrigin::WholeFile(Arc::clone(&shared));
-        let unreadable = ProblemKind::Unreadable;
-        let error = match read_bounded(path) {
-            Ok(bytes) if bytes.contains(&0) => {
-                let what = format!(
-                    "error processing {}: it is text in UTF-16, or none",
-                    path.display()
-                );
-                self.problem(&whole, "", unreadable, what, "save it as UTF-8");
-                return None;
-            }
+        let mut origin = SettingOrigin::whole(path);
+        let (why, advice) = match read_bounded(path) {
+            Ok(bytes) if bytes.contains(&0) => (
+                "it is text in UTF-16, or none".to_owned(),
+                "save it as UTF-8",
+            ),
             Ok(bytes) => match properties::parse(&properties::decode(bytes.clone())) {
                 Ok(entries) => {
                     self.compare_with_java(path, &bytes, &entries);
                     return Some(entries);
                 }
                 Err(bad) => {
-                    let origin = SettingOrigin::File {
-                        path: shared,
-                        line: bad.line,
-                    };
-                    let what = format!("error processing {}: {}", path.display(), bad.what);
-                    self.problem(&origin, "", unreadable, what, "");
-                    return None;
+                    origin = SettingOrigin::line(path, bad.line);
+                    (bad.what, "")
                 }
             },
-            Err(error) => error,
+            Err(error) => (error.to_string(), advice_on_file(error.kind())),
         };
-        let advice = match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                "name the file that holds the settings, or create it; `quorate-server start --data-dir DIR \
-                 --client-port 2181` needs none, and `quorate-server cluster start` writes some"
-            }
-            std::io::ErrorKind::PermissionDenied => "let this user read it",
-            _ => "name a file of settings",
-        };
-        let what = format!("error processing {}: {error}", path.display());
-        self.problem(&whole, "", unreadable, what, advice);
+        let what = format!("error processing {}: {why}", path.display());
+        self.problem(&origin, "", ProblemKind::Unreadable, what, advice);
         None
     }
 
     fn read_entries(&mut self, path: &Path, entries: Vec<Property>) {
-        let path = Arc::new(path.to_owned());
         let dynamic = entries.iter().any(|entry| entry.key == "dynamicConfigFile");
         let mut last: HashMap<String, usize> = HashMap::new();
         for entry in &entries {
             last.insert(entry.key.clone(), entry.line);
         }
         for entry in entries {
-            let origin = SettingOrigin::File {
-                path: Arc::clone(&path),
-                line: entry.line,
-            };
+            let origin = SettingOrigin::line(path, entry.line);
             let winner = last.get(&entry.key).copied().unwrap_or(entry.line);
             if winner != entry.line {
                 let text = format!("has no effect: line {winner} sets it again");
@@ -424,9 +401,7 @@ impl Reader {
         } else if !self.takes_provider(bare, value, origin) {
             // A misspelled key may match a pattern of keys without effect, too.
             let text = match (similar_key(bare), unhonoured::no_effect(bare)) {
-                (Some(working), _) => {
-                    format!("{MISSPELT}{working}?")
-                }
+                (Some(working), _) => format!("{MISSPELT}{working}?"),
                 (None, Some(why)) => format!("known, and has no effect: {why}"),
                 (None, None) => "unknown, and has no effect".to_owned(),
             };
@@ -497,7 +472,7 @@ impl Reader {
             }
         }
         for (key, text) in raised {
-            self.notice(&self.origin(key), key, text);
+            self.notice_on(key, text);
         }
     }
 
@@ -510,7 +485,7 @@ impl Reader {
         } else if self.config.prometheus_enabled && self.config.metrics_tls.key_store.is_some() {
             let key = "metricsProvider.ssl.keyStore.location";
             let text = "has no effect: metrics are served without TLS, because metricsProvider.httpsPort is not set";
-            self.notice(&self.origin(key), key, text);
+            self.notice_on(key, text);
         }
     }
 
@@ -528,7 +503,7 @@ impl Reader {
                     "{} is relative: it depends on the directory in which the server is started",
                     path.display()
                 );
-                self.notice(&self.origin(key), key, text);
+                self.notice_on(key, text);
             }
         }
     }
@@ -544,44 +519,39 @@ impl Reader {
                 "{} is in ms: sessions last {longest} ms at most without a word of their client; 2000 is usual",
                 tick.as_millis()
             );
-            self.notice(&self.origin("tickTime"), "tickTime", text);
+            self.notice_on("tickTime", text);
         }
         let digest = self.config.super_digest.as_ref();
         if digest.is_some_and(|digest| !is_digest(digest.expose())) {
             let key = "DigestAuthenticationProvider.superDigest";
             let text = "this is no digest, so that nobody is the superuser by it; write super: and what this \
                         prints: printf super:PASSWORD | openssl sha1 -binary | openssl base64";
-            self.notice(&self.origin(key), key, text);
+            self.notice_on(key, text);
         }
     }
 
     /// Reads who authenticates by SASL, clients and servers.
     fn read_users(&mut self) {
-        let config = &self.config;
-        let (jaas, users, password) = (
-            config.jaas_file.clone(),
-            config.sasl_users_file.clone(),
-            config.quorum_password_file.clone(),
-        );
-        if let Some(path) = jaas {
-            let key = "java.security.auth.login.config";
+        if let Some(path) = self.config.jaas_file.clone() {
             match self.read_jaas(&path) {
                 Err(error) if !self.asks_for_sasl() => {
                     let text = format!(
                         "no client can authenticate by SASL: {}: {error}",
                         path.display()
                     );
-                    self.notice(&self.origin(key), key, text);
+                    self.notice_on(JAAS_KEY, text);
                 }
-                read => self.report_users(key, &path, read),
+                read => self.report_users(JAAS_KEY, &path, read),
             }
         }
-        if let Some(path) = users {
+        if let Some(path) = self.config.sasl_users_file.clone() {
             let read = read_secret(&path);
             let read = read.and_then(|text| self.config.sasl_users.add_lines(&text));
             self.report_users("sasl.users.path", &path, read);
         }
-        if let (Some(user), Some(path)) = (self.config.quorum_user.clone(), password) {
+        if let Some(user) = self.config.quorum_user.clone()
+            && let Some(path) = self.config.quorum_password_file.clone()
+        {
             let read = read_secret(&path).map(|text| {
                 let password = text.strip_suffix('\n').unwrap_or(&text);
                 self.config.server_logins = ServerLogins::shared(&user, password);
@@ -596,7 +566,7 @@ impl Reader {
     fn report_users(&mut self, key: &str, path: &Path, read: Result<(), String>) {
         if let Err(error) = read {
             let what = format!("the users in {} cannot be read: {error}", path.display());
-            self.problem(&self.origin(key), key, ProblemKind::BadValue, what, "");
+            self.problem_with(key, ProblemKind::BadValue, what, "");
         }
     }
 
@@ -610,13 +580,12 @@ impl Reader {
                 config.sasl_users.add(user, password);
             }
         } else if !config.quorum_sasl {
-            let key = "java.security.auth.login.config";
             let text = format!(
                 "{} has no section {}, so that no client can authenticate by SASL",
                 path.display(),
                 config.jaas_section
             );
-            self.notice(&self.origin(key), key, text);
+            self.notice_on(JAAS_KEY, text);
         }
         let config = &mut self.config;
         // Other keys may name them.
@@ -640,12 +609,8 @@ impl Reader {
         let Some(entries) = self.read_properties(&path) else {
             return;
         };
-        let shared = Arc::new(path.clone());
         for entry in entries {
-            let origin = SettingOrigin::File {
-                path: Arc::clone(&shared),
-                line: entry.line,
-            };
+            let origin = SettingOrigin::line(&path, entry.line);
             if Members::owns(&entry.key) {
                 self.read_member(&entry.key, &entry.value, &origin);
                 continue;
@@ -675,7 +640,7 @@ impl Reader {
         if !self.lacks_members()
             && let Err((key, what)) = self.members.check(standalone_enabled, multi)
         {
-            self.problem(&self.origin(&key), &key, ProblemKind::Members, what, "");
+            self.problem_with(&key, ProblemKind::Members, what, "");
         }
         let my_id = self.read_my_id();
         if let Some(id) = my_id {
@@ -685,18 +650,16 @@ impl Reader {
         if voters < 2 && standalone_enabled {
             if voters == 1 && !self.lacks_members() {
                 let text = "only one server is configured, so that it stands alone and its server.N line has no effect";
-                self.notice(&self.whole.clone(), "", text);
+                self.notice_on("", text);
             }
             return;
         }
         self.remark_on_votes(voters);
-        let my_id = match my_id {
+        match my_id {
             Some(id) => self.check_membership(id),
-            None => {
-                self.missing_my_id();
-                ServerId(-1)
-            }
-        };
+            None => self.missing_my_id(),
+        }
+        let my_id = my_id.unwrap_or(ServerId(-1));
         self.remark_on_hosts(my_id);
         let members = std::mem::take(&mut self.members);
         self.config.ensemble = Some(Ensemble {
@@ -717,16 +680,15 @@ impl Reader {
         if self.lacks_members() {
             return;
         }
-        let whole = self.whole.clone();
         if voters == 2 {
             let text = "with 2 voters no server may fail; 3 survive the loss of one";
-            self.notice(&whole, "", text);
+            self.notice_on("", text);
         } else if voters > 2 && voters.is_multiple_of(2) {
             let text = format!(
                 "{voters} voters survive no more failures than {}; an odd number is better",
                 voters - 1
             );
-            self.notice(&whole, "", text);
+            self.notice_on("", text);
         }
     }
 
@@ -745,7 +707,7 @@ impl Reader {
                 // Nobody else goes by this line.
                 continue;
             };
-            self.notice(&self.origin(&key), &key, text);
+            self.notice_on(&key, text);
         }
     }
 
@@ -755,51 +717,41 @@ impl Reader {
         if self.config.data_dir.as_os_str().is_empty() || !path.is_file() {
             return None;
         }
-        let origin = SettingOrigin::WholeFile(Arc::new(path.clone()));
-        let text = match read_bounded(&path) {
-            Ok(bytes) => properties::decode(bytes),
+        let origin = SettingOrigin::whole(&path);
+        let (what, advice) = match read_bounded(&path).map(properties::decode) {
+            Ok(text) => {
+                let first = text.lines().next().unwrap_or_default().trim();
+                if let Ok(id) = integer(first) {
+                    return Some(ServerId(id));
+                }
+                let advice = "its first line is the N of this server's server.N line";
+                (format!("serverid {first:?} is not a number"), advice)
+            }
             Err(error) => {
                 let what = format!("cannot read {}: {error}", path.display());
-                self.problem(
-                    &origin,
-                    "",
-                    ProblemKind::MyId,
-                    what,
-                    "let this user read it",
-                );
-                return None;
+                (what, "let this user read it")
             }
         };
-        let first = text.lines().next().unwrap_or_default().trim();
-        integer(first)
-            .map(ServerId)
-            .map_err(|_| {
-                let what = format!("serverid {first:?} is not a number");
-                let advice = "its first line is the N of this server's server.N line";
-                self.problem(&origin, "", ProblemKind::MyId, what, advice);
-            })
-            .ok()
+        self.problem(&origin, "", ProblemKind::MyId, what, advice);
+        None
     }
 
     fn missing_my_id(&mut self) {
         let path = self.config.data_dir.join("myid");
-        let told = self
-            .problems
-            .iter()
-            .any(|problem| problem.kind == ProblemKind::MyId);
+        let mut problems = self.problems.iter();
+        let told = problems.any(|problem| problem.kind == ProblemKind::MyId);
         if told || self.config.data_dir.as_os_str().is_empty() {
             return;
         }
         let what = format!("myid file is missing: {}", path.display());
         let advice = "mount the disk that holds it. If the server is new, write the N of its server.N line \
                       into it";
-        self.problem(&self.whole.clone(), "", ProblemKind::MyId, what, advice);
+        self.problem_with("", ProblemKind::MyId, what, advice);
     }
 
     /// Says that server `id` is no member, and what to do. Only a reconfiguration counts as a transaction, and writes
     /// a list that lacks the server it is written by.
     fn not_a_member(&mut self, id: ServerId) {
-        let whole = self.whole.clone();
         let mut what = format!("My id {id} not in the peer list");
         let mut advice = "the number in myid must be the N of a server.N line".to_owned();
         if let Some(list) = &self.config.dynamic_config_file
@@ -815,39 +767,34 @@ impl Reader {
                 list.display()
             );
         }
-        self.problem(&whole, "", ProblemKind::NotAMember, what, &advice);
+        self.problem_with("", ProblemKind::NotAMember, what, &advice);
     }
 
     /// Checks that server `id` is a member, and adds remarks about what is odd.
-    fn check_membership(&mut self, id: ServerId) -> ServerId {
-        let whole = self.whole.clone();
+    fn check_membership(&mut self, id: ServerId) {
         match self.members.servers.get(&id).map(|server| server.role) {
             None if self.lacks_members() => {}
             None => self.not_a_member(id),
             Some(role) => {
                 if role != self.config.peer_type && self.origins.contains_key("peerType") {
                     let text = format!("has no effect: the line server.{id} says {role}");
-                    self.notice(&self.origin("peerType"), "peerType", text);
+                    self.notice_on("peerType", text);
                 }
                 self.config.peer_type = role;
             }
         }
-        let largest = if self.config.extended_types_enabled {
-            254
-        } else {
-            255
-        };
+        let is_extended = self.config.extended_types_enabled;
+        let largest = if is_extended { 254 } else { 255 };
         if !(1..=largest).contains(&id.0) {
             let what = format!("server id {id} is not between 1 and {largest}");
-            if self.config.extended_types_enabled && id.0 > largest {
+            if is_extended && id.0 > largest {
                 let advice = "extendedTypesEnabled=true needs a smaller number in myid";
-                self.problem(&whole, "", ProblemKind::MyId, what, advice);
+                self.problem_with("", ProblemKind::MyId, what, advice);
             } else {
                 let text = format!("{what}; its lowest byte may not make session ids unique");
-                self.notice(&whole, "", text);
+                self.notice_on("", text);
             }
         }
-        id
     }
 
     /// Takes the addresses for clients in this server's own line, which must agree with `clientPort` and
@@ -869,16 +816,15 @@ impl Reader {
         // The line may have come from the others, who do not know what is configured here.
         let text = "no port for clients with TLS is opened: ssl.keyStore.location and ssl.trustStore.location \
                     have to name this server's certificate and those that it trusts";
-        self.notice(&self.origin(&line), &line, text);
+        self.notice_on(&line, text);
     }
 
     /// Takes an address for clients in this server's own line, which must agree with what `key` and its
     /// `Address` say.
     fn take_client_address(&mut self, line: &str, client: &HostPort, key: &str) {
-        let origin = self.origin(line);
         let wanted = match (values::HOST.parse)(&client.host) {
             Ok(wanted) => wanted,
-            Err(what) => return self.problem(&origin, line, ProblemKind::Members, what, ""),
+            Err(what) => return self.problem_with(line, ProblemKind::Members, what, ""),
         };
         let config = &mut self.config;
         let (port, address) = match key {
@@ -901,7 +847,7 @@ impl Reader {
                 "the client address of this server is {client} here and {host}:{number} by {key}"
             );
             let advice = format!("remove {key} and {key}Address, or make them agree");
-            self.problem(&origin, line, ProblemKind::Conflict, what, &advice);
+            self.problem_with(line, ProblemKind::Conflict, what, &advice);
         }
     }
 }
@@ -913,6 +859,18 @@ fn is_digest(text: &str) -> bool {
         .split_once(':')
         .map(|(_, digest)| STANDARD.decode(digest));
     digest.is_some_and(|digest| digest.is_ok_and(|digest| digest.len() == SHA1_BYTES))
+}
+
+/// Returns advice about a file of settings that cannot be read.
+fn advice_on_file(error: ErrorKind) -> &'static str {
+    match error {
+        ErrorKind::NotFound => {
+            "name the file that holds the settings, or create it; `quorate-server start --data-dir DIR \
+             --client-port 2181` needs none, and `quorate-server cluster start` writes some"
+        }
+        ErrorKind::PermissionDenied => "let this user read it",
+        _ => "name a file of settings",
+    }
 }
 
 /// Returns advice about a value that is followed by a comment.
@@ -937,14 +895,14 @@ fn advice_on_value(setting: &Setting) -> String {
     }
 }
 
-pub(super) fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
+pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = File::open(path)?
         .take(MAX_FILE_BYTES + 1)
         .read_to_end(&mut bytes)?;
     if read as u64 > MAX_FILE_BYTES {
         let what = format!("it is larger than {MAX_FILE_BYTES} bytes");
-        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
+        return Err(io::Error::new(ErrorKind::InvalidData, what));
     }
     Ok(bytes)
 }
@@ -961,6 +919,16 @@ fn read_secret(path: &Path) -> Result<String, String> {
         0 => read_text(path),
         _ => Err("others than its owner may read it; run chmod 600 on it".to_owned()),
     }
+}
+
+/// Returns true if a property of Java is meant for the server.
+fn is_ours(property: &str) -> bool {
+    property.starts_with("zookeeper.") || is_jvm_key(property)
+}
+
+fn is_jvm_key(property: &str) -> bool {
+    let mut settings = Setting::all().iter();
+    settings.any(|setting| setting.scope == Scope::Jvm && setting.key == property)
 }
 
 /// Returns true if an empty value is as good as none. One of a switch may be a protection that was to be turned on.

@@ -42,7 +42,7 @@ pub use crate::membership::{
     Ensemble, HostPort, Member, Members, PeerAddress, PeerType, is_own_everywhere, is_wildcard,
 };
 use crate::membership::{Membership, ServerId};
-use crate::storage::{StorageOptions, log::LogOptions};
+use crate::storage::{StorageOptions, VERSION_DIR, log::LogOptions};
 
 /// Apache's servers accept at least this much beyond `jute.maxbuffer`, whatever
 /// `jute.maxbuffer.extrasize` says.
@@ -97,13 +97,13 @@ impl Config {
 
     /// Returns the directory of the snapshots and the epoch files: `version-2` below `data_dir`.
     pub fn snapshot_dir(&self) -> PathBuf {
-        self.data_dir.join("version-2")
+        self.data_dir.join(VERSION_DIR)
     }
 
     /// Returns the directory of the transaction log: `version-2` below `data_log_dir`, or else
     /// below `data_dir`.
     pub fn log_dir(&self) -> PathBuf {
-        self.data_log_root().join("version-2")
+        self.data_log_root().join(VERSION_DIR)
     }
 
     /// Returns the directory above [`Config::log_dir`].
@@ -115,48 +115,28 @@ impl Config {
     /// `clientPortAddress` it is the wildcard `[::]`, to be bound for IPv4 and IPv6 alike, or
     /// `0.0.0.0` on a machine without IPv6.
     pub fn client_address(&self) -> Option<SocketAddr> {
-        let address = self
-            .client_port_address
-            .unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        self.client_port.map(|port| SocketAddr::new(address, port))
+        socket_address(self.client_port_address, self.client_port)
     }
 
     /// Returns the address for clients that use TLS, if there is one, like [`Config::client_address`].
     pub fn secure_client_address(&self) -> Option<SocketAddr> {
-        let address = self
-            .secure_client_port_address
-            .unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        self.secure_client_port
-            .map(|port| SocketAddr::new(address, port))
+        socket_address(self.secure_client_port_address, self.secure_client_port)
     }
 
     /// Returns the address for operators, if there is one, like [`Config::client_address`].
     pub fn operators_address(&self) -> Option<SocketAddr> {
-        let address = self
-            .admin_address
-            .unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        let port = self.admin_port.filter(|_| self.admin_enabled)?;
-        Some(SocketAddr::new(address, port))
+        socket_address(self.admin_address, self.admin_port).filter(|_| self.admin_enabled)
     }
 
     /// Returns the address for Prometheus, if there is one, like [`Config::client_address`].
     pub fn prometheus_address(&self) -> Option<SocketAddr> {
-        let address = self
-            .metrics_address
-            .unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        let port = self.metrics_port.filter(|_| self.prometheus_enabled)?;
-        Some(SocketAddr::new(address, port))
+        socket_address(self.metrics_address, self.metrics_port).filter(|_| self.prometheus_enabled)
     }
 
     /// Returns the address for Prometheus with TLS, if there is one, like [`Config::client_address`].
     pub fn secure_prometheus_address(&self) -> Option<SocketAddr> {
-        let address = self
-            .metrics_address
-            .unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        let port = self
-            .secure_metrics_port
-            .filter(|_| self.prometheus_enabled)?;
-        Some(SocketAddr::new(address, port))
+        let port = self.secure_metrics_port;
+        socket_address(self.metrics_address, port).filter(|_| self.prometheus_enabled)
     }
 
     /// Returns true if operators can use TLS.
@@ -239,4 +219,10 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         ConfigError::check(self.problems())
     }
+}
+
+/// Returns the address of a port, if there is one; without a host it is the wildcard.
+fn socket_address(host: Option<IpAddr>, port: Option<u16>) -> Option<SocketAddr> {
+    let host = host.unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+    Some(SocketAddr::new(host, port?))
 }

@@ -14,7 +14,7 @@ use super::{
     tls::{self, TlsSettings},
     types::{FourLetterWords, Secret},
     users::{SaslUsers, ServerLogins},
-    values::{self, Format},
+    values,
 };
 use crate::membership::{Ensemble, PeerType};
 use crate::storage::snapshot::Compression;
@@ -56,11 +56,8 @@ impl Setting {
 
     /// Returns what the setting does.
     pub fn meaning(&self) -> String {
-        self.lines
-            .iter()
-            .map(|line| line.trim())
-            .collect::<Vec<_>>()
-            .join(" ")
+        let lines: Vec<&str> = self.lines.iter().map(|line| line.trim()).collect();
+        lines.join(" ")
     }
 
     /// Returns the default in the syntax of `zoo.cfg`; empty for "not set".
@@ -152,14 +149,10 @@ macro_rules! settings {
                 unit: values::$format.unit,
                 lines: &[$($line),+],
                 set: |config, text| {
-                    const FORMAT: Format<$type> = values::$format;
-                    config.$field = (FORMAT.parse)(text)?;
+                    config.$field = (values::$format.parse)(text)?;
                     Ok(())
                 },
-                show: |config| {
-                    const FORMAT: Format<$type> = values::$format;
-                    (FORMAT.show)(&config.$field)
-                },
+                show: |config| (values::$format.show)(&config.$field),
             },
         )+];
     };

@@ -6,10 +6,9 @@
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
-use super::load::read_bounded;
+use super::{SettingOrigin, load::read_bounded};
 
 /// Stands in a value for what only a shell can tell. No variable can have it.
 pub(super) const UNKNOWN: char = '\0';
@@ -25,7 +24,7 @@ const MOST_BYTES: usize = 1 << 16;
 pub(super) struct Variable {
     pub(super) value: String,
     /// File and line; `None` for the environment.
-    pub(super) set_at: Option<(Arc<PathBuf>, usize)>,
+    pub(super) set_at: Option<SettingOrigin>,
 }
 
 /// The variables that a shell has.
@@ -77,10 +76,10 @@ impl Variables {
         }
     }
 
-    fn follow<'a>(&'a mut self, path: &Path, text: &'a str) -> Script<'a> {
+    fn follow<'a>(&'a mut self, path: &'a Path, text: &'a str) -> Script<'a> {
         Script {
             rest: text,
-            path: Arc::new(path.to_owned()),
+            path,
             line: 1,
             around: Vec::new(),
             is_chained: false,
@@ -109,7 +108,7 @@ const SET_BY_SHELLS: [&str; 12] = [
 /// A script that is being read.
 struct Script<'a> {
     rest: &'a str,
-    path: Arc<PathBuf>,
+    path: &'a Path,
     line: usize,
     /// The ends of the compound commands around this place, the innermost last.
     around: Vec<&'static str>,
@@ -158,7 +157,7 @@ impl<'a> Script<'a> {
     fn variable(&self, value: String) -> Variable {
         Variable {
             value,
-            set_at: Some((Arc::clone(&self.path), self.line)),
+            set_at: Some(SettingOrigin::line(self.path, self.line)),
         }
     }
 
@@ -513,8 +512,8 @@ mod tests {
 
     use super::*;
 
-    /// What a variable is after a script, with `?` for what only a shell can tell.
-    fn after(script: &str, name: &str) -> String {
+    /// What the variable `F` is after a script, with `?` for what only a shell can tell.
+    fn after(script: &str) -> String {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("java.env");
         fs::write(&path, script).unwrap();
@@ -523,7 +522,7 @@ mod tests {
         let mut variables = Variables::new(environment.map(|(k, v)| (k.to_owned(), v.to_owned())));
         variables.set("HERE", directory.path().to_str().unwrap());
         variables.source(&path);
-        variables.get(name).value.replace(UNKNOWN, "?")
+        variables.get("F").value.replace(UNKNOWN, "?")
     }
 
     #[test]
@@ -546,7 +545,7 @@ mod tests {
             (". $HERE/other", "-Da=1 -Dother=1"),
             (". $HERE/absent\n[ -f a ] && . $HERE/absent", "-Da=1"),
         ] {
-            assert_eq!(after(script, "F"), expected, "{script}");
+            assert_eq!(after(script), expected, "{script}");
         }
     }
 
@@ -577,11 +576,11 @@ mod tests {
             (&"F=$F$F\n".repeat(60), "?"),
             (&"F=${F}${F}\n".repeat(60), "?"),
             (&"F+=$F\n".repeat(60), "?"),
+            ("eval $X\nF=-Db=1", "?"),
             ("if a; then X=1; else X=2; fi\nF=-Db=$X", "-Db=?"),
         ] {
-            assert_eq!(after(script, "F"), expected, "{script}");
+            assert_eq!(after(script), expected, "{script}");
         }
-        assert_eq!(after("eval $X\nF=-Db=1", "F"), "?");
     }
 
     #[test]

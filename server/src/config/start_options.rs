@@ -62,11 +62,6 @@ impl Source {
 }
 
 fn origin(name: &str, variable: &Variable) -> SettingOrigin {
-    match &variable.set_at {
-        Some((path, line)) => SettingOrigin::File {
-            path: path.clone(),
-            line: *line,
-        },
-        None => SettingOrigin::Environment(name.to_owned()),
-    }
+    let in_file = variable.set_at.clone();
+    in_file.unwrap_or_else(|| SettingOrigin::Environment(name.to_owned()))
 }

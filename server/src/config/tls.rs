@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::settings::{Config, Scope, Setting};
 use super::types::{ClientAuth, Secret};
-use super::values::{self, Format};
+use super::values;
 
 /// How the connections of a port use TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl TlsSettings {
 macro_rules! rows {
     ($name:ident, $scope:ident, $prefix:literal, $family:ident: $(
         $(#[doc = $line:literal])+
-        $key:literal $format:ident => $field:ident: $type:ty;
+        $key:literal $format:ident => $field:ident;
     )+) => {
         pub(super) static $name: &[Setting] = &[$(
             Setting {
@@ -75,14 +75,10 @@ macro_rules! rows {
                 unit: values::$format.unit,
                 lines: &[$($line),+],
                 set: |config: &mut Config, text| {
-                    const FORMAT: Format<$type> = values::$format;
-                    config.$family.$field = (FORMAT.parse)(text)?;
+                    config.$family.$field = (values::$format.parse)(text)?;
                     Ok(())
                 },
-                show: |config| {
-                    const FORMAT: Format<$type> = values::$format;
-                    (FORMAT.show)(&config.$family.$field)
-                },
+                show: |config| (values::$format.show)(&config.$family.$field),
             },
         )+];
     };
@@ -92,29 +88,29 @@ macro_rules! family {
     ($name:ident, $prefix:literal, $family:ident) => {
         rows! { $name, Property, $prefix, $family:
             /// File with this server's certificate and key: PEM, PKCS12 or JKS, told apart by content.
-            "keyStore.location" OPTIONAL_PATH => key_store: Option<PathBuf>;
+            "keyStore.location" OPTIONAL_PATH => key_store;
             /// Password of that file, and of the key inside.
-            "keyStore.password" SECRET => key_store_password: Option<Secret>;
+            "keyStore.password" SECRET => key_store_password;
             /// File that holds this password; it comes before `keyStore.password`.
-            "keyStore.passwordPath" OPTIONAL_PATH => key_store_password_file: Option<PathBuf>;
+            "keyStore.passwordPath" OPTIONAL_PATH => key_store_password_file;
             /// File with the authorities whose certificates are trusted, in any of these formats.
-            "trustStore.location" OPTIONAL_PATH => trust_store: Option<PathBuf>;
+            "trustStore.location" OPTIONAL_PATH => trust_store;
             /// Password of that file.
-            "trustStore.password" SECRET => trust_store_password: Option<Secret>;
+            "trustStore.password" SECRET => trust_store_password;
             /// File that holds this password; it comes before `trustStore.password`.
-            "trustStore.passwordPath" OPTIONAL_PATH => trust_store_password_file: Option<PathBuf>;
+            "trustStore.passwordPath" OPTIONAL_PATH => trust_store_password_file;
             /// The only version of TLS that is spoken; TLSv1.2 and TLSv1.3 if not set.
-            "protocol" OPTIONAL_NAME => protocol: Option<String>;
+            "protocol" OPTIONAL_NAME => protocol;
             /// The versions of TLS that are spoken; it comes before `protocol`.
-            "enabledProtocols" NAMES => enabled_protocols: Vec<String>;
+            "enabledProtocols" NAMES => enabled_protocols;
             /// Cipher suites that may be used, by their IANA names, the best first; all if not set.
-            "ciphersuites" NAMES => cipher_suites: Vec<String>;
+            "ciphersuites" NAMES => cipher_suites;
             /// Whether whoever connects has to show a certificate.
-            "clientAuth" CLIENT_AUTH => client_auth: ClientAuth;
+            "clientAuth" CLIENT_AUTH => client_auth;
             /// The certificate of a server that this one connects to has to name its host.
-            "hostnameVerification" SWITCH => verify_host_name: bool;
+            "hostnameVerification" SWITCH => verify_host_name;
             /// The certificate of whoever connects has to name its host.
-            "clientHostnameVerification" SWITCH => verify_client_host_name: bool;
+            "clientHostnameVerification" SWITCH => verify_client_host_name;
         }
     };
 }
@@ -124,17 +120,17 @@ family!(QUORUM_TLS, "ssl.quorum.", quorum_tls);
 
 rows! { METRICS_TLS, File, "metricsProvider.ssl.", metrics_tls:
     /// File with the certificate and key for `metricsProvider.httpsPort`: PEM, PKCS12 or JKS, told apart by content.
-    "keyStore.location" OPTIONAL_PATH => key_store: Option<PathBuf>;
+    "keyStore.location" OPTIONAL_PATH => key_store;
     /// Password of that file, and of the key inside.
-    "keyStore.password" SECRET => key_store_password: Option<Secret>;
+    "keyStore.password" SECRET => key_store_password;
     /// File with the authorities whose certificates Prometheus may show, in any of these formats.
-    "trustStore.location" OPTIONAL_PATH => trust_store: Option<PathBuf>;
+    "trustStore.location" OPTIONAL_PATH => trust_store;
     /// Password of that file.
-    "trustStore.password" SECRET => trust_store_password: Option<Secret>;
+    "trustStore.password" SECRET => trust_store_password;
     /// Whoever asks for metrics with TLS has to show a certificate.
-    "need.client.auth" CLIENT_AUTH_NEEDED => client_auth: ClientAuth;
+    "need.client.auth" CLIENT_AUTH_NEEDED => client_auth;
     /// The versions of TLS that are spoken; TLSv1.2 and TLSv1.3 if not set.
-    "enabledProtocols" NAMES => enabled_protocols: Vec<String>;
+    "enabledProtocols" NAMES => enabled_protocols;
     /// Cipher suites that may be used, by their IANA names, the best first; all if not set.
-    "ciphersuites" NAMES => cipher_suites: Vec<String>;
+    "ciphersuites" NAMES => cipher_suites;
 }

@@ -50,13 +50,10 @@ impl fmt::Display for FourLetterWords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FourLetterWords::All => f.write_str("*"),
-            FourLetterWords::Only(words) => f.write_str(
-                &words
-                    .iter()
-                    .map(String::as_str)
-                    .collect::<Vec<_>>()
-                    .join(","),
-            ),
+            FourLetterWords::Only(words) => {
+                let words: Vec<&str> = words.iter().map(String::as_str).collect();
+                f.write_str(&words.join(","))
+            }
         }
     }
 }

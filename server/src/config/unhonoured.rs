@@ -75,7 +75,7 @@ const REFUSED: &[(&[&str], Refused)] = &[
         &["emulate353TTLNodes"],
         Refused {
             kind: Unsupported,
-            asks: is_true,
+            asks: |value| value.eq_ignore_ascii_case("true"),
             what: "TTL nodes as version 3.5.3 marked them cannot be told from other ephemeral ones",
             advice: "remove it if there are none; otherwise delete them under the old server first",
         },
@@ -202,7 +202,3 @@ it tunes what servers of an ensemble say to each other
 the election port comes from the server.N line
     electionPort
 ";
-
-fn is_true(value: &str) -> bool {
-    value.eq_ignore_ascii_case("true")
-}

@@ -10,7 +10,7 @@ use std::{
 use quorate_proto::Zxid;
 
 use super::ServerId;
-use crate::properties::{self, Property, hexadecimal, integer, port};
+use crate::properties::{self, hexadecimal, integer, port};
 
 /// Whether a server votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -172,17 +172,12 @@ impl Members {
     pub(crate) fn read(text: &str) -> Result<(Members, Zxid), String> {
         let mut members = Members::default();
         let mut version = Zxid(0);
-        let entries = properties::parse(text)
-            .map_err(|malformed| format!("line {}: {}", malformed.line, malformed.what))?;
-        for Property {
-            key, value, line, ..
-        } in entries
-        {
-            let read = match key.as_str() {
-                "version" => hexadecimal(&value).map(|number| version = number),
-                _ => members.add(&key, &value),
+        for entry in properties::parse(text).map_err(|malformed| malformed.to_string())? {
+            let read = match entry.key.as_str() {
+                "version" => hexadecimal(&entry.value).map(|number| version = number),
+                key => members.add(key, &entry.value),
             };
-            read.map_err(|what| format!("line {line}: {what}"))?;
+            read.map_err(|what| format!("line {}: {what}", entry.line))?;
         }
         if members.voters().next().is_none() {
             return Err("no participant is among the servers; one at least must be".to_owned());
@@ -195,11 +190,7 @@ impl Members {
 
     /// Returns true if `key` describes members.
     pub(crate) fn owns(key: &str) -> bool {
-        key.starts_with("server.") || Self::counts_votes(key)
-    }
-
-    fn counts_votes(key: &str) -> bool {
-        key.starts_with("group") || key.starts_with("weight")
+        key.starts_with("server.") || key.starts_with("group") || key.starts_with("weight")
     }
 
     /// Adds a `server.N`, `group.G` or `weight.N` setting.
@@ -253,49 +244,41 @@ impl Members {
         standalone_enabled: bool,
         multi_address_enabled: bool,
     ) -> Result<(), (String, String)> {
-        let about = |key: String, what: String| Err((key, what));
         for (id, server) in &self.servers {
             if server.addresses.len() > 1 && !multi_address_enabled {
                 let what = format!(
                     "multiple addresses were specified for server {id}, but multiAddress.enabled is not true"
                 );
-                return about(format!("server.{id}"), what);
+                return Err((format!("server.{id}"), what));
             }
         }
         let observers = self.observers().count();
-        match self.voters().count() {
-            0 if !standalone_enabled => about(
-                "standaloneEnabled".to_owned(),
-                "with standaloneEnabled=false the number of participants should be > 0".to_owned(),
+        let (key, what) = match self.voters().count() {
+            0 if !standalone_enabled => (
+                "standaloneEnabled",
+                "with standaloneEnabled=false the number of participants should be > 0",
             ),
-            0 if observers > 0 => about(
-                String::new(),
-                "observers w/o participants: an ensemble needs voters".to_owned(),
+            0 if observers > 0 => ("", "observers w/o participants: an ensemble needs voters"),
+            1 if standalone_enabled && observers > 0 => (
+                "",
+                "observers w/o quorum: with a single voter, standaloneEnabled=false is needed",
             ),
-            1 if standalone_enabled && observers > 0 => about(
-                String::new(),
-                "observers w/o quorum: with a single voter, standaloneEnabled=false is needed"
-                    .to_owned(),
-            ),
-            _ if self.hierarchical => self.check_groups(),
-            _ => Ok(()),
-        }
+            _ if self.hierarchical => return self.check_groups(),
+            _ => return Ok(()),
+        };
+        Err((key.to_owned(), what.to_owned()))
     }
 
     fn check_groups(&self) -> Result<(), (String, String)> {
         let grouped = |id: &ServerId| self.groups.values().any(|ids| ids.contains(id));
         if let Some((id, _)) = self.voters().find(|(id, _)| !grouped(id)) {
-            return Err((
-                format!("server.{id}"),
-                format!("server {id} is not in a group"),
-            ));
+            let what = format!("server {id} is not in a group");
+            return Err((format!("server.{id}"), what));
         }
         let mut ids = self.groups.values().flatten();
         if let Some(id) = ids.find(|id| !self.servers.contains_key(id)) {
-            return Err((
-                String::new(),
-                format!("server {id} is in a group and has no server.{id} line"),
-            ));
+            let what = format!("server {id} is in a group and has no server.{id} line");
+            return Err((String::new(), what));
         }
         Ok(())
     }
@@ -305,20 +288,17 @@ impl fmt::Display for Members {
     /// Writes the lines by which `zoo.cfg` describes the members, sorted, without a final line end.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines: Vec<String> = Vec::new();
-        lines.extend(
-            self.servers
-                .iter()
-                .map(|(id, server)| format!("server.{id}={server}")),
-        );
+        for (id, server) in &self.servers {
+            lines.push(format!("server.{id}={server}"));
+        }
         for (group, ids) in &self.groups {
             let ids: Vec<String> = ids.iter().map(ServerId::to_string).collect();
             lines.push(format!("group.{group}={}", ids.join(":")));
         }
         if self.hierarchical {
-            let weights = self
-                .voters()
-                .map(|(id, _)| format!("weight.{id}={}", self.weight(id)));
-            lines.extend(weights);
+            for (id, _) in self.voters() {
+                lines.push(format!("weight.{id}={}", self.weight(id)));
+            }
         }
         lines.sort();
         f.write_str(&lines.join("\n"))
@@ -425,13 +405,8 @@ impl fmt::Display for Member {
 
 impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}:{}:{}",
-            bracketed(&self.host),
-            self.quorum_port,
-            self.election_port
-        )
+        let host = bracketed(&self.host);
+        write!(f, "{host}:{}:{}", self.quorum_port, self.election_port)
     }
 }
 

@@ -246,8 +246,8 @@ mod tests {
     const THREE: &str = "server.1=a:1:2;3\nserver.2=b:1:2;3\nserver.3=c:1:2;3";
 
     fn roster(learners: &[i64]) -> Roster {
-        let (members, version) = Members::read(&format!("{THREE}\nversion=100000000")).unwrap();
-        let roster = Roster::new(ServerId(1), Membership { version, members }, false);
+        let members = format!("{THREE}\nversion=100000000").parse().unwrap();
+        let roster = Roster::new(ServerId(1), members, false);
         for sid in learners {
             roster.join(Link(sid.cast_unsigned()), ServerId(*sid), false);
         }
@@ -272,10 +272,9 @@ mod tests {
                         server.2=b:5:6:participant;0.0.0.0:7;b:8\n\
                         server.4=d:1:2:observer;;0.0.0.0:3";
         assert_eq!(members.to_string(), expected);
-        let (joining, leaving) = (None, None);
         let whole = ReconfigRequest {
-            joining,
-            leaving,
+            joining: None,
+            leaving: None,
             new_members: Some("server.1=a:1:2;3,server.4=d:1:2;3"),
             config_id: 1 << 32,
         };
@@ -368,8 +367,7 @@ mod tests {
     #[test]
     fn who_is_to_observe_does_not_count_although_it_still_follows() {
         let text = format!("{THREE}\nserver.4=d:1:2:observer;3\nversion=100000000");
-        let (members, version) = Members::read(&text).unwrap();
-        let roster = Roster::new(ServerId(1), Membership { version, members }, false);
+        let roster = Roster::new(ServerId(1), text.parse().unwrap(), false);
         roster.join(Link(4), ServerId(4), false);
         let asked = request("server.4=d:1:2;3", "2");
         let absent = Err(ErrorCode::NEW_CONFIG_NO_QUORUM);

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use super::{ProblemKind, Reader, Scope, Setting, SettingOrigin};
-use crate::config::{Config, unhonoured};
+use super::{JAAS_KEY, Reader};
+use crate::config::{Config, Problem, ProblemKind, Scope, Setting, SettingOrigin, unhonoured};
 use crate::properties::{self, Property};
 
 impl Reader {
@@ -44,10 +44,7 @@ impl Reader {
                 continue;
             };
             let key = setting.key;
-            let origin = SettingOrigin::File {
-                path: path.to_owned().into(),
-                line: entry.line,
-            };
+            let origin = SettingOrigin::line(path, entry.line);
             let (here, there) = (Path::new(&entry.value), Path::new(&java.value));
             if setting.unit == "path" && there.exists() && !here.exists() {
                 let what = format!(
@@ -93,9 +90,7 @@ impl Reader {
                 .iter()
                 .any(|scheme| scheme == "sasl")
             || self.origins.contains_key("sasl.serverconfig")
-            || self
-                .jvm_options
-                .contains_key("java.security.auth.login.config")
+            || self.jvm_options.contains_key(JAAS_KEY)
     }
 
     pub(super) fn remark_on_sasl(&mut self) {
@@ -116,21 +111,18 @@ impl Reader {
         let config = &mut self.config;
         let lacks_client_store = config.client_tls.key_store.is_none();
         let lacks_quorum_store = config.quorum_tls.key_store.is_none();
+        let quorum_store = "ssl.quorum.keyStore.location";
         let mut off = Vec::new();
         if config.client_port_unification
             && lacks_client_store
             && config.secure_client_port.is_none()
         {
             config.client_port_unification = false;
-            off.push((
-                "client.portUnification",
-                "ssl.keyStore.location",
-                "no client can use TLS",
-            ));
+            let store = "ssl.keyStore.location";
+            off.push(("client.portUnification", store, "no client can use TLS"));
         }
         if config.port_unification && lacks_quorum_store && !config.ssl_quorum {
             config.port_unification = false;
-            let quorum_store = "ssl.quorum.keyStore.location";
             off.push(("portUnification", quorum_store, "no server can use TLS"));
         }
         if config.offers_https() && lacks_quorum_store {
@@ -140,26 +132,21 @@ impl Reader {
             } else {
                 "admin.portUnification"
             };
-            let quorum_store = "ssl.quorum.keyStore.location";
             off.push((key, quorum_store, "the port for operators stays closed"));
         }
         for (key, store, effect) in off {
             let text = format!("{effect}: {store} is not set");
-            self.notice(&self.origin(key), key, text);
+            self.notice_on(key, text);
         }
     }
 
     /// Makes remarks of those problems that are about a protection for connections that nobody can have.
     pub(super) fn excuse_idle_settings(&mut self) {
         let config = &self.config;
-        let (idle, problems) =
-            std::mem::take(&mut self.problems)
-                .into_iter()
-                .partition(|problem| {
-                    problem.kind == ProblemKind::Unsupported && !is_in_use(config, &problem.key)
-                });
-        self.problems = problems;
-        let idle: Vec<super::Problem> = idle;
+        let is_idle = |problem: &mut Problem| {
+            problem.kind == ProblemKind::Unsupported && !is_in_use(config, &problem.key)
+        };
+        let idle: Vec<Problem> = self.problems.extract_if(.., is_idle).collect();
         for problem in idle {
             let text = format!(
                 "{}; nothing needs it, since no port that it is for has TLS",
