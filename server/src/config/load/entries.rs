@@ -1,0 +1,280 @@
+//! Reads single settings: options for Java, lines of files, and flags.
+
+use std::{collections::HashMap, io::ErrorKind, path::Path};
+
+use super::{Reader, read_bounded};
+use crate::config::{Members, Problem, ProblemKind, Scope, Setting, SettingOrigin};
+use crate::config::{shell::UNKNOWN, unhonoured, values};
+use crate::properties::{self, Property, hexadecimal};
+
+/// What a notice says of a key that looks like another.
+const MISSPELT: &str = "unknown, and has no effect; did you mean ";
+
+impl Reader {
+    pub(super) fn read_options(&mut self, origin: &SettingOrigin, content: &str) {
+        let mut for_a_jvm = Vec::new();
+        for option in content.split_whitespace() {
+            if option.contains(UNKNOWN) {
+                self.refuse_unknown(origin, option);
+                continue;
+            }
+            let property = option
+                .strip_prefix("-D")
+                .map(|rest| rest.split_once('=').unwrap_or((rest, "")));
+            match property {
+                Some((name, value)) if is_ours(name) => {
+                    self.read_jvm_property(name, value, origin);
+                }
+                _ => for_a_jvm.push(option),
+            }
+        }
+        if !for_a_jvm.is_empty() {
+            let text = format!("options for a JVM have no effect: {}", for_a_jvm.join(" "));
+            self.notice(origin, "", text);
+        }
+    }
+
+    /// Refuses an option that only a shell can tell, unless it can matter to nobody but a JVM.
+    fn refuse_unknown(&mut self, origin: &SettingOrigin, option: &str) {
+        let name = option
+            .strip_prefix("-D")
+            .map(|rest| rest.split('=').next().unwrap_or(rest));
+        let is_harmless = match name {
+            Some(name) => !name.contains(UNKNOWN) && !is_ours(name),
+            None => option.starts_with('-'),
+        };
+        if !is_harmless {
+            let shown = option.replace(UNKNOWN, "…");
+            let what = format!("only a shell can tell what the option {shown} is, and none is run");
+            let advice = "write its setting into zoo.cfg, or a plain value here";
+            self.problem(origin, "", ProblemKind::BadValue, what, advice);
+        }
+    }
+
+    /// Reads a `-Dname=value` option. A key of [`Scope::File`] does not work as a property.
+    fn read_jvm_property(&mut self, name: &str, value: &str, origin: &SettingOrigin) {
+        let key = name.strip_prefix("zookeeper.").unwrap_or(name);
+        let in_file_only = |setting: &Setting| setting.scope == Scope::File && setting.key == key;
+        if Setting::all().iter().any(in_file_only) || Members::owns(key) {
+            let text = format!("has no effect as a JVM property; write {key}={value} in zoo.cfg");
+            self.notice(origin, name, text);
+        } else {
+            if is_jvm_key(name) {
+                self.jvm_options.insert(name.to_owned(), origin.clone());
+            }
+            self.read_setting(name, value, origin);
+        }
+    }
+
+    /// Reads the entries of a file, and reports a problem if it cannot be read.
+    pub(super) fn read_properties(&mut self, path: &Path) -> Option<Vec<Property>> {
+        let mut origin = SettingOrigin::whole(path);
+        let (why, advice) = match read_bounded(path) {
+            Ok(bytes) if bytes.contains(&0) => (
+                "it is text in UTF-16, or none".to_owned(),
+                "save it as UTF-8",
+            ),
+            Ok(bytes) => match properties::parse(&properties::decode(bytes.clone())) {
+                Ok(entries) => {
+                    self.compare_with_java(path, &bytes, &entries);
+                    return Some(entries);
+                }
+                Err(bad) => {
+                    origin = SettingOrigin::line(path, bad.line);
+                    (bad.what, "")
+                }
+            },
+            Err(error) => (error.to_string(), advice_on_file(error.kind())),
+        };
+        let what = format!("error processing {}: {why}", path.display());
+        self.problem(&origin, "", ProblemKind::Unreadable, what, advice);
+        None
+    }
+
+    pub(super) fn read_entries(&mut self, path: &Path, entries: Vec<Property>) {
+        let dynamic = entries.iter().any(|entry| entry.key == "dynamicConfigFile");
+        let mut last: HashMap<String, usize> = HashMap::new();
+        for entry in &entries {
+            last.insert(entry.key.clone(), entry.line);
+        }
+        for entry in entries {
+            let origin = SettingOrigin::line(path, entry.line);
+            let winner = last.get(&entry.key).copied().unwrap_or(entry.line);
+            if winner != entry.line {
+                let text = format!("has no effect: line {winner} sets it again");
+                self.notice(&origin, &entry.key, text);
+            } else if dynamic && Members::owns(&entry.key) {
+                let what = "must be in a separate dynamic config file";
+                let advice = "move it to the file that dynamicConfigFile names";
+                self.problem(&origin, &entry.key, ProblemKind::Members, what, advice);
+            } else if !self.is_overridden(&entry.key, &origin) {
+                if entry.lost_backslashes {
+                    let text = "a single backslash vanishes from a value; write / or \\\\";
+                    self.notice(&origin, &entry.key, text);
+                }
+                self.remark_on_prefix(&entry.key, &origin);
+                self.read_setting(&entry.key, &entry.value, &origin);
+            }
+        }
+    }
+
+    /// Reads one setting, whose key may have the prefix `zookeeper.`.
+    pub(super) fn read_setting(&mut self, key: &str, value: &str, origin: &SettingOrigin) {
+        let bare = key.strip_prefix("zookeeper.").unwrap_or(key);
+        let known = Setting::all()
+            .iter()
+            .find(|s| s.key == key || (s.scope != Scope::File && s.key == bare));
+        if let Some(setting) = known {
+            let decoded = values::decoded(setting.key, value);
+            let value = decoded.as_deref().unwrap_or(value);
+            match (setting.set)(&mut self.config, value) {
+                Ok(()) => self.remark_on(setting, value, origin),
+                // Apache's server takes the default for a property that a template has left empty.
+                Err(_) if value.is_empty() && is_optional(setting) => {
+                    self.notice(origin, key, "empty, which counts as not set");
+                    return;
+                }
+                Err(what) => {
+                    let advice = advice_on_comment(key, value);
+                    let advice = advice.unwrap_or_else(|| advice_on_value(setting));
+                    self.problem(origin, key, ProblemKind::BadValue, what, &advice);
+                }
+            }
+            self.origins.insert(setting.key.to_owned(), origin.clone());
+        } else if Members::owns(key) {
+            self.read_member(key, value, origin);
+        } else if bare.starts_with("superUser.") {
+            self.config.more_sasl_super_users.push(value.to_owned());
+        } else if key == "version" {
+            match hexadecimal(value) {
+                Ok(version) => self.version = version,
+                Err(what) => self.problem(origin, key, ProblemKind::BadValue, what, ""),
+            }
+        } else {
+            self.read_unhonoured(key, bare, value, origin);
+        }
+    }
+
+    /// Adds a remark if a value does not mean what it seems to.
+    fn remark_on(&mut self, setting: &Setting, value: &str, origin: &SettingOrigin) {
+        let boolean = matches!(setting.unit, "true/false" | "yes/no");
+        let shown = setting.text_in(&self.config);
+        if boolean && !shown.eq_ignore_ascii_case(value) {
+            let text = format!("{value:?} counts as {shown}; write {}", setting.unit);
+            self.notice(origin, setting.key, text);
+        }
+        if setting.unit == "host" && value.is_empty() {
+            let text = "empty, which stands for this machine alone";
+            self.notice(origin, setting.key, text);
+        }
+        if properties::before_comment(value).is_some() {
+            let text = "what follows # is part of its value: a comment needs a line of its own";
+            self.notice(origin, setting.key, text);
+        }
+    }
+
+    pub(super) fn read_member(&mut self, key: &str, value: &str, origin: &SettingOrigin) {
+        if let Err(what) = self.members.add(key, value) {
+            let advice = advice_on_comment(key, value).unwrap_or_default();
+            self.problem(origin, key, ProblemKind::Members, what, &advice);
+        }
+        self.origins.insert(key.to_owned(), origin.clone());
+    }
+
+    fn read_unhonoured(&mut self, key: &str, bare: &str, value: &str, origin: &SettingOrigin) {
+        if let Some(refused) = unhonoured::refused(bare) {
+            if (refused.asks)(value) {
+                self.problem(origin, key, refused.kind, refused.what, refused.advice);
+            }
+        } else if !self.takes_provider(bare, value, origin) {
+            // A misspelled key may match a pattern of keys without effect, too.
+            let text = match (similar_key(bare), unhonoured::no_effect(bare)) {
+                (Some(working), _) => format!("{MISSPELT}{working}?"),
+                (None, Some(why)) => format!("known, and has no effect: {why}"),
+                (None, None) => "unknown, and has no effect".to_owned(),
+            };
+            self.notice(origin, key, text);
+        }
+    }
+
+    /// Points to the line in which a setting that is missing was misspelt.
+    pub(super) fn look_for_misspelling(&self, problem: &mut Problem) {
+        for notice in &self.notices {
+            let meant = notice.text.strip_prefix(MISSPELT);
+            let meant = meant.and_then(|meant| meant.strip_suffix('?'));
+            if let Some(meant) = meant
+                && problem.what.ends_with(&format!("{meant} is not set"))
+            {
+                problem.origin = notice.origin.clone();
+                problem.advice = format!("{} there is unknown; write {meant}", notice.key);
+                return;
+            }
+        }
+    }
+}
+
+/// Returns true if a property of Java is meant for the server.
+fn is_ours(property: &str) -> bool {
+    property.starts_with("zookeeper.") || is_jvm_key(property)
+}
+
+fn is_jvm_key(property: &str) -> bool {
+    let mut settings = Setting::all().iter();
+    settings.any(|setting| setting.scope == Scope::Jvm && setting.key == property)
+}
+
+/// Returns true if an empty value is as good as none. One of a switch may be a protection that was to be turned on.
+fn is_optional(setting: &Setting) -> bool {
+    setting.scope != Scope::File && setting.unit != "true/false"
+}
+
+/// Returns advice about a file of settings that cannot be read.
+fn advice_on_file(error: ErrorKind) -> &'static str {
+    match error {
+        ErrorKind::NotFound => {
+            "name the file that holds the settings, or create it; `quorate-server start --data-dir DIR \
+             --client-port 2181` needs none, and `quorate-server cluster start` writes some"
+        }
+        ErrorKind::PermissionDenied => "let this user read it",
+        _ => "name a file of settings",
+    }
+}
+
+/// Returns advice about a value that is followed by a comment.
+fn advice_on_comment(key: &str, value: &str) -> Option<String> {
+    let value = properties::before_comment(value)?;
+    Some(format!(
+        "a comment needs a line of its own: write {key}={value}"
+    ))
+}
+
+/// Returns what to write for a setting instead of a value that cannot be used.
+fn advice_on_value(setting: &Setting) -> String {
+    let unit = match setting.unit {
+        "true/false" => return "write true or false".to_owned(),
+        unit @ ("ms" | "hours" | "bytes" | "KiB") => format!(", in {unit}"),
+        _ => String::new(),
+    };
+    match setting.default_text().as_str() {
+        // Such a default says that something is off, or has to be set.
+        "" | "0" => String::new(),
+        default => format!("write it as in {}={default}{unit}", setting.key),
+    }
+}
+
+/// Returns the known key that `key` is probably a misspelling of. Long ones may lack a part.
+pub fn similar_key(key: &str) -> Option<&'static str> {
+    const LONGEST_KEY: usize = 64;
+    if key.len() > LONGEST_KEY {
+        return None;
+    }
+    let distance = |setting: &&Setting| {
+        strsim::levenshtein(&key.to_ascii_lowercase(), &setting.key.to_ascii_lowercase())
+    };
+    let nearest = Setting::all().iter().min_by_key(distance)?;
+    let most = match unhonoured::no_effect(key) {
+        Some(_) => 2,
+        None => (key.len() / 7).max(2),
+    };
+    (distance(&nearest) <= most).then_some(nearest.key)
+}
