@@ -120,8 +120,8 @@ impl AuditLog {
         failed.logged += 1;
         let skipped = std::mem::take(&mut failed.skipped);
         drop(failed);
-        let session = connection.session().map(|session| session.id());
-        let mut line = Line::of(connection, session.unwrap_or(SessionId(0)), "authenticate");
+        let session = connection.session_id().unwrap_or_default();
+        let mut line = Line::of(connection, session, "authenticate");
         if skipped > 0 {
             line.add("skipped", &skipped.to_string());
         }

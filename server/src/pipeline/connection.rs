@@ -63,7 +63,7 @@ pub(super) enum CloseStage {
 }
 
 /// What was taken out of an outbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Drained {
     pub(super) answers: usize,
     pub(super) end: CloseStage,
@@ -181,6 +181,11 @@ impl Connection {
     /// Returns the session, once there is one.
     pub(crate) fn session(&self) -> Option<&Arc<Session>> {
         self.session.get()
+    }
+
+    /// Returns the id of the session, once there is one.
+    pub(crate) fn session_id(&self) -> Option<SessionId> {
+        self.session().map(|session| session.id())
     }
 
     /// Returns the session that the client has asked for.
@@ -349,10 +354,7 @@ impl Connection {
     /// events are added before the lock of the change is released.
     pub(super) fn drain(&self, out: &mut Vec<u8>) -> Drained {
         if !self.filled.load(Ordering::Acquire) {
-            return Drained {
-                answers: 0,
-                end: CloseStage::Open,
-            };
+            return Drained::default();
         }
         let mut outbox = self.outbox.lock();
         self.filled.store(false, Ordering::Release);

@@ -56,13 +56,9 @@ impl Connections {
         let mut open = self.open.lock();
         let client = (port, address.ip());
         let of_client = open.by_address.get(&client).map_or(0, |count| *count);
-        let mut limits = [
-            (service.config.max_client_cnxns, of_client),
-            (service.config.max_cnxns, open.totals[port as usize]),
-        ]
-        .into_iter();
-        connection.is_for_words =
-            limits.any(|(most, count)| most.is_some_and(|most| most > 0 && count >= most));
+        let is_full = |most: Option<u32>, count| most.is_some_and(|most| most > 0 && count >= most);
+        connection.is_for_words = is_full(service.config.max_client_cnxns, of_client)
+            || is_full(service.config.max_cnxns, open.totals[port as usize]);
         if !connection.is_for_words {
             *open.by_address.entry(client).or_default() += 1;
             open.totals[port as usize] += 1;
@@ -111,11 +107,8 @@ impl Connections {
     /// ready are still sent.
     pub(crate) fn close_session(&self, session: SessionId) {
         let mut open = self.open.lock();
-        let connection = open
-            .by_session
-            .remove(&session)
-            .and_then(|id| open.by_id.get(&id));
-        if let Some(connection) = connection {
+        let id = open.by_session.remove(&session);
+        if let Some(connection) = id.and_then(|id| open.by_id.get(&id)) {
             connection.close();
         }
     }

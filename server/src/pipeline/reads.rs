@@ -9,8 +9,8 @@ use quorate_proto::jute::{Decode, DecodeError, Encode, Reader};
 use quorate_proto::{
     AddWatchMode, ClientInfo, ErrorCode, ErrorResponse, EventType, Extensions,
     GetAllChildrenNumberResponse, GetDataResponse, Id, MultiHeader, MultiOp, MultiRequest, OpCode,
-    PathRecord, Perms, ReplyHeader, SessionId, SetWatches, SetWatches2, Stat, WatchRequest,
-    WatchedRequest, WatcherType, WhoAmIResponse, Zxid, frame, xid,
+    PathRecord, Perms, ReplyHeader, SetWatches, SetWatches2, Stat, WatchRequest, WatchedRequest,
+    WatcherType, WhoAmIResponse, Zxid, frame, xid,
 };
 
 use super::{Connection, Flag, Service, encode_event};
@@ -32,6 +32,13 @@ pub(crate) struct ReadRequest<'a> {
     pub(crate) body: &'a [u8],
 }
 
+impl<'a> ReadRequest<'a> {
+    /// Decodes the body.
+    pub(super) fn decode<T: Decode<'a>>(&self) -> Result<T, ErrorCode> {
+        T::from_slice(self.body).map_err(malformed)
+    }
+}
+
 /// Appends the answer, after the events that it causes.
 pub(crate) fn answer(
     service: &Arc<Service>,
@@ -39,37 +46,27 @@ pub(crate) fn answer(
     request: &ReadRequest<'_>,
     out: &mut Vec<u8>,
 ) {
-    if matches!(request.op, OpCode::SetWatches | OpCode::SetWatches2) {
-        return set_watches(service, &mut tree, request, out, |_, _| true);
-    }
-    match request.op {
-        OpCode::Recall => return recall::recall(service, tree, request, out),
-        OpCode::RecallEnded => return recall::recall_ended(service, tree, request, out),
-        OpCode::Changes => return recall::repeat_events(service, tree, request, out),
-        _ => {}
-    }
-    let xid = if request.op == OpCode::Ping {
-        xid::PING
-    } else {
-        request.xid
+    let xid = match request.op {
+        OpCode::SetWatches | OpCode::SetWatches2 => {
+            return set_watches(service, &mut tree, request, out, |_, _| true);
+        }
+        OpCode::Recall | OpCode::RecallEnded | OpCode::Changes => {
+            return recall::ask(service, tree, request, out);
+        }
+        OpCode::Ping => xid::PING,
+        _ => request.xid,
     };
-    let zxid = tree.last_zxid().0;
+    let (zxid, err) = (tree.last_zxid().0, ErrorCode::OK);
+    let answerer = Answerer {
+        service,
+        tree,
+        request,
+    };
     frame::write(out, |out| {
         let start = out.len();
-        ReplyHeader {
-            xid,
-            zxid,
-            err: ErrorCode::OK,
-        }
-        .encode(out);
+        ReplyHeader { xid, zxid, err }.encode(out);
         let body = out.len();
-        if let Err(err) = (Answerer {
-            service,
-            tree,
-            request,
-        })
-        .body(out)
-        {
+        if let Err(err) = answerer.body(out) {
             out.truncate(body);
             // An error changes only the header.
             out[start + 12..start + 16].copy_from_slice(&err.0.to_be_bytes());
@@ -117,10 +114,6 @@ struct Answerer<'a> {
 }
 
 impl<'a> Answerer<'a> {
-    fn decode<T: Decode<'a>>(&self) -> Result<T, ErrorCode> {
-        T::from_slice(self.request.body).map_err(malformed)
-    }
-
     fn body(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
         match self.request.op {
             OpCode::GetData => self.get_data(out),
@@ -134,7 +127,7 @@ impl<'a> Answerer<'a> {
             OpCode::AddWatch => self.add_watch(out),
             OpCode::CheckWatches | OpCode::RemoveWatches => self.check_or_remove_watches(),
             OpCode::Sync => {
-                self.decode::<PathRecord<'_>>()?.encode(out);
+                self.request.decode::<PathRecord<'_>>()?.encode(out);
                 Ok(())
             }
             OpCode::Ping => {
@@ -154,11 +147,8 @@ impl<'a> Answerer<'a> {
 
     fn readable(&self, path: &str) -> Result<&'a Node, ErrorCode> {
         let node = self.tree.get(path).ok_or(ErrorCode::NO_NODE)?;
-        if self.permits(node, Perms::READ) {
-            Ok(node)
-        } else {
-            Err(ErrorCode::NO_AUTH)
-        }
+        let is_readable = self.permits(node, Perms::READ);
+        is_readable.then_some(node).ok_or(ErrorCode::NO_AUTH)
     }
 
     fn watch(
@@ -173,7 +163,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn get_data(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let WatchedRequest { path, watch } = self.decode()?;
+        let WatchedRequest { path, watch } = self.request.decode()?;
         if path == Extensions::PATH
             && let Some(extensions) = self.extensions()
         {
@@ -204,7 +194,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn exists(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let WatchedRequest { path, watch } = self.decode()?;
+        let WatchedRequest { path, watch } = self.request.decode()?;
         if path.contains('\0') {
             return Err(ErrorCode::BAD_ARGUMENTS);
         }
@@ -220,7 +210,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn get_children(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let WatchedRequest { path, watch } = self.decode()?;
+        let WatchedRequest { path, watch } = self.request.decode()?;
         let node = self.readable(path)?;
         if watch {
             self.watch(|watches, id, sink| watches.watch_children(id, sink, path))?;
@@ -233,7 +223,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn get_acl(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let PathRecord { path } = self.decode()?;
+        let PathRecord { path } = self.request.decode()?;
         let node = self.tree.get(path).ok_or(ErrorCode::NO_NODE)?;
         if !self.permits(node, Perms::READ | Perms::ADMIN) {
             return Err(ErrorCode::NO_AUTH);
@@ -249,7 +239,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn get_all_children_number(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let PathRecord { path } = self.decode()?;
+        let PathRecord { path } = self.request.decode()?;
         let node = self.readable(path)?;
         // Under the name "" the root counts itself.
         let total = self.tree.count_descendants(node) + usize::from(path.is_empty());
@@ -259,15 +249,11 @@ impl<'a> Answerer<'a> {
     }
 
     fn get_ephemerals(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let prefix: Option<&str> = self.decode()?;
+        let prefix: Option<&str> = self.request.decode()?;
         let prefix = prefix
             .filter(|prefix| !prefix.trim().is_empty())
             .unwrap_or("/");
-        let session = self
-            .request
-            .connection
-            .session()
-            .map_or(SessionId(0), |session| session.id());
+        let session = self.request.connection.session_id().unwrap_or_default();
         let owned = self.tree.ephemerals(session).map(Node::path);
         let paths: Vec<&str> = owned.filter(|path| path.starts_with(prefix)).collect();
         paths.encode(out);
@@ -276,7 +262,7 @@ impl<'a> Answerer<'a> {
 
     /// Each read succeeds or fails by itself.
     fn multi_read(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let MultiRequest { ops } = self.decode()?;
+        let MultiRequest { ops } = self.request.decode()?;
         if !ops.iter().all(MultiOp::is_read) {
             return Err(ErrorCode::MARSHALLING_ERROR);
         }
@@ -320,15 +306,13 @@ impl<'a> Answerer<'a> {
             scheme: &id.scheme,
             user: auth::user(id),
         };
-        WhoAmIResponse {
-            infos: self.request.ids.iter().map(info).collect(),
-        }
-        .encode(out);
+        let infos = self.request.ids.iter().map(info).collect();
+        WhoAmIResponse { infos }.encode(out);
         Ok(())
     }
 
     fn add_watch(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
-        let WatchRequest { path, kind } = self.decode()?;
+        let WatchRequest { path, kind } = self.request.decode()?;
         let mode = AddWatchMode::try_from(kind).map_err(malformed)?;
         self.watch(|watches, id, sink| watches.watch_persistently(id, sink, path, mode))?;
         ErrorResponse { err: ErrorCode::OK }.encode(out);
@@ -336,7 +320,7 @@ impl<'a> Answerer<'a> {
     }
 
     fn check_or_remove_watches(&self) -> Result<(), ErrorCode> {
-        let WatchRequest { path, kind } = self.decode()?;
+        let WatchRequest { path, kind } = self.request.decode()?;
         let kind = WatcherType::try_from(kind).map_err(malformed)?;
         let watcher = self.request.connection.id();
         let mut watches = self.service.watches.lock();
@@ -344,11 +328,7 @@ impl<'a> Answerer<'a> {
         if self.request.op == OpCode::RemoveWatches {
             watches.remove(watcher, path, kind);
         }
-        if there {
-            Ok(())
-        } else {
-            Err(ErrorCode::NO_WATCHER)
-        }
+        there.then_some(()).ok_or(ErrorCode::NO_WATCHER)
     }
 }
 
@@ -399,20 +379,14 @@ fn decode_set_watches<'a>(request: &ReadRequest<'a>) -> Result<SetWatches2<'a>, 
     if request.op == OpCode::SetWatches2 {
         return reader.read();
     }
-    let SetWatches {
-        relative_zxid,
-        data,
-        exist,
-        child,
-    } = reader.read()?;
-    let (persistent, persistent_recursive) = (Vec::new(), Vec::new());
+    let watches: SetWatches<'_> = reader.read()?;
     Ok(SetWatches2 {
-        relative_zxid,
-        data,
-        exist,
-        child,
-        persistent,
-        persistent_recursive,
+        relative_zxid: watches.relative_zxid,
+        data: watches.data,
+        exist: watches.exist,
+        child: watches.child,
+        persistent: Vec::new(),
+        persistent_recursive: Vec::new(),
     })
 }
 

@@ -126,83 +126,60 @@ fn proven_session(asked: &RecallEndedRequest<'_>) -> Option<SessionId> {
     (asked.password == Some(&password(session))).then_some(session)
 }
 
-/// Takes a client's question for lost replies, and appends an answer only if there is nothing to
-/// read.
-pub(super) fn recall(
+/// Takes a client's question about the past, and appends an answer only if there is nothing to read.
+pub(super) fn ask(
     service: &Arc<Service>,
     tree: &Tree,
     request: &ReadRequest<'_>,
     out: &mut Vec<u8>,
 ) {
-    let Ok(RecallRequest { after, xids }) = RecallRequest::from_slice(request.body) else {
-        return refuse(out, request.xid, ErrorCode::MARSHALLING_ERROR);
-    };
-    // A server without a leader may lack what the client wants to know.
-    if request.connection.has(Flag::ReadOnly) {
-        return refuse(out, request.xid, ErrorCode::HISTORY_GONE);
+    if let Err(err) = pass_on(service, tree, request) {
+        let (xid, zxid) = (request.xid, 0);
+        frame::write(out, |out| ReplyHeader { xid, zxid, err }.encode(out));
     }
-    let session = request.connection.session().map(|session| session.id());
-    let question = (Zxid(after), Subject::writes(xids));
-    ask(service, tree, request, session, question, out);
 }
 
-/// Takes a client's question for what a session has lost that has ended, in the same way. Nothing that
-/// the session has asked for is executed after its end.
-pub(super) fn recall_ended(
+/// Gives a question to whoever reads the log, unless it is refused.
+fn pass_on(
     service: &Arc<Service>,
     tree: &Tree,
     request: &ReadRequest<'_>,
-    out: &mut Vec<u8>,
-) {
-    let Ok(asked) = RecallEndedRequest::from_slice(request.body) else {
-        return refuse(out, request.xid, ErrorCode::MARSHALLING_ERROR);
-    };
-    let session = proven_session(&asked);
-    let has_ended = |session: &SessionId| tree.session_timeout(*session).is_none();
-    if !session.as_ref().is_some_and(has_ended) {
-        return refuse(out, request.xid, ErrorCode::HISTORY_GONE);
-    }
-    let question = (Zxid(asked.after), Subject::writes(asked.xids));
-    ask(service, tree, request, session, question, out);
-}
-
-/// Takes a client's question for lost events in the same way. What its persistent watches do not
-/// tell from now on will be in the answer.
-pub(super) fn repeat_events(
-    service: &Arc<Service>,
-    tree: &Tree,
-    request: &ReadRequest<'_>,
-    out: &mut Vec<u8>,
-) {
-    let Ok(ChangesRequest { after }) = ChangesRequest::from_slice(request.body) else {
-        return refuse(out, request.xid, ErrorCode::MARSHALLING_ERROR);
-    };
-    let after = Zxid(after);
-    let id = request.connection.id();
-    let watches = service.watches.lock().persistent(id);
-    let frames = Vec::new();
-    let subject = Subject::Events { watches, frames };
-    let session = request.connection.session().map(|session| session.id());
-    ask(service, tree, request, session, (after, subject), out);
-}
-
-fn ask(
-    service: &Arc<Service>,
-    tree: &Tree,
-    request: &ReadRequest<'_>,
-    session: Option<SessionId>,
-    (after, subject): (Zxid, Subject),
-    out: &mut Vec<u8>,
-) {
+) -> Result<(), ErrorCode> {
     let connection = request.connection;
+    let (session, after, subject) = match request.op {
+        OpCode::Recall => {
+            let RecallRequest { after, xids } = request.decode()?;
+            // A server without a leader may lack what the client wants to know.
+            if connection.has(Flag::ReadOnly) {
+                return Err(ErrorCode::HISTORY_GONE);
+            }
+            (connection.session_id(), after, Subject::writes(xids))
+        }
+        // Nothing that a session has asked for is executed after its end.
+        OpCode::RecallEnded => {
+            let asked: RecallEndedRequest<'_> = request.decode()?;
+            let has_ended = |session: &SessionId| tree.session_timeout(*session).is_none();
+            let ended = proven_session(&asked).filter(has_ended);
+            let session = ended.ok_or(ErrorCode::HISTORY_GONE)?;
+            (Some(session), asked.after, Subject::writes(asked.xids))
+        }
+        // What the client's persistent watches do not tell from now on will be in the answer.
+        _ => {
+            let ChangesRequest { after } = request.decode()?;
+            let watches = service.watches.lock().persistent(connection.id());
+            let frames = Vec::new();
+            let subject = Subject::Events { watches, frames };
+            (connection.session_id(), after, subject)
+        }
+    };
     let (Some(session), Some(history)) = (session, service.history.clone()) else {
-        return refuse(out, request.xid, ErrorCode::MARSHALLING_ERROR);
+        return Err(ErrorCode::MARSHALLING_ERROR);
     };
     // What the client has seen may not be the past of this server.
-    let is_past = after <= tree.last_zxid().max(Zxid(service.base_zxid.load(Relaxed)));
+    let is_past = Zxid(after) <= tree.last_zxid().max(Zxid(service.base_zxid.load(Relaxed)));
     // There is nothing that a client could have to ask for twice, but the work would add up.
     if !is_past || !connection.asks_first(feature_for(request.op)) {
-        return refuse(out, request.xid, ErrorCode::HISTORY_GONE);
+        return Err(ErrorCode::HISTORY_GONE);
     }
     history.ask(Question {
         service: Arc::downgrade(service),
@@ -210,15 +187,11 @@ fn ask(
         xid: request.xid,
         session,
         subject,
-        read: after,
+        read: Zxid(after),
         upto: tree.last_zxid(),
         answered: false,
     });
-}
-
-fn refuse(out: &mut Vec<u8>, xid: i32, err: ErrorCode) {
-    let zxid = 0;
-    frame::write(out, |out| ReplyHeader { xid, zxid, err }.encode(out));
+    Ok(())
 }
 
 /// Answers questions by going through the log once for all of them, those of one client in their
@@ -291,13 +264,11 @@ fn tell(questions: &mut [Question], watches: &mut Watches<usize>, entry: &Entry)
         });
     });
     if !is_complete {
-        let are_told = |question: &&mut Question| {
-            matches!(question.subject, Subject::Events { .. }) && question.covers(entry.zxid)
-        };
-        questions
-            .iter_mut()
-            .filter(are_told)
-            .for_each(Question::refuse);
+        for question in questions {
+            if matches!(question.subject, Subject::Events { .. }) && question.covers(entry.zxid) {
+                question.refuse();
+            }
+        }
     }
 }
 

@@ -8,38 +8,63 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
-/// Last, smallest, largest and average latency in milliseconds.
+/// The smallest and the largest of some values.
 #[derive(Debug)]
-pub(crate) struct Latency {
-    last: AtomicU64,
+struct Extremes {
+    /// `u64::MAX` before the first.
     min: AtomicU64,
     max: AtomicU64,
-    total: AtomicU64,
-    count: AtomicU64,
 }
 
-impl Default for Latency {
+impl Default for Extremes {
     fn default() -> Self {
-        Latency {
-            last: AtomicU64::new(0),
+        Extremes {
             min: AtomicU64::new(u64::MAX),
             max: AtomicU64::new(0),
-            total: AtomicU64::new(0),
-            count: AtomicU64::new(0),
         }
     }
+}
+
+impl Extremes {
+    /// Adds values from `min` to `max`. Most change nothing, and so write nothing.
+    #[inline]
+    fn add(&self, min: u64, max: u64) {
+        if min < self.min.load(Relaxed) {
+            self.min.fetch_min(min, Relaxed);
+        }
+        if max > self.max() {
+            self.max.fetch_max(max, Relaxed);
+        }
+    }
+
+    fn min(&self) -> Option<u64> {
+        Some(self.min.load(Relaxed)).filter(|min| *min != u64::MAX)
+    }
+
+    fn max(&self) -> u64 {
+        self.max.load(Relaxed)
+    }
+
+    fn reset(&self) {
+        self.min.store(u64::MAX, Relaxed);
+        self.max.store(0, Relaxed);
+    }
+}
+
+/// Last, smallest, largest and average latency in milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Latency {
+    last: AtomicU64,
+    extremes: Extremes,
+    total: AtomicU64,
+    count: AtomicU64,
 }
 
 impl Latency {
     /// Adds `count` requests that took `millis` each.
     pub(crate) fn add(&self, millis: u64, count: u64) {
         self.last.store(millis, Relaxed);
-        if millis < self.min.load(Relaxed) {
-            self.min.fetch_min(millis, Relaxed);
-        }
-        if millis > self.max.load(Relaxed) {
-            self.max.fetch_max(millis, Relaxed);
-        }
+        self.extremes.add(millis, millis);
         if millis > 0 {
             self.total.fetch_add(millis * count, Relaxed);
         }
@@ -51,13 +76,11 @@ impl Latency {
     }
 
     pub(crate) fn min(&self) -> u64 {
-        Some(self.min.load(Relaxed))
-            .filter(|min| *min != u64::MAX)
-            .unwrap_or(0)
+        self.extremes.min().unwrap_or(0)
     }
 
     pub(crate) fn max(&self) -> u64 {
-        self.max.load(Relaxed)
+        self.extremes.max()
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -76,8 +99,8 @@ impl Latency {
     }
 
     pub(crate) fn reset(&self) {
-        self.min.store(u64::MAX, Relaxed);
-        for number in [&self.last, &self.max, &self.total, &self.count] {
+        self.extremes.reset();
+        for number in [&self.last, &self.total, &self.count] {
             number.store(0, Relaxed);
         }
     }
@@ -86,8 +109,7 @@ impl Latency {
 /// How values are spread: their number, sum, extremes and quantiles.
 #[derive(Debug)]
 pub(crate) struct Summary {
-    min: AtomicU64,
-    max: AtomicU64,
+    extremes: Extremes,
     total: AtomicU64,
     buckets: Box<[AtomicU64]>,
     window: Mutex<Window>,
@@ -111,8 +133,7 @@ struct Window {
 impl Default for Summary {
     fn default() -> Self {
         Summary {
-            min: AtomicU64::new(u64::MAX),
-            max: AtomicU64::new(0),
+            extremes: Extremes::default(),
             total: AtomicU64::new(0),
             buckets: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
             window: Mutex::default(),
@@ -123,12 +144,7 @@ impl Default for Summary {
 impl Summary {
     /// Adds `value`, as often as `count` says.
     pub(crate) fn add(&self, value: u64, count: u64) {
-        if value < self.min.load(Relaxed) {
-            self.min.fetch_min(value, Relaxed);
-        }
-        if value > self.max.load(Relaxed) {
-            self.max.fetch_max(value, Relaxed);
-        }
+        self.extremes.add(value, value);
         if value > 0 {
             self.total.fetch_add(value.saturating_mul(count), Relaxed);
         }
@@ -142,12 +158,11 @@ impl Summary {
 
     /// Returns the smallest value; 0 if there was none.
     pub(crate) fn min(&self) -> u64 {
-        let min = self.min.load(Relaxed);
-        if min == u64::MAX { 0 } else { min }
+        self.extremes.min().unwrap_or(0)
     }
 
     pub(crate) fn max(&self) -> u64 {
-        self.max.load(Relaxed)
+        self.extremes.max()
     }
 
     pub(crate) fn total(&self) -> u64 {
@@ -225,12 +240,11 @@ pub(super) struct Seen {
 
 impl Default for Seen {
     fn default() -> Self {
-        let (last, min, max, total) = (0, u64::MAX, 0, 0);
         Seen {
-            last,
-            min,
-            max,
-            total,
+            last: 0,
+            min: u64::MAX,
+            max: 0,
+            total: 0,
         }
     }
 }
@@ -245,49 +259,26 @@ impl Seen {
 }
 
 /// Last, smallest and largest size in bytes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sizes {
     last: AtomicU64,
-    /// `u64::MAX` before the first.
-    min: AtomicU64,
-    max: AtomicU64,
-}
-
-impl Default for Sizes {
-    fn default() -> Self {
-        Sizes {
-            last: AtomicU64::new(0),
-            min: AtomicU64::new(u64::MAX),
-            max: AtomicU64::new(0),
-        }
-    }
+    extremes: Extremes,
 }
 
 impl Sizes {
     pub(super) fn add(&self, seen: &Seen) {
-        if seen.min > seen.max {
-            return;
-        }
-        self.last.store(seen.last, Relaxed);
-        if seen.min < self.min.load(Relaxed) {
-            self.min.fetch_min(seen.min, Relaxed);
-        }
-        if seen.max > self.max.load(Relaxed) {
-            self.max.fetch_max(seen.max, Relaxed);
+        if seen.min <= seen.max {
+            self.last.store(seen.last, Relaxed);
+            self.extremes.add(seen.min, seen.max);
         }
     }
 
     /// Returns the last, the smallest and the largest size; -1 for each before the first.
     pub(crate) fn get(&self) -> [i64; 3] {
-        if self.min.load(Relaxed) == u64::MAX {
+        let Some(min) = self.extremes.min() else {
             return [-1; 3];
-        }
-        [&self.last, &self.min, &self.max].map(|size| size.load(Relaxed).cast_signed())
-    }
-
-    fn reset(&self) {
-        self.min.store(u64::MAX, Relaxed);
-        self.max.store(0, Relaxed);
+        };
+        [self.last.load(Relaxed), min, self.extremes.max()].map(u64::cast_signed)
     }
 }
 
@@ -333,7 +324,7 @@ impl Stats {
         self.received.store(0, Relaxed);
         self.sent.store(0, Relaxed);
         self.latency.reset();
-        self.responses.reset();
+        self.responses.extremes.reset();
     }
 }
 
