@@ -39,11 +39,8 @@ impl Service {
         }
         let tree = self.tree();
         let acl = tree.get("/").map(|root| tree.acl(root).entries());
-        let named = acl
-            .unwrap_or_default()
-            .iter()
-            .filter(|entry| entry.id.scheme != "world");
-        let named: Vec<_> = named.cloned().collect();
+        let mut named = acl.unwrap_or_default().to_vec();
+        named.retain(|entry| entry.id.scheme != "world");
         let every = [
             Perms::READ,
             Perms::WRITE,

@@ -63,6 +63,9 @@ const ALWAYS_ANSWERED: [&str; 5] = [
     "zabstate",
 ];
 
+/// Answered to who has to authenticate, and does not try.
+pub(crate) const NO_CREDENTIAL: &str = "Auth info is missing for the command";
+
 /// Returns the command that goes by this name: what it is usually called, and what answers it.
 pub(crate) fn find(name: &str) -> Option<(&'static str, Answer)> {
     let mut commands = COMMANDS.iter();
@@ -87,14 +90,11 @@ pub(crate) fn answer(service: &Service, name: &str, query: Option<&str>) -> Json
 
 /// Adds the fields with which every answer ends.
 pub(crate) fn finish(command: &str, result: Result<Json, String>) -> Json {
-    let (mut fields, error) = match result {
-        Ok(Json::Object(fields)) => (fields, Json::Null),
-        Ok(_) => (Vec::new(), Json::Null),
-        Err(error) => (Vec::new(), error.into()),
+    let (answer, error) = match result {
+        Ok(answer) => (answer, None),
+        Err(error) => (object! {}, Some(error)),
     };
-    fields.push(("command".to_owned(), command.into()));
-    fields.push(("error".to_owned(), error));
-    Json::Object(fields)
+    answer.and(object! { "command": command, "error": error })
 }
 
 /// Returns a parameter of a query such as `a=1&b=2`, as it is written there.
@@ -108,7 +108,7 @@ fn nothing(_: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 fn elsewhere(_: &Service, _: Option<&str>) -> Result<Json, String> {
-    Err("Auth info is missing for the command".to_owned())
+    Err(NO_CREDENTIAL.to_owned())
 }
 
 fn configuration(service: &Service, _: Option<&str>) -> Result<Json, String> {
@@ -139,65 +139,45 @@ fn reset_server(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 fn connections(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    Ok(Json::Object(connection_lists(service, false)))
+    Ok(connection_lists(service, false))
 }
 
 /// Returns the connections without TLS, and those with it.
-fn connection_lists(service: &Service, brief: bool) -> Vec<(String, Json)> {
+fn connection_lists(service: &Service, brief: bool) -> Json {
     let all = words::connections(service);
-    let lists = [("connections", false), ("secure_connections", true)];
-    let list = |(name, secured): (&str, bool)| {
+    let list = |secured| {
         let matching = all.iter().filter(|one| one.has(Flag::Secured) == secured);
-        (
-            name.to_owned(),
-            Json::list(matching.map(|one| describe(one, brief))),
-        )
+        Json::list(matching.map(|one| describe(one, brief)))
     };
-    lists.map(list).into()
+    object! { "connections": list(false), "secure_connections": list(true) }
 }
 
 fn describe(connection: &Connection, brief: bool) -> Json {
-    let stats = &connection.stats;
+    let (stats, latency) = (&connection.stats, &connection.stats.latency);
     let (session, packets) = (connection.session(), words::Packets::of(connection));
-    let mut fields = vec![
-        (
-            "remote_socket_address",
-            connection.address().to_string().into(),
-        ),
-        ("interest_ops", Json::from(i32::from(session.is_some()))),
-        ("outstanding_requests", packets.queued.into()),
-        ("packets_received", packets.received.into()),
-        ("packets_sent", packets.sent.into()),
-    ];
-    if !brief {
-        let latency = &stats.latency;
-        fields.extend([
-            (
-                "session_id",
-                session.map_or(0, |session| session.id().0).into(),
-            ),
-            (
-                "last_operation",
-                words::operation(stats.last_op.load(Relaxed)).into(),
-            ),
-            ("established", connection.established.into()),
-            (
-                "session_timeout",
-                session.map_or(0, |session| session.timeout()).into(),
-            ),
-            ("last_cxid", stats.last_cxid.load(Relaxed).into()),
-            ("last_zxid", stats.last_zxid.load(Relaxed).into()),
-            (
-                "last_response_time",
-                stats.last_response.load(Relaxed).into(),
-            ),
-            ("last_latency", latency.last().into()),
-            ("min_latency", latency.min().into()),
-            ("avg_latency", (latency.average() as u64).into()),
-            ("max_latency", latency.max().into()),
-        ]);
+    let traffic = object! {
+        "remote_socket_address": connection.address().to_string(),
+        "interest_ops": i32::from(session.is_some()),
+        "outstanding_requests": packets.queued,
+        "packets_received": packets.received,
+        "packets_sent": packets.sent,
+    };
+    if brief {
+        return traffic;
     }
-    Json::object(fields)
+    traffic.and(object! {
+        "session_id": session.map_or(0, |session| session.id().0),
+        "last_operation": words::operation(stats.last_op.load(Relaxed)),
+        "established": connection.established,
+        "session_timeout": session.map_or(0, |session| session.timeout()),
+        "last_cxid": stats.last_cxid.load(Relaxed),
+        "last_zxid": stats.last_zxid.load(Relaxed),
+        "last_response_time": stats.last_response.load(Relaxed),
+        "last_latency": latency.last(),
+        "min_latency": latency.min(),
+        "avg_latency": latency.average() as u64,
+        "max_latency": latency.max(),
+    })
 }
 
 fn dirs(service: &Service, _: Option<&str>) -> Result<Json, String> {
@@ -214,9 +194,7 @@ fn dump(service: &Service, _: Option<&str>) -> Result<Json, String> {
         BTreeMap::new()
     };
     let ids = |ids: Vec<SessionId>| Json::list(ids.into_iter().map(|id| id.0));
-    let expiring = expiring
-        .into_iter()
-        .map(|(end, sessions)| (end, ids(sessions)));
+    let expiring = expiring.into_iter().map(|(end, due)| (end, ids(due)));
     let owned = words::ephemerals(service).into_iter();
     Ok(object! {
         "expiry_time_to_session_ids": Json::object(expiring),
@@ -261,10 +239,8 @@ fn initial_configuration(service: &Service, _: Option<&str>) -> Result<Json, Str
         let value = setting.text_in(&service.config);
         (value != setting.default_text()).then(|| format!("{}={value}\n", setting.key))
     });
-    let text = service
-        .roster()
-        .is_none()
-        .then(|| changed.collect::<String>());
+    let is_alone = service.roster().is_none();
+    let text = is_alone.then(|| changed.collect::<String>());
     Ok(object! { "initial_configuration": text })
 }
 
@@ -273,10 +249,8 @@ fn is_read_only(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 fn last_snapshot(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    let files = fs::read_dir(service.config.snapshot_dir())
-        .into_iter()
-        .flatten()
-        .flatten();
+    let directory = service.config.snapshot_dir();
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
     let snapshots = files.filter_map(|file| {
         let zxid = file_zxid(FileKind::Snapshot, file.file_name().to_str()?)?;
         Some((zxid, file.metadata().ok()?.modified().ok()?))
@@ -321,32 +295,21 @@ fn metrics(service: &Service) -> Vec<(String, Json)> {
 fn observers(service: &Service, _: Option<&str>) -> Result<Json, String> {
     let learners = service.quorum.learners();
     let observers = learners.iter().filter(|learner| learner.observer);
-    let observers: Vec<Json> = observers
-        .map(|observer| {
-            object! {
-                "remote_socket_address": format!("/{}", observer.address),
-                "sid": observer.sid.0,
-                "last_zxid": observer.zxid.0,
-            }
-        })
-        .collect();
-    Ok(object! {
-        "synced_observers": observers.len(),
-        "observers": Json::List(observers),
-    })
-}
-
-fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    Ok(Json::Object(all_stats(service)))
+    let described = observers.clone().map(|observer| {
+        object! {
+            "remote_socket_address": format!("/{}", observer.address),
+            "sid": observer.sid.0,
+            "last_zxid": observer.zxid.0,
+        }
+    });
+    Ok(object! { "synced_observers": observers.count(), "observers": Json::list(described) })
 }
 
 fn stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    let mut fields = all_stats(service);
-    fields.extend(connection_lists(service, true));
-    Ok(Json::Object(fields))
+    Ok(server_stats(service, None)?.and(connection_lists(service, true)))
 }
 
-fn all_stats(service: &Service) -> Vec<(String, Json)> {
+fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
     let metrics = metrics(service);
     // Some are there only under conditions; -1 stands for a size that nothing has had yet.
     let metric = |name: &str, absent: i64| {
@@ -381,18 +344,16 @@ fn all_stats(service: &Service) -> Vec<(String, Json)> {
         "non_mtlslocal_conn_count": metric("non_mtls_local_conn_count", 0),
         "uptime": metric("uptime", 0),
     };
-    let mut fields = vec![
-        ("version", words::VERSION.into()),
-        ("read_only", service.is_read_only().into()),
-        ("server_stats", stats),
-        ("client_response", sizes("client_response")),
-    ];
+    let mut answer = object! {
+        "version": words::VERSION,
+        "read_only": service.is_read_only(),
+        "server_stats": stats,
+        "client_response": sizes("client_response"),
+    };
     if service.mode() == Mode::Leading {
-        fields.push(("proposal_stats", sizes("proposal")));
+        answer = answer.and(object! { "proposal_stats": sizes("proposal") });
     }
-    fields.push(("node_count", metric("znode_count", 0)));
-    let owned = |(key, value): (&str, Json)| (key.to_owned(), value);
-    fields.into_iter().map(owned).collect()
+    Ok(answer.and(object! { "node_count": metric("znode_count", 0) }))
 }
 
 /// Returns all settings under the names that they have as JVM properties, without secrets.
@@ -410,22 +371,16 @@ fn system_properties(service: &Service, _: Option<&str>) -> Result<Json, String>
 
 fn voting_view(service: &Service, _: Option<&str>) -> Result<Json, String> {
     let members = service.roster().map(|roster| roster.committed().members);
-    let view = members
-        .iter()
-        .flat_map(Members::voters)
-        .map(|(sid, voter)| {
-            let addresses = |port: fn(&PeerAddress) -> u16| {
-                let addresses = voter.addresses.iter();
-                Json::list(addresses.map(|at| host_port(at, port)))
-            };
-            let described = object! {
-                "server_addresses": addresses(|address| address.quorum_port),
-                "election_addresses": addresses(|address| address.election_port),
-                "client_address": client_address(voter).unwrap_or_default(),
-                "learner_type": voter.role.to_string(),
-            };
-            (sid, described)
-        });
+    let voters = members.iter().flat_map(Members::voters);
+    let view = voters.map(|(sid, voter)| {
+        let described = object! {
+            "server_addresses": Json::list(addresses(voter, |address| address.quorum_port)),
+            "election_addresses": Json::list(addresses(voter, |address| address.election_port)),
+            "client_address": client_address(voter).unwrap_or_default(),
+            "learner_type": voter.role.to_string(),
+        };
+        (sid, described)
+    });
     Ok(object! { "current_config": Json::object(view) })
 }
 
@@ -433,8 +388,10 @@ fn client_address(member: &Member) -> Option<String> {
     member.client.as_ref().map(HostPort::to_string)
 }
 
-fn host_port(address: &PeerAddress, port: fn(&PeerAddress) -> u16) -> String {
-    HostPort::new(&address.host, port(address)).to_string()
+/// Returns each host of a server with one of its ports.
+fn addresses(member: &Member, port: fn(&PeerAddress) -> u16) -> impl Iterator<Item = String> {
+    let addresses = member.addresses.iter();
+    addresses.map(move |at| HostPort::new(&at.host, port(at)).to_string())
 }
 
 fn watch_summary(service: &Service, _: Option<&str>) -> Result<Json, String> {
@@ -459,15 +416,8 @@ fn watches_by_path(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 fn grouped<K: Ord + ToString, V: Ord + Into<Json>>(pairs: impl Iterator<Item = (K, V)>) -> Json {
-    let mut groups: BTreeMap<K, BTreeSet<V>> = BTreeMap::new();
-    for (key, value) in pairs {
-        groups.entry(key).or_default().insert(value);
-    }
-    Json::object(
-        groups
-            .into_iter()
-            .map(|(key, values)| (key, Json::list(values))),
-    )
+    let groups = words::grouped(pairs).into_iter();
+    Json::object(groups.map(|(key, values)| (key, Json::list(BTreeSet::from_iter(values)))))
 }
 
 fn zabstate(service: &Service, _: Option<&str>) -> Result<Json, String> {
@@ -499,9 +449,9 @@ fn zabstate(service: &Service, _: Option<&str>) -> Result<Json, String> {
 /// Returns the addresses of a server as Apache ZooKeeper lists them. Which of them others reach is
 /// not tried.
 fn own_addresses(member: &Member, port: fn(&PeerAddress) -> u16) -> Json {
+    let all = || Json::list(addresses(member, port));
+    let one = addresses(member, port).next();
     let addresses = &member.addresses;
-    let all = || Json::list(addresses.iter().map(|at| host_port(at, port)));
-    let one = addresses.first().map(|at| host_port(at, port));
     object! {
         "empty": addresses.is_empty(),
         "all_addresses": all(),

@@ -50,6 +50,7 @@ fn members(service: &Service, zxid: Zxid) -> Json {
     };
     let (leader, learners) = (service.quorum.leader(), service.quorum.learners());
     let leads = service.mode() == Mode::Leading;
+    let own_state = service.mode().to_string();
     let state = |sid: ServerId| {
         if Some(sid) == leader {
             return ("leader", Some(0));
@@ -69,7 +70,7 @@ fn members(service: &Service, zxid: Zxid) -> Json {
                 };
                 (state, Some(behind))
             }
-            None if sid == roster.me() => (mode_of(service.mode()), None),
+            None if sid == roster.me() => (own_state.as_str(), None),
             None if leads => ("not connected", None),
             // Only the leader knows.
             None => ("unknown", None),
@@ -89,20 +90,10 @@ fn members(service: &Service, zxid: Zxid) -> Json {
     }))
 }
 
-fn mode_of(mode: Mode) -> &'static str {
-    match mode {
-        Mode::Standalone => "standalone",
-        Mode::Paused(_) => "looking",
-        Mode::Leading => "leader",
-        Mode::Following => "follower",
-        Mode::Observing => "observer",
-    }
-}
-
 /// Returns the connections of this server by their sessions.
 pub(super) fn connections(service: &Service) -> HashMap<SessionId, Arc<Connection>> {
     let all = service.connections.all().into_iter();
-    all.filter_map(|connection| Some((connection.session()?.id(), connection)))
+    all.filter_map(|connection| Some((connection.session_id()?, connection)))
         .collect()
 }
 
@@ -162,28 +153,22 @@ pub(crate) fn znode(
     let readable = may_read(service, &tree, node, ids);
     let data = node.data().unwrap_or_default();
     let shown = &data[..data.len().min(MAX_SHOWN_BYTES)];
-    let (text, binary) = match std::str::from_utf8(shown) {
-        Ok(text) => (text.to_owned(), false),
+    let text = match str::from_utf8(shown) {
         // Only the last character may be cut off.
-        Err(error) if error.error_len().is_none() && shown.len() < data.len() => (
-            String::from_utf8_lossy(&shown[..error.valid_up_to()]).into_owned(),
-            false,
-        ),
-        Err(_) => (
-            shown.iter().map(|byte| format!("{byte:02x} ")).collect(),
-            true,
-        ),
+        Err(error) if error.error_len().is_none() && shown.len() < data.len() => {
+            str::from_utf8(&shown[..error.valid_up_to()])
+        }
+        text => text,
     };
+    let in_hex = |_| shown.iter().map(|byte| format!("{byte:02x} ")).collect();
     // Hashes of passwords are nobody's business.
     let acl = masked(acl.entries());
     let children = if readable {
         let names = tree
             .children(node)
             .map(|child| (path::name(child.path()), child.path()));
-        first(
-            names.filter(|(name, _)| after.is_none_or(|after| *name > after)),
-            PAGE_ROWS + 1,
-        )
+        let later = names.filter(|(name, _)| after.is_none_or(|after| *name > after));
+        first(later, PAGE_ROWS + 1)
     } else {
         BTreeSet::new()
     };
@@ -208,8 +193,8 @@ pub(crate) fn znode(
     Some(object! {
         "path": node.path(),
         "readable": readable,
-        "data": readable.then_some(text),
-        "binary": binary,
+        "data": readable.then(|| text.map_or_else(in_hex, str::to_owned)),
+        "binary": text.is_err(),
         "bytes": data.len(),
         "cut": shown.len() < data.len(),
         "acl": Json::list(acl.iter().map(ToString::to_string)),

@@ -13,21 +13,15 @@ pub(crate) fn flat(service: &Service) -> Vec<(String, Number)> {
     let mut numbers = Vec::new();
     for metric in all(service) {
         let Metric { name, value, .. } = metric;
-        let mut add = |number| {
-            let key = metric.label.iter().map(|(_, value)| format!("{value}_"));
-            numbers.push((key.chain([name.to_owned()]).collect(), number));
-        };
+        let key = metric.label.iter().map(|(_, value)| format!("{value}_"));
+        let labelled = || key.chain([name.to_owned()]).collect();
         let summary = match value {
             Value::Gauge(number) => {
-                add(number);
+                numbers.push((labelled(), number));
                 continue;
             }
-            Value::Counter(counter) => {
-                add(counter.get().into());
-                continue;
-            }
-            Value::Count(count) => {
-                add(count.into());
+            Value::Counter(count) => {
+                numbers.push((labelled(), count.into()));
                 continue;
             }
             Value::Summary(summary) | Value::Distribution(summary) => summary,
@@ -91,7 +85,7 @@ fn describe(name: &str, metric: &Metric<'_>, out: &mut String) -> fmt::Result {
         // The only numbers that the system counts.
         Value::Gauge(_) if name.ends_with("_total") => "counter",
         Value::Gauge(_) => "gauge",
-        Value::Counter(_) | Value::Count(_) => "counter",
+        Value::Counter(_) => "counter",
         Value::Summary(_) | Value::Distribution(_) => "summary",
     };
     writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}")
@@ -105,8 +99,7 @@ fn expose(name: &str, metric: &Metric<'_>, now: u64, out: &mut String) -> fmt::R
     let label = label.unwrap_or_default();
     match metric.value {
         Value::Gauge(number) => writeln!(out, "{name}{label} {:?}", number.to_float()),
-        Value::Counter(counter) => writeln!(out, "{name}{label} {:?}", counter.get() as f64),
-        Value::Count(count) => writeln!(out, "{name}{label} {:?}", count as f64),
+        Value::Counter(count) => writeln!(out, "{name}{label} {:?}", count as f64),
         Value::Summary(summary) | Value::Distribution(summary) => {
             let quantiles: &[f64] = match metric.value {
                 // The second is that of old versions, the third that of new ones.

@@ -28,13 +28,8 @@ macro_rules! gauges {
 
 /// Returns how long the server's certificates last, if it has any. An expired one may be why it does not serve.
 pub(super) fn certificate(service: &Service) -> Option<Metric<'static>> {
-    let end = service
-        .stats
-        .certificate_ends()
-        .lock()
-        .values()
-        .min()
-        .copied()?;
+    let ends = service.stats.certificate_ends();
+    let end = ends.lock().values().min().copied()?;
     let end = end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let left = i64::try_from(end).unwrap_or(i64::MAX) - service.clock.time_of_day() / 1000;
     let [metric] = gauges! {

@@ -25,12 +25,17 @@ impl Json {
     pub(crate) fn object<K: ToString, V: Into<Json>>(
         fields: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
-        let fields = fields.into_iter();
-        Json::Object(
-            fields
-                .map(|(key, value)| (key.to_string(), value.into()))
-                .collect(),
-        )
+        let field = |(key, value): (K, V)| (key.to_string(), value.into());
+        Json::Object(fields.into_iter().map(field).collect())
+    }
+
+    /// Returns an object with the fields of this one, and then those of `more`.
+    pub(crate) fn and(self, more: Json) -> Self {
+        let fields = [self, more].into_iter().flat_map(|json| match json {
+            Json::Object(fields) => fields,
+            _ => Vec::new(),
+        });
+        Json::Object(fields.collect())
     }
 
     fn write(&self, depth: usize, out: &mut fmt::Formatter<'_>) -> fmt::Result {

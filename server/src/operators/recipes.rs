@@ -1,6 +1,6 @@
 //! Recognises recipes by the names of their znodes (spec: recipes, section 1), for the console.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_proto::{Id, SessionId, path};
@@ -223,10 +223,7 @@ impl Search<'_> {
 
     /// Adds the closed barriers: a znode without content, for whose end clients of this server wait.
     fn find_barriers(&mut self, path: &str) {
-        let mut watched: BTreeMap<String, Vec<SessionId>> = BTreeMap::new();
-        for (path, session) in words::watches(self.service) {
-            watched.entry(path).or_default().push(session);
-        }
+        let watched = words::grouped(words::watches(self.service));
         let below = if path == "/" {
             "/".to_owned()
         } else {
@@ -272,54 +269,27 @@ mod tests {
     #[test]
     fn names_tell_what_a_znode_is_for() {
         let uuid = "_c_5f7a4f3c-0d52-4b5e-9f0a-3d7d1f1f2a10";
-        for (name, ephemeral, expected) in [
-            (
-                format!("{uuid}-lock-0000000007"),
-                true,
-                Some((Role::Locks, 7)),
-            ),
-            (
-                format!("{uuid}-latch-0000000001"),
-                true,
-                Some((Role::Stands, 1)),
-            ),
-            (
-                format!("{uuid}-__READ__0000000002"),
-                true,
-                Some((Role::Reads, 2)),
-            ),
-            (
-                format!("{uuid}-__WRIT__0000000003"),
-                true,
-                Some((Role::Writes, 3)),
-            ),
-            (
-                format!("{uuid}-lease-0000000004"),
-                true,
-                Some((Role::Permits, 4)),
-            ),
-            (
-                "0f__lock__-000000001".to_owned(),
-                true,
-                Some((Role::Locks, -1)),
-            ),
-            (
-                "0f__rlock__0000000005".to_owned(),
-                true,
-                Some((Role::Reads, 5)),
-            ),
-            ("queue-0000000006".to_owned(), false, Some((Role::Waits, 6))),
-            ("queue-0000000006".to_owned(), true, None),
-            (
-                "entry-100-0000000008".to_owned(),
-                false,
-                Some((Role::Waits, 8)),
-            ),
-            ("ready".to_owned(), false, Some((Role::Opens, 0))),
-            ("worker-é-1".to_owned(), true, Some((Role::Joins, 0))),
-            ("settings".to_owned(), false, None),
+        for (end, expected) in [
+            ("lock-0000000007", (Role::Locks, 7)),
+            ("latch-0000000001", (Role::Stands, 1)),
+            ("__READ__0000000002", (Role::Reads, 2)),
+            ("__WRIT__0000000003", (Role::Writes, 3)),
+            ("lease-0000000004", (Role::Permits, 4)),
         ] {
-            assert_eq!(role(&name, ephemeral), expected, "{name}");
+            let name = format!("{uuid}-{end}");
+            assert_eq!(role(&name, true), Some(expected), "{name}");
+        }
+        for (name, ephemeral, expected) in [
+            ("0f__lock__-000000001", true, Some((Role::Locks, -1))),
+            ("0f__rlock__0000000005", true, Some((Role::Reads, 5))),
+            ("queue-0000000006", false, Some((Role::Waits, 6))),
+            ("queue-0000000006", true, None),
+            ("entry-100-0000000008", false, Some((Role::Waits, 8))),
+            ("ready", false, Some((Role::Opens, 0))),
+            ("worker-é-1", true, Some((Role::Joins, 0))),
+            ("settings", false, None),
+        ] {
+            assert_eq!(role(name, ephemeral), expected, "{name}");
         }
     }
 }

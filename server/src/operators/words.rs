@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +20,7 @@ use crate::config::PeerType;
 use crate::membership::Roster;
 use crate::pipeline::exchange::Word;
 use crate::pipeline::metrics::Number;
-use crate::pipeline::{ClientPort, Connection, Mode, Service};
+use crate::pipeline::{ClientPort, Connection, Mode, Service, millis};
 
 /// The version in Apache's form, followed by ours.
 pub(crate) const VERSION: &str = concat!(
@@ -345,18 +346,15 @@ fn conf(service: &Service, out: &mut String) {
     let config = &service.config;
     let timeouts = config.session_timeouts();
     let (data, log) = (config.snapshot_dir(), config.log_dir());
+    let port = |open: Option<SocketAddr>| open.map_or(-1, |open| i32::from(open.port()));
     say!(
         out,
         "clientPort={}\nsecureClientPort={}\n\
          dataDir={}\ndataDirSize={}\ndataLogDir={}\ndataLogSize={}\n\
          tickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\n\
          clientPortListenBacklog={}\nserverId={}\n",
-        service
-            .client_address()
-            .map_or(-1, |address| address.port().into()),
-        service
-            .address_of(ClientPort::Secure)
-            .map_or(-1, |address| address.port().into()),
+        port(service.client_address()),
+        port(service.address_of(ClientPort::Secure)),
         data.display(),
         size(&data),
         log.display(),
@@ -484,7 +482,7 @@ pub(crate) fn ephemerals(service: &Service) -> BTreeMap<SessionId, Vec<String>> 
     owners.into_iter().map(paths_of).collect()
 }
 
-/// Writes when each connection would be closed if nothing more came.
+/// Returns when each connection would be closed if nothing more came.
 fn connection_expiries(
     service: &Service,
     sessions: &BTreeMap<u64, Vec<SessionId>>,
@@ -493,29 +491,19 @@ fn connection_expiries(
         .iter()
         .flat_map(|(end, ids)| ids.iter().map(|id| (*id, *end)))
         .collect();
-    let patience = service.config.sessionless_cnxn_timeout.as_millis();
-    let patience = u64::try_from(patience).unwrap_or(u64::MAX).max(1);
-    let mut buckets: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-    for connection in service.connections.all() {
-        let id = connection
-            .session()
-            .map_or(SessionId(0), |session| session.id());
-        let end = match ends.get(&id) {
-            Some(end) => *end,
-            None => {
-                let age = service
-                    .clock
-                    .time_of_day()
-                    .saturating_sub(connection.established);
-                let begun = service.now().saturating_sub(age.max(0).cast_unsigned());
-                begun.saturating_add(patience)
-            }
-        };
+    let patience = millis(service.config.sessionless_cnxn_timeout).max(1);
+    grouped(service.connections.all().into_iter().map(|connection| {
+        let id = connection.session_id().unwrap_or_default();
+        let end = ends.get(&id).copied().unwrap_or_else(|| {
+            let time = service.clock.time_of_day();
+            let age = time.saturating_sub(connection.established);
+            let begun = service.now().saturating_sub(age.max(0).cast_unsigned());
+            begun.saturating_add(patience)
+        });
         let bucket = (end / patience).saturating_add(1).saturating_mul(patience);
         let shown = format!("ip: /{} sessionId: {id:#x}", connection.address());
-        buckets.entry(bucket).or_default().push(shown);
-    }
-    buckets
+        (bucket, shown)
+    }))
 }
 
 fn watch_summary(service: &Service, out: &mut String) {
@@ -530,43 +518,40 @@ fn watch_summary(service: &Service, out: &mut String) {
 }
 
 fn watches_by_session(service: &Service, out: &mut String) {
-    let mut by_session: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, session) in watches(service) {
-        let session = format!("{session:#x}");
-        by_session.entry(session).or_default().push(path);
-    }
-    tabulate(by_session, out);
+    let watches = watches(service).into_iter();
+    tabulate(watches.map(|(path, id)| (format!("{id:#x}"), path)), out);
 }
 
 fn watches_by_path(service: &Service, out: &mut String) {
-    let mut by_path: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, session) in watches(service) {
-        let session = format!("{session:#x}");
-        by_path.entry(path).or_default().push(session);
-    }
-    tabulate(by_path, out);
+    let watches = watches(service).into_iter();
+    tabulate(watches.map(|(path, id)| (path, format!("{id:#x}"))), out);
 }
 
 /// Returns the path of each data watch, with the session of its watcher.
 pub(crate) fn watches(service: &Service) -> Vec<(String, SessionId)> {
-    let sessions: HashMap<u64, SessionId> = service
-        .connections
-        .all()
-        .iter()
-        .filter_map(|connection| Some((connection.id(), connection.session()?.id())))
-        .collect();
+    let connections = service.connections.all().into_iter();
+    let sessions = connections.filter_map(|one| Some((one.id(), one.session_id()?)));
+    let sessions: HashMap<u64, SessionId> = sessions.collect();
+    let with_session = |(path, watcher): (&str, u64)| {
+        let session = sessions.get(&watcher).copied().unwrap_or_default();
+        (path.to_owned(), session)
+    };
     let watches = service.watches.lock();
-    watches
-        .data_watches()
-        .map(|(path, watcher)| {
-            let session = sessions.get(&watcher).copied().unwrap_or_default();
-            (path.to_owned(), session)
-        })
-        .collect()
+    watches.data_watches().map(with_session).collect()
 }
 
-fn tabulate(table: BTreeMap<String, Vec<String>>, out: &mut String) {
-    for (head, mut rows) in table {
+/// Returns the values of each key, in the order in which they have come.
+pub(super) fn grouped<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
+    let mut groups: BTreeMap<K, Vec<V>> = BTreeMap::new();
+    for (key, value) in pairs {
+        groups.entry(key).or_default().push(value);
+    }
+    groups
+}
+
+/// Writes each key, and its values below it.
+fn tabulate(pairs: impl Iterator<Item = (String, String)>, out: &mut String) {
+    for (head, mut rows) in grouped(pairs) {
         rows.sort();
         say!(out, "{head}\n");
         for row in rows {

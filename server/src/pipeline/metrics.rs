@@ -24,6 +24,12 @@ impl Counter {
     }
 }
 
+impl From<&Counter> for u64 {
+    fn from(counter: &Counter) -> Self {
+        counter.get()
+    }
+}
+
 /// A summary of which Apache's server shows more quantiles.
 type Distribution = Summary;
 
@@ -31,9 +37,7 @@ type Distribution = Summary;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Value<'a> {
     Gauge(Number),
-    Counter(&'a Counter),
-    /// The value of a counter.
-    Count(u64),
+    Counter(u64),
     Summary(&'a Summary),
     Distribution(&'a Distribution),
 }
@@ -51,8 +55,7 @@ pub(crate) struct Metric<'a> {
 impl Metric<'_> {
     /// Returns the name that version 3.10 of Apache's server gives the metric, if it is another one.
     pub(crate) fn new_name(&self) -> Option<Cow<'static, str>> {
-        let is_counter = matches!(self.value, Value::Counter(_) | Value::Count(_));
-        let is_renamed = is_counter && !self.name.ends_with("_total");
+        let is_renamed = matches!(self.value, Value::Counter(_)) && !self.name.ends_with("_total");
         is_renamed.then(|| Cow::Owned(format!("{}_total", self.name)))
     }
 }
@@ -120,7 +123,7 @@ macro_rules! metrics {
                     name: stringify!($name),
                     help: concat!($($help),+),
                     label: None,
-                    value: Value::$kind(&self.$name),
+                    value: Value::$kind((&self.$name).into()),
                 } ),+ ),+]
                 .into_iter()
             }
@@ -323,14 +326,14 @@ impl Metrics {
     pub(crate) fn all_requests(&self) -> Metric<'static> {
         let kinds = self.all().filter(|kind| kind.name.starts_with("op_count_"));
         let counts = kinds.map(|kind| match kind.value {
-            Value::Counter(counter) => counter.get(),
+            Value::Counter(count) => count,
             _ => 0,
         });
         Metric {
             name: "op_count_total",
             help: "Requests of all these kinds.",
             label: None,
-            value: Value::Count(counts.sum()),
+            value: Value::Counter(counts.sum()),
         }
     }
 

@@ -42,17 +42,16 @@ pub(crate) fn all(service: &Service) -> Vec<Metric<'static>> {
     }
     let mut metrics = Vec::new();
     for (index, (name, help)) in METRICS.into_iter().enumerate() {
-        let values = sums
-            .iter()
-            .map(|(key, sums)| ((*key).to_owned(), sums[index]));
-        metrics
-            .extend(values.map(|(key, value)| metric(name, help, key, Value::Gauge(value.into()))));
+        for (key, sums) in &sums {
+            let value = Value::Gauge(sums[index].into());
+            metrics.push(metric(name, help, (*key).to_owned(), value));
+        }
     }
     let refusals = service.quota_refusals.get().into_iter();
     metrics.extend(refusals.map(|(key, count)| {
         let name = "quota_exceeded_error_per_namespace";
         let help = "Writes that quotas have refused, by child of the root.";
-        metric(name, help, key, Value::Count(count))
+        metric(name, help, key, Value::Counter(count))
     }));
     metrics
 }
