@@ -22,13 +22,9 @@ pub async fn ask_with_tls(config: &Config, address: SocketAddr, word: &str) -> i
     let mut settings = config.client_tls.clone();
     if settings.trust_store.is_none() {
         // Whoever has signed the server's certificate, it is known here.
-        settings.trust_store.clone_from(&settings.key_store);
-        settings
-            .trust_store_password
-            .clone_from(&settings.key_store_password);
-        settings
-            .trust_store_password_file
-            .clone_from(&settings.key_store_password_file);
+        settings.trust_store = settings.key_store.clone();
+        settings.trust_store_password = settings.key_store_password.clone();
+        settings.trust_store_password_file = settings.key_store_password_file.clone();
     }
     let tls = Tls::load(&settings, "ssl.", Visitors::Clients).map_err(unusable)?;
     let tcp = TcpStream::connect(address).await?;

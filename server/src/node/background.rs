@@ -22,9 +22,8 @@ impl BackgroundTasks {
         let mut background = BackgroundTasks::of_sessions(service);
         if let Some(interval) = service.config.autopurge_purge_interval {
             let purge = purge(Arc::clone(service), storage.clone(), interval);
-            background
-                .tasks
-                .spawn(stop_on_panic(Arc::clone(service), purge));
+            let purge = stop_on_panic(Arc::clone(service), purge);
+            background.tasks.spawn(purge);
         }
         background
     }

@@ -28,11 +28,8 @@ use crate::pipeline::{ClientPort, Phase, Service};
 /// of IPv4 is opened instead.
 pub(crate) fn listen(address: SocketAddr, backlog: Option<u32>) -> io::Result<TcpListener> {
     let bind = |address: SocketAddr| {
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
+        let domain = Domain::for_address(address);
+        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?;
         if address.is_ipv6() {
             socket.set_only_v6(!address.ip().is_unspecified())?;
@@ -224,7 +221,7 @@ impl ClientListener {
             ClientPort::Usual => tracing::info!(%address, "serving clients"),
             ClientPort::Secure => tracing::info!(%address, "serving clients with TLS"),
         }
-        let task = tokio::spawn(accept(Arc::clone(&self.service), listener, security));
+        let task = tokio::spawn(accept(Arc::clone(&self.service), port, listener, security));
         let before = self.tasks[port as usize].lock().replace(task);
         self.service.set_client_address(port, Some(address));
         if let Some(before) = before {
@@ -286,13 +283,14 @@ fn client_tls(config: &Config) -> Result<Arc<Tls>, TlsError> {
 }
 
 /// Accepts connections until the service stops.
-async fn accept(service: Arc<Service>, listener: TcpListener, security: Security) {
+async fn accept(
+    service: Arc<Service>,
+    port: ClientPort,
+    listener: TcpListener,
+    security: Security,
+) {
     let mut phase = service.subscribe_phase();
     let places_for_words = Arc::<Places>::default();
-    let port = match security {
-        Security::Tls(_) => ClientPort::Secure,
-        Security::Plain | Security::Either(_) => ClientPort::Usual,
-    };
     loop {
         let (stream, address) = tokio::select! {
             accepted = next_connection(&listener) => accepted,

@@ -6,15 +6,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderValue, LOCATION};
+use hyper::header::{ALLOW, AUTHORIZATION, HOST, LOCATION};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
+use percent_encoding::percent_decode_str;
 use quorate_proto::Id;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::body::{Body, page, text};
+use super::body::{Body, page, text, with_header};
 use super::changes;
 use super::console;
 use super::history::History;
@@ -124,10 +125,8 @@ impl Admin {
             }
             "/" if config.admin_console_enabled => {
                 allow(head, &Method::GET)?;
-                let mut leading = text(StatusCode::SEE_OTHER, "the console is at /console\n");
-                let place = HeaderValue::from_static("/console");
-                leading.headers_mut().insert(LOCATION, place);
-                Ok(leading)
+                let leading = text(StatusCode::SEE_OTHER, "the console is at /console\n");
+                Ok(with_header(leading, LOCATION, "/console"))
             }
             path if config.admin_console_enabled && path.starts_with("/console") => {
                 if path == "/console/data/znode" && CHANGES.contains(&head.method) {
@@ -136,13 +135,11 @@ impl Admin {
                     return changes::change(&self.service, head, body, &ids, visitor).await;
                 }
                 allow(head, &Method::GET)?;
-                match console::page(path) {
-                    Some(page) => Ok(page),
-                    None => {
-                        let ids = self.authorize("console", head, visitor)?;
-                        console::answer(&self.service, &self.history, head, ids).await
-                    }
+                if let Some(page) = console::page(path) {
+                    return Ok(page);
                 }
+                let ids = self.authorize("console", head, visitor)?;
+                console::answer(&self.service, &self.history, head, ids).await
             }
             _ => {
                 let console = if config.admin_console_enabled {
@@ -163,16 +160,11 @@ impl Admin {
     async fn ask(&self, head: &Parts, name: String) -> Answer {
         allow(head, &Method::GET)?;
         if name.is_empty() {
-            return Ok(page(
-                StatusCode::OK,
-                "text/html; charset=utf-8",
-                self.index(),
-            ));
+            let html = "text/html; charset=utf-8";
+            return Ok(page(StatusCode::OK, html, self.index()));
         }
-        let (service, query) = (
-            Arc::clone(&self.service),
-            head.uri.query().map(str::to_owned),
-        );
+        let service = Arc::clone(&self.service);
+        let query = head.uri.query().map(str::to_owned);
         let answer = move || commands::answer(&service, &name, query.as_deref());
         Ok(json(StatusCode::OK, &beside(answer).await?))
     }
@@ -217,20 +209,12 @@ impl Admin {
         visitor: &Visitor,
     ) -> Result<Arc<[Id<'static>]>, Response<Body>> {
         let refuse = |status, why: &str| refusal(command, status, why);
-        let credential = head.headers.get(AUTHORIZATION).ok_or_else(|| {
-            refuse(
-                StatusCode::UNAUTHORIZED,
-                "Auth info is missing for the command",
-            )
-        })?;
-        let (address, subject) = (visitor.address, visitor.subject.clone());
-        let ids = identify(
-            &self.service.config,
-            address,
-            subject,
-            credential.as_bytes(),
-        );
-        let Some(ids) = ids else {
+        let Some(credential) = head.headers.get(AUTHORIZATION) else {
+            return Err(refuse(StatusCode::UNAUTHORIZED, commands::NO_CREDENTIAL));
+        };
+        let (config, address) = (&self.service.config, visitor.address);
+        let subject = visitor.subject.clone();
+        let Some(ids) = identify(config, address, subject, credential.as_bytes()) else {
             if self.service.may_warn() {
                 tracing::warn!(%address, command, "an operator has not authenticated");
             }
@@ -289,6 +273,17 @@ pub(super) async fn beside<T: Send + 'static>(
     })
 }
 
+/// Returns a parameter of the request's query, decoded.
+pub(super) fn parameter(head: &Parts, name: &str) -> Option<String> {
+    let value = commands::parameter(head.uri.query(), name)?;
+    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+}
+
+/// Returns the answer to a command that is done.
+pub(super) fn success(command: &str, answer: Json) -> Response<Body> {
+    json(StatusCode::OK, &commands::finish(command, Ok(answer)))
+}
+
 pub(super) fn json(status: StatusCode, json: &Json) -> Response<Body> {
     page(status, "application/json", json.to_string())
 }
@@ -307,21 +302,17 @@ fn allow(head: &Parts, method: &Method) -> Result<(), Response<Body>> {
         Method::POST => ("POST", "only POST is allowed here\n"),
         _ => ("GET, HEAD", "only GET is allowed here\n"),
     };
-    let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, what);
-    refusal
-        .headers_mut()
-        .insert(ALLOW, HeaderValue::from_static(allowed));
-    Err(refusal)
+    let refusal = text(StatusCode::METHOD_NOT_ALLOWED, what);
+    Err(with_header(refusal, ALLOW, allowed))
 }
 
 /// Refuses a command that a setting turns off.
 fn require(enabled: bool, command: &str, key: &str) -> Result<(), Response<Body>> {
-    let why = format!("{command} is turned off by {key}=false");
     if enabled {
-        Ok(())
-    } else {
-        Err(refusal(command, StatusCode::SERVICE_UNAVAILABLE, &why))
+        return Ok(());
     }
+    let why = format!("{command} is turned off by {key}=false");
+    Err(refusal(command, StatusCode::SERVICE_UNAVAILABLE, &why))
 }
 
 /// Returns a text as it has to be written in HTML.

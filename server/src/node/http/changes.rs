@@ -10,17 +10,15 @@ use hyper::body::Incoming;
 use hyper::header::{HOST, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use percent_encoding::percent_decode_str;
 use quorate_proto::jute::Encode;
 use quorate_proto::{
     Acl, CreateMode, CreateRequest, ErrorCode, Id, OpCode, Perms, SetDataRequest, VersionRequest,
 };
 use tokio::time::timeout;
 
-use super::admin::{Answer, json};
+use super::admin::{Answer, json, parameter};
 use super::body::text;
 use super::ports::Visitor;
-use crate::operators::commands::parameter;
 use crate::operators::json::object;
 use crate::pipeline::Service;
 
@@ -49,14 +47,10 @@ pub(super) async fn change(
     ids: &[Id<'static>],
     visitor: &Visitor,
 ) -> Answer {
-    let value = |name| {
-        let value = parameter(head.uri.query(), name)?;
-        Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
-    };
     let invalid = |why: &str| text(StatusCode::BAD_REQUEST, format!("{why}\n"));
-    let path = value("path").ok_or_else(|| invalid("name the path"))?;
+    let path = parameter(head, "path").ok_or_else(|| invalid("name the path"))?;
     let version = || {
-        let version = value("version").and_then(|version| version.parse().ok());
+        let version = parameter(head, "version").and_then(|version| version.parse().ok());
         version.ok_or_else(|| invalid("name the version that was seen"))
     };
     let patience = service.config.admin_idle_timeout;
@@ -66,42 +60,32 @@ pub(super) async fn change(
         Ok(Err(error)) => return Err(invalid(&error.to_string())),
         Err(_) => return Err(invalid("the data does not come")),
     };
-    let mut request = Vec::new();
-    let op = match head.method {
+    let (path, data) = (path.as_str(), Some(&*data));
+    let (op, request) = match head.method {
         Method::POST => {
-            let id = match value("acl").as_deref() {
-                Some("own") => Id::new("auth", ""),
-                _ => Id::new("world", "anyone"),
+            let acl = match parameter(head, "acl").as_deref() {
+                Some("own") => Acl::new(Perms::ALL, "auth", ""),
+                _ => Acl::world(Perms::ALL),
             };
-            let perms = Perms::ALL;
-            CreateRequest {
-                path: &path,
-                data: Some(&data),
-                acl: Some(vec![Acl { perms, id }]),
+            let request = CreateRequest {
+                path,
+                data,
+                acl: Some(vec![acl]),
                 flags: CreateMode::Persistent.number(),
-            }
-            .encode(&mut request);
-            OpCode::Create
+            };
+            (OpCode::Create, request.to_vec())
         }
         Method::PUT => {
-            let version = version()?;
-            let data = Some(&*data);
-            SetDataRequest {
-                path: &path,
+            let request = SetDataRequest {
+                path,
                 data,
-                version,
-            }
-            .encode(&mut request);
-            OpCode::SetData
+                version: version()?,
+            };
+            (OpCode::SetData, request.to_vec())
         }
         _ => {
             let version = version()?;
-            VersionRequest {
-                path: &path,
-                version,
-            }
-            .encode(&mut request);
-            OpCode::Delete
+            (OpCode::Delete, VersionRequest { path, version }.to_vec())
         }
     };
     let outcome = service.write_for(visitor.address, ids, op, &request).await;
@@ -109,7 +93,7 @@ pub(super) async fn change(
 }
 
 /// Tells what has become of a change, if that is known.
-fn answer(outcome: Option<ErrorCode>, op: OpCode, path: String) -> Answer {
+fn answer(outcome: Option<ErrorCode>, op: OpCode, path: &str) -> Answer {
     match outcome {
         Some(ErrorCode::OK) => Ok(json(StatusCode::OK, &object! { "path": path })),
         Some(code) => {
@@ -125,24 +109,22 @@ fn answer(outcome: Option<ErrorCode>, op: OpCode, path: String) -> Answer {
 
 /// Returns what an error means to somebody who changes a znode by hand.
 fn explain(code: ErrorCode, op: OpCode) -> (StatusCode, String) {
-    let (status, why) = match code {
-        ErrorCode::BAD_VERSION => (
-            StatusCode::CONFLICT,
-            "somebody has changed it since you looked",
-        ),
-        ErrorCode::NODE_EXISTS => (StatusCode::CONFLICT, "it exists already"),
-        ErrorCode::NOT_EMPTY => (StatusCode::CONFLICT, "it has children; delete them first"),
-        ErrorCode::NO_NODE if op == OpCode::Create => {
-            (StatusCode::NOT_FOUND, "its parent does not exist")
-        }
-        ErrorCode::NO_NODE => (StatusCode::NOT_FOUND, "it does not exist any more"),
-        ErrorCode::NO_AUTH => (StatusCode::FORBIDDEN, "the ACL does not let you"),
-        ErrorCode::BAD_ARGUMENTS => (StatusCode::BAD_REQUEST, "that is no valid path"),
-        ErrorCode::NO_CHILDREN_FOR_EPHEMERALS => (
-            StatusCode::CONFLICT,
-            "an ephemeral znode cannot have children",
-        ),
-        code => return (StatusCode::CONFLICT, format!("the server refuses: {code}")),
+    let status = match code {
+        ErrorCode::NO_NODE => StatusCode::NOT_FOUND,
+        ErrorCode::NO_AUTH => StatusCode::FORBIDDEN,
+        ErrorCode::BAD_ARGUMENTS => StatusCode::BAD_REQUEST,
+        _ => StatusCode::CONFLICT,
+    };
+    let why = match code {
+        ErrorCode::BAD_VERSION => "somebody has changed it since you looked",
+        ErrorCode::NODE_EXISTS => "it exists already",
+        ErrorCode::NOT_EMPTY => "it has children; delete them first",
+        ErrorCode::NO_NODE if op == OpCode::Create => "its parent does not exist",
+        ErrorCode::NO_NODE => "it does not exist any more",
+        ErrorCode::NO_AUTH => "the ACL does not let you",
+        ErrorCode::BAD_ARGUMENTS => "that is no valid path",
+        ErrorCode::NO_CHILDREN_FOR_EPHEMERALS => "an ephemeral znode cannot have children",
+        code => return (status, format!("the server refuses: {code}")),
     };
     (status, why.to_owned())
 }

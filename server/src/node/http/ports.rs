@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper::header::{HeaderValue, STRICT_TRANSPORT_SECURITY};
+use hyper::header::STRICT_TRANSPORT_SECURITY;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::admin::Admin;
-use super::body::{Body, page, text};
+use super::body::{Body, page, text, with_header};
 use crate::config::{ClientAuth, Config};
 use crate::node::clients::{ConnectionKind, listen, next_connection};
 use crate::node::standalone::LoggerWaker;
@@ -77,22 +77,16 @@ impl OperatorPorts {
     /// Opens the port for Prometheus and the one with TLS, which may be the same.
     fn open_for_prometheus(&mut self, service: &Arc<Service>) -> Result<(), TlsError> {
         let config = &service.config;
-        let (plain, secure) = (
-            config.prometheus_address(),
-            config.secure_prometheus_address(),
-        );
+        let plain = config.prometheus_address();
+        let secure = config.secure_prometheus_address();
         let (key, secure_key) = ("metricsProvider.httpPort", "metricsProvider.httpsPort");
         let site = || Site::Metrics(Arc::clone(service));
         let Some(address) = secure else {
             self.metrics = plain.and_then(|at| self.serve(key, at, Security::Plain, site()));
             return Ok(());
         };
-        let tls = Tls::load(
-            &config.metrics_tls,
-            "metricsProvider.ssl.",
-            Visitors::Clients,
-        )?;
-        let tls = Arc::new(tls);
+        let prefix = "metricsProvider.ssl.";
+        let tls = Arc::new(Tls::load(&config.metrics_tls, prefix, Visitors::Clients)?);
         self.follow_files(&tls, service);
         if plain == secure && address.port() != 0 {
             self.metrics = self.serve(key, address, Security::Either(tls), site());
@@ -225,14 +219,12 @@ async fn accept(port: TcpListener, security: Security, site: Site) {
         }
         let keeps_place = Arc::new(AtomicBool::new(false));
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-        let serving = serve(
-            stream,
+        let visitor = Visitor {
             address,
-            security.clone(),
-            site.clone(),
-            Arc::clone(&keeps_place),
-        );
-        let task = tasks.spawn(serving);
+            subject: None,
+            keeps_place: Arc::clone(&keeps_place),
+        };
+        let task = tasks.spawn(serve(stream, visitor, security.clone(), site.clone()));
         open.push(Connection { task, keeps_place });
     }
 }
@@ -252,13 +244,8 @@ fn make_room(open: &mut Vec<Connection>) -> bool {
 }
 
 /// Serves a connection: one request.
-async fn serve(
-    stream: TcpStream,
-    address: SocketAddr,
-    security: Security,
-    site: Site,
-    keeps_place: Arc<AtomicBool>,
-) {
+async fn serve(stream: TcpStream, mut visitor: Visitor, security: Security, site: Site) {
+    let address = visitor.address;
     // The system closes the connection of somebody who does not read the answer.
     let patience = u32::try_from(site.patience().as_millis()).unwrap_or(u32::MAX);
     if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, patience) {
@@ -269,20 +256,13 @@ async fn serve(
         return;
     };
     let secured = stream.is_secured();
-    let subject = stream.peer().map(|peer| peer.subject);
-    let visitor = Visitor {
-        address,
-        subject,
-        keeps_place,
-    };
+    visitor.subject = stream.peer().map(|peer| peer.subject);
     let (site, visitor) = (&site, &visitor);
     let answer = |request| async move {
         let mut response = site.answer(request, visitor).await;
         if secured {
-            let always = HeaderValue::from_static("max-age=86400; includeSubDomains");
-            response
-                .headers_mut()
-                .insert(STRICT_TRANSPORT_SECURITY, always);
+            let always = "max-age=86400; includeSubDomains";
+            response = with_header(response, STRICT_TRANSPORT_SECURITY, always);
         }
         Ok::<_, Infallible>(response)
     };
@@ -310,9 +290,6 @@ fn metrics(service: &Service, request: &Request<Incoming>) -> Response<Body> {
         .filter_map(|pair| pair.strip_prefix("name[]="))
         .collect();
     let metrics = exposition::prometheus(service, |name| names.is_empty() || names.contains(&name));
-    page(
-        StatusCode::OK,
-        "text/plain; version=0.0.4; charset=utf-8",
-        metrics,
-    )
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    page(StatusCode::OK, content_type, metrics)
 }

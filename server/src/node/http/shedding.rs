@@ -8,9 +8,8 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::admin::{Answer, json, refusal};
+use super::admin::{Answer, refusal, success};
 use crate::node::clients::MAX_WAIT_FOR_IDLE;
-use crate::operators::commands;
 use crate::operators::json::object;
 use crate::operators::words::NOT_SERVING;
 use crate::pipeline::{Connection, Service};
@@ -44,7 +43,7 @@ pub(super) async fn shed(service: &Service, body: Incoming) -> Answer {
         "connections_shed": count,
         "percentage_requested": percentage,
     };
-    Ok(json(StatusCode::OK, &commands::finish(COMMAND, Ok(answer))))
+    Ok(success(COMMAND, answer))
 }
 
 const UNREADABLE: &str = "Invalid JSON or failed to read request body";
@@ -78,30 +77,19 @@ mod tests {
 
     #[test]
     fn requests_are_read_as_apache_does() {
+        let out_of_range = Err("Percentage must be between 0 and 100");
         for (body, expected) in [
             (r#"{"percentage": 0}"#, Ok(0)),
             (r#"{"percentage": 100, "more": true}"#, Ok(100)),
             (r#"{"percentage": "30"}"#, Ok(30)),
-            (
-                r#"{"percentage": 101}"#,
-                Err("Percentage must be between 0 and 100"),
-            ),
-            (
-                r#"{"percentage": -1}"#,
-                Err("Percentage must be between 0 and 100"),
-            ),
-            (
-                r#"{"percentage": null}"#,
-                Err("Percentage must be between 0 and 100"),
-            ),
+            (r#"{"percentage": 101}"#, out_of_range),
+            (r#"{"percentage": -1}"#, out_of_range),
+            (r#"{"percentage": null}"#, out_of_range),
             ("{}", Err("Missing required field: percentage")),
             ("[30]", Err("Missing required field: percentage")),
         ] {
-            assert_eq!(
-                percentage(body.as_bytes()),
-                expected.map_err(str::to_owned),
-                "{body}"
-            );
+            let expected = expected.map_err(str::to_owned);
+            assert_eq!(percentage(body.as_bytes()), expected, "{body}");
         }
         for body in ["", r#"{"percentage": }"#, "\u{0}"] {
             let error = percentage(body.as_bytes()).unwrap_err();

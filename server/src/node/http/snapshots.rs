@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http_body_util::{BodyExt, channel::Channel};
 use hyper::body::Incoming;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::admin::{Answer, beside, json, refusal};
+use super::admin::{Answer, beside, refusal, success};
 use super::body::{Body, with_head};
 use crate::node::snapshots::StillSnapshot;
 use crate::node::standalone::LoggerWaker;
@@ -102,10 +102,7 @@ impl Snapshots {
         let mut response = if streams {
             with_head(StatusCode::OK, "application/octet-stream", stream(file))
         } else {
-            json(
-                StatusCode::OK,
-                &commands::finish("snapshot", Ok(object! {})),
-            )
+            success("snapshot", object! {})
         };
         describe(&mut response, &written);
         Ok(response)
@@ -125,10 +122,8 @@ impl Snapshots {
         }
         let failed = |why: String| {
             self.restored.forget();
-            refuse(
-                StatusCode::BAD_REQUEST,
-                &format!("nothing was changed: {why}"),
-            )
+            let why = format!("nothing was changed: {why}");
+            refuse(StatusCode::BAD_REQUEST, &why)
         };
         let loader = self.receive(body).await?.map_err(&failed)?;
         let restored = logger.restore(loader).await.map_err(&failed)?;
@@ -136,10 +131,7 @@ impl Snapshots {
             "last_zxid": restored.zxid.0,
             "replaced": restored.replaced.display().to_string(),
         };
-        Ok(json(
-            StatusCode::OK,
-            &commands::finish("restore", Ok(answer)),
-        ))
+        Ok(success("restore", answer))
     }
 
     fn require_service(&self, command: &str) -> Result<(), Response<Body>> {
@@ -239,9 +231,7 @@ fn describe(response: &mut Response<Body>, written: &WrittenSnapshot) {
     ];
     for (name, value) in fields {
         if let Ok(value) = HeaderValue::try_from(value) {
-            response
-                .headers_mut()
-                .insert(HeaderName::from_static(name), value);
+            response.headers_mut().insert(name, value);
         }
     }
 }

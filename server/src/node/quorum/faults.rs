@@ -58,13 +58,8 @@ impl Faults {
     /// Returns true if packets to a server go out at once. Otherwise [`Faults::outbound`] waits
     /// until they may.
     pub(crate) fn is_clear(&self, sid: ServerId) -> bool {
-        !self.0.any.load(Relaxed)
-            || self
-                .0
-                .links
-                .borrow()
-                .get(&sid)
-                .is_none_or(|link| !link.cut_to && link.delay.is_zero())
+        let is_clear = |link: &LinkFaults| !link.cut_to && link.delay.is_zero();
+        !self.0.any.load(Relaxed) || self.0.links.borrow().get(&sid).is_none_or(is_clear)
     }
 
     /// Waits until packets to a server may go out. Cancel safe.
@@ -99,13 +94,9 @@ impl Faults {
             return Duration::ZERO;
         }
         let mut links = self.0.links.subscribe();
-        let whole = links
-            .wait_for(|links| !links.get(&sid).is_some_and(&cut))
-            .await;
+        let whole = links.wait_for(|links| !links.get(&sid).is_some_and(&cut));
         // This cannot fail: the sender lives as long as `self`.
-        whole
-            .ok()
-            .and_then(|links| links.get(&sid).map(|link| link.delay))
-            .unwrap_or_default()
+        let link = whole.await.ok().and_then(|links| links.get(&sid).copied());
+        link.unwrap_or_default().delay
     }
 }

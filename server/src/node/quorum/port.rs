@@ -131,30 +131,24 @@ impl Quorum {
     /// Connects to a server.
     async fn dial(&self, to: ServerId) -> io::Result<(Stream, SocketAddr)> {
         self.faults.connect(to).await;
-        let connect = |host: String, address| async move {
-            let connected = self.connect_to(to, &host, address).await;
+        let connect = |host: String, address: SocketAddr| async move {
+            let connecting = async {
+                let stream = TcpStream::connect(address).await?;
+                let mut stream = self.security.connect(stream, &host).await?;
+                self.security.log_in(&mut stream, Some(to)).await?;
+                Ok((stream, address))
+            };
+            let connected = connecting.await;
             if let Err(error) = &connected
                 && is_lasting(error)
                 && self.refusals.is_new(address.ip(), error.to_string())
             {
                 tracing::warn!(server = %to, %address, %error, "no connection to the leader");
             }
-            connected.map(|stream| (stream, address))
+            connected
         };
         let patience = self.service.config.cnx_timeout;
         tcp::dial(self.addresses_of(to), patience, connect).await
-    }
-
-    async fn connect_to(
-        &self,
-        to: ServerId,
-        host: &str,
-        address: SocketAddr,
-    ) -> io::Result<Stream> {
-        let stream = TcpStream::connect(address).await?;
-        let mut stream = self.security.connect(stream, host).await?;
-        self.security.log_in(&mut stream, Some(to)).await?;
-        Ok(stream)
     }
 
     /// Serves a link until it ends. An accepted link has a place as `unidentified` until it has
@@ -170,7 +164,11 @@ impl Quorum {
             link.socket.abort();
         }
         let address = link.socket.address;
-        match self.exchange(&link, unidentified).await {
+        let end = tokio::select! {
+            read = self.read(&link, unidentified) => read,
+            sent = self.send_rest(&link) => sent,
+        };
+        match end {
             Ok(()) => tracing::debug!(%address, "a connection to another member has ended"),
             // With TLS 1.3, whoever connects hears only now that its certificate is refused.
             Err(LinkError::Io(error))
@@ -193,17 +191,6 @@ impl Quorum {
         link.socket.abort();
         self.member.closed(&self, link.id);
         self.cursors.lock().remove(&link.id);
-    }
-
-    async fn exchange(
-        self: &Arc<Self>,
-        link: &MemberLink,
-        unidentified: Option<Place>,
-    ) -> Result<(), LinkError> {
-        tokio::select! {
-            read = self.read(link, unidentified) => read,
-            sent = self.send_rest(link) => sent,
-        }
     }
 
     /// Sends what could not be sent at once, until the link is to end.

@@ -200,7 +200,7 @@ fn unify_wildcards(address: SocketAddr) -> SocketAddr {
 }
 
 /// Open ports. Connections wait in their backlogs until the member has started.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ports {
     pub(super) quorum: Vec<TcpListener>,
     pub(super) election: Vec<TcpListener>,
@@ -230,22 +230,17 @@ impl Ports {
     /// Opens the ports that the configuration names for this server. What may pass is tried again
     /// (`electionPortBindRetry`): a port that is taken, a name or an address that is not there yet.
     pub(crate) async fn bind(config: &Config) -> Result<Self, ServerError> {
-        let mut ports = Ports {
-            quorum: Vec::new(),
-            election: Vec::new(),
-            client: None,
-        };
-        for peer in own_member(config)
-            .into_iter()
-            .flat_map(|own| &own.addresses)
-        {
+        let mut ports = Ports::default();
+        let own = own_member(config);
+        for peer in own.into_iter().flat_map(|own| &own.addresses) {
             for (number, listeners) in [
                 (peer.quorum_port, &mut ports.quorum),
                 (peer.election_port, &mut ports.election),
             ] {
                 let mut retries = Retries::new(config.election_port_bind_retry);
                 let listener = loop {
-                    match open_own(config, &peer.host, number).await {
+                    let address = address_of(config, &peer.host, number).await;
+                    match address.and_then(listen_at) {
                         Err(error) => retries.pause(error).await?,
                         opened => break opened?,
                     }
@@ -279,14 +274,9 @@ impl Ports {
 }
 
 /// Returns this server's entry in its settings.
-fn own_member(config: &Config) -> Option<&Member> {
+pub(super) fn own_member(config: &Config) -> Option<&Member> {
     let ensemble = config.ensemble.as_ref()?;
     ensemble.members.servers.get(&ensemble.my_id)
-}
-
-/// Opens a port for other members.
-async fn open_own(config: &Config, host: &str, number: u16) -> Result<TcpListener, ServerError> {
-    listen_at(address_of(config, host, number).await?)
 }
 
 /// Returns the address to open a port for other members on.
@@ -299,15 +289,10 @@ async fn address_of(config: &Config, host: &str, number: u16) -> Result<SocketAd
 }
 
 async fn resolve(host: &str, port: u16) -> Result<SocketAddr, ServerError> {
-    let source = match lookup_host((host, port)).await {
-        Ok(mut addresses) => match addresses.next() {
-            Some(address) => return Ok(address),
-            None => io::ErrorKind::NotFound.into(),
-        },
-        Err(error) => error,
-    };
+    let found = lookup_host((host, port)).await;
+    let first = found.and_then(|mut all| all.next().ok_or(io::ErrorKind::NotFound.into()));
     let host = host.to_owned();
-    Err(ServerError::OwnHost { host, source })
+    first.map_err(|source| ServerError::OwnHost { host, source })
 }
 
 /// Binds a socket that does not listen. The system gives its port to nobody who asks for just any, such as the near

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::login;
+use super::ports::own_member;
 use crate::config::{ClientAuth, Config, SaslUsers, Secret, is_wildcard};
 use crate::node::stream::{Security, Stream};
 use crate::node::tls::{Tls, TlsError, Visitors};
@@ -141,11 +142,8 @@ impl MemberSecurity {
         };
         let stream = timeout(self.patience, Stream::secured(tcp, tls.connect(host)?)).await??;
         if self.verifies_host {
-            check(
-                &stream,
-                &[host.to_owned()],
-                "ssl.quorum.hostnameVerification",
-            )?;
+            let hosts = [host.to_owned()];
+            check(&stream, &hosts, "ssl.quorum.hostnameVerification")?;
         }
         Ok(stream)
     }
@@ -197,8 +195,7 @@ impl MemberSecurity {
 
 /// Returns the hosts in this server's line at which others look for it.
 fn own_hosts(config: &Config) -> Vec<String> {
-    let ensemble = config.ensemble.as_ref();
-    let own = ensemble.and_then(|ensemble| ensemble.members.servers.get(&ensemble.my_id));
+    let own = own_member(config);
     let addresses = own.into_iter().flat_map(|own| &own.addresses);
     let hosts = addresses.map(|address| address.host.clone());
     hosts.filter(|host| !is_wildcard(host)).collect()

@@ -206,12 +206,8 @@ fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Load
     };
     let protocols = protocols(settings, prefix)?;
     let unusable = |error: rustls::Error| store.unusable(explain(&error));
-    let verifier = verifier(
-        (settings.client_auth, visitors),
-        &authorities,
-        &provider,
-        &trusted,
-    )?;
+    let auth = settings.client_auth;
+    let verifier = verifier(auth, visitors, &authorities, &provider, &trusted)?;
     if verifier.offer_client_auth()
         && let [own, intermediates @ ..] = &chain[..]
     {
@@ -255,32 +251,13 @@ fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Load
 
 /// Reads whom the settings trust.
 fn trust(settings: &TlsSettings, prefix: &str) -> Result<(RootCertStore, Trusted), TlsError> {
-    match &settings.trust_store {
-        Some(path) => read_authorities(settings, prefix, path),
-        None if settings.client_auth == ClientAuth::None => {
-            Ok((RootCertStore::empty(), Trusted([].into())))
+    let Some(path) = &settings.trust_store else {
+        if settings.client_auth == ClientAuth::None {
+            return Ok((RootCertStore::empty(), Trusted([].into())));
         }
-        None => {
-            let what = "not set; name the file with the authorities that are trusted";
-            Err(TlsError::new(format!("{prefix}trustStore.location"), what))
-        }
-    }
-}
-
-fn explain(error: &rustls::Error) -> String {
-    match error {
-        rustls::Error::InconsistentKeys(_) => {
-            "its key and its first certificate do not belong together".to_owned()
-        }
-        error => error.to_string(),
-    }
-}
-
-fn read_authorities(
-    settings: &TlsSettings,
-    prefix: &str,
-    path: &Path,
-) -> Result<(RootCertStore, Trusted), TlsError> {
+        let what = "not set; name the file with the authorities that are trusted";
+        return Err(TlsError::new(format!("{prefix}trustStore.location"), what));
+    };
     let store = StoreFile {
         keys: &format!("{prefix}trustStore"),
         path,
@@ -296,9 +273,19 @@ fn read_authorities(
     Ok((authorities, Trusted(certificates.into())))
 }
 
+fn explain(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(_) => {
+            "its key and its first certificate do not belong together".to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
 /// Returns what checks the certificates of those that connect.
 fn verifier(
-    (auth, visitors): (ClientAuth, Visitors),
+    auth: ClientAuth,
+    visitors: Visitors,
     authorities: &Authorities,
     provider: &Arc<CryptoProvider>,
     trusted: &Trusted,
@@ -386,11 +373,8 @@ struct Trusted(Arc<[CertificateDer<'static>]>);
 
 impl Trusted {
     fn has(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let Self(trusted) = self;
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        trusted
-            .iter()
-            .any(|known| known.as_ref() == certificate.as_ref())
+        self.0.iter().any(|known| known[..] == certificate[..])
             && certificate::read(certificate).is_some_and(|found| now < found.valid_until)
     }
 }

@@ -58,20 +58,18 @@ fn read_entry(
 ) -> Option<Result<(), &'static str>> {
     let kind = number(input)?;
     text(input)?;
-    take(input, size_of::<i64>())?;
+    input.split_off(..size_of::<i64>())?;
     match kind {
         KEY => {
             let key = blob(input)?;
             let certificates = (0..number(input)?).map(|_| certificate(input));
             let chain: Vec<_> = certificates.collect::<Option<_>>()?;
-            match decrypt(key, password) {
-                Some(key) => {
-                    store.certificates.extend(chain.iter().cloned());
-                    let key = PrivatePkcs8KeyDer::from(key).into();
-                    store.keys.push((key, chain));
-                }
-                None => return Some(Err("the password does not open the key inside")),
-            }
+            let Some(key) = decrypt(key, password) else {
+                return Some(Err("the password does not open the key inside"));
+            };
+            store.certificates.extend(chain.iter().cloned());
+            let key = PrivatePkcs8KeyDer::from(key).into();
+            store.keys.push((key, chain));
         }
         CERTIFICATE => store.certificates.push(certificate(input)?),
         _ => {
@@ -98,15 +96,11 @@ fn decrypt(key: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let mut digest = *salt;
     let mut plain = content.to_vec();
     for block in plain.chunks_mut(DIGEST_BYTES) {
-        digest = Sha1::new()
-            .chain_update(password)
-            .chain_update(digest)
-            .finalize()
-            .into();
-        block
-            .iter_mut()
-            .zip(digest)
-            .for_each(|(byte, mask)| *byte ^= mask);
+        let next = Sha1::new().chain_update(password).chain_update(digest);
+        digest = next.finalize().into();
+        for (byte, mask) in block.iter_mut().zip(digest) {
+            *byte ^= mask;
+        }
     }
     let found = Sha1::new().chain_update(password).chain_update(&plain);
     (found.finalize()[..] == check[..]).then_some(plain)
@@ -117,23 +111,17 @@ fn certificate(input: &mut &[u8]) -> Option<CertificateDer<'static>> {
     Some(blob(input)?.to_vec().into())
 }
 
-fn take<'a>(input: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let (taken, rest) = input.split_at_checked(length)?;
-    *input = rest;
-    Some(taken)
-}
-
 fn number(input: &mut &[u8]) -> Option<u32> {
-    let bytes = take(input, size_of::<u32>())?;
+    let bytes = input.split_off(..size_of::<u32>())?;
     bytes.try_into().ok().map(u32::from_be_bytes)
 }
 
 fn blob<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = number(input)?;
-    take(input, usize::try_from(length).ok()?)
+    input.split_off(..usize::try_from(length).ok()?)
 }
 
 fn text<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = take(input, size_of::<u16>())?;
-    take(input, u16::from_be_bytes(length.try_into().ok()?).into())
+    let length = input.split_off(..size_of::<u16>())?;
+    input.split_off(..usize::from(u16::from_be_bytes(length.try_into().ok()?)))
 }

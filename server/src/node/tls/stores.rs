@@ -99,11 +99,15 @@ fn read_store(data: &[u8], password: &str) -> Result<Store, String> {
     }
 }
 
+fn contains(data: &[u8], part: &[u8]) -> bool {
+    data.windows(part.len()).any(|bytes| bytes == part)
+}
+
 /// Derives a key with as much memory as the file says. Java and OpenSSL do not write this into PKCS12.
 const SCRYPT: &[u8] = b"\x2b\x06\x01\x04\x01\xda\x47\x04\x0b";
 
 fn read_pkcs12(data: &[u8], password: &str) -> Result<Store, String> {
-    if data.windows(SCRYPT.len()).any(|bytes| bytes == SCRYPT) {
+    if contains(data, SCRYPT) {
         return Err("it is encrypted with scrypt, which is not supported in PKCS12".to_owned());
     }
     let unreadable = |error: p12_keystore::error::Error| format!("{NO_PKCS12}: {error}");
@@ -142,15 +146,10 @@ const OLD_ENCRYPTION: &[u8] = b"Proc-Type: 4,ENCRYPTED";
 
 fn read_pem(data: &[u8], password: &str) -> Result<Store, String> {
     let data = data.strip_prefix(BYTE_ORDER_MARK).unwrap_or(data);
-    if data
-        .windows(OLD_ENCRYPTION.len())
-        .any(|text| text == OLD_ENCRYPTION)
-    {
-        return Err(
-            "its key is encrypted in a way that is not supported; convert it by \
-                    openssl pkcs8 -topk8 -in OLD -out NEW"
-                .to_owned(),
-        );
+    if contains(data, OLD_ENCRYPTION) {
+        let reason = "its key is encrypted in a way that is not supported; convert it by \
+                      openssl pkcs8 -topk8 -in OLD -out NEW";
+        return Err(reason.to_owned());
     }
     let certificates = CertificateDer::pem_slice_iter(data).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.map_err(|error| format!("it is damaged: {error}"))?;
@@ -233,23 +232,18 @@ mod tests {
 
     const PASSWORD: &str = "secret";
 
-    /// Encrypts a key that is there already.
-    fn encrypted(key: &[u8], scheme: pbes2::Parameters) -> SecretDocument {
-        let encrypted = scheme.encrypt(PASSWORD, key).unwrap();
-        SecretDocument::encode_msg(&EncryptedPrivateKeyInfoOwned {
+    /// Writes an encrypted key, and how it was encrypted.
+    fn document(scheme: pbes2::Parameters, encrypted: &[u8]) -> SecretDocument {
+        let key = EncryptedPrivateKeyInfoOwned {
             encryption_algorithm: scheme.into(),
             encrypted_data: OctetString::new(encrypted).unwrap(),
-        })
-        .unwrap()
+        };
+        SecretDocument::encode_msg(&key).unwrap()
     }
 
     /// What is said of a key that this encryption does not open.
     fn refusal(scheme: pkcs8::pkcs5::Result<pbes2::Parameters>) -> String {
-        let key = EncryptedPrivateKeyInfoOwned {
-            encryption_algorithm: scheme.unwrap().into(),
-            encrypted_data: OctetString::new([7; 32]).unwrap(),
-        };
-        let key = SecretDocument::encode_msg(&key).unwrap();
+        let key = document(scheme.unwrap(), &[7; 32]);
         let key = key.to_pem("ENCRYPTED PRIVATE KEY", LineEnding::LF).unwrap();
         read_pem(key.as_bytes(), PASSWORD).unwrap_err()
     }
@@ -337,9 +331,11 @@ mod tests {
         let (key, chain) = read_pem(&pem, "").unwrap().keys.swap_remove(0);
         let (key, certificate) = (key.secret_der(), &chain[0]);
         let scheme = pbes2::Parameters::generate_pbkdf2_sha256_aes256cbc(1, &[7; 16], [7; 16]);
+        let scheme = scheme.unwrap();
+        let encrypted = scheme.encrypt(PASSWORD, key).unwrap();
         let pkcs12 = pkcs12(key, certificate);
         let samples = [
-            encrypted(key, scheme.unwrap()).as_bytes().to_vec(),
+            document(scheme, &encrypted).as_bytes().to_vec(),
             jks(key, certificate),
             unprotected(&pkcs12),
             pkcs12,

@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
+use std::io::ErrorKind;
 use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -226,9 +226,8 @@ impl Port {
         let admitted = self.security.admit(&mut stream, LOGIN_SILENCE, self.id);
         let admitted = admitted.await;
         admitted.map_err(|error| match error.kind() {
-            io::ErrorKind::PermissionDenied => Refusal::Stranger(error),
-            io::ErrorKind::TimedOut => Refusal::Silent,
-            io::ErrorKind::UnexpectedEof => Refusal::Stranger(error),
+            ErrorKind::PermissionDenied | ErrorKind::UnexpectedEof => Refusal::Stranger(error),
+            ErrorKind::TimedOut => Refusal::Silent,
             _ => Refusal::Broken(error),
         })?;
         if greeting.sid == self.id {
@@ -299,10 +298,8 @@ impl Port {
             // Strangers could vary the others.
             _ => String::new(),
         };
-        if self
-            .refusals
-            .is_new(address.ip(), (discriminant(refusal), detail))
-        {
+        let reason = (discriminant(refusal), detail);
+        if self.refusals.is_new(address.ip(), reason) {
             tracing::warn!(%address, "refused on the election port: {refusal}");
         }
     }

@@ -60,11 +60,8 @@ pub async fn ask(
         security: MemberSecurity::new(config)
             .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?,
     };
-    let config = &config
-        .ensemble
-        .as_ref()
-        .map(Membership::from)
-        .unwrap_or_default();
+    let config = config.ensemble.as_ref().map(Membership::from);
+    let config = &config.unwrap_or_default();
     let stream = way.connect(patience).await?;
     // A server connects back to one with a smaller id, and says its own.
     let smallest = config.members.servers.keys().next();
@@ -180,21 +177,20 @@ async fn exchange(
 
 async fn next_vote(stream: &mut Stream, buffer: &mut BytesMut) -> io::Result<Option<Notification>> {
     loop {
-        loop {
-            match take_frame(buffer) {
-                Ok(Some(frame)) => {
-                    if let Ok(vote) = Notification::decode(frame) {
-                        return Ok(Some(vote));
-                    }
+        match take_frame(buffer) {
+            Ok(Some(frame)) => {
+                if let Ok(vote) = Notification::decode(frame) {
+                    return Ok(Some(vote));
                 }
-                Err(Refusal::UnexpectedTls) => {
-                    return Err(io::Error::new(ErrorKind::InvalidData, ONE_USES_TLS));
-                }
-                _ => break,
             }
-        }
-        if stream.read_buf(buffer).await? == 0 {
-            return Ok(None);
+            Err(Refusal::UnexpectedTls) => {
+                return Err(io::Error::new(ErrorKind::InvalidData, ONE_USES_TLS));
+            }
+            _ => {
+                if stream.read_buf(buffer).await? == 0 {
+                    return Ok(None);
+                }
+            }
         }
     }
 }

@@ -16,6 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A member with nothing but its election port.
 struct Node {
     id: i64,
+    /// The members that it has started with.
+    membership: Membership,
     port: ElectionPort,
     events: UnboundedReceiver<Input>,
     faults: Faults,
@@ -57,6 +59,7 @@ impl Node {
         port.open(listener);
         Node {
             id,
+            membership: membership.clone(),
             port,
             events,
             faults,
@@ -219,20 +222,10 @@ async fn the_last_vote_is_sent_again_on_a_new_connection() {
     two.port.shutdown().await;
     one.await_reachable(2, false).await;
     let listener = TcpListener::bind(address).await.unwrap();
-    let membership = membership_of(&one);
-    let mut again = Node::start(2, &membership, listener);
+    let mut again = Node::start(2, &one.membership, listener);
     again.send(1, 6);
     assert_eq!(again.next_vote().await, (1, 5));
     assert_eq!(one.next_vote().await, (2, 6));
-}
-
-/// The members as a node knows them.
-fn membership_of(node: &Node) -> Membership {
-    let addresses = node.port.port.addresses.read();
-    let lines = addresses
-        .iter()
-        .map(|(sid, known)| format!("server.{sid}={}:1:{}\n", known[0].host, known[0].port));
-    lines.collect::<String>().parse().unwrap()
 }
 
 #[tokio::test]
@@ -348,16 +341,8 @@ async fn strangers_are_refused_and_disturb_nobody() {
     let no_port = [&(-65536_i64).to_be_bytes()[..], &[0; 11], &[1], b"h"].concat();
     let anonymous = i64::MAX.to_be_bytes();
     let own = 1_i64.to_be_bytes();
-    let cases: [&[u8]; 7] = [
-        b"\xff\xff GET / HTTP/1.1\r\n\r\n",
-        &long,
-        &binary,
-        &no_port,
-        &anonymous,
-        &own,
-        b"ruok",
-    ];
-    for bytes in cases {
+    let http: &[u8] = b"\xff\xff GET / HTTP/1.1\r\n\r\n";
+    for bytes in [http, &long, &binary, &no_port, &anonymous, &own, b"ruok"] {
         let mut stream = TcpStream::connect(one.address()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         await_closed(stream).await;
@@ -399,7 +384,7 @@ async fn a_member_that_uses_tls_is_an_obstacle_until_it_votes() {
 #[tokio::test]
 async fn a_name_that_does_not_resolve_is_tried_again() {
     let [mut one, mut two] = nodes([1, 2]).await;
-    let right = membership_of(&one);
+    let right = one.membership.clone();
     let text = right.to_string();
     let wrong = text.replace("server.2=127.0.0.1", "server.2=nowhere.invalid");
     let wrong: Arc<Membership> = Arc::new(wrong.parse().unwrap());
@@ -429,14 +414,10 @@ async fn links_can_be_cut_and_slowed() {
     assert!(since.elapsed() >= delay);
 }
 
-fn outbox_of(node: &Node, sid: i64) -> Arc<VoteOutbox> {
-    Arc::clone(&node.port.port.peers.lock()[&ServerId(sid)].outbox)
-}
-
 #[tokio::test]
 async fn a_server_says_who_it_is_to_one_who_asks() {
     let [one, mut two] = nodes([1, 2]).await;
-    let asker = Arc::new(config(1, &membership_of(&one)));
+    let asker = Arc::new(config(1, &one.membership));
     let address = two.address();
     let ask = move |asker: Arc<Config>| async move {
         probe::ask(&asker, "localhost", address, PATIENCE).await
@@ -444,7 +425,8 @@ async fn a_server_says_who_it_is_to_one_who_asks() {
     let asking = tokio::spawn(ask(Arc::clone(&asker)));
     assert_eq!(two.next_vote().await, (0, 0));
     two.send(0, 4);
-    while !outbox_of(&two, 0).is_empty() {
+    let outbox = Arc::clone(&two.port.port.peers.lock()[&ServerId(0)].outbox);
+    while !outbox.is_empty() {
         tokio::task::yield_now().await;
     }
     two.send(0, 5);
