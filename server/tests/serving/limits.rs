@@ -6,13 +6,15 @@ use quorate_proto::jute::Decode;
 use quorate_proto::{
     ErrorCode, MultiOp, MultiRequest, OpCode, SaslToken, SetWatches, WatchRequest, xid,
 };
-use quorate_testkit::PATIENCE;
 use quorate_testkit::process::word;
 use quorate_testkit::raw::{
-    Message, Nothing, RawClient, Session, mortal, read, request, set, watched, znode,
+    Message, Nothing, RawClient, mortal, read, request, set, watched, znode,
 };
+use quorate_testkit::{PATIENCE, eventually};
 
-use crate::{OK, await_metric, connect, create_with_quota, metric, server};
+use crate::{
+    OK, await_metric, connect, create_with_quota, metric, sends_away, server, server_and_client,
+};
 
 #[test]
 fn an_address_has_so_many_connections() {
@@ -23,10 +25,9 @@ fn an_address_has_so_many_connections() {
     assert_eq!(third.message(), Message::Closed);
     drop(first);
     second.sync();
-    let mut again = RawClient::open(address).unwrap();
-    while again.handshake(&Session::new(5000), 0).is_none() {
-        again = RawClient::open(address).unwrap();
-    }
+    eventually("room for another", || {
+        (!sends_away(address, 0)).then_some(())
+    });
 }
 
 #[test]
@@ -37,8 +38,7 @@ fn a_full_server_still_tells_how_it_is() {
     assert_eq!(metric(address, "zk_num_alive_connections"), 3);
     let _silent: Vec<_> = (0..300).map(|_| RawClient::open(address)).collect();
     assert_eq!(word(address, "ruok").unwrap(), "imok");
-    let mut third = RawClient::open(address).unwrap();
-    assert!(third.handshake(&Session::new(5000), 0).is_none());
+    assert!(sends_away(address, 0));
 }
 
 #[test]
@@ -48,15 +48,13 @@ fn sessions_begin_no_faster_than_allowed() {
         config.connection_throttle_fill_time = PATIENCE * 10;
     });
     let mut clients = [connect(address), connect(address)];
-    let mut third = RawClient::open(address).unwrap();
-    assert!(third.handshake(&Session::new(5000), 0).is_none());
+    assert!(sends_away(address, 0));
     clients.iter_mut().for_each(RawClient::sync);
 }
 
 #[test]
 fn a_tree_that_fills_the_memory_takes_no_more_data() {
-    let (_server, address) = server(|config| config.memory_limit = Some(100_000));
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|config| config.memory_limit = Some(100_000));
     assert_eq!(client.create("/small", b"", 0), OK);
     assert_eq!(client.create("/large", &[7; 90_000], 0), OK);
     assert_eq!(client.set("/small", &[7; 10_000]), OK);
@@ -185,8 +183,7 @@ fn a_credential_that_proves_nothing_ends_the_connection() {
 
 #[test]
 fn who_insists_on_sasl_is_told_that_there_is_none() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let token = SaslToken { token: Some(b"") };
     for expected in [OK, ErrorCode::AUTH_FAILED] {
         let (header, body) = client.call(OpCode::Sasl, &token);
@@ -198,8 +195,7 @@ fn who_insists_on_sasl_is_told_that_there_is_none() {
 
 #[test]
 fn identities_do_not_pile_up_without_end() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let mut accepted = 0;
     loop {
         let credential = format!("{}{accepted}:p", "u".repeat(10_000));
@@ -234,8 +230,7 @@ fn events_that_nobody_reads_do_not_pile_up() {
 
 #[test]
 fn many_reads_of_much_data_are_not_answered_at_once() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let large = vec![7; 1_000_000];
     assert_eq!(client.create("/large", &large, 0), OK);
     let reads = |n: usize| MultiRequest {
@@ -271,11 +266,10 @@ fn a_large_multi_is_one_transaction() {
 
 #[test]
 fn numbers_at_their_ends_do_no_harm() {
-    let (_server, address) = server(|config| {
+    let (_server, mut client) = server_and_client(|config| {
         config.extended_types_enabled = true;
         config.enforce_quota = true;
     });
-    let mut client = connect(address);
     for ttl in [i64::MIN, -1, 0, 1 << 40, i64::MAX] {
         let err = client.ask(OpCode::CreateTtl, &mortal("/ttl", b"", 5, ttl));
         assert_eq!(err, ErrorCode::BAD_ARGUMENTS, "{ttl}");
@@ -294,8 +288,7 @@ fn numbers_at_their_ends_do_no_harm() {
 
 #[test]
 fn quotas_are_enforced_and_freed() {
-    let (_server, address) = server(|config| config.enforce_quota = true);
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|config| config.enforce_quota = true);
     let limits = "count=-1,bytes=-1=;byteHardLimit=10;countHardLimit=2";
     create_with_quota(&mut client, "/q", limits);
     assert_eq!(client.create("/q/a", b"12345", 0), OK);
@@ -309,8 +302,7 @@ fn quotas_are_enforced_and_freed() {
 /// A frame that comes in many pieces is put together, while others are served.
 #[test]
 fn a_large_frame_may_come_byte_by_byte() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let bytes = request(1, OpCode::Create, &znode("/n", &[7; 5000], 0));
     for byte in bytes {
         client.send(&[byte]).unwrap();
@@ -320,8 +312,7 @@ fn a_large_frame_may_come_byte_by_byte() {
 
 #[test]
 fn a_hundred_thousand_reads_at_once_are_answered() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let reads = request(1, OpCode::GetData, &watched("/zookeeper")).repeat(10_000);
     for _ in 0..10 {
         client.send(&reads).unwrap();

@@ -18,6 +18,7 @@ mod reaping;
 mod sessions;
 mod stopping;
 
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use quorate_server::config::{Config, FourLetterWords};
 use quorate_server::{Ensemble, EnsembleBuilder, Server};
 use quorate_testkit::eventually;
 use quorate_testkit::process::word;
-use quorate_testkit::raw::{Message, RawClient, znode};
+use quorate_testkit::raw::{Message, RawClient, Session, znode};
 use tokio::runtime::Runtime;
 
 const OK: ErrorCode = ErrorCode::OK;
@@ -46,6 +47,12 @@ fn server(change: impl FnOnce(&mut Config)) -> (Server, SocketAddr) {
     config.four_letter_words = FourLetterWords::from_list("*");
     change(&mut config);
     start(&config)
+}
+
+/// The same, with a client.
+fn server_and_client(change: impl FnOnce(&mut Config)) -> (Server, RawClient) {
+    let (server, address) = server(change);
+    (server, connect(address))
 }
 
 fn start(config: &Config) -> (Server, SocketAddr) {
@@ -66,6 +73,18 @@ fn ensemble(servers: EnsembleBuilder) -> (Ensemble, Vec<SocketAddr>) {
 /// Opens a connection with a session that lasts.
 fn connect(address: SocketAddr) -> RawClient {
     RawClient::connect(address, 10_000)
+}
+
+/// Is a new client that has seen this zxid left without an answer?
+fn sends_away(address: SocketAddr, seen: i64) -> bool {
+    let mut client = RawClient::open(address).unwrap();
+    client.handshake(&Session::new(5000), seen).is_none()
+}
+
+/// Sends a text, and returns all that is answered.
+fn answer_to(stream: &mut (impl Read + Write), text: &str) -> io::Result<String> {
+    stream.write_all(text.as_bytes())?;
+    io::read_to_string(stream)
 }
 
 #[track_caller]

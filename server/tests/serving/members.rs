@@ -1,7 +1,6 @@
 //! Servers that prove to each other that they belong together (spec: operations, section 4), and that change their
 //! ports for clients together.
 
-use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
@@ -13,7 +12,7 @@ use quorate_testkit::ports::free_port;
 use quorate_testkit::process::word;
 use quorate_testkit::tls::{self, Authority, Certificate};
 
-use crate::{OK, connect, ensemble};
+use crate::{OK, answer_to, connect, ensemble};
 
 fn accept_passwords(config: &mut Config) {
     config.server_logins = ServerLogins::shared("zk", "secret");
@@ -58,11 +57,7 @@ fn configuration(address: SocketAddr) -> String {
 
 /// What a server answers to a word with TLS.
 fn secret_word(address: SocketAddr, word: &str) -> Option<String> {
-    let mut stream = tls::connect(address, &AUTHORITY, None);
-    stream.write_all(word.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    Some(answer)
+    answer_to(&mut tls::connect(address, &AUTHORITY, None), word).ok()
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The port for operators, asked over real sockets (spec: operations, section 3).
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use quorate_testkit::tls::{self, Authority, Certificate};
 use quorate_testkit::{PATIENCE, eventually};
 use serde_json::Value;
 
-use crate::{OK, RUNTIME, connect, create_ephemeral, server};
+use crate::{OK, RUNTIME, answer_to, connect, create_ephemeral, server};
 
 /// `user1:12345`, who may do everything.
 const SUPER: &str = "user1:+owfoSBn/am19roBPzR1/MfCblE=";
@@ -316,9 +316,7 @@ fn nobody_takes_the_place_of_an_operator_at_work() {
     assert_eq!(&answer, expected);
     let _strangers = crowd(operators);
     get(operators, "/health/live").is(200);
-    operator.write_all(b"nonsense").unwrap();
-    let mut answer = String::new();
-    operator.read_to_string(&mut answer).unwrap();
+    let answer = answer_to(&mut operator, "nonsense").unwrap();
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
 }
 
@@ -568,19 +566,6 @@ fn prometheus_finds_the_metrics() {
     get(address, "/commands/ruok").is(404);
 }
 
-/// What is answered with TLS to somebody who shows a certificate or none.
-fn ask_secretly(
-    address: SocketAddr,
-    authority: &Authority,
-    shown: Option<&Certificate>,
-) -> io::Result<String> {
-    let mut stream = tls::connect(address, authority, shown);
-    stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
-
 #[test]
 fn metrics_are_for_those_with_a_certificate() {
     let (authority, other) = (Authority::new(), Authority::new());
@@ -597,14 +582,18 @@ fn metrics_are_for_those_with_a_certificate() {
         let address = server.secure_metrics_addr().unwrap();
         (server, address)
     };
+    let ask_secretly = |address, shown: Option<&Certificate>| {
+        let mut stream = tls::connect(address, &authority, shown);
+        answer_to(&mut stream, "GET /metrics HTTP/1.1\r\n\r\n")
+    };
     let (server, address) = secured(|_| {});
     assert_eq!(server.metrics_addr(), None);
     let shown = authority.issue("prometheus");
-    let answer = ask_secretly(address, &authority, Some(&shown)).unwrap();
+    let answer = ask_secretly(address, Some(&shown)).unwrap();
     assert!(answer.contains("\nznode_count "), "{answer}");
     assert!(answer.contains("strict-transport-security"), "{answer}");
     for strange in [None, Some(&other.issue("prometheus"))] {
-        ask_secretly(address, &authority, strange).unwrap_err();
+        ask_secretly(address, strange).unwrap_err();
     }
     assert!(exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n").is_none());
 
@@ -615,7 +604,7 @@ fn metrics_are_for_those_with_a_certificate() {
         config.metrics_tls.client_auth = ClientAuth::None;
     });
     assert_eq!(server.metrics_addr(), Some(address));
-    assert!(ask_secretly(address, &authority, None).is_ok());
+    assert!(ask_secretly(address, None).is_ok());
     get(address, "/metrics").is(200);
 }
 
@@ -629,11 +618,8 @@ fn operators_use_tls_as_the_servers_do_among_themselves() {
             config.quorum_tls.enabled_protocols = vec![version.to_owned()];
         });
         let mut stream = tls::connect(operators, &authority, None);
-        stream
-            .write_all(b"GET /commands/ruok HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            .unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
+        let request = "GET /commands/ruok HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        let answer = answer_to(&mut stream, request).unwrap();
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         let spoken = format!("{:?}", stream.conn.protocol_version().unwrap());
         assert_eq!(spoken, version.replace('.', "_"));

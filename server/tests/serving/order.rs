@@ -13,7 +13,7 @@ use quorate_testkit::raw::{
     Message, Nothing, RawClient, numbered, read, request, set, watched, znode,
 };
 
-use crate::{OK, any, await_metric, connect, metric, server};
+use crate::{OK, any, await_metric, connect, metric, server, server_and_client};
 
 /// One frame behind the other.
 fn pipeline(requests: impl IntoIterator<Item = (OpCode, Vec<u8>)>) -> Vec<u8> {
@@ -25,8 +25,7 @@ fn pipeline(requests: impl IntoIterator<Item = (OpCode, Vec<u8>)>) -> Vec<u8> {
 
 #[test]
 fn reads_and_writes_are_answered_as_they_were_asked() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     assert_eq!(client.create("/n", b"", 0), OK);
     let mut requests = Vec::new();
     for n in 0..500_u16 {
@@ -86,8 +85,7 @@ fn an_event_comes_before_the_answer_that_shows_its_cause() {
 
 #[test]
 fn the_own_write_is_answered_behind_its_event() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     client.call(OpCode::Exists, &watched("/n"));
     client.post(7, OpCode::Create, &znode("/n", b"", 0));
     assert_eq!(client.event(), (EventType::NodeCreated, "/n".to_owned()));
@@ -165,8 +163,7 @@ fn a_session_reads_what_it_wrote_on_another_connection() {
 
 #[test]
 fn what_is_refused_out_of_hand_waits_for_what_was_asked_before() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let mut requests = vec![(OpCode::Create, znode("/n", b"", 0).to_vec())];
     requests.push((OpCode::Check, Vec::new()));
     requests.push((OpCode::Exists, read("/n").to_vec()));
@@ -178,8 +175,7 @@ fn what_is_refused_out_of_hand_waits_for_what_was_asked_before() {
 
 #[test]
 fn a_client_that_sends_no_more_gets_all_its_answers() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     let requests = (0..100).map(|n| {
         let path = format!("/n{n}");
         (OpCode::Create, znode(&path, b"", 0).to_vec())
@@ -194,8 +190,7 @@ fn a_client_that_sends_no_more_gets_all_its_answers() {
 
 #[test]
 fn a_ping_is_answered_under_its_own_number() {
-    let (_server, address) = server(|_| {});
-    let mut client = connect(address);
+    let (_server, mut client) = server_and_client(|_| {});
     for xid in [xid::PING, 5] {
         client.post(xid, OpCode::Ping, &Nothing);
         assert_eq!(client.message().outcome(), (xid::PING, OK));

@@ -276,8 +276,7 @@ fn a_member_waits_until_its_log_has_what_is_asked_for() {
     let Message::Reply(header, replies) = client.message() else {
         panic!("no reply");
     };
-    assert_eq!(header.err, OK);
-    assert_eq!(replies, writer.frames[0]);
+    writer.was_answered(&(header, replies));
 }
 
 #[test]
@@ -344,8 +343,7 @@ fn nobody_has_the_log_of_long_ago_read() {
     let mut writer = Writer::new(writer.client);
     writer.write(OpCode::SetData, &set("/a", b""), OK);
     let mut client = writer.resume(address);
-    let (header, _) = recall(&mut client, long_ago, &writer.xids);
-    assert_eq!(header.err, ErrorCode::HISTORY_GONE);
+    assert_gone(recall(&mut client, long_ago, &writer.xids));
     writer.is_repeated_by(address);
 }
 

@@ -6,44 +6,31 @@ use quorate_proto::{CreateMode, ErrorCode, OpCode};
 use quorate_server::Server;
 use quorate_testkit::raw::{Message, RawClient, mortal, watched, znode};
 
-use crate::{OK, connect, deleted, server};
+use crate::{OK, deleted, server_and_client};
 
 /// A server that looks for what to reap all the time, and a client.
 fn reaper() -> (Server, RawClient) {
-    let (server, address) = server(|config| {
+    server_and_client(|config| {
         config.extended_types_enabled = true;
         config.container_check_interval = Duration::from_millis(20);
         config.container_max_per_minute = 60_000;
-    });
-    (server, connect(address))
+    })
 }
 
 #[test]
-fn a_container_goes_with_its_last_child() {
+fn a_container_goes_with_its_last_child_and_stays_if_it_never_had_one() {
     let (_server, mut client) = reaper();
-    let container = znode("/c", b"", CreateMode::Container.number());
-    assert_eq!(client.ask(OpCode::CreateContainer, &container), OK);
-    assert_eq!(client.create("/c/child", b"", 0), OK);
-    assert_eq!(client.create("/kept", b"", 0), OK);
-    client.call(OpCode::Exists, &watched("/c"));
-    assert_eq!(client.delete("/c/child"), OK);
-    assert_eq!(client.event(), deleted("/c"));
-    assert!(client.exists("/kept"));
-}
-
-#[test]
-fn a_container_that_never_had_a_child_stays() {
-    let (_server, mut client) = reaper();
-    let container = znode("/unused", b"", CreateMode::Container.number());
-    client.call(OpCode::CreateContainer, &container);
     // One that is reaped later tells that the search went past the first.
-    let container = znode("/used", b"", CreateMode::Container.number());
-    client.call(OpCode::CreateContainer, &container);
-    client.create("/used/child", b"", 0);
+    for path in ["/unused", "/used"] {
+        let container = znode(path, b"", CreateMode::Container.number());
+        assert_eq!(client.ask(OpCode::CreateContainer, &container), OK);
+    }
+    assert_eq!(client.create("/used/child", b"", 0), OK);
+    assert_eq!(client.create("/kept", b"", 0), OK);
     client.call(OpCode::Exists, &watched("/used"));
-    client.delete("/used/child");
+    assert_eq!(client.delete("/used/child"), OK);
     assert_eq!(client.event(), deleted("/used"));
-    assert!(client.exists("/unused"));
+    assert!(client.exists("/kept") && client.exists("/unused"));
 }
 
 #[test]

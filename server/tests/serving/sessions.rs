@@ -4,7 +4,7 @@
 use quorate_proto::OpCode;
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, watched};
 
-use crate::{OK, await_metric, connect, create_ephemeral, deleted, server};
+use crate::{OK, await_metric, connect, create_ephemeral, deleted, sends_away, server};
 
 #[test]
 fn timeouts_are_kept_within_2_and_20_ticks() {
@@ -69,8 +69,7 @@ fn a_session_that_nobody_has_is_not_resumed() {
 #[test]
 fn a_client_from_the_future_is_sent_away() {
     let (_server, address) = server(|_| {});
-    let mut client = RawClient::open(address).unwrap();
-    assert_eq!(client.handshake(&Session::new(5000), i64::MAX), None);
+    assert!(sends_away(address, i64::MAX));
 }
 
 #[test]

@@ -5,6 +5,14 @@ use quorate_proto::SessionId;
 use super::*;
 
 impl Ensemble {
+    /// Connects clients to the first server, creates `/n` for them, and commits nothing more.
+    fn held_up_clients(&self, count: usize) -> Vec<RawClient> {
+        let mut clients: Vec<RawClient> = (0..count).map(|_| self.client(0)).collect();
+        assert_eq!(clients[0].create("/n", b"", 0), ErrorCode::OK);
+        self.hold();
+        clients
+    }
+
     /// Waits until the first server has this many requests in work, and no more.
     fn has_in_work(&self, count: i64) {
         let outstanding = || self.services[0].stats.outstanding.load(Relaxed);
@@ -15,10 +23,8 @@ impl Ensemble {
 #[test]
 fn large_requests_wait_for_room_and_small_ones_do_not() {
     let ensemble = Ensemble::led(1);
-    let mut calm = ensemble.client(0);
-    assert_eq!(calm.create("/n", b"", 0), ErrorCode::OK);
-    let mut clients: Vec<RawClient> = (0..4).map(|_| ensemble.client(0)).collect();
-    ensemble.hold();
+    let mut clients = ensemble.held_up_clients(5);
+    let mut calm = clients.remove(0);
     // There is room for two of them.
     let large = [7; 1_000_000];
     for (client, in_work) in clients.iter_mut().zip([1, 2, 2, 2]) {
@@ -52,10 +58,8 @@ fn begin_request(client: &mut RawClient) {
 #[test]
 fn what_is_answered_at_once_takes_no_room() {
     let ensemble = Ensemble::led(1);
-    let mut clients: Vec<RawClient> = (0..4).map(|_| ensemble.client(0)).collect();
+    let mut clients = ensemble.held_up_clients(4);
     let mut calm = clients.remove(0);
-    assert_eq!(calm.create("/n", b"", 0), ErrorCode::OK);
-    ensemble.hold();
     let large = "x".repeat(1_000_000);
     for (client, in_work) in clients.iter_mut().zip(1..) {
         client.post(1, OpCode::SetData, &data_of("/n", b"small"));
@@ -72,9 +76,7 @@ fn what_is_answered_at_once_takes_no_room() {
 #[test]
 fn room_that_comes_too_late_is_given_back() {
     let ensemble = Ensemble::led(1);
-    let mut clients: Vec<RawClient> = (0..5).map(|_| ensemble.client(0)).collect();
-    assert_eq!(clients[0].create("/n", b"", 0), ErrorCode::OK);
-    ensemble.hold();
+    let mut clients = ensemble.held_up_clients(5);
     let large = format!("/{}", "x".repeat(1_000_000));
     let write = data_of("/n", large.as_bytes());
     let (writers, readers) = clients.split_at_mut(2);
@@ -103,9 +105,7 @@ fn room_that_comes_too_late_is_given_back() {
 #[test]
 fn who_is_not_read_from_is_alive() {
     let ensemble = Ensemble::led_with(1, |config| config.tick_time = MOMENT);
-    let mut clients: Vec<RawClient> = (0..3).map(|_| ensemble.client(0)).collect();
-    assert_eq!(clients[0].create("/n", b"", 0), ErrorCode::OK);
-    ensemble.hold();
+    let mut clients = ensemble.held_up_clients(3);
     let large = [7; 1_000_000];
     for (client, in_work) in clients.iter_mut().zip([1, 2, 2]) {
         client.post(1, OpCode::SetData, &data_of("/n", &large));

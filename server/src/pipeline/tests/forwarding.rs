@@ -18,8 +18,7 @@ struct Asker {
 
 impl Asker {
     fn new(ensemble: &Ensemble, path: &'static str) -> Self {
-        let mut client = ensemble.client(FOLLOWER);
-        assert_eq!(client.create(path, b"", 0), ErrorCode::OK);
+        let client = ensemble.creator(FOLLOWER, path);
         Asker { client, path }
     }
 
@@ -67,16 +66,21 @@ fn about_to_send(ensemble: &Ensemble) -> [Asker; 2] {
     askers
 }
 
+/// These leaders take over in order, and only then the follower sends what it was about to.
+fn hand_over_to(ensemble: &Ensemble, successors: &[usize]) {
+    for leader in successors {
+        ensemble.hand_over();
+        ensemble.elect(*leader);
+    }
+    ensemble.go_on(FOLLOWER);
+}
+
 #[test]
 fn a_hand_over_loses_doubles_and_reorders_nothing_that_is_being_sent() {
     for successors in SUCCESSORS {
         let ensemble = Ensemble::led(3);
         let mut askers = about_to_send(&ensemble);
-        for leader in successors {
-            ensemble.hand_over();
-            ensemble.elect(*leader);
-        }
-        ensemble.go_on(FOLLOWER);
+        hand_over_to(&ensemble, successors);
         for asker in &mut askers {
             asker.is_answered();
         }
@@ -115,15 +119,9 @@ fn nothing_that_is_being_sent_to_a_lost_leader_is_done_by_the_next() {
 /// What a client leaves behind is its second request on its connection.
 const LEFT_BEHIND: i32 = 2;
 
-fn about_to_leave(ensemble: &Ensemble) -> RawClient {
-    let mut client = ensemble.client(FOLLOWER);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
-    client
-}
-
 /// A client whose write waits at a follower that stands still.
 fn leave_a_write_behind(ensemble: &Ensemble) -> RawClient {
-    let mut left = about_to_leave(ensemble);
+    let mut left = ensemble.creator(FOLLOWER, "/n");
     ensemble.stall(FOLLOWER);
     left.post(LEFT_BEHIND, OpCode::Create, &znode("/left-behind", b"", 0));
     until("about to send", || ensemble.is_stalled(FOLLOWER));
@@ -156,11 +154,7 @@ fn what_a_client_has_left_behind_at_a_follower_is_not_asked_of_the_next_leader()
         let ensemble = Ensemble::led(3);
         let mut left = leave_a_write_behind(&ensemble);
         let _moved = moves_on(&ensemble, &left);
-        for leader in successors {
-            ensemble.hand_over();
-            ensemble.elect(*leader);
-        }
-        ensemble.go_on(FOLLOWER);
+        hand_over_to(&ensemble, successors);
         stays_undone(&ensemble, &mut left);
     }
 }
@@ -179,9 +173,7 @@ fn what_was_left_behind_is_fenced_off_once_the_client_is_elsewhere() {
             assert!(!moved.exists("/left-behind"));
         }
         ensemble.settle();
-        ensemble.hand_over();
-        ensemble.elect(0);
-        ensemble.go_on(FOLLOWER);
+        hand_over_to(&ensemble, &[0]);
         stays_undone(&ensemble, &mut left);
     }
 }
@@ -195,9 +187,7 @@ fn the_next_leader_fences_off_what_its_own_clients_have_left_behind() {
     ensemble.stall(2);
     moved.post(LEFT_BEHIND, OpCode::Multi, &MultiHeader::END);
     until("about to send", || ensemble.is_stalled(2));
-    ensemble.hand_over();
-    ensemble.elect(2);
-    ensemble.go_on(FOLLOWER);
+    hand_over_to(&ensemble, &[2]);
     ensemble.go_on(2);
     assert_eq!(moved.message().outcome(), (LEFT_BEHIND, ErrorCode::OK));
     assert_eq!(left.message(), Message::Closed);
@@ -208,7 +198,7 @@ fn the_next_leader_fences_off_what_its_own_clients_have_left_behind() {
 fn what_a_client_has_left_behind_in_its_socket_is_not_read_under_the_next_leader() {
     for (leader, kindly) in [(0, true), (1, true), (2, true), (2, false)] {
         let ensemble = Ensemble::led(3);
-        let mut left = about_to_leave(&ensemble);
+        let mut left = ensemble.creator(FOLLOWER, "/n");
         let _moved = moves_on(&ensemble, &left);
         if kindly {
             ensemble.hand_over();
@@ -224,7 +214,7 @@ fn what_a_client_has_left_behind_in_its_socket_is_not_read_under_the_next_leader
 #[test]
 fn a_client_that_has_come_back_stays_connected_under_the_next_leader() {
     let ensemble = Ensemble::led(3);
-    let first = about_to_leave(&ensemble);
+    let first = ensemble.creator(FOLLOWER, "/n");
     let second = moves_on(&ensemble, &first);
     let mut back = ensemble.resume(FOLLOWER, second.session());
     assert_eq!(back.create("/back", b"", 0), ErrorCode::OK);

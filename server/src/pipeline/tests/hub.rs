@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use quorate_proto::jute::Decode;
-use quorate_proto::{Txn, TxnEntry, Zxid};
+use quorate_proto::{ErrorCode, Txn, TxnEntry, Zxid};
 use quorate_testkit::raw::{RawClient, Session};
 use tokio::runtime::Runtime;
 use tokio::task::block_in_place;
@@ -178,10 +178,7 @@ impl Driver {
             return;
         }
         let entries = std::mem::take(&mut self.held);
-        self.progress
-            .committed
-            .lock()
-            .extend(entries.iter().cloned());
+        self.progress.committed.lock().extend_from_slice(&entries);
         self.progress.held.store(0, SeqCst);
         if !entries.is_empty() {
             for service in &self.services {
@@ -210,7 +207,6 @@ impl Driver {
             let from = Speaker::Leader(link(term, learner, leader));
             self.services[learner].deliver(vec![(from, Packet::Sync)]);
         }
-        self.progress.held.store(0, SeqCst);
     }
 
     fn depose(&mut self, committed: bool, kindly: bool) {
@@ -254,7 +250,6 @@ impl Driver {
 pub(super) struct Ensemble {
     pub(super) runtime: Runtime,
     pub(super) services: Vec<Arc<Service>>,
-    addresses: Vec<SocketAddr>,
     events: Sender<Event>,
     progress: Arc<Progress>,
     stalls: Vec<Arc<Stall>>,
@@ -282,7 +277,7 @@ impl Ensemble {
         let runtime = Runtime::new().unwrap();
         let entered = runtime.enter();
         let (events, todo) = mpsc::channel();
-        let (mut services, mut addresses, mut stalls) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut services, mut stalls) = (Vec::new(), Vec::new());
         for me in 0..servers {
             let mut config = Config::temporary().unwrap();
             config.tick_time = Duration::from_millis(500);
@@ -299,7 +294,6 @@ impl Ensemble {
             let local = "127.0.0.1:0".parse().unwrap();
             let listener = clients::listen(local, None).unwrap();
             let address = listener.local_addr().unwrap();
-            addresses.push(address);
             let clients = ClientListener::new(&service, None);
             clients.open(ClientPort::Usual, listener, address).unwrap();
             services.push(service);
@@ -315,7 +309,6 @@ impl Ensemble {
         Ensemble {
             runtime,
             services,
-            addresses,
             events,
             progress,
             stalls,
@@ -337,21 +330,29 @@ impl Ensemble {
     }
 
     pub(super) fn address(&self, server: usize) -> SocketAddr {
-        self.addresses[server]
+        self.services[server].client_address().unwrap()
     }
 
     /// Opens a connection with a session that lasts.
     pub(super) fn client(&self, server: usize) -> RawClient {
-        RawClient::connect(self.addresses[server], 10_000)
+        RawClient::connect(self.address(server), 10_000)
+    }
+
+    /// The same, for a client that has created an empty znode.
+    #[track_caller]
+    pub(super) fn creator(&self, server: usize, path: &str) -> RawClient {
+        let mut client = self.client(server);
+        assert_eq!(client.create(path, b"", 0), ErrorCode::OK);
+        client
     }
 
     /// Opens a connection, and says nothing yet.
     pub(super) fn open(&self, server: usize) -> RawClient {
-        RawClient::open(self.addresses[server]).unwrap()
+        RawClient::open(self.address(server)).unwrap()
     }
 
     pub(super) fn resume(&self, server: usize, session: &Session) -> RawClient {
-        RawClient::resume(self.addresses[server], session)
+        RawClient::resume(self.address(server), session)
     }
 
     /// Is whoever comes with this session told that it has expired?
@@ -382,8 +383,7 @@ impl Ensemble {
     /// Begins an epoch under a leader, and waits until all serve.
     pub(super) fn elect(&self, leader: usize) {
         self.tell(Event::Elect(leader));
-        let serves = |service: &Arc<Service>| !matches!(service.mode(), Mode::Paused(_));
-        until("all serve", || self.services.iter().all(serves));
+        until("all serve", || !self.services.iter().any(is_paused));
     }
 
     /// Ends the epoch: what is not committed yet will be, or never will.
@@ -398,8 +398,7 @@ impl Ensemble {
 
     fn end_roles(&self, committed: bool, kindly: bool) {
         self.tell(Event::Depose { committed, kindly });
-        let serves = |service: &Arc<Service>| !matches!(service.mode(), Mode::Paused(_));
-        until("all pause", || !self.services.iter().any(serves));
+        until("all pause", || self.services.iter().all(is_paused));
     }
 
     /// Commits nothing more.
@@ -461,6 +460,10 @@ impl Ensemble {
         let digests: Vec<_> = services.map(|service| digest(&service.tree())).collect();
         assert_eq!(digests, vec![digests[0]; digests.len()]);
     }
+}
+
+fn is_paused(service: &Arc<Service>) -> bool {
+    matches!(service.mode(), Mode::Paused(_))
 }
 
 impl Drop for Ensemble {

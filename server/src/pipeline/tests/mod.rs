@@ -14,17 +14,17 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_proto::jute::Encode;
 use quorate_proto::{
     ConnectRequest, ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid,
 };
-use quorate_testkit::PATIENCE;
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, znode,
 };
+use quorate_testkit::{PATIENCE, eventually};
 
 use crate::config::Config;
 use crate::operators::words;
@@ -87,11 +87,7 @@ fn hello(session: &Session, read_only: bool) -> Vec<u8> {
 
 /// Waits until `reached`.
 fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !reached() {
-        assert!(Instant::now() < deadline, "{what}: never");
-        thread::sleep(Duration::from_millis(2));
-    }
+    eventually(what, || reached().then_some(()));
 }
 
 /// Nothing comes for a moment.
@@ -130,8 +126,7 @@ fn every_server_answers_writes_and_shows_them() {
 #[test]
 fn a_learner_answers_in_the_order_of_the_requests() {
     let ensemble = Ensemble::led(3);
-    let mut client = ensemble.client(1);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    let mut client = ensemble.creator(1, "/n");
     let mut sent = Vec::new();
     for n in 0..300_i32 {
         let data = n.to_be_bytes();
@@ -268,8 +263,7 @@ fn a_learner_forwards_nothing_that_makes_no_sense() {
 #[test]
 fn mntr_tells_how_long_things_take() {
     let ensemble = Ensemble::led(2);
-    let mut client = ensemble.client(0);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    let _client = ensemble.creator(0, "/n");
     ensemble.settle();
     for (server, updates, elections, syncs) in [(0, "2", "1", Some("0")), (1, "0", "0", None)] {
         let metrics = words::answer("mntr", &[], &ensemble.services[server]).unwrap();
@@ -289,8 +283,7 @@ fn mntr_tells_how_long_things_take() {
 fn many_watches_are_set_again_at_once() {
     const EACH: usize = 1500;
     let ensemble = Ensemble::led(1);
-    let mut client = ensemble.client(0);
-    assert_eq!(client.create("/there", b"", 0), ErrorCode::OK);
+    let mut client = ensemble.creator(0, "/there");
     let paths: Vec<String> = (0..2 * EACH).map(|n| format!("/n{n}")).collect();
     let mut paths = paths.iter().map(String::as_str);
     let gone: Vec<&str> = paths.by_ref().take(EACH).collect();

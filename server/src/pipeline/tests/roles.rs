@@ -126,8 +126,7 @@ fn only_a_leader_resigns_and_only_once() {
     }
     ensemble.elect(0);
     assert!(!ensemble.services[1].resign());
-    let mut client = ensemble.client(1);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    let _client = ensemble.creator(1, "/n");
     assert!(ensemble.services[0].resign());
     assert!(!ensemble.services[0].resign());
 }
@@ -136,8 +135,7 @@ fn only_a_leader_resigns_and_only_once() {
 fn a_leader_that_does_not_serve_sends_clients_away() {
     let ensemble = Ensemble::led_with(3, |config| config.leader_serves = false);
     assert!(ensemble.sends_away(0, 0));
-    let mut client = ensemble.client(1);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    let mut client = ensemble.creator(1, "/n");
     ensemble.depose(true);
     ensemble.elect(1);
     assert_eq!(client.message(), Message::Closed);

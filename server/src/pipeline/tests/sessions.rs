@@ -289,8 +289,7 @@ fn a_server_that_is_cut_off_can_be_read() {
         config.four_letter_words = FourLetterWords::from_list("");
     });
     let isro = || word(ensemble.address(1), "isro").unwrap();
-    let mut client = ensemble.client(1);
-    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
+    let client = ensemble.creator(1, "/n");
     ensemble.settle();
     ensemble.depose(true);
     assert!(ensemble.sends_away(1, 0));
