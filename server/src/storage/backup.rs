@@ -10,7 +10,7 @@ use super::epoch::LAST_EPOCH;
 use super::error::StorageError;
 use super::files::{self, FileKind, Files};
 use super::snapshot::{self, Compression, SnapshotTail, StillTree};
-use crate::tree::{DIGEST_VERSION, Loader, Tree};
+use crate::tree::{Loader, Tree};
 
 /// Bytes copied at once.
 const COPIED_BYTES: usize = 256 << 10;
@@ -53,9 +53,9 @@ pub fn read(path: &Path, force: bool) -> Result<Loader, StorageError> {
 
 /// Returns true if the znodes are known not to be those of one moment.
 fn needs_log(path: &Path, tail: &SnapshotTail, znodes: &Loader) -> bool {
-    match tail.digest {
-        Some((_, digest)) if digest.version == DIGEST_VERSION => digest != znodes.digest(),
-        _ => begin(path).is_some_and(|begin| tail.last_zxid > Some(begin)),
+    match tail.comparable_digest() {
+        Some((_, digest)) => digest != znodes.digest(),
+        None => begin(path).is_some_and(|begin| tail.last_zxid > Some(begin)),
     }
 }
 

@@ -115,8 +115,7 @@ pub fn load(disk: &LatchedDisk, dir: &Path, last_zxid: Zxid) -> Result<Epochs, S
 /// lacks acknowledged transactions.
 pub fn read_both(disk: &LatchedDisk, dir: &Path, last_zxid: Zxid) -> Result<Epochs, StorageError> {
     let logged = last_zxid.max(Zxid(0)).epoch();
-    let found = read(disk, dir, EpochFile::Accepted)?;
-    let accepted = found.unwrap_or(logged);
+    let accepted = read(disk, dir, EpochFile::Accepted)?.unwrap_or(logged);
     let mut current = read(disk, dir, EpochFile::Current)?.unwrap_or(logged);
     if current < logged {
         // The history was made durable, and the crash came before the epoch was.

@@ -97,6 +97,11 @@ impl Files {
         self.dirs.data.join(name)
     }
 
+    /// Returns true if there is a file with this path.
+    pub(super) fn has(&self, path: &Path) -> Result<bool, StorageError> {
+        Ok(self.disk.read(path, 0)?.is_some())
+    }
+
     /// Makes everything durable that was written to the log after the transaction `zxid`. A snapshot with that name
     /// may show parts of it, and is no state that ever was without the rest.
     pub(super) fn sync_logs_after(&self, zxid: Zxid) -> Result<(), StorageError> {
@@ -104,7 +109,7 @@ impl Files {
         let newer = logs.partition_point(|log| log.zxid <= zxid);
         for log in &logs[newer.saturating_sub(1)..] {
             // A leader's history may have taken its place meanwhile.
-            if self.disk.read(&log.path, 0)?.is_some() {
+            if self.has(&log.path)? {
                 self.disk.open(&log.path)?.sync()?;
             }
         }
@@ -153,36 +158,28 @@ mod tests {
 
     #[test]
     fn names_tell_kind_and_zxid() {
-        let snapshot = |name| parse(FileKind::Snapshot, name);
-        assert_eq!(parse(FileKind::Log, "log.1f"), Some(Zxid(0x1f)));
-        assert_eq!(
-            parse(FileKind::Log, "log.200000001"),
-            Some(Zxid(0x2_0000_0001))
-        );
-        assert_eq!(snapshot("snapshot.0"), Some(Zxid(0)));
-        assert_eq!(snapshot("snapshot.a2.gz"), Some(Zxid(0xa2)));
-        assert_eq!(snapshot("snapshot.a2.snappy"), Some(Zxid(0xa2)));
-        for other in [
-            "log.",
-            "log.5.bak",
-            "log.+5",
-            "log.x",
-            "snapshot.5",
-            "log.8000000000000000",
+        for (kind, name, zxid) in [
+            (FileKind::Log, "log.1f", Some(0x1f)),
+            (FileKind::Log, "log.200000001", Some(0x2_0000_0001)),
+            (FileKind::Log, "log.", None),
+            (FileKind::Log, "log.5.bak", None),
+            (FileKind::Log, "log.+5", None),
+            (FileKind::Log, "log.x", None),
+            (FileKind::Log, "snapshot.5", None),
+            (FileKind::Log, "log.8000000000000000", None),
+            (FileKind::Snapshot, "snapshot.0", Some(0)),
+            (FileKind::Snapshot, "snapshot.a2.gz", Some(0xa2)),
+            (FileKind::Snapshot, "snapshot.a2.snappy", Some(0xa2)),
+            (FileKind::Snapshot, "snapshot.5.tmp", None),
+            (FileKind::Snapshot, "snapshot.5.gz.tmp", None),
+            (FileKind::Snapshot, "tmp-snapshot.5", None),
+            (FileKind::Snapshot, "log.5", None),
+            (FileKind::Install, "install.a2.gz", Some(0xa2)),
+            (FileKind::Truncate, "truncate.a2", Some(0xa2)),
+            (FileKind::Truncate, "truncate.a2.gz", None),
         ] {
-            assert_eq!(parse(FileKind::Log, other), None, "{other}");
+            assert_eq!(parse(kind, name), zxid.map(Zxid), "{name}");
         }
-        for other in [
-            "snapshot.5.tmp",
-            "snapshot.5.gz.tmp",
-            "tmp-snapshot.5",
-            "log.5",
-        ] {
-            assert_eq!(snapshot(other), None, "{other}");
-        }
-        assert_eq!(parse(FileKind::Install, "install.a2.gz"), Some(Zxid(0xa2)));
-        assert_eq!(parse(FileKind::Truncate, "truncate.a2"), Some(Zxid(0xa2)));
-        assert_eq!(parse(FileKind::Truncate, "truncate.a2.gz"), None);
         assert!(is_leftover("tmp-snapshot.5.gz") && is_leftover("snapshot.5.tmp"));
         assert!(is_leftover("tmp-install.5"));
         assert!(!is_leftover("snapshot.5") && !is_leftover("currentEpoch.tmp"));

@@ -390,13 +390,10 @@ impl State {
     }
 
     fn fault(&self, verb: Verb, count: u64) -> io::Result<()> {
-        if let Some(error) = self.failing[verb as usize] {
-            return Err(error.into());
-        }
-        match self.fault {
-            Some(fault) if fault.verb == verb && fault.nth == count => Err(fault.error.into()),
-            _ => Ok(()),
-        }
+        let is_due = |fault: &Fault| fault.verb == verb && fault.nth == count;
+        let once = self.fault.filter(is_due).map(|fault| fault.error);
+        let error = self.failing[verb as usize].or(once);
+        error.map_or(Ok(()), |error| Err(error.into()))
     }
 }
 

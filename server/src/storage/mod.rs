@@ -201,7 +201,25 @@ impl Storage {
     pub fn recover(&self) -> Result<Recovered, StorageError> {
         self.find_dirs()?;
         self.refuse_half_restored()?;
-        self.recover_files()
+        let recovered = recovery::recover(&self.files, &self.options, &self.written)?;
+        let report = &recovered.report;
+        for finding in &report.findings {
+            let case = finding.case.label();
+            if finding.case == Case::Empty {
+                tracing::info!(case, "{finding}");
+            } else {
+                tracing::warn!(case, "{finding}");
+            }
+        }
+        tracing::info!(
+            snapshot = report.snapshot.as_deref().map(|path| tracing::field::display(path.display())),
+            replayed = report.replayed,
+            zxid = %report.last_zxid,
+            znodes = recovered.tree.len(),
+            elapsed = ?report.elapsed,
+            "recovered"
+        );
+        Ok(recovered)
     }
 
     /// Creates the directories, unless they have to be there.
@@ -227,30 +245,7 @@ impl Storage {
     /// Returns the backup that the ensemble is being restored from, if there is one.
     fn restoring(&self) -> Result<Option<PathBuf>, StorageError> {
         let backup = self.options.data_dir.join(RESTORING);
-        let is_there = self.files.disk.read(&backup, 0)?.is_some();
-        Ok(is_there.then_some(backup))
-    }
-
-    fn recover_files(&self) -> Result<Recovered, StorageError> {
-        let recovered = recovery::recover(&self.files, &self.options, &self.written)?;
-        let report = &recovered.report;
-        for finding in &report.findings {
-            let case = finding.case.label();
-            if finding.case == Case::Empty {
-                tracing::info!(case, "{finding}");
-            } else {
-                tracing::warn!(case, "{finding}");
-            }
-        }
-        tracing::info!(
-            snapshot = report.snapshot.as_deref().map(|path| tracing::field::display(path.display())),
-            replayed = report.replayed,
-            zxid = %report.last_zxid,
-            znodes = recovered.tree.len(),
-            elapsed = ?report.elapsed,
-            "recovered"
-        );
-        Ok(recovered)
+        Ok(self.files.has(&backup)?.then_some(backup))
     }
 
     /// Returns what [`recover`](Storage::recover) would report, and changes nothing.
@@ -279,7 +274,16 @@ impl Storage {
     /// Returns what decides when snapshots are due; `seed` keeps the servers of an ensemble from
     /// all taking theirs at once.
     pub fn snapshot_trigger(&self, seed: u64) -> SnapshotTrigger {
-        SnapshotTrigger::new(self.options.snap_count, self.options.snap_size_limit, seed)
+        let mut trigger = SnapshotTrigger {
+            count: u64::from(self.options.snap_count),
+            size: self.options.snap_size_limit,
+            seed,
+            txns: 0,
+            max_txns: 0,
+            max_size: 0,
+        };
+        trigger.draw();
+        trigger
     }
 
     /// Returns a cursor that reads the log while it grows.
@@ -475,20 +479,6 @@ pub struct SnapshotTrigger {
 }
 
 impl SnapshotTrigger {
-    fn new(count: u32, size: Option<u64>, seed: u64) -> Self {
-        let (txns, max_txns, max_size) = (0, 0, 0);
-        let mut trigger = SnapshotTrigger {
-            count: u64::from(count),
-            size,
-            seed,
-            txns,
-            max_txns,
-            max_size,
-        };
-        trigger.draw();
-        trigger
-    }
-
     /// Counts appended transactions; `log_size` is [`LogWriter::size`]. If it returns true, roll
     /// the log, take a snapshot, and go on counting from zero.
     pub fn appended(&mut self, txns: u64, log_size: u64) -> bool {

@@ -34,7 +34,7 @@ pub struct Recovered {
 }
 
 /// What recovery has read and found.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// The newest transaction; 0 for a new database, and -1 for an empty one that must not vote.
     pub last_zxid: Zxid,
@@ -92,23 +92,20 @@ pub(super) fn rewind(files: &Files, zxid: Zxid) -> Result<Option<EarlierState<'_
             tracing::warn!(%err, "there is no way back to transaction {zxid:#x}");
             Ok(None)
         }
-        recovery => Ok(recovery?.map(|recovery| EarlierState { recovery, zxid })),
+        recovery => Ok(recovery?.map(EarlierState)),
     }
 }
 
 /// An earlier state that the history can be truncated to.
-pub(super) struct EarlierState<'a> {
-    recovery: Recovery<'a>,
-    zxid: Zxid,
-}
+pub(super) struct EarlierState<'a>(Recovery<'a>);
 
 impl EarlierState<'_> {
     /// Removes everything that came after it, and returns the tree as it was then.
     pub(super) fn truncate(self) -> Result<Tree, StorageError> {
-        let Recovery { files, report, .. } = &self.recovery;
-        let rewrite = Rewrite::truncate(files, self.zxid)?;
+        let Recovery { files, report, .. } = &self.0;
+        let rewrite = Rewrite::truncate(files, report.last_zxid)?;
         rewrite.complete(files, report.snapshot.as_deref())?;
-        Ok(self.recovery.tree)
+        Ok(self.0.tree)
     }
 }
 
@@ -134,18 +131,7 @@ impl<'a> Recovery<'a> {
             rewrite,
             begin: Instant::now(),
             tree: Tree::new(),
-            report: RecoveryReport {
-                last_zxid: Zxid(0),
-                snapshot: None,
-                snapshot_zxid: Zxid(0),
-                replayed: 0,
-                digests_compared: 0,
-                digests_different: 0,
-                declared_new: false,
-                findings: Vec::new(),
-                loading: Duration::ZERO,
-                elapsed: Duration::ZERO,
-            },
+            report: RecoveryReport::default(),
             used: Vec::new(),
             watermarks: Watermarks::default(),
             may_be_received: false,
@@ -217,27 +203,81 @@ impl<'a> Recovery<'a> {
         Ok((recovery.report.last_zxid == zxid).then_some(recovery))
     }
 
-    /// Loads a snapshot, if there is one.
+    /// Returns the newest transaction that is wanted.
+    fn limit(&self) -> Zxid {
+        match self.rewrite {
+            Some(Rewrite::Truncate(zxid)) => zxid,
+            _ => Zxid::MAX,
+        }
+    }
+
+    /// Loads the newest snapshot that is undamaged and shows nothing after the limit, if there is one. Each
+    /// attempt goes into a new tree.
     fn load(&mut self) -> Result<Option<DigestCheck>, StorageError> {
-        let candidates = match &self.rewrite {
+        let snapshots = match &self.rewrite {
             Some(Rewrite::Install(snapshot)) => vec![snapshot.clone()],
             _ => self.files.snapshots()?,
         };
-        let findings = &mut self.report.findings;
-        let limit = limit(self.rewrite.as_ref());
-        let Some(loaded) = load_snapshot(self.files, &candidates, limit, findings)? else {
+        let limit = self.limit();
+        let candidates = snapshots.iter().rev().filter(|file| file.zxid <= limit);
+        for file in candidates.take(MAX_SNAPSHOTS) {
+            match snapshot::load(&self.files.disk, &file.path) {
+                Ok((_, tail)) if limit < Zxid::MAX && tail.may_be_ahead(file.zxid, limit) => {}
+                Ok((loader, tail)) => {
+                    self.begin_with(file, loader.finish(file.zxid), tail);
+                    return Ok(Some(DigestCheck::after(file.zxid, tail)));
+                }
+                Err(StorageError::Snapshot { offset, reason, .. }) => {
+                    let finding = Finding::new(Case::SnapshotDamaged, &file.path).at(offset);
+                    self.report.findings.push(finding.detail(reason));
+                }
+                Err(err) => return Err(err),
+            }
+        }
+        let Some(newest) = self.found(Case::SnapshotDamaged).next() else {
             return Ok(None);
         };
-        let check = DigestCheck::after(&loaded);
-        self.report.snapshot_zxid = loaded.zxid;
-        self.report.last_zxid = loaded.zxid;
-        self.report.snapshot = Some(loaded.path.clone());
-        self.used.push(loaded.path);
-        self.tree = loaded.tree;
+        let detail = format!("{} were tried, the newest is {newest}", snapshots.len());
+        let finding = Finding::new(Case::NoSnapshotWhole, &self.files.dirs.data);
+        Err(finding.detail(detail).into())
+    }
+
+    /// Returns the findings of a case.
+    fn found(&self, case: Case) -> impl Iterator<Item = &Finding> {
+        let findings = self.report.findings.iter();
+        findings.filter(move |finding| finding.case == case)
+    }
+
+    fn has_found(&self, case: Case) -> bool {
+        self.found(case).next().is_some()
+    }
+
+    /// Begins with the tree from the snapshot `file`.
+    fn begin_with(&mut self, file: &DataFile, tree: Tree, tail: SnapshotTail) {
+        self.report.snapshot_zxid = file.zxid;
+        self.report.last_zxid = file.zxid;
+        self.report.snapshot = Some(file.path.clone());
+        self.used.push(file.path.clone());
+        self.tree = tree;
         // A restored backup begins an epoch, and the operator's word counts as a quorum's.
-        self.may_be_received = loaded.tail.digest.is_none() && loaded.zxid.counter() != 0;
-        self.compare_with_snapshot(loaded.tail);
-        Ok(Some(check))
+        self.may_be_received = tail.digest.is_none() && file.zxid.counter() != 0;
+        // A snapshot that was taken of a tree at rest has the digest of just that tree.
+        if let Some((zxid, digest)) = tail.comparable_digest()
+            && zxid == file.zxid
+            && !self.has_digest(digest.digest)
+        {
+            let finding = Finding::new(Case::DigestDiffers, &file.path);
+            let detail = format!("transaction {zxid:#x}");
+            self.report.findings.push(finding.detail(detail));
+        }
+    }
+
+    /// Returns true if the tree has this digest, and counts the comparison.
+    fn has_digest(&mut self, expected: u64) -> bool {
+        let is_same = expected == self.tree.digest().digest;
+        self.report.digests_compared += 1;
+        self.report.digests_different += u64::from(!is_same);
+        is_same
     }
 
     /// There is no snapshot.
@@ -246,7 +286,7 @@ impl<'a> Recovery<'a> {
         let case = match self.files.logs()?.first() {
             Some(log) if options.trust_empty_snapshot => Finding::new(Case::LogTrusted, &log.path),
             Some(log) => return Err(Finding::new(Case::LogWithoutSnapshot, &log.path).into()),
-            None if self.may_initialize()? => {
+            None if self.files.has(&self.initialize_marker())? => {
                 self.report.declared_new = true;
                 Finding::new(Case::Empty, data)
             }
@@ -260,32 +300,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// A snapshot that was taken of a tree at rest has the digest of just that tree.
-    fn compare_with_snapshot(&mut self, tail: SnapshotTail) {
-        let of_now = tail
-            .digest
-            .filter(|(zxid, _)| *zxid == self.report.snapshot_zxid);
-        if let Some((zxid, digest)) = of_now.filter(|(_, digest)| digest.version == DIGEST_VERSION)
-        {
-            self.report.digests_compared += 1;
-            if digest != self.tree.digest() {
-                self.report.digests_different += 1;
-                let path = self.report.snapshot.clone().unwrap_or_default();
-                let finding = Finding::new(Case::DigestDiffers, path);
-                self.report
-                    .findings
-                    .push(finding.detail(format!("transaction {zxid:#x}")));
-            }
-        }
-    }
-
     fn initialize_marker(&self) -> PathBuf {
         directory(&self.files.dirs.log).join(INITIALIZE)
-    }
-
-    fn may_initialize(&self) -> Result<bool, StorageError> {
-        let marker = self.files.disk.read(&self.initialize_marker(), 0)?;
-        Ok(marker.is_some())
     }
 
     fn replay(
@@ -299,11 +315,10 @@ impl<'a> Recovery<'a> {
         if matches!(self.rewrite, Some(Rewrite::Install(_))) {
             return Ok(());
         }
-        let limit = limit(self.rewrite.as_ref());
         let Files { disk, dirs } = self.files;
         let log = LogReader::open(disk.clone(), &dirs.log, after)?;
-        let log = log.until(limit).unsynced(unsynced);
-        let mut log = log.telling(Arc::clone(written));
+        let log = log.until(self.limit());
+        let mut log = log.recovering(Arc::clone(written), unsynced);
         let mut different = None;
         log.for_each(|path, records| {
             self.tree
@@ -345,13 +360,8 @@ impl<'a> Recovery<'a> {
         self.report.replayed += 1;
         self.report.last_zxid = record.zxid;
         let stored = entry.digest.filter(|it| it.version == DIGEST_VERSION);
-        let Some(expected) = check.expect(record.zxid, stored.map(|it| it.digest)) else {
-            return Ok(true);
-        };
-        let is_same = expected == self.tree.digest().digest;
-        self.report.digests_compared += 1;
-        self.report.digests_different += u64::from(!is_same);
-        Ok(is_same)
+        let expected = check.expect(record.zxid, stored.map(|it| it.digest));
+        Ok(expected.is_none_or(|expected| self.has_digest(expected)))
     }
 
     /// Zxids do not tell where an epoch ends. If there is a snapshot of a transaction in between,
@@ -378,12 +388,10 @@ impl<'a> Recovery<'a> {
     /// Repairs what was found, and makes durable what was read.
     fn mend(&mut self, options: &StorageOptions, written: &Written) -> Result<(), StorageError> {
         let disk = &self.files.disk;
-        let found = |case| self.report.findings.iter().filter(move |f| f.case == case);
-        for leftover in found(Case::Leftover) {
+        for leftover in self.found(Case::Leftover) {
             disk.remove(&leftover.path)?;
         }
-        let lacks_parts = found(Case::UnsyncedCovered).chain(found(Case::UnsyncedLost));
-        if lacks_parts.count() > 0 {
+        if self.has_found(Case::UnsyncedCovered) || self.has_found(Case::UnsyncedLost) {
             self.replace_logs(options)?;
             written.begins_after(self.report.last_zxid);
         } else {
@@ -398,9 +406,7 @@ impl<'a> Recovery<'a> {
         }
         // Trusted logs begin with an empty database, too. A snapshot of it, unlike one of what they
         // lead to, can be gone back to if their end was never committed.
-        let begins_empty =
-            |finding: &Finding| matches!(finding.case, Case::Empty | Case::LogTrusted);
-        if self.report.findings.iter().any(begins_empty) {
+        if self.has_found(Case::Empty) || self.has_found(Case::LogTrusted) {
             self.write_snapshot(&options.new_tree(), options)?;
         }
         if self.report.last_zxid >= Zxid(0) {
@@ -495,63 +501,6 @@ fn check_layout(files: &Files) -> Result<Vec<Finding>, StorageError> {
         .collect())
 }
 
-/// An undamaged snapshot.
-struct LoadedSnapshot {
-    path: PathBuf,
-    zxid: Zxid,
-    tree: Tree,
-    tail: SnapshotTail,
-}
-
-/// Returns the newest transaction that is wanted.
-fn limit(rewrite: Option<&Rewrite>) -> Zxid {
-    match rewrite {
-        Some(Rewrite::Truncate(zxid)) => *zxid,
-        _ => Zxid::MAX,
-    }
-}
-
-/// Loads the newest snapshot that is undamaged and shows nothing after `limit`, each attempt into a
-/// new tree.
-fn load_snapshot(
-    files: &Files,
-    snapshots: &[DataFile],
-    limit: Zxid,
-    findings: &mut Vec<Finding>,
-) -> Result<Option<LoadedSnapshot>, StorageError> {
-    let candidates = snapshots.iter().rev().filter(|file| file.zxid <= limit);
-    for file in candidates.take(MAX_SNAPSHOTS) {
-        match snapshot::load(&files.disk, &file.path) {
-            Ok((_, tail)) if limit < Zxid::MAX && tail.may_be_ahead(file.zxid, limit) => {}
-            Ok((loader, tail)) => {
-                return Ok(Some(LoadedSnapshot {
-                    path: file.path.clone(),
-                    zxid: file.zxid,
-                    tree: loader.finish(file.zxid),
-                    tail,
-                }));
-            }
-            Err(StorageError::Snapshot { offset, reason, .. }) => {
-                let finding = Finding::new(Case::SnapshotDamaged, &file.path).at(offset);
-                findings.push(finding.detail(reason));
-            }
-            Err(err) => return Err(err),
-        }
-    }
-    let damaged = findings
-        .iter()
-        .find(|finding| finding.case == Case::SnapshotDamaged);
-    match damaged {
-        None => Ok(None),
-        Some(newest) => {
-            let detail = format!("{} were tried, the newest is {newest}", snapshots.len());
-            Err(Finding::new(Case::NoSnapshotWhole, &files.dirs.data)
-                .detail(detail)
-                .into())
-        }
-    }
-}
-
 /// From which transaction on the digests in the log can be compared with the tree.
 #[derive(Debug, Clone, Copy)]
 enum DigestCheck {
@@ -565,14 +514,12 @@ enum DigestCheck {
 }
 
 impl DigestCheck {
-    fn after(loaded: &LoadedSnapshot) -> Self {
-        match loaded.tail.digest {
-            Some((zxid, digest)) if zxid > loaded.zxid && digest.version == DIGEST_VERSION => {
-                DigestCheck::From(zxid, digest.digest)
-            }
-            Some((_, digest)) if digest.version == DIGEST_VERSION => DigestCheck::Compare,
-            _ if loaded.zxid == Zxid(0) => DigestCheck::Compare,
-            _ => DigestCheck::Unknown,
+    /// Returns the check after a snapshot that is named after `begin`.
+    fn after(begin: Zxid, tail: SnapshotTail) -> Self {
+        match tail.comparable_digest() {
+            Some((zxid, digest)) if zxid > begin => DigestCheck::From(zxid, digest.digest),
+            None if begin != Zxid(0) => DigestCheck::Unknown,
+            _ => DigestCheck::Compare,
         }
     }
 
@@ -580,13 +527,9 @@ impl DigestCheck {
     fn expect(&mut self, zxid: Zxid, logged: Option<u64>) -> Option<u64> {
         match *self {
             DigestCheck::Compare => logged,
-            DigestCheck::From(from, digest) if zxid == from => {
+            DigestCheck::From(from, digest) if zxid >= from => {
                 *self = DigestCheck::Compare;
-                Some(digest)
-            }
-            DigestCheck::From(from, _) if zxid > from => {
-                *self = DigestCheck::Compare;
-                logged
+                if zxid == from { Some(digest) } else { logged }
             }
             DigestCheck::From(..) | DigestCheck::Unknown => None,
         }

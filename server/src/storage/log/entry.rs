@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::jute::{Decode, Reader};
-use quorate_proto::{OpCode, SetDataTxn, TxnEntry, Zxid};
+use quorate_proto::{OpCode, SetDataTxn, TxnEntry, TxnHeader, Zxid};
 
 use crate::membership::Membership;
 
@@ -15,9 +15,6 @@ pub struct Entry {
     /// The encoded transaction: the body of a log record, and the data of a PROPOSAL.
     pub bytes: Bytes,
 }
-
-/// The size of a transaction's header: session, cxid, zxid, time and operation.
-const HEADER_SIZE: usize = 32;
 
 impl Entry {
     /// Returns the number of the operation, if the bytes are long enough to have one.
@@ -39,17 +36,16 @@ impl Entry {
 
     /// Returns the new members of the ensemble, if the transaction changes them.
     pub(crate) fn config(&self) -> Result<Option<Membership>, &'static str> {
-        const UNREADABLE: &str = "a change of the members cannot be read";
         if !self.is_reconfig() {
             return Ok(None);
         }
-        let body = self.bytes.get(HEADER_SIZE..).unwrap_or_default();
-        let set_data: SetDataTxn<'_> = Reader::new(body).read().map_err(|_| UNREADABLE)?;
-        let text = std::str::from_utf8(set_data.data.unwrap_or_default());
-        let config: Membership = text
-            .map_err(|_| UNREADABLE)?
-            .parse()
-            .map_err(|_| UNREADABLE)?;
+        let read = || -> Option<Membership> {
+            let body = self.bytes.get(TxnHeader::MIN_SIZE..)?;
+            let set_data: SetDataTxn<'_> = Reader::new(body).read().ok()?;
+            let text = std::str::from_utf8(set_data.data.unwrap_or_default());
+            text.ok()?.parse().ok()
+        };
+        let config = read().ok_or("a change of the members cannot be read")?;
         if config.version == self.zxid {
             Ok(Some(config))
         } else {

@@ -56,7 +56,7 @@ pub(super) struct LogFile {
     headless: bool,
     /// The log was not synced, so that any part of it may never have been written.
     unsynced: bool,
-    pub(super) records: u64,
+    has_records: bool,
 }
 
 impl LogFile {
@@ -74,7 +74,7 @@ impl LogFile {
             ending: None,
             headless: false,
             unsynced: false,
-            records: 0,
+            has_records: false,
         };
         let sector = log.window(0, SECTOR_BYTES)?;
         if sector.len() < HEADER_SIZE || is_zero(sector) {
@@ -161,21 +161,18 @@ impl LogFile {
     pub(super) fn next_whole(&mut self) -> Result<bool, StorageError> {
         let left = self.len.saturating_sub(self.offset());
         let head = self.window(self.next, HEAD_SIZE)?;
-        let size = match RecordHead::read(head) {
-            Some(head) if head.is_padding() => None,
-            Some(head) => head.record_size().filter(|size| *size as u64 <= left),
-            None => None,
+        let size = RecordHead::read(head).and_then(RecordHead::record_size);
+        let Some(size) = size.filter(|size| *size as u64 <= left) else {
+            return Ok(false);
         };
-        if let Some(size) = size {
-            let record = self.window(self.next, size)?;
-            if record.len() == size && is_whole(record) {
-                self.body = self.next + HEAD_SIZE..self.next + size - 1;
-                self.next += size;
-                self.records += 1;
-                return Ok(true);
-            }
+        let record = self.window(self.next, size)?;
+        if record.len() != size || !is_whole(record) {
+            return Ok(false);
         }
-        Ok(false)
+        self.body = self.next + HEAD_SIZE..self.next + size - 1;
+        self.next += size;
+        self.has_records = true;
+        Ok(true)
     }
 
     /// Returns the record that [`LogFile::advance`] went to.
@@ -207,7 +204,7 @@ impl LogFile {
                 finding(Case::RecordDamaged).map(|finding| finding.detail(detail.clone()))
             }
             Some(Ending::Torn(Some(_))) if is_newest => finding(Case::TornMiddle),
-            _ if is_newest && self.records == 0 => whole_file(Case::LogUnstarted),
+            _ if is_newest && !self.has_records => whole_file(Case::LogUnstarted),
             Some(Ending::Torn(_)) if self.unsynced && !is_newest => finding(Case::UnsyncedLost),
             _ if self.headless && self.unsynced && !is_newest => finding(Case::UnsyncedLost),
             _ if self.headless && !is_newest => whole_file(Case::LogHeaderDamaged),
@@ -238,15 +235,13 @@ impl LogFile {
     /// Decides why there is no complete record at `next`.
     fn judge(&mut self) -> Result<Ending, StorageError> {
         let offset = self.offset();
-        if is_zero(self.window(self.next, CHECKED_PADDING_BYTES)?) {
-            return Ok(if self.unsynced {
-                self.judge_padding(offset)?
-            } else {
-                Ending::Clean
-            });
+        if !is_zero(self.window(self.next, CHECKED_PADDING_BYTES)?) {
+            Ok(judge(self.window(self.next, SEARCHED_BYTES)?, offset))
+        } else if self.unsynced {
+            self.judge_padding(offset)
+        } else {
+            Ok(Ending::Clean)
         }
-        let rest = self.window(self.next, SEARCHED_BYTES)?;
-        Ok(judge(rest, offset))
     }
 
     /// Looks for records behind zeros that begin at `offset`, however many they are.
@@ -358,7 +353,7 @@ fn misses_sector(rest: &[u8], size: usize, offset: u64) -> bool {
     let mut start = 0;
     let mut end = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
     while let Some(sector) = rest.get(start..end).filter(|_| start < size) {
-        if sector.len() >= LEAST && sector.iter().all(|b| *b == 0) {
+        if sector.len() >= LEAST && is_zero(sector) {
             return true;
         }
         (start, end) = (end, end + SECTOR_BYTES);

@@ -132,11 +132,7 @@ impl RecordHead {
         })
     }
 
-    fn is_padding(self) -> bool {
-        self.checksum == 0 && self.length == 0
-    }
-
-    /// Returns the size of the whole record, or `None` if the length is invalid.
+    /// Returns the size of the whole record, or `None` if the length is invalid, as that of padding is.
     fn record_size(self) -> Option<usize> {
         let length = usize::try_from(self.length).ok()?;
         (MIN_BODY..=MAX_BODY)

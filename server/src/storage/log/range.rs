@@ -8,8 +8,7 @@ use quorate_proto::Zxid;
 
 use super::file::LogFile;
 use super::written::Written;
-use super::{Entry, LogRead};
-use super::{Record, follows};
+use super::{Entry, LogRead, Record, follows};
 use crate::storage::error::StorageError;
 use crate::storage::files::Files;
 
@@ -181,18 +180,15 @@ fn joins(files: &Files, last: Zxid, found: bool, next: Zxid) -> Result<bool, Sto
 pub(in crate::storage) fn recent(
     files: &Files,
     last_zxid: Zxid,
-    count: usize,
-    bytes: usize,
+    mut count: usize,
+    mut bytes: usize,
 ) -> Result<Vec<Entry>, StorageError> {
-    let mut window = Window {
-        entries: VecDeque::new(),
-        bytes: 0,
-        limits: (count, bytes),
-        full: false,
-    };
-    let mut next: Option<Zxid> = None;
+    let mut newer: VecDeque<Entry> = VecDeque::new();
     for log in files.logs()?.iter().rev() {
-        let mut older = window.rest();
+        let mut older = Window {
+            limits: (count, bytes),
+            ..Window::default()
+        };
         let mut file = LogFile::open(&files.disk, &log.path)?;
         while file.next_whole()? {
             let record = file.record();
@@ -208,23 +204,27 @@ pub(in crate::storage) fn recent(
             older.push(entry(record));
         }
         let Some(last) = older.last() else { continue };
-        let joined = match next {
+        let joined = match newer.front() {
             None => last == last_zxid,
-            Some(next) => joins(files, last, true, next)?,
+            Some(next) => joins(files, last, true, next.zxid)?,
         };
         if !joined {
             break;
         }
-        window.prepend(older);
-        next = window.entries.front().map(|entry| entry.zxid);
-        if window.full {
+        count -= older.entries.len();
+        bytes -= older.bytes;
+        for entry in older.entries.into_iter().rev() {
+            newer.push_front(entry);
+        }
+        if older.full {
             break;
         }
     }
-    Ok(window.entries.into())
+    Ok(newer.into())
 }
 
 /// The newest of the entries that were added, within limits.
+#[derive(Default)]
 struct Window {
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -235,17 +235,6 @@ struct Window {
 }
 
 impl Window {
-    /// Returns an empty window with the room that is left in this one.
-    fn rest(&self) -> Window {
-        let (count, bytes) = self.limits;
-        Window {
-            entries: VecDeque::new(),
-            bytes: 0,
-            limits: (count - self.entries.len(), bytes - self.bytes),
-            full: false,
-        }
-    }
-
     fn last(&self) -> Option<Zxid> {
         self.entries.back().map(|entry| entry.zxid)
     }
@@ -266,13 +255,5 @@ impl Window {
             };
             self.bytes -= oldest.bytes.len();
         }
-    }
-
-    fn prepend(&mut self, older: Window) {
-        for entry in older.entries.into_iter().rev() {
-            self.bytes += entry.bytes.len();
-            self.entries.push_front(entry);
-        }
-        self.full = older.full;
     }
 }

@@ -108,19 +108,14 @@ impl LogReader {
         }
     }
 
-    /// Tells those who will read the log while it grows where records begin.
-    pub(in crate::storage) fn telling(self, written: Arc<Written>) -> Self {
-        LogReader { written, ..self }
-    }
-
-    /// Takes a log that was not synced as far as it goes. Any part of it may have been lost when the machine failed.
-    pub(in crate::storage) fn unsynced(self, unsynced: bool) -> Self {
-        let damage = if unsynced {
-            Damage::Unsynced
-        } else {
-            self.damage
-        };
-        LogReader { damage, ..self }
+    /// Reads for a recovery: tells those who will read the log while it grows where records begin, and takes a log
+    /// that was `unsynced` as far as it goes. Any part of that may have been lost when the machine failed.
+    pub(in crate::storage) fn recovering(mut self, written: Arc<Written>, unsynced: bool) -> Self {
+        self.written = written;
+        if unsynced {
+            self.damage = Damage::Unsynced;
+        }
+        self
     }
 
     /// Ends the log with the transaction `limit`, whatever follows.
@@ -132,19 +127,9 @@ impl LogReader {
 
     /// Goes to the next transaction. Returns false at the end of the log.
     pub fn advance(&mut self) -> Result<bool, StorageError> {
-        let more = self.advance_in_files()?;
-        if !more {
-            self.findings.extend(self.gap.take());
-        }
-        Ok(more)
-    }
-
-    fn advance_in_files(&mut self) -> Result<bool, StorageError> {
-        loop {
-            if self.advance_in_file()? {
-                return Ok(true);
-            }
+        while !self.advance_in_file()? {
             let Some(next) = self.left.pop() else {
+                self.findings.extend(self.gap.take());
                 return Ok(false);
             };
             let file = LogFile::open(&self.disk, &next.path)?;
@@ -152,6 +137,7 @@ impl LogReader {
             self.name = next.zxid;
             self.opened.push(next.path);
         }
+        Ok(true)
     }
 
     fn advance_in_file(&mut self) -> Result<bool, StorageError> {

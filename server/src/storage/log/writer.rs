@@ -143,19 +143,14 @@ impl LogWriter {
     /// Appends encoded records in one write; the first of them has the zxid `first_zxid`, after
     /// which the file is named if none is open.
     pub fn append(&mut self, first_zxid: Zxid, records: &[u8]) -> Result<(), StorageError> {
-        if self.file.is_none() {
-            self.file = Some(self.create(first_zxid)?);
-        }
-        match &mut self.file {
-            Some(log) => {
-                let (file, offset) = (log.first, log.position);
-                log.append(records, self.options.preallocation)?;
-                let zxid = first_zxid;
-                self.written.mark(Mark { zxid, file, offset });
-                Ok(())
-            }
-            None => Ok(()),
-        }
+        let log = match &mut self.file {
+            Some(log) => log,
+            None => self.file.insert(self.create(first_zxid)?),
+        };
+        let (zxid, file, offset) = (first_zxid, log.first, log.position);
+        log.append(records, self.options.preallocation)?;
+        self.written.mark(Mark { zxid, file, offset });
+        Ok(())
     }
 
     /// Always a new file: if records of the right length were written to an existing one, old ones

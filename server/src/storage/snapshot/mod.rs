@@ -15,7 +15,7 @@ use std::str::FromStr;
 use quorate_proto::jute::Encode;
 use quorate_proto::{SessionId, TxnDigest, Zxid};
 
-use crate::tree::Tree;
+use crate::tree::{DIGEST_VERSION, Tree};
 
 pub(super) use loading::load;
 pub use reader::read;
@@ -146,6 +146,11 @@ impl SnapshotTail {
             digest: with_digest.then(|| (zxid, tree.digest())),
             last_zxid: Some(zxid),
         }
+    }
+
+    /// Returns the digest with its transaction, if it can be compared with that of a tree.
+    pub(super) fn comparable_digest(&self) -> Option<(Zxid, TxnDigest)> {
+        self.digest.filter(|(_, it)| it.version == DIGEST_VERSION)
     }
 
     /// Returns true if the snapshot, which is named after `zxid`, may show something of a
