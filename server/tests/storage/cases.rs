@@ -8,8 +8,8 @@ use quorate_server::storage::snapshot::StillTree;
 use quorate_server::storage::{Case, RecoveryAction, StorageOptions};
 
 use crate::support::{
-    DATA, LAST, LOG_HEADER, Server, apply_next, database, digest_at, edit, entry, files, names,
-    only, options, path, record, recover, storage, storage_with, tree_after, with_log_in,
+    DATA, LAST, LOG_HEADER, Server, apply_next, database, digest_at, edit, edited, entry, files,
+    names, only, options, path, record, recover, storage, storage_with, tree_after, with_log_in,
 };
 
 /// Where the last record of a log begins and ends.
@@ -94,8 +94,7 @@ fn scenario(case: Case) -> (MemDisk, StorageOptions) {
         Case::TornMiddle => edit(&disk, "log.a", |content| {
             let (_, end) = last_record(content);
             content.truncate(end);
-            let first = end.next_multiple_of(512);
-            content.resize(first, 0);
+            content.resize(end.next_multiple_of(512), 0);
             content.extend_from_slice(&next_record());
         }),
         Case::TornTailPassed => {
@@ -243,8 +242,7 @@ fn purge_keeps_what_a_restart_from_the_oldest_kept_snapshot_needs() {
     let snapshots = |disk: &MemDisk| names(disk, "snapshot");
     assert_eq!(snapshots(&disk).len(), 7);
     // The newest snapshot is damaged and does not count.
-    let damaged = disk.kill();
-    edit(&damaged, "snapshot.17", |content| content.truncate(200));
+    let damaged = edited(&disk, "snapshot.17", |content| content.truncate(200));
     let purged = server.storage.purge(1).unwrap();
     let kept = ["snapshot.13", "snapshot.17", "snapshot.f"];
     assert_eq!(snapshots(&disk), kept);

@@ -8,7 +8,7 @@ use quorate_server::storage::StorageError;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
 
-use crate::support::{Server, digest_at, storage};
+use crate::support::{Server, digest_at, server_after, storage};
 
 /// Everything that a server does to its disk, a few times over.
 fn work(disk: &MemDisk, acknowledged: &mut i64) -> Result<(), StorageError> {
@@ -94,9 +94,7 @@ fn processes_killed_at_every_sync_and_power_failures_after_the_restart() {
 #[test]
 fn power_failures_during_recovery() {
     for seed in 0..8 {
-        let disk = MemDisk::new();
-        let mut server = Server::start(&disk).unwrap();
-        server.commit(3).unwrap();
+        let (disk, mut server) = server_after(3);
         disk.cut_power_at_sync(disk.syncs() + 1);
         server.commit(6).unwrap_err();
         let crashed = disk.lose_power(seed);
@@ -137,9 +135,7 @@ fn a_failed_write_or_sync_is_the_last() {
 
 #[test]
 fn after_a_failure_everything_is_refused_with_its_cause() {
-    let disk = MemDisk::new();
-    let mut server = Server::start(&disk).unwrap();
-    server.commit(2).unwrap();
+    let (disk, mut server) = server_after(2);
     disk.fail(Verb::Write, disk.writes() + 1, ErrorKind::StorageFull);
     let first = server.commit(1).unwrap_err();
     assert!(matches!(first, StorageError::Io { .. }));

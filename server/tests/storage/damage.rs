@@ -2,6 +2,7 @@
 //! transaction less than was acknowledged without a refusal.
 
 use proptest::prelude::*;
+use proptest::sample::Index;
 use quorate_proto::Zxid;
 use quorate_server::storage::log::LogReader;
 use quorate_server::storage::mem_disk::MemDisk;
@@ -11,9 +12,17 @@ use quorate_server::tree::Tree;
 
 use crate::cases::last_record;
 use crate::support::{
-    LAST, LOG_HEADER, Server, apply, apply_next, create, database, digest_at, edit, end_of,
-    latched, only, options, path, read, record, recover, refusal, storage, storage_with,
+    LAST, LOG_HEADER, Server, apply, apply_next, create, database, digest_at, edit, edited, end_of,
+    latched, only, options, path, read, record, recover, refusal, server_after, storage,
+    storage_with,
 };
+
+/// Flips a bit at each of the places.
+fn flip(content: &mut [u8], flips: &[(Index, u8)]) {
+    for (place, bit) in flips {
+        content[place.index(content.len())] ^= 1 << bit;
+    }
+}
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
@@ -21,17 +30,14 @@ proptest! {
     #[test]
     fn flipped_bits_in_a_log_lose_nothing_silently(
         log in prop::sample::select(vec!["log.1", "log.a"]),
-        flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 1..4),
+        flips in prop::collection::vec((any::<Index>(), 0u8..8), 1..4),
         everywhere in any::<bool>(),
     ) {
         let disk = database();
-        let mut content = read(&disk, log);
-        let end = end_of(&content);
-        let range = if everywhere { content.len() } else { end };
-        for (place, bit) in flips {
-            content[place.index(range)] ^= 1 << bit;
-        }
-        disk.put(path(log), &content);
+        edit(&disk, log, |content| {
+            let range = if everywhere { content.len() } else { end_of(content) };
+            flip(&mut content[..range], &flips);
+        });
         if let Ok(recovered) = storage(&disk).recover() {
             prop_assert_eq!(recovered.report.last_zxid, Zxid(LAST));
             prop_assert_eq!(recovered.tree.digest(), digest_at(LAST));
@@ -42,16 +48,12 @@ proptest! {
 
     #[test]
     fn examined_logs_tell_all_that_is_whole(
-        flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 0..3),
+        flips in prop::collection::vec((any::<Index>(), 0u8..8), 0..3),
     ) {
         let disk = database();
         let paths = ["log.1", "log.a"].map(path);
-        let mut content = disk.get(&paths[1]).unwrap();
-        let end = end_of(&content);
-        for (place, bit) in &flips {
-            content[place.index(end)] ^= 1 << bit;
-        }
-        disk.put(&paths[1], &content);
+        let end = end_of(&read(&disk, "log.a"));
+        edit(&disk, "log.a", |content| flip(&mut content[..end], &flips));
         let mut log = LogReader::examine(latched(&disk), paths.to_vec(), Zxid(0)).unwrap();
         let mut found = Vec::new();
         while log.advance().unwrap() {
@@ -65,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_log_yields_what_is_left(cut in any::<prop::sample::Index>()) {
+    fn a_cut_log_yields_what_is_left(cut in any::<Index>()) {
         let disk = database();
         edit(&disk, "log.a", |log| log.truncate(cut.index(end_of(log) + 1)));
         let recovered = recover(&disk);
@@ -81,18 +83,15 @@ proptest! {
         compression in prop::sample::select(vec![
             Compression::None, Compression::Gzip, Compression::Snappy,
         ]),
-        flips in prop::collection::vec((any::<prop::sample::Index>(), 0u8..8), 1..4),
-        cut in prop::option::of(any::<prop::sample::Index>()),
+        flips in prop::collection::vec((any::<Index>(), 0u8..8), 1..4),
+        cut in prop::option::of(any::<Index>()),
     ) {
         let disk = database();
         let storage = storage_with(&disk, StorageOptions { compression, ..options() });
         let tree = storage.recover().unwrap().tree;
         let name = storage.write_snapshot(&mut StillTree::new(&tree)).unwrap().unwrap().path;
         let mut content = disk.get(&name).unwrap();
-        for (place, bit) in flips {
-            let place = place.index(content.len());
-            content[place] ^= 1 << bit;
-        }
+        flip(&mut content, &flips);
         if let Some(cut) = cut {
             content.truncate(cut.index(content.len()));
         }
@@ -138,11 +137,10 @@ fn a_batch_with_a_sector_missing_is_torn() {
     }
     let end = content.len();
     content.resize(32 << 10, 0);
+    disk.put(path("log.a"), &content);
     for sector in start / 512..=end / 512 {
-        let mut torn = content.clone();
-        torn[(sector * 512).max(start)..(sector + 1) * 512].fill(0);
-        let disk = disk.kill();
-        disk.put(path("log.a"), &torn);
+        let missing = (sector * 512).max(start)..(sector + 1) * 512;
+        let disk = edited(&disk, "log.a", |log| log[missing].fill(0));
         let recovered = recover(&disk);
         let last = recovered.report.last_zxid;
         assert!((LAST..=LAST + 8).contains(&last.0));
@@ -174,9 +172,7 @@ fn a_missing_sector_may_end_with_the_beginning_of_a_whole_record() {
         torn.extend_from_slice(&next(&mut tree, 0));
         torn[sector_end - 512..sector_end].fill(0);
         torn.resize(32 << 10, 0);
-        let disk = disk.kill();
-        disk.put(path("log.a"), &torn);
-        let recovered = recover(&disk);
+        let recovered = recover(&edited(&disk, "log.a", |log| *log = torn));
         assert_eq!(recovered.report.last_zxid.0, LAST, "{shared} bytes");
     }
 }
@@ -190,9 +186,7 @@ fn each_flipped_byte_of_the_last_record_is_noticed() {
     let (start, _) = last_record(&content);
     let head = start..start + 40;
     for place in head.chain(end - 40..end) {
-        let mut flipped = content.clone();
-        flipped[place] ^= 1 << (place % 8);
-        disk.put(path("log.a"), &flipped);
+        let disk = edited(&disk, "log.a", |log| log[place] ^= 1 << (place % 8));
         let case = storage(&disk).inspect().map_err(|err| err.case());
         assert_eq!(case.err(), Some(Some(Case::RecordDamaged)), "byte {place}");
     }
@@ -246,17 +240,12 @@ fn what_may_not_have_been_synced_is_kept_beside_the_data() {
 
 #[test]
 fn what_was_acknowledged_is_missed_however_it_was_lost() {
-    let healthy = MemDisk::new();
-    let mut server = Server::start(&healthy).unwrap();
-    server.commit(5).unwrap();
-    let log = healthy.get(path("log.1")).unwrap();
+    let (healthy, _server) = server_after(5);
     // A sector in the middle, the first one, and everything.
-    for (from, to) in [(1024, 1536), (0, 512), (16, log.len())] {
-        let disk = healthy.kill();
-        let mut damaged = log.clone();
-        damaged[from..to].fill(0);
-        disk.put(path("log.1"), &damaged);
+    for (from, to) in [(1024, 1536), (0, 512), (16, read(&healthy, "log.1").len())] {
+        let disk = edited(&healthy, "log.1", |log| log[from..to].fill(0));
+        let damaged = read(&disk, "log.1");
         assert_eq!(refusal(&disk), Case::EndMissing, "{from}..{to}");
-        assert_eq!(disk.get(path("log.1")), Some(damaged));
+        assert_eq!(read(&disk, "log.1"), damaged);
     }
 }

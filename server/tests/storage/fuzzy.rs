@@ -12,7 +12,10 @@ use quorate_server::storage::snapshot::{
 };
 use quorate_server::tree::{NodeWalk, Tree};
 
-use crate::support::{DATA, Server, apply_next, digest_at, encode_node, entry, recover, storage};
+use crate::support::{
+    DATA, Server, apply_next, digest_at, encode_node, entry, recover, server_after, storage,
+    write_parts,
+};
 
 /// Takes a snapshot with `txns` transactions between any two looks at the tree, and with a digest at its end or none.
 pub(crate) fn snapshot_while_busy(
@@ -64,9 +67,7 @@ impl SnapshotSource for BusyTree<'_> {
 #[test]
 fn what_changes_meanwhile_is_replayed() {
     for txns in 0..4 {
-        let disk = MemDisk::new();
-        let mut server = Server::start(&disk).unwrap();
-        server.commit(30).unwrap();
+        let (disk, mut server) = server_after(30);
         let written = snapshot_while_busy(&mut server, txns, true);
         assert_eq!(written.zxid, Zxid(30));
         let last = server.tree.last_zxid();
@@ -86,9 +87,7 @@ fn what_changes_meanwhile_is_replayed() {
 #[test]
 fn without_its_log_it_is_no_backup() {
     for (txns, digest) in [(0, true), (0, false), (3, true), (3, false)] {
-        let disk = MemDisk::new();
-        let mut server = Server::start(&disk).unwrap();
-        server.commit(30).unwrap();
+        let (disk, mut server) = server_after(30);
         let written = snapshot_while_busy(&mut server, txns, digest);
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(written.path.file_name().unwrap());
@@ -99,38 +98,19 @@ fn without_its_log_it_is_no_backup() {
     }
 }
 
-/// Names an ACL that was made after the list of ACLs had been written.
-struct LateAcl<'a>(&'a Tree);
-
-impl SnapshotSource for LateAcl<'_> {
-    fn head(&mut self) -> SnapshotHead {
-        StillTree::new(self.0).head()
-    }
-
-    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
-        for node in [self.0.get("/"), self.0.get("/n2")].into_iter().flatten() {
-            let root = node.path() == "/";
-            let path = if root { "" } else { node.path() };
-            let acl_key = if root { -1 } else { 77 };
+#[test]
+fn an_acl_that_the_snapshot_lacks_comes_with_its_transaction() {
+    let (disk, mut server) = server_after(2);
+    // The key 77 names an ACL that was made after the list of ACLs had been written.
+    let nodes = |out: &mut Vec<u8>| {
+        for (path, acl_key) in [("", -1), ("/n2", 77)] {
+            let node = server.tree.get(path).unwrap();
             encode_node(path, node.data(), acl_key, node.persisted(), out);
         }
         Progress::Done
-    }
-
-    fn tail(&mut self) -> SnapshotTail {
-        SnapshotTail::default()
-    }
-}
-
-#[test]
-fn an_acl_that_the_snapshot_lacks_comes_with_its_transaction() {
-    let disk = MemDisk::new();
-    let mut server = Server::start(&disk).unwrap();
-    server.commit(2).unwrap();
-    server
-        .storage
-        .write_snapshot(&mut LateAcl(&server.tree))
-        .unwrap();
+    };
+    let head = SnapshotHead::of(&server.tree);
+    write_parts(&server.storage, head, nodes, SnapshotTail::default());
     let acl = |tree: &Tree| tree.acl(tree.get("/n2").unwrap()).entries().to_vec();
     let before = recover(&disk).tree;
     assert_eq!(
@@ -153,23 +133,12 @@ fn an_acl_that_the_snapshot_lacks_comes_with_its_transaction() {
 
 #[test]
 fn an_abandoned_snapshot_leaves_nothing() {
-    struct Unwanted<'a>(StillTree<'a>);
-    impl SnapshotSource for Unwanted<'_> {
-        fn head(&mut self) -> SnapshotHead {
-            self.0.head()
-        }
-        fn nodes(&mut self, _: &mut Vec<u8>) -> Progress {
-            Progress::Abandon
-        }
-        fn tail(&mut self) -> SnapshotTail {
-            self.0.tail()
-        }
-    }
     let disk = MemDisk::new();
     let storage = storage(&disk);
     let mut tree = storage.recover().unwrap().tree;
     apply_next(&mut tree);
-    let written = storage.write_snapshot(&mut Unwanted(StillTree::new(&tree)));
-    assert_eq!(written.unwrap(), None);
+    let (head, tail) = (SnapshotHead::of(&tree), SnapshotTail::default());
+    let written = write_parts(&storage, head, |_| Progress::Abandon, tail);
+    assert_eq!(written, None);
     assert_eq!(disk.names(DATA), ["highWatermarks", "snapshot.0"]);
 }

@@ -10,9 +10,11 @@ use quorate_proto::{
 use quorate_server::storage::disk::Disk;
 use quorate_server::storage::log::{LogOptions, LogReader, LogWriter};
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
+use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotTail, WrittenSnapshot};
 
-use crate::support::{DATA, encode_node, latched, path, read, record, recover, storage};
+use crate::support::{
+    DATA, encode_node, latched, path, read, record, recover, storage, write_parts,
+};
 
 const LOG: &str = "
     5a4b4c47 00000002 0000000000000000
@@ -103,24 +105,19 @@ fn the_log_is_replayed_to_the_state_that_it_tells() {
     let recovered = recover(&disk);
     assert_eq!(recovered.report.digests_compared, 3);
     assert_eq!(recovered.report.findings, []);
-
     assert_eq!(recovered.tree.digest().digest, 0xd199_bd45);
+    assert_eq!(recovered.tree.sessions().len(), 0);
 }
 
-/// The state behind that log, with the znodes in the order of the example.
-struct Example;
-
-impl SnapshotSource for Example {
-    fn head(&mut self) -> SnapshotHead {
-        let acl = vec![Acl::world(Perms::READ)];
-        SnapshotHead {
-            zxid: Zxid(3),
-            sessions: Vec::new(),
-            acls: vec![(1, Encode::to_vec(&acl))],
-        }
-    }
-
-    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
+/// Writes the state behind that log, with the znodes in the order of the example.
+fn write_example(disk: &MemDisk) -> Option<WrittenSnapshot> {
+    let acl = vec![Acl::world(Perms::READ)];
+    let head = SnapshotHead {
+        zxid: Zxid(3),
+        sessions: Vec::new(),
+        acls: vec![(1, Encode::to_vec(&acl))],
+    };
+    let nodes = |out: &mut Vec<u8>| {
         let stat = PersistedStat::default();
         let root = PersistedStat {
             cversion: 1,
@@ -136,26 +133,23 @@ impl SnapshotSource for Example {
         encode_node("/zookeeper/config", Some(b""), 1, &config, out);
         encode_node("/zookeeper/quota", Some(b""), -1, &stat, out);
         Progress::Done
-    }
-
-    fn tail(&mut self) -> SnapshotTail {
-        let digest = TxnDigest {
-            version: 2,
-            digest: 0xd199_bd45,
-        };
-        SnapshotTail {
-            digest: Some((Zxid(3), digest)),
-            last_zxid: Some(Zxid(3)),
-        }
-    }
+    };
+    let digest = TxnDigest {
+        version: 2,
+        digest: 0xd199_bd45,
+    };
+    let tail = SnapshotTail {
+        digest: Some((Zxid(3), digest)),
+        last_zxid: Some(Zxid(3)),
+    };
+    write_parts(&storage(disk), head, nodes, tail)
 }
 
 #[test]
 fn a_snapshot_is_written_as_described() {
     let disk = MemDisk::new();
     disk.create_dir(Path::new(DATA)).unwrap();
-    let written = storage(&disk).write_snapshot(&mut Example);
-    let written = written.unwrap().unwrap();
+    let written = write_example(&disk).unwrap();
     assert_eq!(written.path, path("snapshot.3"));
     assert_eq!((written.zxid, written.len), (Zxid(3), 478));
     assert_eq!(disk.names(DATA), ["snapshot.3"]);

@@ -11,16 +11,14 @@ use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
 use quorate_server::storage::replica::Replica;
-use quorate_server::storage::snapshot::{
-    Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree,
-};
+use quorate_server::storage::snapshot::{SnapshotHead, SnapshotSource, SnapshotTail, StillTree};
 use quorate_server::storage::{Case, Storage, StorageError};
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, LogRead};
 
 use crate::support::{
     DATA, REPLACED, apply, create, files, fixture, options, path, recover, refusal, storage,
-    storage_with, with_log_in,
+    storage_with, with_log_in, write_parts,
 };
 
 /// A transaction that creates a znode named after it, and says who made it up.
@@ -78,8 +76,8 @@ fn three_epochs() -> History {
     History::new(epoch(1, 4).chain(epoch(2, 5)).chain(epoch(3, 3)), "a")
 }
 
-/// Begins a database on an empty disk.
-fn begin(storage: &Storage) -> Replica {
+/// Starts a member, and begins a database if the disk is empty.
+pub(crate) fn begin(storage: &Storage) -> Replica {
     Replica::new(storage.clone(), storage.recover().unwrap().report.last_zxid)
 }
 
@@ -321,14 +319,14 @@ fn an_installed_tree_is_all_there_is_and_the_log_goes_on_behind_it() {
 #[test]
 fn epochs_survive_crashes() {
     let history = three_epochs();
-    for (file, epoch) in [(EpochFile::Accepted, 4), (EpochFile::Current, 4)] {
+    for file in [EpochFile::Accepted, EpochFile::Current] {
         let act = |replica: &mut Replica| {
             replica.write_epoch(EpochFile::Accepted, 3)?;
             replica.write_epoch(EpochFile::Current, 3)?;
             if file == EpochFile::Current {
-                replica.write_epoch(EpochFile::Accepted, epoch)?;
+                replica.write_epoch(EpochFile::Accepted, 4)?;
             }
-            replica.write_epoch(file, epoch)
+            replica.write_epoch(file, 4)
         };
         crash_everywhere(&history, act, |disk, what| {
             let last = recovers(disk, &[&history], what);
@@ -372,13 +370,11 @@ fn a_member_without_a_database_begins_one_with_its_first_transaction() {
 }
 
 /// An entry that nobody is going to apply.
-fn filler(zxid: Zxid, len: usize) -> Entry {
-    let mut bytes = vec![zxid.0 as u8; 32 + len];
+fn filler(zxid: Zxid) -> Entry {
+    let mut bytes = vec![zxid.0 as u8; 32 + (zxid.0 % 900) as usize];
     bytes[12..20].copy_from_slice(&zxid.0.to_be_bytes());
-    Entry {
-        zxid,
-        bytes: Bytes::from(bytes),
-    }
+    let bytes = Bytes::from(bytes);
+    Entry { zxid, bytes }
 }
 
 /// Reads up to `last` as it becomes durable; answers the place behind which there was a gap.
@@ -387,22 +383,20 @@ fn follow(storage: &Storage, durable: &AtomicI64, last: Zxid, limit: usize) -> O
     let mut place = Zxid(0);
     while place < last {
         let upto = Zxid(durable.load(Ordering::Acquire));
-        match range.read(place, upto, limit) {
-            LogRead::Gap | LogRead::DivergesAfter(_) => return Some(place),
-            LogRead::Entries(entries) => {
-                for entry in entries {
-                    let first = entry.zxid.epoch() != place.epoch();
-                    let next = if first {
-                        Zxid::new(2, 1)
-                    } else {
-                        place.next().unwrap()
-                    };
-                    assert_eq!(entry, filler(next, (next.0 % 900) as usize));
-                    place = entry.zxid;
-                }
-                assert!(place <= upto);
-            }
+        let LogRead::Entries(entries) = range.read(place, upto, limit) else {
+            return Some(place);
+        };
+        for entry in entries {
+            let first = entry.zxid.epoch() != place.epoch();
+            let next = if first {
+                Zxid::new(2, 1)
+            } else {
+                place.next().unwrap()
+            };
+            assert_eq!(entry, filler(next));
+            place = entry.zxid;
         }
+        assert!(place <= upto);
         std::thread::yield_now();
     }
     None
@@ -420,7 +414,7 @@ fn a_learner_reads_a_log_that_is_being_written() {
         let zxids = (1..=1500)
             .map(Zxid)
             .chain((1..=1500).map(|counter| Zxid::new(2, counter)));
-        let entries: Vec<_> = zxids.map(|z| filler(z, (z.0 % 900) as usize)).collect();
+        let entries: Vec<_> = zxids.map(filler).collect();
         for (at, batch) in entries.chunks(7).enumerate() {
             replica.append(batch).unwrap();
             replica.sync().unwrap();
@@ -510,26 +504,6 @@ fn a_crash_amid_a_purge_leaves_no_hole_behind_a_snapshot() {
     assert!(left > 0, "the old snapshot never comes back");
 }
 
-/// Lets something happen while a snapshot is taken.
-struct Meanwhile<'a, F>(StillTree<'a>, Option<F>);
-
-impl<F: FnOnce()> SnapshotSource for Meanwhile<'_, F> {
-    fn head(&mut self) -> SnapshotHead {
-        self.0.head()
-    }
-
-    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
-        if let Some(act) = self.1.take() {
-            act();
-        }
-        self.0.nodes(out)
-    }
-
-    fn tail(&mut self) -> SnapshotTail {
-        self.0.tail()
-    }
-}
-
 #[test]
 fn committed_transactions_that_a_leader_lacks_are_kept_beside_the_data() {
     let history = three_epochs();
@@ -570,48 +544,23 @@ fn a_snapshot_of_a_history_that_is_no_more_gets_no_name() {
         let storage = storage(&disk);
         let mut replica = write(&storage, &history);
         let tree = history.tree(Zxid::new(3, 3));
-        let act = || {
+        let mut source = StillTree::new(&tree);
+        let (head, tail) = (source.head(), source.tail());
+        // The tree is so small that this is called once.
+        let nodes = |out: &mut Vec<u8>| {
             if install {
                 replica.install(&installed).unwrap();
             } else {
                 drop(replica.truncate(Zxid::new(3, 1)).unwrap().unwrap());
             }
+            source.nodes(out)
         };
-        let mut source = Meanwhile(StillTree::new(&tree), Some(act));
-        assert_eq!(storage.write_snapshot(&mut source).unwrap(), None);
+        assert_eq!(write_parts(&storage, head, nodes, tail), None);
         let names = disk.names(DATA);
         assert!(
             names.iter().all(|name| !name.contains("300000003")),
             "{names:?}"
         );
-    }
-}
-
-/// A snapshot that shows more than its name says.
-struct Ahead<'a> {
-    tree: &'a Tree,
-    zxid: Zxid,
-    end: Option<Zxid>,
-}
-
-impl SnapshotSource for Ahead<'_> {
-    fn head(&mut self) -> SnapshotHead {
-        let zxid = self.zxid;
-        SnapshotHead {
-            zxid,
-            ..SnapshotHead::of(self.tree)
-        }
-    }
-
-    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
-        StillTree::new(self.tree).nodes(out)
-    }
-
-    fn tail(&mut self) -> SnapshotTail {
-        SnapshotTail {
-            digest: self.end.map(|end| (end, self.tree.digest())),
-            last_zxid: None,
-        }
     }
 }
 
@@ -625,12 +574,16 @@ fn a_snapshot_that_shows_what_is_cut_off_goes_with_it() {
         (Zxid::new(2, 4), Some(Zxid::new(3, 1))),
         (Zxid::new(2, 5), None),
     ] {
-        let mut source = Ahead {
-            tree: &ahead,
+        let mut source = StillTree::new(&ahead);
+        let head = SnapshotHead {
             zxid,
-            end,
+            ..source.head()
         };
-        storage(&disk).write_snapshot(&mut source).unwrap().unwrap();
+        let tail = SnapshotTail {
+            digest: end.map(|end| (end, ahead.digest())),
+            last_zxid: None,
+        };
+        write_parts(&storage(&disk), head, |out| source.nodes(out), tail).unwrap();
     }
     let cut = Zxid::new(2, 5);
     let tree = replica.truncate(cut).unwrap().unwrap();

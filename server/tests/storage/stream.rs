@@ -71,8 +71,7 @@ fn what_changes_during_the_dump_is_mended_by_the_transactions_that_follow() {
         while dump.next(&tree, 1, &mut bytes) {
             entries.extend((0..txns).map(|_| apply_next(&mut tree)));
         }
-        let mut receiver = TreeReceiver::new(dump.zxid());
-        let received = receiver.feed(&mut BytesMut::from(&bytes[..])).unwrap();
+        let (received, _) = receive(30, &bytes, bytes.len()).unwrap();
         let mut received = received.unwrap();
         for entry in entries {
             let entry = TxnEntry::from_slice(&entry).unwrap();

@@ -13,7 +13,9 @@ use quorate_server::storage::log::{Entry, encode_record};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
 use quorate_server::storage::replica::Replica;
-use quorate_server::storage::snapshot::{self, StillTree};
+use quorate_server::storage::snapshot::{
+    self, Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree, WrittenSnapshot,
+};
 use quorate_server::storage::{Case, Storage, StorageError, StorageOptions, VERSION_DIR};
 use quorate_server::tree::{Loader, Tree};
 use serde_json::Value;
@@ -108,6 +110,13 @@ pub(crate) fn edit(disk: &MemDisk, name: &str, change: impl FnOnce(&mut Vec<u8>)
     disk.put(path(name), &content);
 }
 
+/// A copy of the disk on which `change` was let at a file.
+pub(crate) fn edited(disk: &MemDisk, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> MemDisk {
+    let copy = disk.kill();
+    edit(&copy, name, change);
+    copy
+}
+
 /// Where the zeros begin by which a log has grown ahead.
 pub(crate) fn end_of(log: &[u8]) -> usize {
     log.iter().rposition(|byte| *byte != 0).unwrap() + 1
@@ -174,6 +183,38 @@ pub(crate) fn encode_node(
     data.encode(out);
     acl_key.encode(out);
     stat.encode(out);
+}
+
+/// Writes a snapshot of these parts. `nodes` stands for [`SnapshotSource::nodes`].
+pub(crate) fn write_parts(
+    storage: &Storage,
+    head: SnapshotHead,
+    nodes: impl FnMut(&mut Vec<u8>) -> Progress,
+    tail: SnapshotTail,
+) -> Option<WrittenSnapshot> {
+    storage
+        .write_snapshot(&mut Parts { head, nodes, tail })
+        .unwrap()
+}
+
+struct Parts<F> {
+    head: SnapshotHead,
+    nodes: F,
+    tail: SnapshotTail,
+}
+
+impl<F: FnMut(&mut Vec<u8>) -> Progress> SnapshotSource for Parts<F> {
+    fn head(&mut self) -> SnapshotHead {
+        self.head.clone()
+    }
+
+    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
+        (self.nodes)(out)
+    }
+
+    fn tail(&mut self) -> SnapshotTail {
+        self.tail
+    }
 }
 
 /// The creation of a child of the root.
@@ -271,6 +312,13 @@ impl Server {
         Ok(())
     }
 
+    /// Commits batches of `txns` transactions until `last` is acknowledged.
+    pub(crate) fn commit_until(&mut self, last: i64, txns: usize) {
+        while self.acknowledged < last {
+            self.commit(txns).unwrap();
+        }
+    }
+
     pub(crate) fn snapshot(&mut self) -> Result<(), StorageError> {
         self.replica.roll()?;
         self.write_snapshot()
@@ -284,19 +332,23 @@ impl Server {
     }
 }
 
+/// A new server that has committed so many transactions in one batch, and its disk.
+pub(crate) fn server_after(txns: usize) -> (MemDisk, Server) {
+    let disk = MemDisk::new();
+    let mut server = Server::start(&disk).unwrap();
+    server.commit(txns).unwrap();
+    (disk, server)
+}
+
 /// A disk with a snapshot of nothing, transactions 1 to 9 in one log, and a snapshot and a log of
 /// 10 to 19; all durable.
 pub(crate) fn database() -> MemDisk {
     static DATABASE: LazyLock<MemDisk> = LazyLock::new(|| {
         let disk = MemDisk::new();
         let mut server = Server::start(&disk).unwrap();
-        for _ in 0..3 {
-            server.commit(3).unwrap();
-        }
+        server.commit_until(9, 3);
         server.snapshot().unwrap();
-        for _ in 0..5 {
-            server.commit(2).unwrap();
-        }
+        server.commit_until(LAST, 2);
         // An earlier version does not leave it, nor does Apache ZooKeeper.
         disk.remove(&path("highWatermarks")).unwrap();
         disk

@@ -2,7 +2,7 @@
 //! first transaction that is missing, and whatever it takes away is kept.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use quorate_proto::Zxid;
 use quorate_server::storage::epoch::EpochFile;
@@ -12,7 +12,8 @@ use quorate_server::storage::{Case, Storage, StorageError, StorageOptions};
 
 use crate::fuzzy::snapshot_while_busy;
 use crate::support::{
-    DATA, REPLACED, Server, digest_at, edit, end_of, latched, options, path, read, storage_with,
+    DATA, REPLACED, Server, digest_at, edit, edited, end_of, latched, names, options, path, read,
+    storage_with,
 };
 
 const LAST: i64 = 40;
@@ -37,30 +38,21 @@ fn written() -> MemDisk {
     let disk = MemDisk::new();
     let mut server = start(&disk).unwrap();
     for (snapshot, roll) in [(12, 15), (25, 30)] {
-        while server.acknowledged < snapshot {
-            server.commit(1).unwrap();
-        }
+        server.commit_until(snapshot, 1);
         server.write_snapshot().unwrap();
-        while server.acknowledged < roll {
-            server.commit(1).unwrap();
-        }
+        server.commit_until(roll, 1);
         server.replica.roll().unwrap();
     }
-    while server.acknowledged < LAST {
-        server.commit(2).unwrap();
-    }
+    server.commit_until(LAST, 2);
     disk
-}
-
-fn logs(disk: &MemDisk, dir: &str) -> Vec<PathBuf> {
-    let names = disk.names(dir).into_iter();
-    let logs = names.filter(|name| name.starts_with("log."));
-    logs.map(|name| Path::new(dir).join(name)).collect()
 }
 
 /// The transactions of all whole records in a directory.
 fn whole(disk: &MemDisk, dir: &str) -> BTreeSet<i64> {
-    let mut log = LogReader::examine(latched(disk), logs(disk, dir), Zxid(0)).unwrap();
+    let names = disk.names(dir).into_iter();
+    let logs = names.filter(|name| name.starts_with("log."));
+    let logs = logs.map(|name| Path::new(dir).join(name)).collect();
+    let mut log = LogReader::examine(latched(disk), logs, Zxid(0)).unwrap();
     let mut found = BTreeSet::new();
     while log.advance().unwrap() {
         found.insert(log.record().zxid.0);
@@ -93,17 +85,13 @@ fn check(disk: &MemDisk, what: &str) -> i64 {
 #[test]
 fn any_blocks_of_any_log_may_be_missing() {
     let written = written();
-    for log in logs(&written, DATA) {
-        let content = written.get(&log).unwrap();
-        let end = end_of(&content);
-        for from in (0..end).step_by(512) {
+    for log in names(&written, "log.") {
+        let content = read(&written, &log);
+        for from in (0..end_of(&content)).step_by(512) {
             for blocks in [1, 8, 100] {
                 let to = (from + blocks * 512).min(content.len());
-                let mut damaged = content.clone();
-                damaged[from..to].fill(0);
-                let disk = written.kill();
-                disk.put(&log, &damaged);
-                check(&disk, &format!("{} lacks {from}..{to}", log.display()));
+                let disk = edited(&written, &log, |content| content[from..to].fill(0));
+                check(&disk, &format!("{log} lacks {from}..{to}"));
             }
         }
     }
@@ -150,12 +138,10 @@ fn an_epoch_keeps_the_history_that_it_began_with() {
 #[test]
 fn logs_may_be_missing_or_cut() {
     let written = written();
-    for log in logs(&written, DATA) {
-        let content = written.get(&log).unwrap();
+    for log in names(&written, "log.") {
         for length in [0, 5, 16, 600, 5000] {
-            let disk = written.kill();
-            disk.put(&log, &content[..length]);
-            check(&disk, &format!("{} has {length} bytes", log.display()));
+            let disk = edited(&written, &log, |content| content.truncate(length));
+            check(&disk, &format!("{log} has {length} bytes"));
         }
     }
 }
@@ -164,8 +150,7 @@ fn logs_may_be_missing_or_cut() {
 fn nothing_is_lost_that_a_snapshot_and_whole_records_have() {
     let disk = written();
     for (log, last) in [("log.10", LAST), ("log.1f", 30)] {
-        let disk = disk.kill();
-        edit(&disk, log, |content| content[..4096].fill(0));
+        let disk = edited(&disk, log, |content| content[..4096].fill(0));
         let content = read(&disk, log);
         assert_eq!(check(&disk, "no header"), last);
         assert_eq!(disk.get(Path::new(REPLACED).join(log)), Some(content));
@@ -203,13 +188,11 @@ fn what_was_there_at_the_last_start_is_missed() {
 fn a_log_that_was_synced_is_refused_without_its_parts() {
     let written = written();
     let mut refused = 0;
-    for log in logs(&written, DATA) {
-        let content = written.get(&log).unwrap();
-        for from in (0..content.len()).step_by(512) {
-            let mut damaged = content.clone();
-            damaged[from..content.len().min(from + 512)].fill(0);
-            let disk = written.kill();
-            disk.put(&log, &damaged);
+    for log in names(&written, "log.") {
+        let len = read(&written, &log).len();
+        for from in (0..len).step_by(512) {
+            let to = len.min(from + 512);
+            let disk = edited(&written, &log, |content| content[from..to].fill(0));
             let watermarks = format!("{LAST:016x} {LAST:016x} 00000000\n");
             disk.put(path("highWatermarks"), watermarks.as_bytes());
             match storage_with(&disk, options()).recover() {

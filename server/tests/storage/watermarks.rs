@@ -5,8 +5,8 @@ use quorate_server::storage::Case;
 use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::replica::Replica;
 
+use crate::replica::begin;
 use crate::support::{Server, path, read, recover, refusal, storage};
 
 const NAME: &str = "highWatermarks";
@@ -28,8 +28,7 @@ fn member() -> MemDisk {
 fn cut_elsewhere(disk: &MemDisk, last: i64, epoch: u32) {
     let watermarks = read(disk, NAME);
     disk.remove(&path(NAME)).unwrap();
-    let storage = storage(disk);
-    let mut replica = Replica::new(storage.clone(), storage.recover().unwrap().report.last_zxid);
+    let mut replica = begin(&storage(disk));
     replica.write_epoch(EpochFile::Accepted, epoch).unwrap();
     assert!(replica.truncate(Zxid(last)).unwrap().is_some());
     disk.put(path(NAME), &watermarks);

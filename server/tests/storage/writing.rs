@@ -201,14 +201,13 @@ fn snapshots_are_due_after_half_to_all_of_the_transactions_or_bytes() {
     let mut lengths = Vec::new();
     for seed in 0..50 {
         let mut trigger = storage.snapshot_trigger(seed);
-        let mut txns = 0;
         for _ in 0..3 {
+            let mut txns = 0;
             while !trigger.appended(1, 0) {
                 txns += 1;
             }
             lengths.push(txns);
             assert!((500..=1000).contains(&txns), "{txns}");
-            txns = 0;
         }
         let mut size = 0;
         while !trigger.appended(0, size) {
