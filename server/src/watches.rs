@@ -55,8 +55,7 @@ impl WatchEntry {
     }
 }
 
-/// Returns the modes that `checkWatches` checks and `removeWatches` removes, in the data and the
-/// child table.
+/// Returns the modes that a kind of watch stands for, in the data and the child table.
 fn selected(kind: WatcherType) -> (Modes, Modes) {
     match kind {
         WatcherType::Children => (Modes::NONE, Modes::STANDARD),
@@ -269,14 +268,11 @@ impl<S: Clone> Watches<S> {
 
     /// Adds a persistent watch.
     pub fn watch_persistently(&mut self, watcher: u64, sink: &S, path: &str, mode: AddWatchMode) {
-        match mode {
-            AddWatchMode::Persistent => {
-                self.add(watcher, sink, path, Modes::PERSISTENT, Modes::PERSISTENT);
-            }
-            AddWatchMode::PersistentRecursive => {
-                self.add(watcher, sink, path, Modes::RECURSIVE, Modes::NONE);
-            }
-        }
+        let (data, child) = selected(match mode {
+            AddWatchMode::Persistent => WatcherType::Persistent,
+            AddWatchMode::PersistentRecursive => WatcherType::PersistentRecursive,
+        });
+        self.add(watcher, sink, path, data, child);
     }
 
     fn add(&mut self, watcher: u64, sink: &S, path: &str, data: Modes, child: Modes) {
@@ -296,9 +292,7 @@ impl<S: Clone> Watches<S> {
             self.watchers.add_path(watcher, id, watched.memory());
             position
         });
-        let Some(entry) = watched.entries.get_mut(position) else {
-            return;
-        };
+        let entry = &mut watched.entries[position];
         if data.has(Modes::RECURSIVE) && !entry.data.has(Modes::RECURSIVE) {
             self.recursive += 1;
         }

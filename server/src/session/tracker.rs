@@ -20,7 +20,7 @@ pub struct Session {
     id: SessionId,
     timeout: AtomicU32,
     deadline: AtomicU64,
-    /// The end of the bucket that it is in.
+    /// The end of the bucket that it is in; `u64::MAX` before it is put into one.
     bucket: AtomicU64,
     /// The server that its client is connected to.
     owner: AtomicI64,
@@ -29,6 +29,17 @@ pub struct Session {
 }
 
 impl Session {
+    fn new(id: SessionId) -> Self {
+        Session {
+            id,
+            timeout: AtomicU32::new(0),
+            deadline: AtomicU64::new(0),
+            bucket: AtomicU64::new(u64::MAX),
+            owner: AtomicI64::new(NOBODY.0),
+            local: AtomicBool::new(false),
+        }
+    }
+
     /// Returns the session's id.
     pub fn id(&self) -> SessionId {
         self.id
@@ -152,37 +163,23 @@ impl Tracker {
         heard
     }
 
-    /// Returns the end of the bucket for a deadline: at most one tick after it.
-    fn bucket(&self, deadline: u64) -> u64 {
-        (deadline / self.tick + 1) * self.tick
+    /// Returns the end of the bucket for a session's deadline: at most one tick after it.
+    fn bucket(&self, session: &Session) -> u64 {
+        (session.deadline.load(Ordering::Relaxed) / self.tick + 1) * self.tick
     }
 
     /// Starts to track a session, or gives a tracked one a new timeout in milliseconds. It counts as
     /// heard from.
     pub fn track(&mut self, id: SessionId, timeout: i32, now: u64) -> Arc<Session> {
+        let new = || Arc::new(Session::new(id));
+        let session = Arc::clone(self.sessions.entry(id).or_insert_with(new));
         let timeout = timeout.max(0).cast_unsigned();
-        if let Some(session) = self.sessions.get(&id) {
-            session.timeout.store(timeout, Ordering::Relaxed);
-            session.touch(now);
-            let session = Arc::clone(session);
-            // Otherwise it moves on when the end of its bucket comes.
-            let deadline = session.deadline.load(Ordering::Relaxed);
-            if self.bucket(deadline) < session.bucket.load(Ordering::Relaxed) {
-                self.enqueue(&session);
-            }
-            return session;
+        session.timeout.store(timeout, Ordering::Relaxed);
+        session.touch(now);
+        // Otherwise it moves on when the end of its bucket comes.
+        if self.bucket(&session) < session.bucket.load(Ordering::Relaxed) {
+            self.enqueue(&session);
         }
-        let deadline = now + u64::from(timeout);
-        let session = Arc::new(Session {
-            id,
-            timeout: AtomicU32::new(timeout),
-            deadline: AtomicU64::new(deadline),
-            bucket: AtomicU64::new(0),
-            owner: AtomicI64::new(NOBODY.0),
-            local: AtomicBool::new(false),
-        });
-        self.sessions.insert(id, Arc::clone(&session));
-        self.enqueue(&session);
         session
     }
 
@@ -190,7 +187,7 @@ impl Tracker {
         if !self.expiring {
             return;
         }
-        let bucket = self.bucket(session.deadline.load(Ordering::Relaxed));
+        let bucket = self.bucket(session);
         session.bucket.store(bucket, Ordering::Relaxed);
         self.buckets.entry(bucket).or_default().push(session.id);
     }
@@ -243,7 +240,7 @@ impl Tracker {
     pub fn by_bucket(&self) -> BTreeMap<u64, Vec<SessionId>> {
         let mut buckets: BTreeMap<u64, Vec<SessionId>> = BTreeMap::new();
         for session in self.sessions.values() {
-            let bucket = self.bucket(session.deadline.load(Ordering::Relaxed));
+            let bucket = self.bucket(session);
             buckets.entry(bucket).or_default().push(session.id);
         }
         buckets
@@ -255,8 +252,8 @@ impl Tracker {
         while let Some(entry) = self.buckets.first_entry()
             && *entry.key() <= now
         {
-            let end = *entry.key();
-            for id in entry.remove() {
+            let (end, ids) = entry.remove_entry();
+            for id in ids {
                 let Some(session) = self.sessions.get(&id).map(Arc::clone) else {
                     continue;
                 };
@@ -264,7 +261,7 @@ impl Tracker {
                     // It has moved to an earlier bucket.
                     continue;
                 }
-                if self.bucket(session.deadline.load(Ordering::Relaxed)) <= end {
+                if self.bucket(&session) <= end {
                     self.sessions.remove(&id);
                     expired.push(id);
                 } else {

@@ -36,6 +36,15 @@ pub struct AclList {
 }
 
 impl AclList {
+    fn new(acl: &[Acl<'_>], encoded: &[u8]) -> Self {
+        AclList {
+            entries: acl.iter().cloned().map(Acl::into_owned).collect(),
+            encoded: encoded.into(),
+            is_open: is_open(acl),
+            users: 0,
+        }
+    }
+
     /// Returns the entries in stored order.
     pub fn entries(&self) -> &[Acl<'static>] {
         &self.entries
@@ -138,15 +147,9 @@ pub(crate) struct AclTable {
 
 impl AclTable {
     pub(crate) fn new() -> Self {
-        let entries = vec![Acl::world(Perms::ALL)];
-        let encoded = Encode::to_vec(&entries).into();
+        let open = vec![Acl::world(Perms::ALL)];
         AclTable {
-            open: AclList {
-                entries,
-                encoded,
-                is_open: true,
-                users: 0,
-            },
+            open: AclList::new(&open, &Encode::to_vec(&open)),
             ids: HashMap::new(),
             lists: HashMap::new(),
             last: 0,
@@ -168,31 +171,20 @@ impl AclTable {
             return AclId::OPEN;
         };
         self.scratch.clear();
-        encode_list(acl, &mut self.scratch);
+        acl.encode(&mut self.scratch);
         let id = match self.ids.get(&self.scratch[..]) {
             Some(id) => *id,
             None => self.add(acl),
         };
-        if let Some(list) = self.lists.get_mut(&id) {
-            list.users += 1;
-        }
+        self.retain(id);
         id
     }
 
     fn add(&mut self, acl: &[Acl<'_>]) -> AclId {
         let id = self.free_number();
-        let encoded: Box<[u8]> = self.scratch.as_slice().into();
-        let entries = acl.iter().map(|entry| entry.clone().into_owned()).collect();
-        self.ids.insert(encoded.clone(), id);
-        self.lists.insert(
-            id,
-            AclList {
-                entries,
-                encoded,
-                is_open: false,
-                users: 0,
-            },
-        );
+        let list = AclList::new(acl, &self.scratch);
+        self.ids.insert(list.encoded.clone(), id);
+        self.lists.insert(id, list);
         id
     }
 
@@ -239,13 +231,6 @@ impl AclTable {
 
 fn is_open(acl: &[Acl<'_>]) -> bool {
     matches!(acl, [entry] if entry.perms == Perms::ALL && is_world(&entry.id))
-}
-
-fn encode_list(acl: &[Acl<'_>], out: &mut Vec<u8>) {
-    i32::try_from(acl.len()).unwrap_or(i32::MAX).encode(out);
-    for entry in acl {
-        entry.encode(out);
-    }
 }
 
 /// Returns the form in which `getACL` shows a list to a client without ADMIN: without password

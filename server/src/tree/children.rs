@@ -121,13 +121,13 @@ mod tests {
         format!("/p/{}{n}", "x".repeat(n % 7))
     }
 
-    fn encoded(children: &Children, numbers: &[usize]) -> (Vec<u8>, Vec<u8>) {
+    /// Returns true if the names that are kept are those with these numbers.
+    fn has_names(children: &Children, numbers: &[usize]) -> bool {
         let (mut kept, mut expected) = (Vec::new(), Vec::new());
-        assert!(children.encode_names(&mut kept));
         for n in numbers {
             path::name(&path(*n)).encode(&mut expected);
         }
-        (kept, expected)
+        children.encode_names(&mut kept) && kept == expected
     }
 
     #[test]
@@ -143,8 +143,7 @@ mod tests {
                 children.set_names(paths.iter().map(String::as_str));
             }
         }
-        let (kept, expected) = encoded(&children, &numbers);
-        assert!(kept == expected);
+        assert!(has_names(&children, &numbers));
         // The first, the last, and some in between, until there are few again.
         let mut seed = 1;
         while numbers.len() > MAX_UNNAMED_CHILDREN / 2 + 1 {
@@ -157,12 +156,10 @@ mod tests {
             children.swap_remove(rank);
             numbers.swap_remove(rank);
             if numbers.len() % 500 == 0 {
-                let (kept, expected) = encoded(&children, &numbers);
-                assert!(kept == expected, "{} are left", numbers.len());
+                assert!(has_names(&children, &numbers), "{} are left", numbers.len());
             }
         }
-        let (kept, expected) = encoded(&children, &numbers);
-        assert!(kept == expected);
+        assert!(has_names(&children, &numbers));
         children.swap_remove(0);
         assert!(
             !children.encode_names(&mut Vec::new()),

@@ -33,14 +33,16 @@ pub(super) struct PathHash {
     hash: u32,
 }
 
-impl PathIndex {
-    pub(super) fn new() -> Self {
+impl Default for PathIndex {
+    fn default() -> Self {
         PathIndex {
             shards: Box::new(std::array::from_fn(|_| HashTable::new())),
             hasher: RandomState::default(),
         }
     }
+}
 
+impl PathIndex {
     pub(super) fn hash(&self, path: &[u8]) -> PathHash {
         let hash = self.hasher.hash_one(path);
         PathHash {

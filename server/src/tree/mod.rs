@@ -15,8 +15,8 @@ mod snapshot;
 use hashbrown::{HashMap, HashSet};
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    Acl, ErrorCode, EventType, PersistedStat, SessionId, SetDataTxn, Stat, Txn, TxnDigest,
-    TxnHeader, Zxid, path,
+    Acl, ErrorCode, EventType, Perms, PersistedStat, SessionId, SetAclTxn, SetDataTxn, Stat, Txn,
+    TxnDigest, TxnHeader, Zxid, path,
 };
 
 pub use acl::{AclId, AclList, IpRange, masked, permits};
@@ -158,9 +158,7 @@ impl Tree {
     pub fn new() -> Self {
         let mut tree = Tree::bare();
         tree.add_built_in();
-        let read_only = tree
-            .acls
-            .acquire(Some(&[Acl::world(quorate_proto::Perms::READ)]));
+        let read_only = tree.acls.acquire(Some(&[Acl::world(Perms::READ)]));
         if let Some(config) = tree.nodes.find(CONFIG_PATH) {
             let config = tree.nodes.expect_mut(config);
             config.acl = read_only;
@@ -182,7 +180,7 @@ impl Tree {
 
     /// Creates a tree with only the root.
     fn bare() -> Self {
-        let mut nodes = Nodes::new();
+        let mut nodes = Nodes::default();
         let root = UnlinkedNode::new("/", Some(&[]), PersistedStat::default());
         let root = nodes.insert(None, root, AclId::OPEN);
         Tree {
@@ -419,25 +417,14 @@ impl Tree {
             }
             Txn::Delete(txn) | Txn::DeleteContainer(txn) => self.delete(header, txn.path, observer),
             Txn::SetData(txn) | Txn::Reconfig(txn) => self.set_data(header, txn, observer),
-            Txn::SetAcl(txn) => self.set_acl(header, txn.path, txn.acl.as_deref(), txn.version),
+            Txn::SetAcl(txn) => self.set_acl(header, txn),
             Txn::Check(_) => Applied::Done,
-            Txn::Multi(parts) => self.apply_multi(header, parts, observer),
+            // All parts are applied, or none if one of them is an error.
+            Txn::Multi(parts) => failed_parts(parts).unwrap_or_else(|| {
+                let apply = |part| self.apply_part(header, part, observer);
+                Applied::Multi(parts.iter().map(apply).collect())
+            }),
         }
-    }
-
-    /// Applies all parts, or none if one of them is an error.
-    fn apply_multi(
-        &mut self,
-        header: &TxnHeader,
-        parts: &[Txn<'_>],
-        observer: &mut impl Observer,
-    ) -> Applied {
-        failed_parts(parts).unwrap_or_else(|| {
-            let parts = parts
-                .iter()
-                .map(|part| self.apply_part(header, part, observer));
-            Applied::Multi(parts.collect())
-        })
     }
 
     /// Returns what [`apply`](Tree::apply) has returned for a transaction that the tree shows.
@@ -450,15 +437,15 @@ impl Tree {
             Txn::Create(_) | Txn::Create2(_) | Txn::CreateContainer(_) | Txn::CreateTtl(_) => {
                 NewNode::of(header, txn).map_or(Applied::Done, |new| {
                     let stat = stat_at_birth(header.zxid, header.time, new.owner);
-                    let data_length = new.data.map_or(0, <[u8]>::len);
-                    Applied::Stat(node::client_stat(&stat, data_length, 0))
+                    let bytes = new.data.map_or(0, <[u8]>::len);
+                    Applied::Stat(node::client_stat(&stat, bytes, 0))
                 })
             }
             Txn::SetData(set) | Txn::Reconfig(set) => Applied::Stat(Stat {
                 version: set.version,
                 mzxid: header.zxid.0,
                 mtime: header.time,
-                data_length: i32::try_from(len(set.data)).unwrap_or(i32::MAX),
+                data_length: i32::try_from(data_length(set.data)).unwrap_or(i32::MAX),
                 ..self.stat_since(header.zxid, set.path)
             }),
             Txn::SetAcl(set) => Applied::Stat(Stat {
@@ -505,15 +492,12 @@ impl Tree {
         }
         let acl = self.acls.acquire(txn.acl);
         let stat = stat_at_birth(header.zxid, header.time, txn.owner);
-        let id = self.insert(
-            Some(parent),
-            UnlinkedNode::new(txn.path, txn.data, stat),
-            acl,
-        );
+        let new = UnlinkedNode::new(txn.path, txn.data, stat);
+        let id = self.insert(Some(parent), new, acl);
         // The client gets the stat from before the usage of a quota was written into the new znode.
         let created = self.nodes.expect(id).stat();
         self.note_quota_created(txn.path);
-        self.charge_quota(txn.path, 1, len(txn.data));
+        self.charge_quota(txn.path, 1, data_length(txn.data));
         if let Owner::Ttl(_) = txn.owner {
             observer.counts_ttl_node(EventType::NodeCreated);
         }
@@ -563,7 +547,7 @@ impl Tree {
         if let Owner::Ttl(_) = node.owner() {
             observer.counts_ttl_node(EventType::NodeDeleted);
         }
-        observer.changed(EventType::NodeDeleted, path, self.acl_list(node.acl));
+        observer.changed(EventType::NodeDeleted, path, self.acl(&node));
         self.acls.release(node.acl);
         self.tell_children_changed(parent, observer);
         Applied::Done
@@ -590,7 +574,7 @@ impl Tree {
         if let Some(QuotaNode::Limits(target)) = QuotaNode::of(node.path()) {
             self.quotas.remove(target);
         }
-        self.charge_quota(node.path(), -1, -len(node.data()));
+        self.charge_quota(node.path(), -1, -data_length(node.data()));
     }
 
     fn set_data(
@@ -602,7 +586,7 @@ impl Tree {
         let Some(id) = self.find_as_of(header, txn.path) else {
             return Applied::Failed(ErrorCode::NO_NODE);
         };
-        let grown = len(txn.data) - len(self.nodes.expect(id).data());
+        let grown = data_length(txn.data) - data_length(self.nodes.expect(id).data());
         self.replace_data(id, txn.data, |stat| {
             stat.version = txn.version;
             stat.mzxid = header.zxid;
@@ -610,27 +594,17 @@ impl Tree {
         });
         self.charge_quota(txn.path, 0, grown);
         let node = self.nodes.expect(id);
-        observer.changed(
-            EventType::NodeDataChanged,
-            txn.path,
-            self.acl_list(node.acl),
-        );
+        observer.changed(EventType::NodeDataChanged, txn.path, self.acl(node));
         Applied::Stat(node.stat())
     }
 
-    fn set_acl(
-        &mut self,
-        header: &TxnHeader,
-        path: &str,
-        acl: Option<&[Acl<'_>]>,
-        aversion: i32,
-    ) -> Applied {
-        let Some(id) = self.find_as_of(header, path) else {
+    fn set_acl(&mut self, header: &TxnHeader, txn: &SetAclTxn<'_>) -> Applied {
+        let Some(id) = self.find_as_of(header, txn.path) else {
             return Applied::Failed(ErrorCode::NO_NODE);
         };
-        let acl = self.acls.acquire(acl);
+        let acl = self.acls.acquire(txn.acl.as_deref());
         self.replace_acl(id, acl);
-        self.change_stat(id, |stat| stat.aversion = aversion);
+        self.change_stat(id, |stat| stat.aversion = txn.version);
         Applied::Stat(self.nodes.expect(id).stat())
     }
 
@@ -644,11 +618,8 @@ impl Tree {
         for path in listed {
             self.delete(header, path, observer);
         }
-        for id in self
-            .ephemerals
-            .remove(&header.session_id)
-            .unwrap_or_default()
-        {
+        let unlisted = self.ephemerals.remove(&header.session_id);
+        for id in unlisted.unwrap_or_default() {
             let path = self.nodes.expect(id).path().to_owned();
             self.delete(header, &path, observer);
         }
@@ -657,11 +628,8 @@ impl Tree {
 
     fn tell_children_changed(&self, parent: NodeId, observer: &mut impl Observer) {
         let parent = self.nodes.expect(parent);
-        observer.changed(
-            EventType::NodeChildrenChanged,
-            parent.path(),
-            self.acl_list(parent.acl),
-        );
+        let acl = self.acl(parent);
+        observer.changed(EventType::NodeChildrenChanged, parent.path(), acl);
     }
 
     /// Adds a new znode to the arena, the digest and the indices.
@@ -699,7 +667,7 @@ impl Tree {
     ) {
         let node = self.nodes.expect_mut(id);
         let before = node.digest();
-        let grown = len(data) - len(node.data());
+        let grown = data_length(data) - data_length(node.data());
         if grown != 0 && counts(node) {
             self.size = self.size.wrapping_add_signed(grown);
         }
@@ -728,7 +696,7 @@ impl Tree {
         let (mut count, mut bytes) = (0, 0);
         if let Some(node) = self.get(target) {
             let below = node.below();
-            (count, bytes) = (1 + below.nodes, len(node.data()) + below.bytes);
+            (count, bytes) = (1 + below.nodes, data_length(node.data()) + below.bytes);
         }
         self.write_usage(target, &QuotaNumbers::usage(count, bytes));
     }
@@ -756,7 +724,8 @@ impl Tree {
     }
 }
 
-fn len(data: Option<&[u8]>) -> i64 {
+/// Returns the bytes of data, as quotas count them.
+pub(crate) fn data_length(data: Option<&[u8]>) -> i64 {
     data.map_or(0, |data| data.len() as i64)
 }
 

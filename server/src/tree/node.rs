@@ -4,6 +4,7 @@ use quorate_proto::{PersistedStat, SessionId, Stat, Zxid};
 
 use super::acl::AclId;
 use super::children::{Children, SubtreeSize};
+use super::data_length;
 use super::index::PathIndex;
 
 /// The owner of a container, as it is stored and digested.
@@ -330,7 +331,7 @@ enum Slot {
 const SLOTS_PER_PIECE: usize = 1024;
 
 /// All znodes: an arena, and an index by path.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Nodes {
     pieces: Vec<Vec<Slot>>,
     free: Option<NodeId>,
@@ -339,15 +340,6 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub(crate) fn new() -> Self {
-        Nodes {
-            pieces: Vec::new(),
-            free: None,
-            index: PathIndex::new(),
-            len: 0,
-        }
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -505,7 +497,7 @@ impl Nodes {
         self.len -= 1;
         self.index.remove(self.index.hash(node.path_bytes()), id);
         self.leave_parent(id, &node);
-        let bytes = -(node.data().map_or(0, <[u8]>::len) as i64);
+        let bytes = -data_length(node.data());
         self.extend(node.parent, SubtreeSize { nodes: -1, bytes });
         node
     }
@@ -553,7 +545,7 @@ mod tests {
 
     #[test]
     fn places_are_used_again_and_siblings_stay_linked() {
-        let mut nodes = Nodes::new();
+        let mut nodes = Nodes::default();
         let root = insert(&mut nodes, None, "/");
         let ids: Vec<_> = ["/a", "/b", "/c"]
             .iter()
@@ -571,7 +563,7 @@ mod tests {
 
     #[test]
     fn the_arena_grows_over_many_pieces() {
-        let mut nodes = Nodes::new();
+        let mut nodes = Nodes::default();
         let root = insert(&mut nodes, None, "/");
         for i in 0..5000 {
             insert(&mut nodes, Some(root), &format!("/{i}"));

@@ -80,19 +80,12 @@ impl QuotaNumbers {
         const MAX_BYTES: usize = 4 << 10;
         let text = if text.len() > MAX_BYTES { &[] } else { text };
         let text = String::from_utf8_lossy(text);
-        let mut numbers = QuotaNumbers {
-            count: -1,
-            bytes: -1,
-            others: Vec::new(),
-        };
+        let mut numbers = QuotaNumbers::usage(-1, -1);
         for pair in text.split([',', ';']) {
             let mut parts = pair.split('=');
-            let (Some(key), value) = (parts.next(), parts.next()) else {
-                continue;
-            };
-            let value = value
-                .and_then(|value| value.trim().parse().ok())
-                .unwrap_or(-1);
+            let key = parts.next().unwrap_or_default();
+            let value = parts.next().and_then(|value| value.trim().parse().ok());
+            let value = value.unwrap_or(-1);
             match key.trim() {
                 "" => {}
                 "count" => numbers.count = value,
@@ -105,11 +98,8 @@ impl QuotaNumbers {
     }
 
     fn other(&self, name: &str) -> Option<i64> {
-        self.others
-            .iter()
-            .find(|(key, _)| key == name)
-            .map(|(_, value)| *value)
-            .filter(|v| *v > -1)
+        let (_, value) = self.others.iter().find(|(key, _)| key == name)?;
+        (*value > -1).then_some(*value)
     }
 
     /// Returns the limit on the number of znodes, if there is one.
@@ -226,16 +216,14 @@ mod tests {
 
     #[test]
     fn quota_nodes_are_told_by_their_names() {
-        assert_eq!(
-            QuotaNode::of(&limits_path("/a/b")),
-            Some(QuotaNode::Limits("/a/b"))
-        );
-        assert_eq!(
-            QuotaNode::of(&usage_path("/a")),
-            Some(QuotaNode::Usage("/a"))
-        );
-        assert_eq!(QuotaNode::of("/zookeeper/quota/a"), None);
-        assert_eq!(QuotaNode::of("/a/zookeeper_limits"), None);
+        for (path, node) in [
+            (&*limits_path("/a/b"), Some(QuotaNode::Limits("/a/b"))),
+            (&*usage_path("/a"), Some(QuotaNode::Usage("/a"))),
+            ("/zookeeper/quota/a", None),
+            ("/a/zookeeper_limits", None),
+        ] {
+            assert_eq!(QuotaNode::of(path), node, "{path}");
+        }
         for parent in [ROOT, "/zookeeper", "/zookeeper/quotas", "/zookeeper-x"] {
             assert!(limits_nothing(&format!("{parent}{LIMITS}")), "{parent}");
         }

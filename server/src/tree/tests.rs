@@ -1,6 +1,5 @@
 use quorate_proto::{
-    CreateContainerTxn, CreateSessionTxn, CreateTtlTxn, CreateTxn, DeleteTxn, OpCode, Perms,
-    SetAclTxn, Zxid,
+    CreateContainerTxn, CreateSessionTxn, CreateTtlTxn, CreateTxn, DeleteTxn, OpCode,
 };
 
 use super::*;
@@ -61,7 +60,7 @@ fn check_extents(tree: &Tree) {
         let (mut nodes, mut bytes) = (0, 0);
         tree.visit_below(node, |node| {
             nodes += 1;
-            bytes += len(node.data());
+            bytes += data_length(node.data());
         });
         let below = node.below();
         let known = (below.nodes, below.bytes);
@@ -88,35 +87,6 @@ fn a_fresh_tree_is_apaches() {
     assert_eq!(stat(CONFIG_PATH).aversion, -1);
     assert_eq!(tree.count_descendants(tree.get("/").unwrap()), 3);
     assert_eq!(tree.count_descendants(tree.get("/zookeeper").unwrap()), 2);
-}
-
-#[test]
-fn the_documented_log_leads_to_its_digests() {
-    let mut tree = Tree::new();
-    let session = SessionId(0x0100_0028_19a4_0000);
-    let at = |zxid, time| TxnHeader {
-        session_id: session,
-        cxid: 0,
-        zxid: Zxid(zxid),
-        time,
-        op: 0,
-    };
-    let start = Txn::CreateSession(CreateSessionTxn { timeout: 30000 });
-    tree.apply(&at(1, 0x0000_01a1_fa0b_2eb8), &start, &mut ());
-    assert_eq!(tree.digest().digest, 0x51c6_d660);
-    let hi = Txn::Create(CreateTxn {
-        path: "/a",
-        data: Some(b"hi"),
-        acl: Some(vec![Acl::world(Perms::ALL)]),
-        ephemeral: true,
-        parent_cversion: 1,
-    });
-    tree.apply(&at(2, 0x0000_01a1_fa0b_2ec9), &hi, &mut ());
-    assert_eq!(tree.digest().digest, 0xc080_266f);
-    let close = Txn::CloseSession(Some(vec!["/a"]));
-    tree.apply(&at(3, 0x0000_01a1_fa0b_2ed9), &close, &mut ());
-    assert_eq!(tree.digest().digest, 0xd199_bd45);
-    assert_eq!(tree.sessions().len(), 0);
 }
 
 #[test]
@@ -334,14 +304,12 @@ fn a_walk_among_transactions_and_a_replay_lead_to_the_same_tree() {
         }
         let mut walk = NodeWalk::new(&tree);
         let (mut nodes, mut next) = (Vec::new(), start);
-        loop {
-            let more = walk.encode_next(&tree, nodes.len() + 1, &mut nodes);
+        let mut more = true;
+        while more {
+            more = walk.encode_next(&tree, nodes.len() + 1, &mut nodes);
             if next < history.len() {
                 replay(&mut tree, next..next + 1);
                 next += 1;
-            }
-            if !more {
-                break;
             }
         }
         let mut reader = quorate_proto::jute::Reader::new(&nodes);

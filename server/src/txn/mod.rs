@@ -22,7 +22,7 @@ use quorate_proto::{
 
 use crate::membership::{Membership, Roster};
 use crate::storage::log::encode_record;
-use crate::tree::{self, DIGEST_VERSION, Limit, MAX_TTL, Owner, Tree};
+use crate::tree::{self, DIGEST_VERSION, Limit, MAX_TTL, Owner, Tree, data_length};
 use pending::{PendingChanges, PendingNode};
 pub(crate) use quota_refusals::QuotaRefusals;
 pub(crate) use request::ClientWrite;
@@ -239,25 +239,23 @@ impl Preparer {
         write: &ClientWrite<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Zxid> {
-        let op = write.op();
-        match &write.request {
-            Ok(WriteRequest::Multi { parts, .. }) => Some(self.multi(tree, requester, parts, out)),
-            Ok(WriteRequest::Single(request)) => {
-                Some(self.record(requester, op, out, |this, zxid, out| {
-                    let txn = NewTxn {
-                        zxid,
-                        requester,
-                        tree,
-                    };
-                    this.single(txn, request, out)
-                }))
-            }
+        let (op, begin) = (write.op(), out.len());
+        let Ok(request) = &write.request else {
             // Apache's server numbers a multi before it decodes it.
-            Err(_) if op == OpCode::Multi => Some(self.record(requester, op, out, |_, _, _| {
-                Err(ErrorCode::MARSHALLING_ERROR)
-            })),
-            Err(_) => None,
-        }
+            let is_numbered = op == OpCode::Multi;
+            return is_numbered.then(|| self.refuse(requester, ErrorCode::MARSHALLING_ERROR, out));
+        };
+        Some(self.record(requester, op, out, |this, zxid, out| {
+            let txn = NewTxn {
+                zxid,
+                requester,
+                tree,
+            };
+            match request {
+                WriteRequest::Single(request) => this.single(txn, request, out),
+                WriteRequest::Multi { parts, .. } => this.multi(txn, parts, begin, out),
+            }
+        }))
     }
 
     /// Makes an error transaction for a request that is refused without being checked.
@@ -321,16 +319,13 @@ impl Preparer {
                 self.encode_digest(out);
                 self.check_length(out.len() - start)
             });
-            match made {
-                Ok(()) => {}
-                Err(err) => {
-                    self.pending.roll_back(savepoint);
-                    self.reconfig = reconfig;
-                    out.truncate(start);
-                    header.op = OpCode::Error.number();
-                    header.encode(out);
-                    err.encode(out);
-                }
+            if let Err(err) = made {
+                self.pending.roll_back(savepoint);
+                self.reconfig = reconfig;
+                out.truncate(start);
+                header.op = OpCode::Error.number();
+                header.encode(out);
+                err.encode(out);
             }
         });
         zxid
@@ -363,46 +358,38 @@ impl Preparer {
     }
 
     /// Prepares all operations or none. The record of a failed multi has the operations before the
-    /// one that failed, and the error.
+    /// one that failed, and the error. It starts at `begin` in `out`.
     fn multi(
         &mut self,
-        tree: &Tree,
-        requester: Requester<'_>,
+        txn: NewTxn<'_>,
         parts: &[Single<'_>],
+        begin: usize,
         out: &mut Vec<u8>,
-    ) -> Zxid {
-        let begin = out.len();
-        self.record(requester, OpCode::Multi, out, |this, zxid, out| {
-            let txn = NewTxn {
-                zxid,
-                requester,
-                tree,
+    ) -> Result<(), ErrorCode> {
+        let savepoint = self.pending.savepoint();
+        let mut failed = false;
+        i32::try_from(parts.len()).unwrap_or(i32::MAX).encode(out);
+        for part in parts {
+            let start = out.len();
+            // A short operation may stand for one that fills the memory.
+            self.check_length(start - begin)?;
+            without_stat(part.subject().0).encode(out);
+            let outcome = if failed {
+                Err(ErrorCode::RUNTIME_INCONSISTENCY)
+            } else {
+                quorate_proto::frame::write(out, |out| self.single(txn, part, out))
             };
-            let savepoint = this.pending.savepoint();
-            let mut failed = false;
-            i32::try_from(parts.len()).unwrap_or(i32::MAX).encode(out);
-            for part in parts {
-                let start = out.len();
-                // A short operation may stand for one that fills the memory.
-                this.check_length(start - begin)?;
-                without_stat(part.subject().0).encode(out);
-                let outcome = if failed {
-                    Err(ErrorCode::RUNTIME_INCONSISTENCY)
-                } else {
-                    quorate_proto::frame::write(out, |out| this.single(txn, part, out))
-                };
-                if let Err(err) = outcome {
-                    failed = true;
-                    out.truncate(start);
-                    OpCode::Error.encode(out);
-                    quorate_proto::frame::write(out, |out| err.encode(out));
-                }
+            if let Err(err) = outcome {
+                failed = true;
+                out.truncate(start);
+                OpCode::Error.encode(out);
+                quorate_proto::frame::write(out, |out| err.encode(out));
             }
-            if failed {
-                this.pending.roll_back(savepoint);
-            }
-            Ok(())
-        })
+        }
+        if failed {
+            self.pending.roll_back(savepoint);
+        }
+        Ok(())
     }
 
     /// Checks one operation, records its changes, and appends the body of its transaction.
@@ -412,26 +399,20 @@ impl Preparer {
         request: &Single<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), ErrorCode> {
+        // These two have other errors that come first, and check the session themselves.
+        if !matches!(request, Single::Create(..) | Single::Reconfig(_)) {
+            self.check_session(txn)?;
+        }
         match request {
-            Single::Create(op, request) => return self.create(txn, *op, request, out),
+            Single::Create(op, request) => self.create(txn, *op, request, out)?,
             Single::Delete(request) => {
-                self.check_session(txn)?;
                 self.delete(txn, request)?;
                 DeleteTxn { path: request.path }.encode(out);
             }
-            Single::SetData(request) => {
-                self.check_session(txn)?;
-                self.set_data(txn, request)?.encode(out);
-            }
-            Single::SetAcl(request) => {
-                self.check_session(txn)?;
-                self.set_acl(txn, request)?.encode(out);
-            }
-            Single::Check(request) => {
-                self.check_session(txn)?;
-                self.check(txn, request)?.encode(out);
-            }
-            Single::Reconfig(request) => return self.reconfigure(txn, request, out),
+            Single::SetData(request) => self.set_data(txn, request)?.encode(out),
+            Single::SetAcl(request) => self.set_acl(txn, request)?.encode(out),
+            Single::Check(request) => self.check(txn, request)?.encode(out),
+            Single::Reconfig(request) => self.reconfigure(txn, request, out)?,
         }
         Ok(())
     }
@@ -523,13 +504,10 @@ impl Preparer {
         if self.pending.view(txn.tree, path).is_ok() {
             return Err(ErrorCode::NODE_EXISTS);
         }
-        if matches!(
-            Owner::from_stored(parent.stat.ephemeral_owner),
-            Owner::Session(_)
-        ) {
+        if matches!(parent.owner(), Owner::Session(_)) {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        self.check_quota(txn.tree, path, 1, length(request.data))?;
+        self.check_quota(txn.tree, path, 1, data_length(request.data))?;
         self.check_memory(txn.tree)?;
         let parent_cversion = parent.stat.cversion.wrapping_add(1);
         self.pending
@@ -541,7 +519,7 @@ impl Preparer {
         let stat = tree::stat_at_birth(txn.zxid, txn.requester.time, owner);
         let created = PendingNode::new(path, request.data, stat, &acl);
         self.pending.add(txn.zxid, path, created);
-        encode_create(out, op, path, request, acl, owner, parent_cversion);
+        creation(path, request.data, acl.into_owned(), owner, parent_cversion).encode(out);
         Ok(())
     }
 
@@ -566,10 +544,7 @@ impl Preparer {
         if view.children > 0 {
             return Err(ErrorCode::NOT_EMPTY);
         }
-        if !matches!(
-            Owner::from_stored(view.stat.ephemeral_owner),
-            Owner::Container | Owner::Ttl(_)
-        ) {
+        if !matches!(view.owner(), Owner::Container | Owner::Ttl(_)) {
             return Err(ErrorCode::BAD_VERSION);
         }
         let parent = self.pending.view(txn.tree, parent_path)?;
@@ -595,18 +570,14 @@ impl Preparer {
         txn: NewTxn<'_>,
         request: &SetDataRequest<'a>,
     ) -> Result<SetDataTxn<'a>, ErrorCode> {
-        let SetDataRequest {
-            path,
-            data,
-            version,
-        } = *request;
+        let SetDataRequest { path, data, .. } = *request;
         valid_path(path)?;
         let view = self.permitted(txn, path, Perms::WRITE)?;
-        self.check_quota(txn.tree, path, 0, length(data) - view.data_length)?;
-        if length(data) > view.data_length {
+        self.check_quota(txn.tree, path, 0, data_length(data) - view.data_length)?;
+        if data_length(data) > view.data_length {
             self.check_memory(txn.tree)?;
         }
-        let version = next_version(view.stat.version, version)?;
+        let version = next_version(view.stat.version, request.version)?;
         let set_data = SetDataTxn {
             path,
             data,
@@ -666,13 +637,10 @@ impl Preparer {
         self.closing.insert(session, zxid);
         let paths = self.pending.ephemerals(tree, session);
         for path in &paths {
-            let Some(parent_path) = path::parent(path) else {
-                continue;
-            };
-            if let (Ok(parent), Ok(view)) = (
-                self.pending.view(tree, parent_path),
-                self.pending.view(tree, path),
-            ) {
+            if let Some(parent_path) = path::parent(path)
+                && let Ok(parent) = self.pending.view(tree, parent_path)
+                && let Ok(view) = self.pending.view(tree, path)
+            {
                 self.note_delete(zxid, (parent_path, parent), (path, &view));
             }
         }
@@ -762,14 +730,9 @@ fn listed(paths: &[Arc<str>], mut room: usize) -> Vec<&str> {
     if all().map(size).sum::<usize>() <= room {
         return all().collect();
     }
-    let (mut listed, mut others, mut parents) = (Vec::new(), Vec::new(), HashSet::new());
-    for path in all() {
-        if parents.insert(path::parent(path)) {
-            listed.push(path);
-        } else {
-            others.push(path);
-        }
-    }
+    let mut parents = HashSet::new();
+    let (mut listed, mut others): (Vec<_>, Vec<_>) =
+        all().partition(|path| parents.insert(path::parent(path)));
     listed.append(&mut others);
     listed.retain(|path| {
         let fits = size(path) <= room;
@@ -779,48 +742,36 @@ fn listed(paths: &[Arc<str>], mut room: usize) -> Vec<&str> {
     listed
 }
 
-fn encode_create(
-    out: &mut Vec<u8>,
-    op: OpCode,
-    path: &str,
-    request: &CreateTtlRequest<'_>,
-    acl: std::borrow::Cow<'_, [Acl<'_>]>,
+/// Returns the transaction that creates a znode with this owner.
+fn creation<'a>(
+    path: &'a str,
+    data: Option<&'a [u8]>,
+    acl: Vec<Acl<'a>>,
     owner: Owner,
     parent_cversion: i32,
-) {
-    let data = request.data;
-    let acl = Some(acl.into_owned());
-    match op {
-        OpCode::CreateContainer => {
-            CreateContainerTxn {
-                path,
-                data,
-                acl,
-                parent_cversion,
-            }
-            .encode(out);
-        }
-        OpCode::CreateTtl => {
-            CreateTtlTxn {
-                path,
-                data,
-                acl,
-                parent_cversion,
-                ttl: request.ttl,
-            }
-            .encode(out);
-        }
-        _ => {
-            let ephemeral = matches!(owner, Owner::Session(_));
-            CreateTxn {
-                path,
-                data,
-                acl,
-                ephemeral,
-                parent_cversion,
-            }
-            .encode(out);
-        }
+) -> Txn<'a> {
+    let acl = Some(acl);
+    match owner {
+        Owner::Container => Txn::CreateContainer(CreateContainerTxn {
+            path,
+            data,
+            acl,
+            parent_cversion,
+        }),
+        Owner::Ttl(ttl) => Txn::CreateTtl(CreateTtlTxn {
+            path,
+            data,
+            acl,
+            parent_cversion,
+            ttl,
+        }),
+        Owner::Persistent | Owner::Session(_) => Txn::Create(CreateTxn {
+            path,
+            data,
+            acl,
+            ephemeral: owner != Owner::Persistent,
+            parent_cversion,
+        }),
     }
 }
 
@@ -853,10 +804,6 @@ fn next_version(current: i32, expected: i32) -> Result<i32, ErrorCode> {
     } else {
         Err(ErrorCode::BAD_VERSION)
     }
-}
-
-fn length(data: Option<&[u8]>) -> i64 {
-    data.map_or(0, |data| data.len() as i64)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use quorate_proto::{Acl, ErrorCode, Id, Perms, PersistedStat, SessionId, Zxid};
 
-use crate::tree::{self, AclId, BodyDigest, Node, Owner, Tree};
+use crate::tree::{self, AclId, BodyDigest, Node, Owner, Tree, data_length};
 
 /// The ACL of a znode, in the tree or pending.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ impl PendingNode {
         PendingNode {
             stat,
             children: 0,
-            data_length: super::length(data),
+            data_length: data_length(data),
             acl: PendingAcl::new(acl),
             body,
             digest: u64::from(body.with_stat(path, &stat)),
@@ -61,15 +61,19 @@ impl PendingNode {
         PendingNode {
             stat: *node.persisted(),
             children: node.child_count(),
-            data_length: super::length(node.data()),
+            data_length: data_length(node.data()),
             acl: PendingAcl::Stored(node.acl_id()),
             body: node.body_digest(),
             digest: node.digest(),
         }
     }
 
+    pub(super) fn owner(&self) -> Owner {
+        Owner::from_stored(self.stat.ephemeral_owner)
+    }
+
     pub(super) fn set_data(&mut self, path: &str, data: Option<&[u8]>) {
-        self.data_length = super::length(data);
+        self.data_length = data_length(data);
         self.body = BodyDigest::new(path, data);
     }
 
@@ -118,13 +122,11 @@ impl PendingChanges {
 
     /// Returns the znode at `path` as it will be.
     pub(super) fn view(&self, tree: &Tree, path: &str) -> Result<PendingNode, ErrorCode> {
-        match self.by_path.get(path) {
-            Some(change) => change.view.clone().ok_or(ErrorCode::NO_NODE),
-            None => tree
-                .get(path)
-                .map(PendingNode::of)
-                .ok_or(ErrorCode::NO_NODE),
-        }
+        let view = match self.by_path.get(path) {
+            Some(change) => change.view.clone(),
+            None => tree.get(path).map(PendingNode::of),
+        };
+        view.ok_or(ErrorCode::NO_NODE)
     }
 
     pub(super) fn add(&mut self, zxid: Zxid, path: &str, view: PendingNode) {
@@ -152,19 +154,10 @@ impl PendingChanges {
     }
 
     fn push(&mut self, zxid: Zxid, path: &str, view: Option<PendingNode>) {
+        let known = self.by_path.get_key_value(path);
+        let path = known.map_or_else(|| path.into(), |(path, _)| Arc::clone(path));
         let change = PendingChange { zxid, view };
-        let (path, before) = match self.by_path.get_key_value(path) {
-            Some((path, _)) => {
-                let path = Arc::clone(path);
-                let before = self.by_path.insert(Arc::clone(&path), change);
-                (path, before)
-            }
-            None => {
-                let path: Arc<str> = path.into();
-                self.by_path.insert(Arc::clone(&path), change);
-                (path, None)
-            }
-        };
+        let before = self.by_path.insert(Arc::clone(&path), change);
         self.order.push_back((zxid, path, before));
     }
 
@@ -211,7 +204,7 @@ impl PendingChanges {
             .filter(|path| !self.by_path.contains_key(*path))
             .map(Arc::from);
         let changed = self.by_path.iter().filter_map(|(path, change)| {
-            let owner = Owner::from_stored(change.view.as_ref()?.stat.ephemeral_owner);
+            let owner = change.view.as_ref()?.owner();
             (owner == Owner::Session(session)).then(|| Arc::clone(path))
         });
         let mut paths: Vec<_> = stored.chain(changed).collect();
