@@ -30,11 +30,7 @@ impl Script {
             side: Side::new(server, false),
             xid: 0,
         };
-        script.run(&Step::Connect {
-            slot: 0,
-            session: 1,
-            ask: Ask::new(30_000, false),
-        });
+        script.run(&Step::Connect(0, 1, Ask::new(30_000, false)));
         script
     }
 
@@ -48,7 +44,7 @@ impl Script {
     fn ask(&mut self, op: OpCode, body: &impl Encode) -> Vec<String> {
         self.xid += 1;
         let requests = vec![Request::new(self.xid, op, body)];
-        self.run(&Step::Batch { slot: 0, requests })
+        self.run(&Step::Batch(0, requests))
     }
 
     fn create(&mut self, path: &str, acl: Acl<'_>) -> Vec<String> {

@@ -117,7 +117,7 @@ impl Generator {
         }
         if let Some(slot) = self.short.iter().position(|short| *short) {
             self.short[slot] = false;
-            return Step::Expire { slot };
+            return Step::Expire(slot);
         }
         let slot = self.rng.usize(..SLOTS);
         if !connected[slot] {
@@ -130,8 +130,8 @@ impl Generator {
             0..25 => self.alone(slot, OpCode::Auth.number()),
             25..30 => self.closing(slot),
             30..33 => self.bytes(slot),
-            33..38 => Step::HangUp { slot },
-            38..46 => Step::Close { slot },
+            33..38 => Step::HangUp(slot),
+            38..46 => Step::Close(slot),
             46..48 => self.let_expire(slot),
             48..60 => self.reattach(slot),
             60..90 => Step::Drain,
@@ -145,22 +145,15 @@ impl Generator {
     /// Takes note of what a server answered to the step.
     pub fn learn(&mut self, seen: &[Seen]) {
         for seen in seen {
-            let What::Reply {
-                op,
-                zxid,
-                err,
-                body,
-                ..
-            } = &seen.what
-            else {
+            let What::Reply(op, header, body) = &seen.what else {
                 continue;
             };
-            self.zxid = self.zxid.max(*zxid);
+            self.zxid = self.zxid.max(header.zxid);
             let creates = CREATES.map(OpCode::number).contains(op);
             let path = body.split('"').nth(1).unwrap_or_default();
             let counted =
                 path.len() > 10 && path.bytes().rev().take(10).all(|b| b.is_ascii_digit());
-            if creates && err.0 == 0 && counted && !path.contains('\\') {
+            if creates && header.err.0 == 0 && counted && !path.contains('\\') {
                 self.sequential.push_back(path.to_owned());
             }
         }
@@ -171,7 +164,7 @@ impl Generator {
         for slot in 0..SLOTS {
             let session = self.label();
             let ask = Ask::new(LONG_TIMEOUT, slot == 1);
-            self.first.push_back(Step::Connect { slot, session, ask });
+            self.first.push_back(Step::Connect(slot, session, ask));
         }
         let znodes = [
             ("/a", ""),
@@ -186,7 +179,7 @@ impl Generator {
         ];
         let bodies = znodes.map(|(path, data)| znode(path, data.as_bytes(), 0).to_vec());
         let requests = Vec::from(bodies.map(|body| self.request(OpCode::Create.number(), body)));
-        self.first.push_back(Step::Batch { slot: 0, requests });
+        self.first.push_back(Step::Batch(0, requests));
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -231,7 +224,7 @@ impl Generator {
             self.labels.remove(0);
         }
         let ask = self.ask(reattach);
-        Step::Connect { slot, session, ask }
+        Step::Connect(slot, session, ask)
     }
 
     fn ask(&mut self, reattach: bool) -> Ask {
@@ -264,8 +257,8 @@ impl Generator {
     fn reattach(&mut self, slot: usize) -> Step {
         let session = self.labels[self.rng.usize(..self.labels.len())];
         let ask = self.ask(true);
-        self.first.push_back(Step::Connect { slot, session, ask });
-        Step::HangUp { slot }
+        self.first.push_back(Step::Connect(slot, session, ask));
+        Step::HangUp(slot)
     }
 
     /// Replaces the session by one that is about to expire, with something to lose.
@@ -278,7 +271,7 @@ impl Generator {
             ..self.ask(false)
         };
         self.short[slot] = true;
-        self.first.push_back(Step::Connect { slot, session, ask });
+        self.first.push_back(Step::Connect(slot, session, ask));
         self.first.push_back(Step::Drain);
         let mut requests = Vec::new();
         for _ in 0..4 {
@@ -287,8 +280,8 @@ impl Generator {
             requests.push(self.request(OpCode::Create2.number(), body));
             requests.push(self.any_request());
         }
-        self.first.push_back(Step::Batch { slot, requests });
-        Step::Close { slot }
+        self.first.push_back(Step::Batch(slot, requests));
+        Step::Close(slot)
     }
 
     fn batch(&mut self, slot: usize) -> Step {
@@ -301,13 +294,13 @@ impl Generator {
         while requests.len() < n && !std::mem::take(&mut self.last_of_batch) {
             requests.push(self.any_request());
         }
-        Step::Batch { slot, requests }
+        Step::Batch(slot, requests)
     }
 
     fn alone(&mut self, slot: usize, op: i32) -> Step {
         let body = self.body(op);
         let requests = vec![self.request(op, body)];
-        Step::Batch { slot, requests }
+        Step::Batch(slot, requests)
     }
 
     /// A request that ends the connection.
@@ -326,10 +319,7 @@ impl Generator {
             i32::MIN,
             i32::MAX,
         ]);
-        self.first.push_back(Step::Bytes {
-            slot,
-            bytes: Vec::new(),
-        });
+        self.first.push_back(Step::Bytes(slot, Vec::new()));
         self.alone(slot, op)
     }
 
@@ -340,7 +330,7 @@ impl Generator {
         if (0..8).contains(&length) {
             bytes.resize(4 + length.unsigned_abs() as usize, 0);
         }
-        Step::Bytes { slot, bytes }
+        Step::Bytes(slot, bytes)
     }
 
     /// Deletes most of the znodes whose names the server chose.
@@ -350,10 +340,7 @@ impl Generator {
             let body = fields(&[&path.as_str(), &-1]);
             self.request(OpCode::Delete.number(), body)
         });
-        Step::Batch {
-            slot,
-            requests: requests.collect(),
-        }
+        Step::Batch(slot, requests.collect())
     }
 
     // ---- requests
@@ -587,11 +574,7 @@ impl Generator {
     /// A path for a write or a watch: never null, which Apache's server takes for the wrong argument here and
     /// for undecodable there, and ours for undecodable.
     fn write_path(&mut self) -> String {
-        loop {
-            if let Some(path) = self.path() {
-                return path;
-            }
-        }
+        self.path().unwrap_or_else(|| self.write_path())
     }
 
     fn path(&mut self) -> Option<String> {

@@ -1,6 +1,6 @@
 //! The same random programs sent to two servers, and every answer compared.
 //!
-//! A [`Program`](program::Program) is a list of steps on a few connections. The
+//! A program is a list of [steps](program::Step) on a few connections. The
 //! [generator](generate::Generator) makes it from a seed; what it makes is recorded, so that a
 //! difference can be shrunk to the few requests that show it. A step is run on both
 //! servers, and has ended on both before the next begins: writes of different connections never

@@ -11,11 +11,12 @@ use quorate_proto::{
     Acl, ConnectRequest, ConnectResponse, Create2Response, CreateResponse, ErrorCode,
     ErrorResponse, EventType, Extensions, GetAclResponse, GetAllChildrenNumberResponse,
     GetChildren2Response, GetChildrenResponse, GetDataResponse, GetEphemeralsResponse,
-    MultiResponse, MultiResult, OpCode, PathRecord, Stat, StatResponse, WhoAmIResponse, xid,
+    MultiResponse, MultiResult, OpCode, PathRecord, ReplyHeader, Stat, StatResponse,
+    WhoAmIResponse, xid,
 };
 
 use super::generate::LONG_TIMEOUT;
-use super::program::{Ask, Label, Password, Request, SLOTS, Step, acl_entries, data, hex};
+use super::program::{Ask, Label, Password, Request, SLOTS, Step, acl_entries, data, hex, op_name};
 use quorate_testkit::process::{ServerProcess, word};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, numbered, read, request};
 
@@ -37,28 +38,10 @@ pub struct Seen {
 pub enum What {
     /// The answer to a handshake.
     Granted(String),
-    /// The answer to a request.
-    Reply {
-        /// The request's opcode.
-        op: i32,
-        /// From the header.
-        xid: i32,
-        /// From the header.
-        zxid: i64,
-        /// From the header.
-        err: ErrorCode,
-        /// The body in words.
-        body: String,
-    },
-    /// A watch event.
-    Event {
-        /// From the header.
-        zxid: i64,
-        /// What happened.
-        kind: EventType,
-        /// To which znode.
-        path: String,
-    },
+    /// The answer to a request: the request's opcode, the header, and the body in words.
+    Reply(i32, ReplyHeader, String),
+    /// A watch event: the zxid of its header, what happened, and to which znode.
+    Event(i64, EventType, String),
     /// Text, such as the answer to a four-letter word.
     Text(String),
     /// Bytes that are neither a reply nor an event, or an answer that says what cannot be.
@@ -72,19 +55,8 @@ pub enum What {
 impl Seen {
     /// Sorts the events of a connection, and leaves them in front of its reply.
     fn event_first(&self) -> (usize, bool, String) {
-        let event = matches!(self.what, What::Event { .. });
+        let event = matches!(self.what, What::Event(..));
         (self.slot, !event, self.to_string())
-    }
-}
-
-impl What {
-    /// The same without what follows the header of a reply.
-    pub fn without_body(&self) -> What {
-        let mut what = self.clone();
-        if let What::Reply { body, .. } = &mut what {
-            body.clear();
-        }
-        what
     }
 }
 
@@ -93,20 +65,14 @@ impl fmt::Display for Seen {
         write!(f, "[{}] ", self.slot)?;
         match &self.what {
             What::Granted(text) => write!(f, "handshake: {text}"),
-            What::Reply {
-                op,
-                xid,
-                zxid,
-                err,
-                body,
-            } => {
-                let name = super::program::op_name(*op);
+            What::Reply(op, ReplyHeader { xid, zxid, err }, body) => {
+                let name = op_name(*op);
                 write!(
                     f,
                     "reply to {name}: xid {xid}, zxid {zxid:#x}, {err:?} {body}"
                 )
             }
-            What::Event { zxid, kind, path } => write!(f, "{kind:?} {path:?}, zxid {zxid:#x}"),
+            What::Event(zxid, kind, path) => write!(f, "{kind:?} {path:?}, zxid {zxid:#x}"),
             What::Text(text) => f.write_str(text),
             What::Nonsense(text) => write!(f, "nonsense: {text}"),
             What::Closed => f.write_str("closed"),
@@ -127,7 +93,8 @@ pub struct Side {
     pub replaces_internal: bool,
     slots: [Option<(Label, RawClient)>; SLOTS],
     sessions: HashMap<Label, Session>,
-    masks: Masks,
+    /// The names of the sessions.
+    pub masks: Masks,
     /// What was read while something was sent.
     early: Vec<Seen>,
     /// The last transaction when a session was left to expire.
@@ -161,27 +128,22 @@ impl Side {
         taken.is_some_and(|(_, client)| client.session().timeout < LONG_TIMEOUT)
     }
 
-    /// The names of the sessions.
-    pub fn masks(&mut self) -> &mut Masks {
-        &mut self.masks
-    }
-
     /// Does a step as far as it needs no answer, so that the other server can work meanwhile.
     pub fn begin(&mut self, step: &Step) {
         match step {
-            Step::Connect { slot, session, ask } => self.begin_connect(*slot, *session, ask),
-            Step::Batch { slot, requests } => self.send(*slot, requests),
-            Step::Bytes { slot, bytes } => {
+            Step::Connect(slot, session, ask) => self.begin_connect(*slot, *session, ask),
+            Step::Batch(slot, requests) => self.send(*slot, requests),
+            Step::Bytes(slot, bytes) => {
                 if let Some((_, client)) = &mut self.slots[*slot] {
                     // A server that hangs up early is seen when its answer is read.
                     let _ = client.send(bytes);
                 }
             }
             // Its session would end at a time of its own.
-            Step::HangUp { slot } if self.expires(*slot) => self.last_zxid = self.zxid(),
-            Step::Expire { .. } => self.last_zxid = self.zxid(),
-            Step::HangUp { slot } => self.slots[*slot] = None,
-            Step::Close { slot } => {
+            Step::HangUp(slot) if self.expires(*slot) => self.last_zxid = self.zxid(),
+            Step::Expire(_) => self.last_zxid = self.zxid(),
+            Step::HangUp(slot) => self.slots[*slot] = None,
+            Step::Close(slot) => {
                 self.drain_all();
                 self.send(*slot, &[close_session()]);
             }
@@ -193,26 +155,26 @@ impl Side {
     pub fn finish(&mut self, step: &Step) -> Vec<Seen> {
         let mut seen = std::mem::take(&mut self.early);
         match step {
-            Step::Connect { slot, session, ask } => {
+            Step::Connect(slot, session, ask) => {
                 self.finish_connect(*slot, *session, ask, &mut seen);
             }
-            Step::Batch { slot, requests } => self.read_replies(*slot, requests, &mut seen),
-            Step::Bytes { slot, .. } => self.read_to_end(*slot, &mut seen),
-            Step::HangUp { slot } if !self.expires(*slot) => {}
-            Step::Close { slot } | Step::Expire { slot } if !self.connected(*slot) => {}
-            Step::Close { slot } => {
+            Step::Batch(slot, requests) => self.read_replies(*slot, requests, &mut seen),
+            Step::Bytes(slot, _) => self.read_to_end(*slot, &mut seen),
+            Step::HangUp(slot) if !self.expires(*slot) => {}
+            Step::Close(slot) | Step::Expire(slot) if !self.connected(*slot) => {}
+            Step::Close(slot) => {
                 let before = seen.len();
                 self.read_replies(*slot, &[close_session()], &mut seen);
                 seen[before..].sort_by_key(Seen::event_first);
                 self.read_to_end(*slot, &mut seen);
                 self.drain_unordered(&mut seen);
             }
-            Step::Expire { slot } | Step::HangUp { slot } => {
+            Step::Expire(slot) | Step::HangUp(slot) => {
                 let mut end = Vec::new();
                 self.read_to_end(*slot, &mut end);
                 self.await_expiry();
                 // Whether the session still hears of its own end is a matter of luck.
-                end.retain(|seen| !matches!(seen.what, What::Event { .. }));
+                end.retain(|seen| !matches!(seen.what, What::Event(..)));
                 seen.append(&mut end);
                 self.drain_unordered(&mut seen);
             }
@@ -327,7 +289,7 @@ impl Side {
         let mut ops = requests.iter().map(|request| request.op);
         let mut next = ops.next();
         while let Some(what) = next.and_then(|op| self.read(slot, op)) {
-            if matches!(what, What::Reply { .. } | What::Nonsense(_)) {
+            if matches!(what, What::Reply(..) | What::Nonsense(_)) {
                 next = ops.next();
             }
             seen.push(Seen { slot, what });
@@ -346,14 +308,10 @@ impl Side {
     fn read(&mut self, slot: usize, op: i32) -> Option<What> {
         let (_, client) = self.slots[slot].as_mut()?;
         let what = match client.read() {
-            Ok(Message::Reply(header, body)) => What::Reply {
-                op,
-                xid: header.xid,
-                zxid: header.zxid,
-                err: header.err,
-                body: self.masks.body(op, header.err, &body),
-            },
-            Ok(Message::Event(zxid, kind, path)) => What::Event { zxid, kind, path },
+            Ok(Message::Reply(header, body)) => {
+                What::Reply(op, header, self.masks.body(op, header.err, &body))
+            }
+            Ok(Message::Event(zxid, kind, path)) => What::Event(zxid, kind, path),
             Ok(Message::Closed) => What::Closed,
             Err(error) if error.kind() == io::ErrorKind::TimedOut => What::Silent,
             Err(error) => What::Nonsense(error.to_string()),
@@ -432,13 +390,8 @@ impl Masks {
         }
     }
 
-    /// Gives a session a name.
-    pub fn name(&mut self, id: i64, label: Label) {
-        self.labels.insert(id, label);
-    }
-
     /// The session's name, or its id if nobody gave it one.
-    pub fn session(&self, id: i64) -> String {
+    fn session(&self, id: i64) -> String {
         match self.labels.get(&id) {
             Some(label) => format!("s{label}"),
             None => format!("{id:#x}"),
@@ -467,7 +420,7 @@ impl Masks {
             timeout: answer.timeout,
         });
         if granted.is_some() && !ask.reattach {
-            self.name(answer.session_id, label);
+            self.labels.insert(answer.session_id, label);
         }
         let is_zeros = password.iter().all(|byte| *byte == 0);
         let text = format!(
@@ -633,11 +586,8 @@ impl Masks {
         }
         groups.retain(|(_, members)| !members.is_empty());
         groups.sort();
-        let lines = groups.iter().map(|(head, members)| {
-            let members: Vec<&str> = members.iter().map(String::as_str).collect();
-            format!("{head} {}\n", members.join(" "))
-        });
-        lines.collect()
+        let line = |(head, members)| format!("{head} {}\n", Vec::from_iter(members).join(" "));
+        groups.into_iter().map(line).collect()
     }
 
     /// The line with its session id replaced by the session's name, if that is what it is.

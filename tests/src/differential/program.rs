@@ -8,22 +8,14 @@ use quorate_proto::{
     SetDataRequest, SetWatches, SetWatches2, VersionRequest, WatchRequest, WatchedRequest,
 };
 
-use quorate_testkit::process::Settings;
-
 /// Connections that a program uses.
 pub const SLOTS: usize = 4;
 
+/// One of those connections, by its number.
+pub type Slot = usize;
+
 /// A session under the name that a program gives it; each server gives it an id of its own.
 pub type Label = u32;
-
-/// What is done on both servers, from fresh ones with these settings.
-#[derive(Debug, Clone)]
-pub struct Program {
-    /// How the servers are started.
-    pub settings: Settings,
-    /// What is done, in order.
-    pub steps: Vec<Step>,
-}
 
 /// One thing that is done on a connection and has ended before the next begins.
 ///
@@ -32,43 +24,17 @@ pub struct Program {
 #[derive(Debug, Clone)]
 pub enum Step {
     /// Opens a connection in a free slot, with a session or for one.
-    Connect {
-        /// Which connection.
-        slot: usize,
-        /// The session's name.
-        session: Label,
-        /// What the handshake asks for.
-        ask: Ask,
-    },
+    Connect(Slot, Label, Ask),
     /// Requests in one write; every reply is awaited.
-    Batch {
-        /// Which connection.
-        slot: usize,
-        /// What is asked.
-        requests: Vec<Request>,
-    },
+    Batch(Slot, Vec<Request>),
     /// Bytes that the server can only answer by closing.
-    Bytes {
-        /// Which connection.
-        slot: usize,
-        /// What is sent.
-        bytes: Vec<u8>,
-    },
+    Bytes(Slot, Vec<u8>),
     /// The client hangs up; its session stays.
-    HangUp {
-        /// Which connection.
-        slot: usize,
-    },
+    HangUp(Slot),
     /// The client closes its session.
-    Close {
-        /// Which connection.
-        slot: usize,
-    },
+    Close(Slot),
     /// The client stays silent until the server has closed its session and hung up.
-    Expire {
-        /// Which connection.
-        slot: usize,
-    },
+    Expire(Slot),
     /// Every connection reads what has been sent to it so far.
     Drain,
     /// A four-letter word.
@@ -155,7 +121,7 @@ pub fn op_name(op: i32) -> String {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Connect { slot, session, ask } => {
+            Step::Connect(slot, session, ask) => {
                 let verb = if ask.reattach { "reattach" } else { "new" };
                 let Ask {
                     password,
@@ -170,17 +136,14 @@ impl fmt::Display for Step {
                      {timeout}, last zxid {last_zxid_seen:#x}, read only {read_only:?}"
                 )
             }
-            Step::Batch { slot, requests } => {
-                for (i, request) in requests.iter().enumerate() {
-                    let end = if i + 1 < requests.len() { "\n" } else { "" };
-                    write!(f, "[{slot}] {request}{end}")?;
-                }
-                Ok(())
+            Step::Batch(slot, requests) => {
+                let lines = requests.iter().map(|request| format!("[{slot}] {request}"));
+                f.write_str(&lines.collect::<Vec<_>>().join("\n"))
             }
-            Step::Bytes { slot, bytes } => write!(f, "[{slot}] bytes {}", hex(bytes)),
-            Step::HangUp { slot } => write!(f, "[{slot}] hang up"),
-            Step::Close { slot } => write!(f, "[{slot}] close the session"),
-            Step::Expire { slot } => write!(f, "[{slot}] let the session expire"),
+            Step::Bytes(slot, bytes) => write!(f, "[{slot}] bytes {}", hex(bytes)),
+            Step::HangUp(slot) => write!(f, "[{slot}] hang up"),
+            Step::Close(slot) => write!(f, "[{slot}] close the session"),
+            Step::Expire(slot) => write!(f, "[{slot}] let the session expire"),
             Step::Drain => f.write_str("every connection reads"),
             Step::Word(word) => write!(f, "four-letter word {word}"),
         }

@@ -50,60 +50,31 @@ pub static RULES: &[Rule] = &[BEHIND_AN_ERROR, OLD_EVENTS];
 const BEHIND_AN_ERROR: Rule = Rule {
     why: "bytes behind the header of a failed multiRead, which clients ignore",
     spec: "client protocol, section 3",
-    accepts: |_, left, right| {
-        let (What::Reply { op, err, .. }, What::Reply { .. }) = (left, right) else {
-            return false;
-        };
-        *op == OpCode::MultiRead.number()
-            && *err != ErrorCode::OK
-            && left.without_body() == right.without_body()
+    accepts: |_, left, right| match (left, right) {
+        (What::Reply(op, header, _), What::Reply(right_op, right_header, _)) => {
+            let has_failed = *op == OpCode::MultiRead.number() && header.err != ErrorCode::OK;
+            has_failed && (op, header) == (right_op, right_header)
+        }
+        _ => false,
     },
 };
 
 const OLD_EVENTS: Rule = Rule {
     why: "servers before 3.9 send events with zxid -1",
     spec: "client protocol, section 10.2",
-    accepts: |versions, left, right| {
-        let (
-            What::Event {
-                zxid: left_zxid,
-                kind,
-                path,
-            },
-            What::Event {
-                zxid: right_zxid,
-                kind: right_kind,
-                path: right_path,
-            },
-        ) = (left, right)
-        else {
-            return false;
-        };
-        let old = |version: Version, zxid: i64| version < Version(3, 9, 0) && zxid == -1;
-        kind == right_kind
-            && path == right_path
-            && (old(versions[0], *left_zxid) || old(versions[1], *right_zxid))
+    accepts: |versions, left, right| match (left, right) {
+        (What::Event(zxid, kind, path), What::Event(right_zxid, right_kind, right_path)) => {
+            let old = |version: Version, zxid: i64| version < Version(3, 9, 0) && zxid == -1;
+            (kind, path) == (right_kind, right_path)
+                && (old(versions[0], *zxid) || old(versions[1], *right_zxid))
+        }
+        _ => false,
     },
 };
 
-/// Are the two the same, or different for a reason? `None` if neither.
-pub fn judge(versions: &Versions, left: &Seen, right: &Seen) -> Option<Verdict> {
-    if left == right {
-        return Some(Verdict::Same);
-    }
-    if left.slot != right.slot {
-        return None;
-    }
-    RULES
-        .iter()
-        .find(|rule| (rule.accepts)(versions, &left.what, &right.what))
-        .map(Verdict::Explained)
-}
-
-/// Why two answers count as equal.
-pub enum Verdict {
-    /// They are.
-    Same,
-    /// They differ for a reason.
-    Explained(&'static Rule),
+/// Returns the reason for which two answers may differ, if there is one.
+pub fn reason(versions: &Versions, left: &Seen, right: &Seen) -> Option<&'static Rule> {
+    let accepts = |rule: &&Rule| (rule.accepts)(versions, &left.what, &right.what);
+    let rule = RULES.iter().find(accepts);
+    rule.filter(|_| left.slot == right.slot)
 }

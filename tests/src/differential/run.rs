@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use super::generate::{self, Generator};
 use super::observe::{Seen, Side, What};
-use super::program::{Program, SLOTS, Step, op_name};
-use super::rules::{Verdict, Version, Versions, judge};
+use super::program::{SLOTS, Step, op_name};
+use super::rules::{Version, Versions, reason};
 use super::tree::{self, Tree};
+use quorate_proto::ReplyHeader;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{self, ServerProcess, Settings};
@@ -76,12 +77,10 @@ impl Report {
 
     fn count(&mut self, seen: &Seen) {
         match &seen.what {
-            What::Reply { op, err, .. } => {
+            What::Reply(op, ReplyHeader { err, .. }, _) => {
                 *self.answers.entry((op_name(*op), err.0)).or_default() += 1;
             }
-            What::Event { kind, .. } => {
-                *self.events.entry(format!("{kind:?}")).or_default() += 1;
-            }
+            What::Event(_, kind, _) => *self.events.entry(format!("{kind:?}")).or_default() += 1,
             _ => {}
         }
     }
@@ -107,53 +106,11 @@ impl fmt::Display for Report {
 }
 
 /// Where two servers differ without a reason.
-#[derive(Debug, Clone)]
-pub struct Difference {
+struct Difference {
     /// After how many steps.
-    pub steps: usize,
+    steps: usize,
     /// What each of the servers answered.
-    pub what: String,
-}
-
-/// Where steps come from: a generator, or a recorded program.
-trait Source {
-    fn next(&mut self, connected: [bool; SLOTS]) -> Option<Step>;
-    fn learn(&mut self, seen: &[Seen]);
-}
-
-struct Recorded<'a>(std::slice::Iter<'a, Step>);
-
-impl Source for Recorded<'_> {
-    fn next(&mut self, _: [bool; SLOTS]) -> Option<Step> {
-        self.0.next().cloned()
-    }
-    fn learn(&mut self, _: &[Seen]) {}
-}
-
-struct Generated {
-    generator: Generator,
-    steps: Vec<Step>,
-    requests: usize,
-    wanted: usize,
-}
-
-impl Source for Generated {
-    fn next(&mut self, connected: [bool; SLOTS]) -> Option<Step> {
-        if self.requests >= self.wanted && self.generator.may_end() {
-            return None;
-        }
-        let step = self.generator.step(connected);
-        self.requests += match &step {
-            Step::Batch { requests, .. } => requests.len(),
-            _ => 1,
-        };
-        self.steps.push(step.clone());
-        Some(step)
-    }
-
-    fn learn(&mut self, seen: &[Seen]) {
-        self.generator.learn(seen);
-    }
+    what: String,
 }
 
 /// The version of a server.
@@ -179,53 +136,48 @@ pub fn run_seed(
     reference: Version,
 ) -> Result<Report, String> {
     let settings = generate::settings(seed);
-    let mut source = Generated {
-        generator: Generator::new(seed, &settings, reference),
-        steps: Vec::new(),
-        requests: 0,
-        wanted: requests,
-    };
-    let found = match execute(pair, &settings, &mut source) {
-        Ok(report) => return Ok(report),
-        Err(found) => found,
-    };
-    eprintln!(
-        "seed {seed} after {} steps, to be shrunk:\n{}",
-        found.steps, found.what
-    );
-    let mut program = Program {
-        settings,
-        steps: source.steps,
-    };
-    program.steps.truncate(found.steps);
-    let (program, found) = shrink(pair, program, found);
-    Err(explain(seed, &program, &found))
+    let mut generator = Generator::new(seed, &settings, reference);
+    let (mut steps, mut made) = (Vec::new(), 0);
+    let outcome = execute(pair, &settings, |seen, connected| {
+        generator.learn(seen);
+        if made >= requests && generator.may_end() {
+            return None;
+        }
+        let step = generator.step(connected);
+        made += match &step {
+            Step::Batch(_, requests) => requests.len(),
+            _ => 1,
+        };
+        steps.push(step.clone());
+        Some(step)
+    });
+    outcome.map_err(|found| {
+        eprintln!(
+            "seed {seed} after {} steps, to be shrunk:\n{}",
+            found.steps, found.what
+        );
+        steps.truncate(found.steps);
+        let found = shrink(pair, &settings, &mut steps, found);
+        explain(seed, &settings, &steps, &found)
+    })
 }
 
-/// Runs a program that was recorded, or written by hand.
-///
-/// # Errors
-/// The first difference without a reason.
-pub fn replay(pair: &Pair, program: &Program) -> Result<Report, Difference> {
-    let mut source = Recorded(program.steps.iter());
-    execute(pair, &program.settings, &mut source)
-}
-
+/// Runs a program on fresh servers. For each step, `next` is told what the reference has answered to the one
+/// before, and which connections stand.
 fn execute(
     pair: &Pair,
     settings: &Settings,
-    source: &mut dyn Source,
+    mut next: impl FnMut(&[Seen], [bool; SLOTS]) -> Option<Step>,
 ) -> Result<Report, Difference> {
     let mut left = pair[0].side(settings);
     let mut right = pair[1].side(settings);
     let versions = [&left, &right].map(|side| version_of(&side.server));
     let mut report = Report::default();
     let mut done = 0;
-    let mut last = (0..SLOTS).map(|slot| Step::HangUp { slot });
-    while let Some(step) = source
-        .next(std::array::from_fn(|slot| left.connected(slot)))
-        .or_else(|| last.next())
-    {
+    let mut seen = [Vec::new(), Vec::new()];
+    let mut last = (0..SLOTS).map(Step::HangUp);
+    let connected = |side: &Side| std::array::from_fn(|slot| side.connected(slot));
+    while let Some(step) = next(&seen[0], connected(&left)).or_else(|| last.next()) {
         done += 1;
         let differs = |what| Difference {
             steps: done,
@@ -233,16 +185,14 @@ fn execute(
         };
         left.begin(&step);
         right.begin(&step);
-        let seen = [left.finish(&step), right.finish(&step)];
-        let seen = match step {
-            Step::Word(_) => settle(&step, seen, [&mut left, &mut right]),
-            _ => seen,
-        };
+        seen = [left.finish(&step), right.finish(&step)];
+        if let Step::Word(_) = step {
+            settle(&step, &mut seen, [&mut left, &mut right]);
+        }
         compare(&versions, &seen, &mut report).map_err(differs)?;
-        if let Step::Batch { requests, .. } = &step {
+        if let Step::Batch(_, requests) = &step {
             report.requests += requests.len() as u64;
         }
-        source.learn(&seen[0]);
     }
     compare_trees(pair, settings, left, right).map_err(|what| Difference { steps: done, what })?;
     Ok(report)
@@ -250,7 +200,7 @@ fn execute(
 
 /// Servers notice that a client has hung up a little later: a word is asked again until the answers
 /// agree, or do not for too long.
-fn settle(step: &Step, mut seen: [Vec<Seen>; 2], mut sides: [&mut Side; 2]) -> [Vec<Seen>; 2] {
+fn settle(step: &Step, seen: &mut [Vec<Seen>; 2], mut sides: [&mut Side; 2]) {
     let deadline = Instant::now() + Duration::from_secs(3);
     while seen[0] != seen[1] && Instant::now() < deadline {
         for (seen, side) in seen.iter_mut().zip(&mut sides) {
@@ -258,7 +208,6 @@ fn settle(step: &Step, mut seen: [Vec<Seen>; 2], mut sides: [&mut Side; 2]) -> [
         }
         std::thread::yield_now();
     }
-    seen
 }
 
 fn compare(
@@ -267,16 +216,13 @@ fn compare(
     report: &mut Report,
 ) -> Result<(), String> {
     for i in 0..left.len().max(right.len()) {
-        let verdict = match (left.get(i), right.get(i)) {
-            (Some(left), Some(right)) => judge(versions, left, right),
-            _ => None,
-        };
-        match verdict {
-            Some(Verdict::Same) => {}
-            Some(Verdict::Explained(rule)) => *report.explained.entry(rule.why).or_default() += 1,
-            None => return Err(side_by_side(left, right, i)),
+        let differs = || side_by_side(left, right, i);
+        let (one, other) = left.get(i).zip(right.get(i)).ok_or_else(differs)?;
+        if one != other {
+            let rule = reason(versions, one, other).ok_or_else(differs)?;
+            *report.explained.entry(rule.why).or_default() += 1;
         }
-        report.count(&left[i]);
+        report.count(one);
     }
     Ok(())
 }
@@ -308,8 +254,8 @@ fn compare_trees(
 ) -> Result<(), String> {
     let mut trees = [&left, &right].map(|side| tree::walk(side.server.address()));
     let lines = tree::difference(
-        (&trees[0], Some(left.masks())),
-        (&trees[1], Some(right.masks())),
+        (&trees[0], Some(&mut left.masks)),
+        (&trees[1], Some(&mut right.masks)),
     );
     told("the trees of reference and subject", &lines)?;
     for (side, tree) in [&mut left, &mut right].into_iter().zip(&mut trees) {
@@ -363,53 +309,55 @@ pub fn copy(from: &Path, to: &Path) {
 
 /// Looks for a smaller program that differs, too: without some of its steps, then without some of
 /// its requests.
-fn shrink(pair: &Pair, mut program: Program, mut found: Difference) -> (Program, Difference) {
+fn shrink(
+    pair: &Pair,
+    settings: &Settings,
+    program: &mut Vec<Step>,
+    mut found: Difference,
+) -> Difference {
     let seconds = std::env::var("QUORATE_DIFFERENTIAL_SHRINK").ok();
     let seconds = seconds.and_then(|text| text.parse().ok());
     let deadline = Instant::now() + seconds.map_or(SHRINK_TIME, Duration::from_secs);
-    let mut try_steps = |program: &mut Program, steps: Vec<Step>| -> bool {
+    let mut try_steps = |program: &mut Vec<Step>, steps: Vec<Step>| -> bool {
         if Instant::now() > deadline {
             return false;
         }
-        let smaller = Program {
-            settings: program.settings.clone(),
-            steps,
-        };
-        let Err(difference) = replay(pair, &smaller) else {
+        let mut recorded = steps.iter().cloned();
+        let Err(difference) = execute(pair, settings, |_, _| recorded.next()) else {
             return false;
         };
-        *program = smaller;
-        program.steps.truncate(difference.steps);
+        *program = steps;
+        program.truncate(difference.steps);
         found = difference;
         true
     };
-    let same = program.steps.clone();
-    if !try_steps(&mut program, same) {
+    let same = program.clone();
+    if !try_steps(program, same) {
         found.what += "It does not repeat.\n";
-        return (program, found);
+        return found;
     }
-    remove_parts(program.steps.len(), |from, to| {
-        let mut steps = program.steps.clone();
+    remove_parts(program.len(), |from, to| {
+        let mut steps = program.clone();
         let to = to.min(steps.len());
         steps.drain(from.min(to)..to);
-        try_steps(&mut program, steps).then_some(program.steps.len())
+        try_steps(program, steps).then_some(program.len())
     });
-    for at in (0..program.steps.len()).rev() {
-        let Some(Step::Batch { requests, .. }) = program.steps.get(at) else {
+    for at in (0..program.len()).rev() {
+        let Some(Step::Batch(_, requests)) = program.get(at) else {
             continue;
         };
         remove_parts(requests.len(), |from, to| {
-            let mut steps = program.steps.clone();
-            let Some(Step::Batch { requests, .. }) = steps.get_mut(at) else {
+            let mut steps = program.clone();
+            let Some(Step::Batch(_, requests)) = steps.get_mut(at) else {
                 return None;
             };
             let to = to.min(requests.len());
             requests.drain(from.min(to)..to);
             let left = requests.len();
-            try_steps(&mut program, steps).then_some(left)
+            try_steps(program, steps).then_some(left)
         });
     }
-    (program, found)
+    found
 }
 
 /// Tries to remove ever smaller parts of a list of `len`; `remove` answers the new length where it
@@ -428,10 +376,10 @@ fn remove_parts(mut len: usize, mut remove: impl FnMut(usize, usize) -> Option<u
     }
 }
 
-fn explain(seed: u64, program: &Program, found: &Difference) -> String {
-    let settings = process::lines(program.settings.iter()).replace('\n', " ");
-    let shown = program.steps.len().saturating_sub(60);
-    let steps = program.steps[shown..].iter();
+fn explain(seed: u64, settings: &Settings, program: &[Step], found: &Difference) -> String {
+    let settings = process::lines(settings.iter()).replace('\n', " ");
+    let shown = program.len().saturating_sub(60);
+    let steps = program[shown..].iter();
     let steps: String = steps.map(|step| format!("{step}\n")).collect();
     format!(
         "seed {seed} shows a difference; replay it with QUORATE_DIFFERENTIAL_SEED={seed}\n\
