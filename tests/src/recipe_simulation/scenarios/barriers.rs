@@ -129,8 +129,8 @@ struct Room {
     members: BTreeSet<String>,
     /// The most members that there were at once since it was closed.
     most: usize,
-    /// The transaction that closed it last, if it is closed.
     open: bool,
+    /// The transaction that closed it last, if it is closed.
     closed_by: i64,
     /// Those who know that they are inside.
     inside: BTreeSet<String>,

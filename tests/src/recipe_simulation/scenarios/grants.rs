@@ -1,13 +1,12 @@
 //! Who was given what: the ground truth about mutual exclusion, and a resource that is written by
 //! whoever holds it.
 
-use std::sync::Mutex;
+use std::cell::{Cell, RefCell};
 
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Error, FencedTransaction};
 use quorate_simulation::Checked;
-use quorate_simulation::executor::lock;
 use quorate_simulation::stage::{Host, broken};
 
 use super::parts;
@@ -34,11 +33,11 @@ pub(super) struct Grants {
     fair: bool,
     /// Others may create the znode of the same name: the token tells whose it is.
     shared_name: bool,
-    granted: Mutex<Vec<Grant>>,
+    granted: RefCell<Vec<Grant>>,
     /// The newest token that the resource outside of the tree was written with.
-    newest: Mutex<i64>,
+    newest: Cell<i64>,
     /// The newest token that was committed.
-    committed: Mutex<i64>,
+    committed: Cell<i64>,
 }
 
 impl Grants {
@@ -74,7 +73,7 @@ impl Grants {
             // The session has just ended, which its guard is about to hear.
             return Ok(());
         };
-        let mut granted = lock(&self.granted);
+        let mut granted = self.granted.borrow_mut();
         let rivals = granted.iter().filter(|grant| exclusive || grant.exclusive);
         let newest = rivals.map(|grant| grant.token).max();
         let there = |grant: &&Grant| born(&grant.node) == Some(grant.czxid) && grant.node != node;
@@ -99,23 +98,23 @@ impl Grants {
 
     /// The newest token that was granted.
     pub(super) fn newest(&self) -> Option<i64> {
-        lock(&self.granted).iter().map(|grant| grant.token).max()
+        self.granted.borrow().iter().map(|grant| grant.token).max()
     }
 
     /// It was given back, although its znode stays.
     pub(super) fn released(&self, node: &str) {
-        lock(&self.granted).retain(|grant| grant.node != node);
+        self.granted.borrow_mut().retain(|grant| grant.node != node);
     }
 
     /// The holder writes into the resource outside of the tree, which trusts it: a guard says that
     /// it still holds.
     pub(super) fn write_outside(&self, host: &Host, token: i64) -> Checked {
-        let mut newest = lock(&self.newest);
-        if token < *newest && host.stage.honest {
-            let what = format!("{host:?} wrote with {token:x} after {:x}", *newest);
+        let newest = self.newest.get();
+        if token < newest && host.stage.honest {
+            let what = format!("{host:?} wrote with {token:x} after {newest:x}");
             return broken("fence", what);
         }
-        *newest = token.max(*newest);
+        self.newest.set(token.max(newest));
         Ok(())
     }
 
@@ -158,12 +157,11 @@ impl Grants {
             }
             let text = std::str::from_utf8(set.data.unwrap_or_default());
             let token = text.ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-            let mut newest = lock(&self.committed);
-            if token < *newest {
-                let what = format!("{token:x} was written after {:x}", *newest);
-                return broken("fence", what);
+            let newest = self.committed.get();
+            if token < newest {
+                return broken("fence", format!("{token:x} was written after {newest:x}"));
             }
-            *newest = token;
+            self.committed.set(token);
         }
         Ok(())
     }

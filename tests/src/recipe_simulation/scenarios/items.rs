@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,6 +12,7 @@ use quorate_simulation::executor::lock;
 use quorate_simulation::stage::{Host, Stage, broken};
 use tokio::time::timeout;
 
+use super::copies::below;
 use super::grants::Grants;
 use super::{Bypass, Main, Recipe, Round, Scenario, rounds};
 
@@ -60,7 +60,7 @@ struct Known {
     due: BTreeMap<String, u64>,
     /// The znode that each was found at.
     nodes: BTreeMap<String, String>,
-    claims: BTreeMap<String, Rc<Grants>>,
+    claims: BTreeMap<String, Grants>,
     /// Those that somebody has removed, surely or perhaps.
     done: BTreeSet<String>,
     perhaps: BTreeSet<String>,
@@ -77,17 +77,10 @@ impl Scenario for Queues {
     }
 
     fn finished(&self, stage: &Stage) -> Checked {
-        let ensemble = lock(&stage.ensemble);
-        let mut left = Vec::new();
-        let mut below = vec![PATH.to_owned()];
-        while let Some(path) = below.pop() {
-            let Some(node) = ensemble.truth.get(&path) else {
-                continue;
-            };
-            left.push(String::from_utf8_lossy(node.data().unwrap_or_default()).into_owned());
-            let children = ensemble.truth.children(node);
-            below.extend(children.map(|child| child.path().to_owned()));
-        }
+        let tree = &lock(&stage.ensemble).truth;
+        let paths = below(tree, PATH).into_keys();
+        let data = paths.filter_map(|path| tree.get(&path)?.data());
+        let left: Vec<_> = data.map(String::from_utf8_lossy).collect();
         let known = self.known.borrow();
         for item in &known.put {
             let there = left.iter().filter(|data| data.contains(item)).count();
@@ -135,9 +128,9 @@ impl Queues {
         let priority: PriorityQueue<String> = PriorityQueue::new(client, PATH);
         let delay: DelayQueue<String> = DelayQueue::new(client, PATH);
         let items: &Items<String> = match self.kind {
-            Kind::Queue => queue.deref(),
-            Kind::Priority => priority.deref(),
-            Kind::Delay => delay.deref(),
+            Kind::Queue => &queue,
+            Kind::Priority => &priority,
+            Kind::Delay => &delay,
         };
         loop {
             match timeout(patience, items.take()).await {
@@ -206,8 +199,7 @@ impl Queues {
             return broken("early", format!("{item} is taken before it is due"));
         }
         let claims = known.claims.entry(item.to_owned());
-        let claims = Rc::clone(claims.or_insert_with(|| Rc::new(Grants::of(1).by_name())));
-        drop(known);
+        let claims = claims.or_insert_with(|| Grants::of(1).by_name());
         claims.granted(host, claim, token, true)
     }
 

@@ -1,6 +1,5 @@
 //! Everything that gives something to one, to a few, or to readers and a writer.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -65,22 +64,22 @@ pub(super) const ELECTION: Recipe = Recipe {
 pub(super) const KAZOO_LAYOUT: Recipe = Recipe {
     name: "kazoo-layout",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of_one(LAID_OUT, Way::Kazoo, bypass),
+    make: |bypass| Locks::of_any_but(NOT_LAID_OUT, Way::Kazoo, bypass),
 };
 pub(super) const MIXED_LAYOUTS: Recipe = Recipe {
     name: "mixed-layouts",
     bypasses: &["overlooks-others"],
-    make: |bypass| Locks::of_one(MIXABLE, Way::Mixed, bypass),
+    make: |bypass| Locks::of_any_but(NOT_MIXABLE, Way::Mixed, bypass),
 };
 pub(super) const CHROOT: Recipe = Recipe {
     name: "chroot",
     bypasses: &["waits-for-nobody", "forgets-chroot"],
-    make: |bypass| Locks::of_one(ALL, Way::Chroot, bypass),
+    make: |bypass| Locks::of_any_but(&[], Way::Chroot, bypass),
 };
 pub(super) const READ_ONLY: Recipe = Recipe {
     name: "read-only",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of_one(ALL, Way::Readers, bypass),
+    make: |bypass| Locks::of_any_but(&[], Way::Readers, bypass),
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,23 +102,10 @@ const ALL: &[Kind] = &[
     Kind::Semaphore,
     Kind::Election,
 ];
-/// Those whose znodes are called as another library calls them.
-const LAID_OUT: &[Kind] = &[
-    Kind::Lock,
-    Kind::MultiLock,
-    Kind::Reentrant,
-    Kind::ReadWrite,
-    Kind::Semaphore,
-    Kind::Election,
-];
-/// Those who notice znodes of another library.
-const MIXABLE: &[Kind] = &[
-    Kind::Lock,
-    Kind::MultiLock,
-    Kind::Reentrant,
-    Kind::ReadWrite,
-    Kind::Election,
-];
+/// Those whose znodes are not called as another library calls them.
+const NOT_LAID_OUT: &[Kind] = &[Kind::Simple];
+/// Those who do not notice znodes of another library.
+const NOT_MIXABLE: &[Kind] = &[Kind::Simple, Kind::Semaphore];
 
 const PATH: &str = "/held";
 const OTHER: &str = "/other";
@@ -130,8 +116,9 @@ struct Locks {
     kind: Kind,
     way: Way,
     bypass: Bypass,
-    /// By path.
-    grants: BTreeMap<&'static str, Grants>,
+    /// Of [`PATH`], and of [`OTHER`].
+    held: Grants,
+    other: Grants,
 }
 
 /// What was acquired.
@@ -180,13 +167,15 @@ impl Scenario for Locks {
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
-        self.grants[PATH].committed(entry)
+        self.held.committed(entry)
     }
 }
 
 impl Locks {
-    /// One of these kinds, by the seed.
-    fn of_one(kinds: &[Kind], way: Way, bypass: Bypass) -> Rc<dyn Scenario> {
+    /// One of the other kinds, by the seed.
+    fn of_any_but(unfit: &[Kind], way: Way, bypass: Bypass) -> Rc<dyn Scenario> {
+        let mut kinds = ALL.to_vec();
+        kinds.retain(|kind| !unfit.contains(kind));
         Locks::of(kinds[fastrand::usize(..kinds.len())], way, bypass)
     }
 
@@ -196,15 +185,16 @@ impl Locks {
             Kind::Semaphore => PERMITS,
             _ => 1,
         };
-        let grants = [PATH, OTHER].map(|path| match kind {
-            Kind::Simple => (path, Grants::of(most).below(way.root()).by_name()),
-            _ => (path, Grants::of(most).below(way.root())),
-        });
+        let grants = || match kind {
+            Kind::Simple => Grants::of(most).below(way.root()).by_name(),
+            _ => Grants::of(most).below(way.root()),
+        };
         Rc::new(Locks {
             kind,
             way,
             bypass,
-            grants: grants.into(),
+            held: grants(),
+            other: grants(),
         })
     }
 
@@ -257,11 +247,8 @@ impl Locks {
 
     /// Who was granted what a guard stands for.
     fn grants(&self, guard: &Guard) -> &Grants {
-        if guard.path().ends_with(OTHER) {
-            &self.grants[OTHER]
-        } else {
-            &self.grants[PATH]
-        }
+        let is_other = guard.path().ends_with(OTHER);
+        if is_other { &self.other } else { &self.held }
     }
 
     async fn round(&self, host: &Host, client: &Client) -> Round {
@@ -347,7 +334,7 @@ impl Locks {
         let Some(guard) = guards.iter().find(|guard| guard.path() == main) else {
             return Ok(false);
         };
-        let (grants, token) = (&self.grants[PATH], guard.fencing_token().get());
+        let (grants, token) = (&self.held, guard.fencing_token().get());
         if !lost || self.bypass == Some("ignores-loss") {
             grants.write_outside(host, token)?;
         }
@@ -391,7 +378,7 @@ impl Locks {
         if first {
             let exclusive = self.kind != Kind::Semaphore;
             let token = created.stat.czxid;
-            self.grants[PATH].granted(host, &node, token, exclusive)?;
+            self.held.granted(host, &node, token, exclusive)?;
             host.work(400).await;
         }
         let _ = client.delete(&created.path, None).await;
