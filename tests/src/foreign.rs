@@ -243,26 +243,19 @@ pub async fn on_both_servers(
     path: &str,
     test: impl AsyncFn(Client, Foreigner),
 ) {
-    on_server(Apache::from_env(), program(), path, &test).await;
-    on_server(Quorate::from_env(), program(), path, &test).await;
-}
-
-async fn on_server(
-    server: impl Program + 'static,
-    program: Command,
-    path: &str,
-    test: impl AsyncFn(Client, Foreigner),
-) {
     let settings = Settings::default()
         .with("tickTime", 200)
         .with("maxSessionTimeout", 60_000)
         .with("znode.container.checkIntervalMs", 1_000);
-    let server = ServerProcess::start(server, settings);
-    let address = server.address().to_string();
-    let builder = Client::builder().session_timeout(Duration::from_secs(4));
-    let client = builder.connect(&address).await.unwrap();
-    let foreigner = Foreigner::start(program, &address, path).await;
-    test(client, foreigner).await;
+    let (apache, ours) = (Arc::new(Apache::from_env()), Arc::new(Quorate::from_env()));
+    for server in [apache as Arc<dyn Program>, ours] {
+        let server = ServerProcess::start(server, settings.clone());
+        let address = server.address().to_string();
+        let builder = Client::builder().session_timeout(Duration::from_secs(4));
+        let client = builder.connect(&address).await.unwrap();
+        let foreigner = Foreigner::start(program(), &address, path).await;
+        test(client, foreigner).await;
+    }
 }
 
 /// Awaits that a znode has so many children.

@@ -15,5 +15,6 @@ pub mod differential;
 pub mod foreign;
 pub mod history;
 pub mod recipe_simulation;
+pub mod setup;
 pub mod simulation;
 pub mod workload;

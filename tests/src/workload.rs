@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures::future::{BoxFuture, join_all};
-use quorate_client::{Client, CreateMode, Error, ErrorCode, Outcome, Stat, TransactionResult};
+use futures::{FutureExt as _, TryFutureExt as _};
+use quorate_client::{
+    Client, CreateMode, Error, ErrorCode, Outcome, Stat, Transaction, TransactionResult,
+};
 use tokio::runtime::Builder;
 
 use quorate_testkit::{PATIENCE, eventually};
@@ -58,9 +61,8 @@ struct Shared {
     root: String,
     servers: Vec<SocketAddr>,
     began: Instant,
-    over: AtomicBool,
     last_id: AtomicU64,
-    acknowledged: AtomicUsize,
+    acknowledged: Progress,
 }
 
 impl Load {
@@ -81,9 +83,8 @@ impl Load {
             root: format!("/load{load}"),
             servers: servers.to_vec(),
             began: Instant::now(),
-            over: AtomicBool::new(false),
             last_id: AtomicU64::new(0),
-            acknowledged: AtomicUsize::new(0),
+            acknowledged: Progress::default(),
         });
         let running = run(Arc::clone(&shared), sessions, strict);
         let runner = thread::spawn(move || {
@@ -95,23 +96,15 @@ impl Load {
         load
     }
 
-    /// How many writes have been acknowledged so far.
-    pub fn acknowledged(&self) -> usize {
-        self.shared.acknowledged.load(Ordering::Relaxed)
-    }
-
     /// Waits until so many more writes have been acknowledged.
     pub fn progress(&self, writes: usize) {
-        let goal = self.acknowledged() + writes;
-        eventually("writes are acknowledged", || {
-            assert!(!self.runner.is_finished(), "the load has failed");
-            (self.acknowledged() >= goal).then_some(())
-        });
+        let has_failed = || self.runner.is_finished();
+        self.shared.acknowledged.wait_for(writes, has_failed);
     }
 
     /// Lets all sessions come to an end, and checks all that they were answered.
     pub fn finish(self) -> Summary {
-        self.shared.over.store(true, Ordering::Relaxed);
+        self.shared.acknowledged.end();
         let checked = self.runner.join().expect("the load fails");
         let summary = checked.unwrap_or_else(|wrong| {
             let (faults, shown) = (wrong.len(), wrong[..wrong.len().min(20)].join("\n"));
@@ -122,6 +115,39 @@ impl Load {
     }
 }
 
+/// How much clients have done that work beside a test, and whether they are to end.
+#[derive(Debug, Default)]
+pub struct Progress {
+    done: AtomicUsize,
+    over: AtomicBool,
+}
+
+impl Progress {
+    /// Counts one more.
+    pub fn advance(&self) {
+        self.done.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Waits until so many more are done, and fails as soon as the clients have.
+    pub fn wait_for(&self, more: usize, has_failed: impl Fn() -> bool) {
+        let goal = self.done.load(Ordering::Relaxed) + more;
+        eventually("writes are acknowledged", || {
+            assert!(!has_failed(), "the load has failed");
+            (self.done.load(Ordering::Relaxed) >= goal).then_some(())
+        });
+    }
+
+    /// Tells the clients to end.
+    pub fn end(&self) {
+        self.over.store(true, Ordering::Relaxed);
+    }
+
+    /// Are they to end?
+    pub fn is_over(&self) -> bool {
+        self.over.load(Ordering::Relaxed)
+    }
+}
+
 /// Names these servers as clients want them named.
 pub fn connect_string(servers: &[SocketAddr]) -> String {
     let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
@@ -129,10 +155,6 @@ pub fn connect_string(servers: &[SocketAddr]) -> String {
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
-    }
-
     /// The path of a register, by its number, or of something else.
     fn path(&self, what: impl Display) -> String {
         format!("{}/{what}", self.root)
@@ -260,7 +282,7 @@ async fn work(shared: Arc<Shared>, number: usize) -> (Client, Vec<Conversation>)
     loop {
         let client = shared.connect(number).await.expect("a server is there");
         let mut session = Session::new(Arc::clone(&shared), client);
-        while !shared.is_over() && session.conversation.end.is_none() {
+        while !shared.acknowledged.is_over() && session.conversation.end.is_none() {
             session.ask_some(&mut rng).await;
         }
         let end = session.conversation.end;
@@ -365,7 +387,7 @@ impl Session {
             _ => {}
         }
         if asked.is_write() && !matches!(answer, Answer::Refused | Answer::Unknown) {
-            self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+            self.shared.acknowledged.advance();
         }
     }
 
@@ -400,51 +422,43 @@ fn oldest<T>(kept: &mut VecDeque<T>) -> Option<T> {
 
 /// Sends a question now; the future is its answer.
 fn ask(shared: &Shared, client: &Client, asked: &Asked) -> Answering {
+    let get = |number: &usize| {
+        let get = client.get_data(&shared.path(number));
+        get.map_ok(|read| Answer::Held(held(read)))
+    };
     match asked {
         Asked::Set(id, number, version) => {
             let set = client.set_data(&shared.path(number), &id.to_string(), *version);
-            Box::pin(async move { set.await.map(|stat| set_answer(&[stat])) })
+            set.map_ok(|stat| set_answer(&[stat])).boxed()
         }
         Asked::SetBoth(id, both) => {
             let data = id.to_string();
-            let set = both.iter().fold(client.transaction(), |set, number| {
+            committed(both.iter().fold(client.transaction(), |set, number| {
                 set.set_data(&shared.path(number), &data, None)
-            });
-            let set = set.commit();
-            Box::pin(async move { set.await.map(|results| set_answer(&stats(&results))) })
+            }))
         }
         Asked::Push(id) => {
             let mode = CreateMode::PersistentSequential;
             created(client, &shared.path("queue/q-"), &id.to_string(), mode)
         }
         Asked::Take(id, name, number) => {
-            let take = client
-                .transaction()
-                .delete(&shared.path(format_args!("queue/{name}")), None)
-                .set_data(&shared.path(number), &id.to_string(), None)
-                .commit();
-            Box::pin(async move { take.await.map(|results| set_answer(&stats(&results))) })
+            let item = shared.path(format_args!("queue/{name}"));
+            let take = client.transaction().delete(&item, None);
+            committed(take.set_data(&shared.path(number), &id.to_string(), None))
         }
         Asked::Mark(id) => created(client, &shared.mark(*id), "", CreateMode::Ephemeral),
         Asked::Unmark(id) => {
             let delete = client.delete(&shared.mark(*id), None);
-            Box::pin(async move { delete.await.map(|()| Answer::Deleted) })
+            delete.map_ok(|()| Answer::Deleted).boxed()
         }
-        Asked::Get(number) => {
-            let get = client.get_data(&shared.path(number));
-            Box::pin(async move { get.await.map(|read| Answer::Held(held(read))) })
-        }
+        Asked::Get(number) => get(number).boxed(),
         Asked::SyncGet(number) => {
-            let sync = client.sync(&shared.path(number));
-            let get = client.get_data(&shared.path(number));
-            Box::pin(async move {
-                sync.await?;
-                get.await.map(|read| Answer::Held(held(read)))
-            })
+            let (sync, get) = (client.sync(&shared.path(number)), get(number));
+            sync.and_then(|_| get).boxed()
         }
         Asked::Find(id) => {
             let find = client.exists(&shared.mark(*id));
-            Box::pin(async move { find.await.map(|stat| Answer::Found(stat.is_some())) })
+            find.map_ok(|stat| Answer::Found(stat.is_some())).boxed()
         }
     }
 }
@@ -458,12 +472,15 @@ fn created(client: &Client, path: &str, data: &str, mode: CreateMode) -> Answeri
     })
 }
 
-fn stats(results: &[TransactionResult]) -> Vec<Stat> {
-    let stats = results.iter().filter_map(|result| match result {
-        TransactionResult::DataSet(stat) => Some(*stat),
-        _ => None,
-    });
-    stats.collect()
+fn committed(transaction: Transaction) -> Answering {
+    let commit = transaction.commit();
+    Box::pin(async move {
+        let stats = commit.await?.into_iter().filter_map(|result| match result {
+            TransactionResult::DataSet(stat) => Some(stat),
+            _ => None,
+        });
+        Ok(set_answer(&stats.collect::<Vec<_>>()))
+    })
 }
 
 fn set_answer(stats: &[Stat]) -> Answer {

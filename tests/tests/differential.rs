@@ -25,20 +25,13 @@ use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_tests::differential::rules::Version;
 use quorate_tests::differential::run::{Kind, Report, run_seed, version};
+use quorate_tests::setup::number;
 
 /// The first that numbers its transactions, and checks its ACLs, as ours does.
 const OLDEST_REFERENCE: Version = Version(3, 9, 4);
 
 /// Requests of one program: enough for the tree to grow old, few enough to start over often.
 const PROGRAM: usize = 10_000;
-
-fn number(variable: &str) -> Option<u64> {
-    let text = env::var(variable).ok()?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable}={text} is not a number")),
-    )
-}
 
 fn subject() -> Kind {
     match env::var("QUORATE_DIFFERENTIAL_SUBJECT") {
@@ -61,7 +54,7 @@ fn every_answer_is_the_same_as_apache_zookeepers() {
         return;
     }
     let only = number("QUORATE_DIFFERENTIAL_SEED");
-    let requests = number("QUORATE_DIFFERENTIAL_OPS").unwrap_or(20_000);
+    let requests: u64 = number("QUORATE_DIFFERENTIAL_OPS").unwrap_or(20_000);
     let programs = only.map_or(requests.div_ceil(PROGRAM as u64), |_| 1);
     let first = only.unwrap_or(1);
     let next = AtomicU64::new(first);

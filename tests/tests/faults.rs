@@ -81,10 +81,8 @@ struct Writer {
 /// The state of a writer's subtree after a number of steps.
 #[derive(Debug, PartialEq)]
 struct State {
-    left: Register,
-    right: Register,
-    last: Register,
-    turn: Register,
+    /// In the order of [`REGISTERS`].
+    registers: [Register; 4],
     /// Sequence number and data of each child.
     children: Vec<(i64, i64)>,
     created: i32,
@@ -113,32 +111,24 @@ impl Register {
 
 impl State {
     fn after(steps: i64) -> Self {
-        let creates = |step: i64| step % 4 < 2;
         // The steps whose children a later step has deleted.
         let deleted = (0..steps)
             .rev()
             .find(|step| step % 4 == 3 && *step > KEPT)
             .map_or(0, |step| step - KEPT);
-        let created: Vec<i64> = (0..steps).filter(|step| creates(*step)).collect();
+        let created: Vec<i64> = (0..steps).filter(|step| step % 4 < 2).collect();
+        let children = (0..).zip(created.iter().copied());
         State {
-            left: Register::after(steps, 0),
-            right: Register::after(steps, 0),
-            last: Register::after(steps, 2),
-            turn: Register::after(steps, 3),
-            children: (0..)
-                .zip(&created)
-                .map(|(sequence, step)| (sequence, *step))
-                .filter(|(_, step)| *step >= deleted)
-                .collect(),
+            registers: [0, 0, 2, 3].map(|kind| Register::after(steps, kind)),
+            children: children.filter(|(_, step)| *step >= deleted).collect(),
             created: i32::try_from(created.len()).unwrap(),
         }
     }
 
     /// The number of steps that lead to this state: each leaves its number somewhere.
     fn steps(&self) -> i64 {
-        let registers = [&self.left, &self.last, &self.turn];
         let children = self.children.iter().map(|(_, step)| *step);
-        let seen = registers.iter().map(|register| register.value);
+        let seen = self.registers.iter().map(|register| register.value);
         seen.chain(children).max().unwrap() + 1
     }
 }
@@ -261,26 +251,18 @@ impl Writer {
         let [(_, left), (_, right), ..] = registers;
         let is_one = left.version == 0 || left.mzxid == right.mzxid;
         assert!(is_one, "one transaction has one zxid");
-        let [left, right, last, turn] =
-            registers.map(|(value, Stat { version, .. })| Register { value, version });
         let parent = self.path("children");
         let (header, body) = client.call(OpCode::GetChildren2, &read(&parent));
         assert_eq!(header.err, ErrorCode::OK);
         let answer = GetChildren2Response::from_slice(&body).unwrap();
-        let mut children: Vec<(i64, i64)> = answer
-            .children
-            .iter()
-            .map(|name| {
-                let sequence = name.strip_prefix("s-").unwrap().parse().unwrap();
-                (sequence, get(client, &format!("{parent}/{name}")).0)
-            })
-            .collect();
+        let child = |name: &&str| {
+            let sequence = name.strip_prefix("s-").unwrap().parse().unwrap();
+            (sequence, get(client, &format!("{parent}/{name}")).0)
+        };
+        let mut children: Vec<(i64, i64)> = answer.children.iter().map(child).collect();
         children.sort_unstable();
         State {
-            left,
-            right,
-            last,
-            turn,
+            registers: registers.map(|(value, Stat { version, .. })| Register { value, version }),
             // The list's version counts creations and deletions, and what is left is the difference.
             created: i32::midpoint(answer.stat.cversion, answer.stat.num_children),
             children,
@@ -420,14 +402,6 @@ fn told_to_stop() {
 /// Says why a test tests nothing.
 const MAY_NOT_MOUNT: &str = "not tested: this process may not mount a small disk";
 
-fn create_large(client: &mut RawClient, n: i32) -> Message {
-    let path = format!("/{n}");
-    let create = request(n + 1, OpCode::Create, &znode(&path, &LARGE, 0));
-    // Where that fails, the end of the connection is to be read.
-    let _ = client.send(&create);
-    client.message()
-}
-
 /// A hundred of these are more than the small disk holds.
 static LARGE: [u8; 100_000] = [1; 100_000];
 
@@ -449,7 +423,11 @@ fn fill(server: &mut ServerProcess, directory: &Path) -> i32 {
     let mut client = RawClient::connect(server.address(), SESSION);
     let mut acknowledged = 0;
     loop {
-        match create_large(&mut client, acknowledged) {
+        let path = format!("/{acknowledged}");
+        let create = request(acknowledged + 1, OpCode::Create, &znode(&path, &LARGE, 0));
+        // Where that fails, the end of the connection is to be read.
+        let _ = client.send(&create);
+        match client.message() {
             Message::Reply(header, _) if header.err == ErrorCode::OK => acknowledged += 1,
             Message::Closed => break,
             other => panic!("{other:?}: neither an acknowledgement nor the end"),

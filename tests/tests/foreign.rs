@@ -73,10 +73,6 @@ impl Peer {
         Peer { process, relay }
     }
 
-    fn address(&self) -> &str {
-        self.relay.address()
-    }
-
     fn restart(&mut self) {
         self.relay.cut();
         self.process.kill();
@@ -97,20 +93,15 @@ fn same_transcripts(session: impl Fn(&mut Peer) -> Vec<String>) {
     let theirs = session(&mut apache);
     let mut quorate = Peer::start(Quorate::from_env(), settings);
     let ours = session(&mut quorate);
-    if let Some(at) = first_difference(&theirs, &ours) {
-        panic!(
-            "line {at} differs\n--- Apache ZooKeeper\n{}\n--- quorate-server\n{}\n--- its log\n{}",
-            around(&theirs, at),
-            around(&ours, at),
-            quorate.process.log()
-        );
-    }
-}
-
-fn first_difference(left: &[String], right: &[String]) -> Option<usize> {
-    let both = left.iter().zip(right);
-    let at = both.take_while(|(left, right)| left == right).count();
-    (at < left.len().max(right.len())).then_some(at)
+    let both = theirs.iter().zip(&ours);
+    let at = both.take_while(|(theirs, ours)| theirs == ours).count();
+    assert!(
+        theirs == ours,
+        "line {at} differs\n--- Apache ZooKeeper\n{}\n--- quorate-server\n{}\n--- its log\n{}",
+        around(&theirs, at),
+        around(&ours, at),
+        quorate.process.log()
+    );
 }
 
 /// Some lines before and behind line `at`, which is marked.
@@ -133,7 +124,7 @@ fn run(server: &mut Peer, command: &mut Command, input: &str) -> Told {
     let home = TempDir::new().unwrap();
     let errors_path = home.path().join("stderr");
     let mut child = command
-        .arg(server.address())
+        .arg(server.relay.address())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(File::create(&errors_path).unwrap())
@@ -173,11 +164,8 @@ fn run(server: &mut Peer, command: &mut Command, input: &str) -> Told {
 fn lines_of(output: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
-        for line in BufReader::new(output).lines().map_while(Result::ok) {
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
+        let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+        lines.try_for_each(|line| sender.send(line))
     });
     receiver
 }

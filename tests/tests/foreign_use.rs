@@ -11,7 +11,6 @@
 )]
 
 use std::collections::BTreeMap;
-use std::env;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use quorate_recipes::{
 };
 use quorate_testkit::{soon, until};
 use quorate_tests::foreign::{self, Curator, Participant};
+use quorate_tests::setup;
 use tokio::join;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -50,14 +50,9 @@ async fn curator() {
     Box::pin(use_recipes(Layout::Curator, || program.command())).await;
 }
 
-fn variable(name: &str) -> Option<u64> {
-    let value = env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}")))
-}
-
 async fn use_recipes(layout: Layout, program: impl Fn() -> Command) {
-    let seconds = variable("QUORATE_FOREIGN_SECONDS").unwrap_or(20);
-    let seed = variable("QUORATE_FOREIGN_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seconds = setup::number("QUORATE_FOREIGN_SECONDS").unwrap_or(20);
+    let seed = setup::number("QUORATE_FOREIGN_SEED").unwrap_or_else(|| fastrand::u64(..));
     println!("QUORATE_FOREIGN_SEED={seed} QUORATE_FOREIGN_SECONDS={seconds}, {layout:?}");
     foreign::on_both_servers(program, PATH, async |client, foreigner| {
         // Each of the two servers has half of the time.

@@ -14,9 +14,9 @@ use std::time::Instant;
 use fastrand::Rng;
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    Acl, AuthPacket, CheckTxn, ConnectRequest, CreateMode, CreateRequest, ErrorCode, MultiOp,
-    MultiRequest, OpCode, PathRecord, Perms, SetAclRequest, SetDataRequest, SetWatches2,
-    VersionRequest, WatchRequest, WatchedRequest, frame,
+    Acl, AuthPacket, CheckTxn, CreateMode, CreateRequest, ErrorCode, MultiOp, MultiRequest, OpCode,
+    PathRecord, Perms, SetAclRequest, SetDataRequest, SetWatches2, VersionRequest, WatchRequest,
+    WatchedRequest, frame,
 };
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, limit_files, peak_memory, word};
@@ -25,6 +25,7 @@ use quorate_testkit::raw::{
 };
 use quorate_testkit::{PATIENCE, SetOnDrop, eventually, seed};
 use quorate_tests::differential::program::fields;
+use quorate_tests::setup::handshake;
 
 /// Frames that the flood sends in all.
 const FRAMES: usize = 100_000;
@@ -34,6 +35,8 @@ const FLOODERS: u64 = 4;
 
 /// The timeout, in milliseconds, of sessions that are not to end while a test looks elsewhere.
 const LONG: i32 = 600_000;
+/// That of sessions that soon expire.
+const SHORT: i32 = 1000;
 
 /// The most memory, in KiB, that the server may come to use: a few frames of the largest size for
 /// each connection, and room for the allocator.
@@ -88,7 +91,7 @@ fn await_close(client: &mut RawClient, what: &str) {
 
 /// A connection with a session that soon expires; `None` if the server closed it instead.
 fn session(address: SocketAddr) -> Option<RawClient> {
-    RawClient::attach(address, &Session::new(1000))
+    RawClient::attach(address, &Session::new(SHORT))
 }
 
 // ---- What a connection can do wrong ----
@@ -144,7 +147,7 @@ const CRIMES: [Crime; 11] = [
         framed(&bytes)
     }),
     ("a handshake with a huge password", When::Early, |_| {
-        let mut bytes = handshake();
+        let mut bytes = handshake(SHORT);
         bytes[28..32].copy_from_slice(&i32::MAX.to_be_bytes());
         bytes
     }),
@@ -168,18 +171,6 @@ fn commit((name, when, bytes): Crime, address: SocketAddr, rng: &mut Rng) -> Soc
 
 fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     *rng.choice(choices).unwrap()
-}
-
-fn handshake() -> Vec<u8> {
-    let request = ConnectRequest {
-        protocol_version: 0,
-        last_zxid_seen: 0,
-        timeout: 1000,
-        session_id: 0,
-        password: Some(&[0; 16]),
-        read_only: Some(false),
-    };
-    framed(&request.to_vec())
 }
 
 fn noise(rng: &mut Rng, length: std::ops::Range<usize>) -> Vec<u8> {
@@ -457,14 +448,14 @@ fn what_misbehaves_is_closed_and_logged_once() {
     for (crime, local) in criminals {
         assert_eq!(lines(local), 1, "{crime} from {local}:\n{}", server.log());
     }
-    RawClient::connect(server.address(), 1000).finish();
+    RawClient::connect(server.address(), SHORT).finish();
 }
 
 /// Connections that send half a handshake, or nothing, and then keep silent.
 #[test]
 fn silence_is_not_listened_to_for_ever() {
     let server = server();
-    let handshake = handshake();
+    let handshake = handshake(SHORT);
     while_serving(&server, || {
         let mut silent: Vec<RawClient> = (0..20)
             .map(|n| {
@@ -487,7 +478,7 @@ fn slow_bytes_are_put_together() {
         let mut slow: Vec<RawClient> = (0..50)
             .map(|_| RawClient::open(server.address()).unwrap())
             .collect();
-        for byte in handshake() {
+        for byte in handshake(SHORT) {
             for client in &mut slow {
                 client.send(&[byte]).unwrap();
             }
@@ -604,7 +595,7 @@ fn more_connections_than_files() {
 /// Opens a connection, gets some way with it, and drops it, orderly or with a reset.
 fn open_and_drop(address: SocketAddr, rng: &mut Rng) {
     let mut client = RawClient::open(address).unwrap();
-    let handshake = handshake();
+    let handshake = handshake(SHORT);
     match rng.u8(0..5) {
         0 => {}
         1 => client
@@ -613,7 +604,7 @@ fn open_and_drop(address: SocketAddr, rng: &mut Rng) {
         // The session is granted to nobody.
         2 => client.send(&handshake).unwrap(),
         _ => {
-            let granted = client.handshake(&Session::new(1000), 0);
+            let granted = client.handshake(&Session::new(SHORT), 0);
             granted.expect("a session");
             let ephemeral = znode("/dropped", b"", CreateMode::Ephemeral.number());
             client.post(1, OpCode::Create, &ephemeral);

@@ -10,12 +10,12 @@
     reason = "the helpers of a test fail it like the test itself"
 )]
 
+use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::process::{Command, Stdio};
-use std::{env, fs};
 
 use quorate_testkit::ports::free_ports;
 use quorate_testkit::{manual, ours};
+use quorate_tests::setup::shell;
 use tempfile::TempDir;
 
 /// What the commands find: the ports that are defaults are no others than those of the pages, and nothing
@@ -156,29 +156,9 @@ fn the_commands_of_the_manual_work_one_after_the_other() {
         script += &format!("{}\nprintf '%s' '{END}'\n", block.commands);
     }
     let home = TempDir::new().unwrap();
-    let mut path_variable = programs.as_os_str().to_owned();
-    path_variable.push(":");
-    path_variable.push(env::var_os("PATH").unwrap_or_default());
-    let mut shell = Command::new("bash");
-    for variable in [
-        "RUST_LOG",
-        "JVMFLAGS",
-        "SERVER_JVMFLAGS",
-        "ZOOCFGDIR",
-        "ZOOCFG",
-        "QUORATE_SERVER",
-        "QUORATE_PROFILE",
-    ] {
-        shell.env_remove(variable);
-    }
-    let shell = shell
-        .args(["-c", &script])
-        .current_dir(home.path())
-        .env("HOME", home.path())
-        .env("PATH", path_variable)
-        .env("QUORUM_PORT", free_ports(5).to_string())
-        .env("ELECTION_PORT", free_ports(5).to_string())
-        .stdin(Stdio::null());
+    let mut shell = shell(&programs, home.path(), &script);
+    shell.env("QUORUM_PORT", free_ports(5).to_string());
+    shell.env("ELECTION_PORT", free_ports(5).to_string());
     let printed = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     let mut outputs = printed.split(END);
     let finished = printed.matches(END).count();

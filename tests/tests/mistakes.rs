@@ -6,12 +6,13 @@
 )]
 
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_testkit::ours;
 use quorate_testkit::ports::{free_port, free_ports};
+use quorate_tests::setup::shell;
 use tempfile::TempDir;
 
 /// Less than the time for which a command looks for a server.
@@ -26,28 +27,9 @@ struct Terminal {
 impl Terminal {
     /// Returns a shell that runs this line. What it prints is in one stream.
     fn command(&self, line: &str) -> Command {
-        let mut shell = Command::new("bash");
-        let path = format!(
-            "{}:{}",
-            self.programs.display(),
-            std::env::var("PATH").unwrap()
-        );
-        for variable in [
-            "RUST_LOG",
-            "QUORATE_SERVER",
-            "QUORATE_PROFILE",
-            "ZOOCFGDIR",
-            "ZOOCFG",
-        ] {
-            shell.env_remove(variable);
-        }
-        shell
-            .args(["-c", &format!("exec 2>&1; {line}")])
-            .current_dir(self.home.path())
-            .env("HOME", self.home.path())
-            .env("PATH", path)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
+        let script = format!("exec 2>&1; {line}");
+        let mut shell = shell(&self.programs, self.home.path(), &script);
+        shell.stdout(Stdio::piped());
         shell
     }
 
@@ -82,16 +64,15 @@ impl Terminal {
         }
         assert!(took < SOON, "{mistake}: {took:?}");
     }
-}
 
-/// Returns the address that a server has logged for something.
-fn logged(log: &Path, what: &str) -> String {
-    let log = std::fs::read_to_string(log).unwrap();
-    let (_, rest) = log.split_once(&format!("serving {what} address=")).unwrap();
-    rest.split_whitespace()
-        .next()
-        .unwrap()
-        .replace("[::]", "127.0.0.1")
+    /// Returns the address that the server with this data directory has logged for something.
+    fn logged(&self, data_dir: &str, what: &str) -> String {
+        let log = self.home.path().join(data_dir).join("quorate-server.log");
+        let log = std::fs::read_to_string(log).unwrap();
+        let (_, rest) = log.split_once(&format!("serving {what} address=")).unwrap();
+        let address = rest.split_whitespace().next().unwrap();
+        address.replace("[::]", "127.0.0.1")
+    }
 }
 
 #[test]
@@ -102,8 +83,7 @@ fn the_commonest_mistakes_are_answered_by_what_to_do() {
     };
     let alone = "--data-dir alone --client-port 0 --set admin.serverPort=0";
     terminal.run(&format!("quorate-server start {alone}"));
-    let log = terminal.home.path().join("alone/quorate-server.log");
-    let (clients, operators) = (logged(&log, "clients"), logged(&log, "operators"));
+    let [clients, operators] = ["clients", "operators"].map(|what| terminal.logged("alone", what));
     let (_, port) = clients.rsplit_once(':').unwrap();
     terminal.run(&format!(
         "quorate-cli --server {clients} create /greeting hello"
@@ -114,11 +94,7 @@ fn the_commonest_mistakes_are_answered_by_what_to_do() {
          --set admin.enableServer=false && quorate-server stop quorate-cluster/server-2/zoo.cfg && \
          quorate-server stop quorate-cluster/server-3/zoo.cfg",
     ));
-    let widowed = terminal
-        .home
-        .path()
-        .join("quorate-cluster/server-1/data/quorate-server.log");
-    let widowed = logged(&widowed, "clients");
+    let widowed = terminal.logged("quorate-cluster/server-1/data", "clients");
     let nobody = free_port();
     let asks = |server: &str, rest: &str| format!("quorate-cli --server {server} {rest}");
     for (mistake, line, phrases) in [

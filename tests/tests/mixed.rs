@@ -23,6 +23,7 @@ use quorate_testkit::program::Said;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{eventually, manual};
 use quorate_tests::differential::tree::{compare, compare_among};
+use quorate_tests::setup::others;
 use quorate_tests::workload::Load;
 use tokio::runtime::Runtime;
 
@@ -206,8 +207,7 @@ fn replaced_unawares(seats: Vec<Seat>) {
     // From now on the client knows what the server can do.
     runtime.block_on(reader.get_data("/value")).unwrap();
     cluster.pause(old);
-    let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != old).collect();
-    let leader = cluster.settle_among(&others);
+    let leader = cluster.settle_among(&others(&cluster, &[old]));
     let writer = connect(&cluster.address(leader).to_string());
     let write = writer.retry_idempotent(|| writer.set_data("/value", "new", None));
     runtime.block_on(write).unwrap();

@@ -11,17 +11,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_client::{Client, CreateMode, CreateOptions, Error, Membership, Outcome, Transaction};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
-use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_tests::differential::tree::{compare, walk};
-use quorate_tests::workload::connect_string;
+use quorate_tests::workload::{Progress, connect_string};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -76,50 +74,15 @@ impl Written {
     }
 }
 
-/// Clients that write, each on a server of its own to begin with.
-struct Writers {
-    over: Arc<AtomicBool>,
-    rounds: Arc<AtomicUsize>,
-    tasks: Vec<JoinHandle<Written>>,
-}
-
-impl Writers {
-    /// On a runtime.
-    fn start(servers: &[SocketAddr]) -> Self {
-        let (over, rounds) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let tasks = (0..servers.len()).map(|first| {
-            let mut servers = servers.to_vec();
-            servers.rotate_left(first);
-            let home = format!("/writer-{first}");
-            tokio::spawn(write(servers, home, Arc::clone(&over), Arc::clone(&rounds)))
-        });
-        Writers {
-            tasks: tasks.collect(),
-            over,
-            rounds,
-        }
-    }
-
-    fn progress(&self) {
-        let goal = self.rounds.load(Relaxed) + PROGRESS;
-        eventually("clients write", || {
-            assert!(!self.tasks.iter().any(JoinHandle::is_finished));
-            (self.rounds.load(Relaxed) >= goal).then_some(())
-        });
-    }
-}
-
 async fn connect(servers: &[SocketAddr]) -> Client {
     let client = Client::builder().session_timeout(SESSION).shuffle(false);
     client.connect(&connect_string(servers)).await.unwrap()
 }
 
-async fn write(
-    servers: Vec<SocketAddr>,
-    home: String,
-    over: Arc<AtomicBool>,
-    rounds: Arc<AtomicUsize>,
-) -> Written {
+/// Writes until the end, on the server of this number to begin with.
+async fn write(mut servers: Vec<SocketAddr>, first: usize, rounds: Arc<Progress>) -> Written {
+    servers.rotate_left(first);
+    let home = format!("/writer-{first}");
     let client = connect(&servers).await;
     let create = || client.create(&home, "", CreateMode::Persistent);
     client.retry_idempotent(create).await.unwrap();
@@ -128,10 +91,7 @@ async fn write(
         there: VecDeque::new(),
         not_there: Vec::new(),
     };
-    for number in 0.. {
-        if over.load(Relaxed) {
-            break;
-        }
+    for number in (0..).take_while(|_| !rounds.is_over()) {
         written.there.push_back(Vec::new());
         let path = |kind: &str| format!("{home}/{kind}-{number}");
         let parts = ["part", "container-part", "child"].map(path);
@@ -154,7 +114,7 @@ async fn write(
             written.note(vec![path], created);
         }
         written.tidy().await;
-        rounds.fetch_add(1, Relaxed);
+        rounds.advance();
     }
     written
 }
@@ -182,26 +142,29 @@ fn restarted_leaders_of_both_kinds_lose_nothing_beside_an_older_member() {
     let mut cluster = Cluster::start(seats, settings);
     let runtime = Runtime::new().unwrap();
     let _entered = runtime.enter();
-    let writers = Writers::start(&cluster.addresses());
+    let rounds = Arc::<Progress>::default();
+    let writer = |first| tokio::spawn(write(cluster.addresses(), first, Arc::clone(&rounds)));
+    let writers = [0, 1, 2].map(writer);
+    let progress = || rounds.wait_for(PROGRESS, || writers.iter().any(JoinHandle::is_finished));
     let operator = runtime.block_on(connect(&cluster.addresses()));
     let mut restarts = BTreeMap::from([(true, 0), (false, 0)]);
     for number in 0..MOST_RESTARTS {
         if restarts.values().all(|count| *count >= RESTARTS) {
             break;
         }
-        writers.progress();
+        progress();
         runtime.block_on(change_members(&operator, number % 2 == 0));
         let leader = cluster.leader();
         *restarts.get_mut(&(leader == 3)).unwrap() += 1;
         cluster.stop(leader);
-        writers.progress();
+        progress();
         cluster.restart(leader);
         cluster.settle();
     }
     eprintln!("restarts of Apache's leaders, and of ours: {restarts:?}");
     assert!(restarts.values().all(|count| *count >= RESTARTS));
-    writers.over.store(true, Relaxed);
-    let written = runtime.block_on(try_join_all(writers.tasks)).unwrap();
+    rounds.end();
+    let written = runtime.block_on(try_join_all(writers)).unwrap();
     compare(&cluster);
     let tree = walk(cluster.address(1));
     for written in written {

@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use quorate_client::CreateMode::{Persistent, PersistentSequential};
 use quorate_client::{Client, Outcome};
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::{eventually, soon};
-use quorate_tests::workload::connect_string;
+use quorate_testkit::soon;
+use quorate_tests::workload::{Progress, connect_string};
 use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 
 /// Clients that write at the same time.
 const CLIENTS: usize = 50;
@@ -24,31 +24,11 @@ const DEPTH: usize = 4;
 /// Writes that have to be acknowledged between two faults.
 const PROGRESS: usize = 1_000;
 
-/// What the clients have in common.
-#[derive(Default)]
-struct Load {
-    acknowledged: AtomicUsize,
-    /// Writes that failed, each of which says that it did not happen.
-    failed: AtomicUsize,
-    over: AtomicBool,
-}
-
-impl Load {
-    /// Waits until much more is acknowledged.
-    fn progress(&self) {
-        let enough = self.acknowledged.load(Relaxed) + PROGRESS;
-        let is_enough = || (self.acknowledged.load(Relaxed) >= enough).then_some(());
-        eventually("writes are acknowledged", is_enough);
-    }
-}
-
-/// Appends under names that nobody uses twice, and returns what was acknowledged.
-async fn append(client: Client, id: usize, load: Arc<Load>) -> BTreeSet<String> {
-    let mut acknowledged = BTreeSet::new();
-    for round in 0.. {
-        if load.over.load(Relaxed) {
-            break;
-        }
+/// Appends under names that nobody uses twice. Returns what was acknowledged, and how many writes failed, each
+/// of which says that it did not happen.
+async fn append(client: Client, id: usize, load: Arc<Progress>) -> (BTreeSet<String>, usize) {
+    let (mut acknowledged, mut failed) = (BTreeSet::new(), 0);
+    for round in (0..).take_while(|_| !load.is_over()) {
         let create = |n| {
             let path = format!("/log/{id}-{round}-{n}-");
             client.create(&path, "", PersistentSequential)
@@ -57,16 +37,16 @@ async fn append(client: Client, id: usize, load: Arc<Load>) -> BTreeSet<String> 
             match soon("the outcome of a write", reply).await {
                 Ok(created) => {
                     acknowledged.insert(created.path);
-                    load.acknowledged.fetch_add(1, Relaxed);
+                    load.advance();
                 }
                 Err(error) => {
                     assert_eq!(error.outcome(), Outcome::DidNotHappen, "{error}");
-                    load.failed.fetch_add(1, Relaxed);
+                    failed += 1;
                 }
             }
         }
     }
-    acknowledged
+    (acknowledged, failed)
 }
 
 #[test]
@@ -74,7 +54,7 @@ fn every_write_is_known_to_have_happened_or_not() {
     let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
     let addresses = connect_string(&cluster.addresses());
     let runtime = Runtime::new().unwrap();
-    let load = Arc::<Load>::default();
+    let load = Arc::<Progress>::default();
     let first = runtime.block_on(Client::connect(&addresses)).unwrap();
     runtime
         .block_on(first.create("/log", "", Persistent))
@@ -87,31 +67,34 @@ fn every_write_is_known_to_have_happened_or_not() {
             runtime.spawn(append(client, id, Arc::clone(&load)))
         })
         .collect();
-    load.progress();
+    let progress = || load.wait_for(PROGRESS, || clients.iter().any(JoinHandle::is_finished));
+    progress();
 
     let (leader, followers) = (cluster.leader(), cluster.followers());
     cluster.kill(followers[0]);
-    load.progress();
+    progress();
     cluster.start_all();
     cluster.kill(leader);
-    load.progress();
+    progress();
     cluster.start_all();
     let leader = cluster.leader();
     cluster.pause(leader);
-    load.progress();
+    progress();
     cluster.resume(leader);
-    load.progress();
+    progress();
     for id in cluster.ids() {
         cluster.kill(id);
     }
     cluster.start_all();
-    load.progress();
+    progress();
 
-    load.over.store(true, Relaxed);
-    let mut acknowledged = BTreeSet::new();
+    load.end();
+    let (mut acknowledged, mut failed) = (BTreeSet::new(), 0);
     for client in clients {
-        let of_client = runtime.block_on(soon("the end of a client", client));
-        acknowledged.extend(of_client.unwrap());
+        let end = runtime.block_on(soon("the end of a client", client));
+        let (paths, failures) = end.unwrap();
+        acknowledged.extend(paths);
+        failed += failures;
     }
     let there = runtime.block_on(async {
         first.retry(|| first.sync("/")).await.unwrap();
@@ -122,8 +105,5 @@ fn every_write_is_known_to_have_happened_or_not() {
         let differ = there.symmetric_difference(&acknowledged);
         differ.take(10).collect::<Vec<_>>()
     });
-    assert!(
-        load.failed.load(Relaxed) > 0,
-        "no connection was lost with a write"
-    );
+    assert!(failed > 0, "no connection was lost with a write");
 }

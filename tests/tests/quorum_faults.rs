@@ -9,7 +9,6 @@
     reason = "a step that fails is a test that fails, and says where"
 )]
 
-use std::env;
 use std::fs;
 use std::io::{self, Write};
 
@@ -20,6 +19,7 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::small_disk::SmallDisk;
 use quorate_tests::differential::run;
 use quorate_tests::differential::tree::compare;
+use quorate_tests::setup::{number, others};
 use quorate_tests::workload::Load;
 
 /// Sessions that work at a time.
@@ -27,10 +27,6 @@ const SESSIONS: usize = 6;
 
 /// Writes that have to be acknowledged between two faults.
 const PROGRESS: usize = 500;
-
-fn rounds() -> usize {
-    env::var("QUORATE_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap())
-}
 
 /// Says also where the test passes that it has left something out.
 fn not_tested(what: &str, reason: &str) {
@@ -46,7 +42,7 @@ fn three() -> Cluster {
 /// everybody has the same.
 fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load)) {
     let load = Load::start(&cluster.addresses(), SESSIONS);
-    for _ in 0..rounds() {
+    for _ in 0..number("QUORATE_ROUNDS").unwrap_or(1) {
         trouble(cluster, &load);
         cluster.start_all();
         load.progress(PROGRESS);
@@ -136,12 +132,6 @@ fn apart(servers: usize) -> Option<Cluster> {
         .ok()?;
     cluster.start_all();
     Some(cluster)
-}
-
-fn others(cluster: &Cluster, these: &[usize]) -> Vec<usize> {
-    let mut ids = cluster.ids();
-    ids.retain(|id| !these.contains(id));
-    ids
 }
 
 #[test]

@@ -2,21 +2,14 @@
 //! many as wanted.
 //!
 //! `QUORATE_SIMULATION_SEEDS` says how many seeds are run here.
-#![allow(
-    clippy::expect_used,
-    reason = "a step that fails is a test that fails, and says where"
-)]
-
-use std::env;
 
 use quorate_tests::recipe_simulation::run;
 use quorate_tests::recipe_simulation::scenarios::RECIPES;
+use quorate_tests::setup::number;
 
 #[test]
 fn recipes_keep_what_they_promise() {
-    let seeds = env::var("QUORATE_SIMULATION_SEEDS").map_or(8, |seeds| {
-        seeds.parse().expect("QUORATE_SIMULATION_SEEDS is a number")
-    });
+    let seeds = number("QUORATE_SIMULATION_SEEDS").unwrap_or(8);
     for recipe in RECIPES {
         for seed in 0..seeds {
             let outcome = run(recipe, None, seed, false);

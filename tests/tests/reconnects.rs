@@ -16,16 +16,17 @@ use quorate_recipes::{Cache, Client, CreateMode};
 use quorate_server::{Ensemble, ServerId};
 use quorate_testkit::process::word;
 use quorate_testkit::until;
+use quorate_tests::workload::connect_string;
 use tokio::task::block_in_place;
 
 /// Requests that the servers have received.
 fn received(servers: &[SocketAddr]) -> u64 {
     let of = |address: &SocketAddr| {
         let text = word(*address, "srvr").unwrap();
-        let mut counts = text
+        let count = text
             .lines()
-            .filter_map(|line| line.strip_prefix("Received: "));
-        counts.next().unwrap().parse::<u64>().unwrap()
+            .find_map(|line| line.strip_prefix("Received: "));
+        count.unwrap().parse::<u64>().unwrap()
     };
     block_in_place(|| servers.iter().map(of).sum())
 }
@@ -48,11 +49,10 @@ async fn copies_ask_for_what_has_changed() {
     let created = join_all((1..znodes).map(|n| create(format!("/copy/{n}")))).await;
     assert!(created.iter().all(Result::is_ok));
 
-    let servers: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     let mut copies = Vec::new();
     for _ in 0..clients {
         let client = Client::builder().shuffle(false);
-        let client = client.connect(&servers.join(",")).await.unwrap();
+        let client = client.connect(&connect_string(&addresses)).await.unwrap();
         client.sync("/").await.unwrap();
         copies.push(Cache::new(&client, "/copy"));
     }

@@ -19,11 +19,12 @@ use quorate_client::{
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::{ServerProcess, Settings};
+use quorate_testkit::process::ServerProcess;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{assert_matches, soon};
 use quorate_tests::foreign;
+use quorate_tests::setup::{known, tls_settings, users};
 
 /// Long enough for the handshakes of a server that has just started.
 fn builder() -> ClientBuilder {
@@ -34,16 +35,10 @@ fn builder() -> ClientBuilder {
 fn apache(certificate: &Path, authority: &Authority) -> (ServerProcess, String) {
     let port = free_port();
     let netty = "org.apache.zookeeper.server.NettyServerCnxnFactory";
-    let settings = tls_settings(port, certificate, authority).with("serverCnxnFactory", netty);
+    let settings = tls_settings(port, certificate, &authority.file);
+    let settings = settings.with("serverCnxnFactory", netty);
     let server = ServerProcess::start(Apache::from_env(), settings);
     (server, format!("localhost:{port}"))
-}
-
-fn tls_settings(port: u16, key_store: &Path, authority: &Authority) -> Settings {
-    Settings::default()
-        .with("secureClientPort", port)
-        .with("ssl.keyStore.location", key_store.display())
-        .with("ssl.trustStore.location", authority.file.display())
 }
 
 async fn connect(tls: TlsOptions, servers: &str) -> Result<Client, Error> {
@@ -55,9 +50,7 @@ async fn apache_and_we_know_each_other_by_certificates() {
     let (authority, other) = (Authority::new(), Authority::new());
     let (server, servers) = apache(&authority.issue("localhost").both, &authority);
     let trusting = || TlsOptions::ca_file(&authority.file);
-    let alice = authority.issue("alice").both;
-    let alice = trusting().client_certificate(&alice, &alice);
-    let client = connect(alice, &servers).await.unwrap();
+    let client = connect(known(&authority, "alice"), &servers).await.unwrap();
     let value = vec![7; 500_000];
     soon("a create", client.create("/large", &value, Persistent))
         .await
@@ -101,24 +94,14 @@ async fn apache_and_we_know_each_other_by_certificates_of_version_1() {
     assert!(identities.iter().any(|id| id.user == "CN=alice"));
 }
 
-fn sasl_settings(directory: &Path) -> Settings {
-    let jaas = directory.join("jaas.conf");
-    let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
-    let users = r#"user_alice="secret" user_bob="a\"b,c=d""#;
-    fs::write(&jaas, format!("Server {{ {module} required {users}; }};")).unwrap();
-    Settings::default()
-        .with(
-            "authProvider.1",
-            "org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
-        )
-        .with("fips-mode", false)
-        .with("java.security.auth.login.config", jaas.display())
-}
-
 #[tokio::test]
 async fn apache_and_we_prove_to_each_other_that_we_know_the_password() {
     let directory = tempfile::tempdir().unwrap();
-    let mut server = ServerProcess::start(Apache::from_env(), sasl_settings(directory.path()));
+    let provider = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider";
+    let settings = users(directory.path())
+        .with("authProvider.1", provider)
+        .with("fips-mode", false);
+    let mut server = ServerProcess::start(Apache::from_env(), settings);
     let relay = Relay::to(server.address());
     let servers = relay.address().to_owned();
     let user = |name, password| builder().sasl_digest_md5(name, password);
@@ -181,7 +164,7 @@ async fn clients_of_all_kinds_connect_to_our_server_with_tls() {
         let (store, certificate) = keytool(directory.path(), format);
         let port = free_port();
         let settings =
-            tls_settings(port, &store, &authority).with("ssl.keyStore.password", "secret");
+            tls_settings(port, &store, &authority.file).with("ssl.keyStore.password", "secret");
         let _server = ServerProcess::start(Quorate::from_env(), settings);
         let servers = format!("localhost:{port}");
         let tls = TlsOptions::ca_file(&certificate).client_certificate(&own.chain, &own.key);

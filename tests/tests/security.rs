@@ -18,26 +18,15 @@ use quorate_client::{
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::{ServerProcess, Settings, word};
+use quorate_testkit::process::{ServerProcess, word};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
 use quorate_testkit::{assert_matches, eventually, soon, until};
+use quorate_tests::setup::{known, tls_settings, users};
 use quorate_tests::workload::connect_string;
 use socket2::{Domain, Socket, Type};
 
 fn builder() -> ClientBuilder {
     Client::builder().connect_timeout(Duration::from_secs(10))
-}
-
-fn known(authority: &Authority, name: &str) -> TlsOptions {
-    let own = authority.issue(name).both;
-    TlsOptions::ca_file(&authority.file).client_certificate(&own, &own)
-}
-
-fn tls_settings(port: u16, certificate: &Path, authority: &Path) -> Settings {
-    Settings::default()
-        .with("secureClientPort", port)
-        .with("ssl.keyStore.location", certificate.display())
-        .with("ssl.trustStore.location", authority.display())
 }
 
 /// A server whose port for TLS is the one returned.
@@ -205,14 +194,6 @@ async fn who_leaves_a_handshake_unread_holds_up_nobody() {
     drop(strangers);
 }
 
-fn users(directory: &Path) -> Settings {
-    let jaas = directory.join("jaas.conf");
-    let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
-    let users = r#"user_alice="secret" user_bob="a\"b,c=d""#;
-    fs::write(&jaas, format!("Server {{ {module} required {users}; }};")).unwrap();
-    Settings::default().with("java.security.auth.login.config", jaas.display())
-}
-
 #[tokio::test]
 async fn users_prove_their_passwords() {
     let directory = tempfile::tempdir().unwrap();
@@ -282,7 +263,6 @@ fn bring_in<const N: usize>(mut cluster: Cluster, keys: [&str; N], steps: &[[boo
             }
             cluster.stop(id);
             cluster.start_all();
-            cluster.settle();
             let write = client.retry(|| client.set_data("/", "x", None));
             runtime.block_on(soon("a write", write)).unwrap();
         }

@@ -1,13 +1,8 @@
 //! A few seeds of the simulator; `cargo run --profile simulation --example simulate` runs as many as wanted.
 //!
 //! `QUORATE_SIMULATION_SEEDS` says how many seeds are run here.
-#![allow(
-    clippy::expect_used,
-    reason = "a step that fails is a test that fails, and says where"
-)]
 
-use std::env;
-
+use quorate_tests::setup::number;
 use quorate_tests::simulation::flaw::Flaw;
 use quorate_tests::simulation::member_bug::MemberBug;
 use quorate_tests::simulation::pipeline_bug::PipelineBug;
@@ -15,10 +10,7 @@ use quorate_tests::simulation::{Mutant, run, run_steady};
 
 #[test]
 fn seeds_show_no_violation() {
-    let seeds = env::var("QUORATE_SIMULATION_SEEDS").map_or(30, |seeds| {
-        seeds.parse().expect("QUORATE_SIMULATION_SEEDS is a number")
-    });
-    for seed in 0..seeds {
+    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(30) {
         let outcome = run(seed, None, false);
         assert_eq!(
             outcome.violation, None,
@@ -45,12 +37,6 @@ fn two_runs_of_a_seed_are_the_same() {
     }
 }
 
-/// How many seeds it takes until a mutant is noticed; as many as `most` if it is not.
-fn seeds_until_noticed(mutant: Mutant, most: u64) -> u64 {
-    let noticed = |seed: &u64| run(*seed, Some(mutant), false).violation.is_some();
-    (0..most).find(noticed).unwrap_or(most)
-}
-
 #[test]
 fn mutants_are_noticed() {
     for mutant in [
@@ -63,6 +49,7 @@ fn mutants_are_noticed() {
         Mutant::Disk(Flaw::FilesUnsynced),
         Mutant::LeftBehind,
     ] {
-        assert!(seeds_until_noticed(mutant, 200) < 200, "{mutant:?}");
+        let is_noticed = |seed| run(seed, Some(mutant), false).violation.is_some();
+        assert!((0..200).any(is_noticed), "{mutant:?}");
     }
 }

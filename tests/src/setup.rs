@@ -1,0 +1,84 @@
+//! What several tests and measurements begin with.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::str::FromStr;
+use std::{env, fs};
+
+use quorate_client::TlsOptions;
+use quorate_proto::ConnectRequest;
+use quorate_proto::jute::Encode;
+use quorate_testkit::cluster::Cluster;
+use quorate_testkit::process::Settings;
+use quorate_testkit::raw::framed;
+use quorate_testkit::tls::Authority;
+
+/// Returns the number in a variable of the environment, if that is set.
+pub fn number<T: FromStr>(variable: &str) -> Option<T> {
+    let text = env::var(variable).ok()?;
+    let number = text.parse();
+    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+}
+
+/// Returns the ids of all servers but these.
+pub fn others(cluster: &Cluster, these: &[usize]) -> Vec<usize> {
+    let mut ids = cluster.ids();
+    ids.retain(|id| !these.contains(id));
+    ids
+}
+
+/// Returns the frame that asks for a new session; `timeout` in milliseconds.
+pub fn handshake(timeout: i32) -> Vec<u8> {
+    let request = ConnectRequest {
+        protocol_version: 0,
+        last_zxid_seen: 0,
+        timeout,
+        session_id: 0,
+        password: Some(&[0; 16]),
+        read_only: Some(false),
+    };
+    framed(&request.to_vec())
+}
+
+/// Returns the settings of a server that speaks TLS on a port.
+pub fn tls_settings(port: u16, key_store: &Path, trust_store: &Path) -> Settings {
+    Settings::default()
+        .with("secureClientPort", port)
+        .with("ssl.keyStore.location", key_store.display())
+        .with("ssl.trustStore.location", trust_store.display())
+}
+
+/// Returns the options of a client that trusts an authority, and has a certificate of it.
+pub fn known(authority: &Authority, name: &str) -> TlsOptions {
+    let own = authority.issue(name).both;
+    TlsOptions::ca_file(&authority.file).client_certificate(&own, &own)
+}
+
+/// Writes the passwords of alice and bob into a directory, and returns the settings that lead there.
+pub fn users(directory: &Path) -> Settings {
+    let jaas = directory.join("jaas.conf");
+    let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
+    let users = r#"user_alice="secret" user_bob="a\"b,c=d""#;
+    fs::write(&jaas, format!("Server {{ {module} required {users}; }};")).unwrap();
+    Settings::default().with("java.security.auth.login.config", jaas.display())
+}
+
+/// Returns a shell that runs a script for somebody who has `programs`, and has set nothing for them.
+pub fn shell(programs: &Path, home: &Path, script: &str) -> Command {
+    let mut shell = Command::new("bash");
+    for variable in [
+        "RUST_LOG",
+        "JVMFLAGS",
+        "SERVER_JVMFLAGS",
+        "ZOOCFGDIR",
+        "ZOOCFG",
+        "QUORATE_SERVER",
+        "QUORATE_PROFILE",
+    ] {
+        shell.env_remove(variable);
+    }
+    let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
+    shell.env("HOME", home).env("PATH", path).current_dir(home);
+    shell.args(["-c", script]).stdin(Stdio::null());
+    shell
+}
