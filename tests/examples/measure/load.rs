@@ -12,17 +12,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quorate_client::rustls::{ClientConfig, ClientConnection, ProtocolVersion, StreamOwned};
-use quorate_client::{Client, ClientBuilder, TlsOptions};
-use quorate_proto::jute::Encode;
-use quorate_proto::{ConnectRequest, ErrorCode, OpCode, frame};
+use quorate_client::{Client, ClientBuilder};
+use quorate_proto::{ErrorCode, OpCode, frame};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::{
-    Program, ServerProcess, Settings, peak_memory, resident_memory, word,
-};
-use quorate_testkit::raw::{RawClient, framed, read, request};
+use quorate_testkit::process::{Program, ServerProcess, peak_memory, resident_memory, word};
+use quorate_testkit::raw::{RawClient, read, request};
 use quorate_testkit::tls::Authority;
+use quorate_tests::setup::{handshake, known, tls_settings};
 use tokio::runtime::Runtime;
 
 use crate::{SESSIONS, wait_for};
@@ -53,26 +51,16 @@ const WARM_UP: Duration = Duration::from_secs(60);
 /// Starts a server; clients with certificates of `authority` find it at the port returned.
 fn start(program: impl Program + 'static, authority: &Authority) -> (ServerProcess, u16) {
     let port = free_port();
-    let settings = Settings::default()
+    let netty = "org.apache.zookeeper.server.NettyServerCnxnFactory";
+    let settings = tls_settings(port, &authority.issue("localhost").both, &authority.file)
         .with("maxSessionTimeout", HOUR.as_millis())
-        .with(
-            "serverCnxnFactory",
-            "org.apache.zookeeper.server.NettyServerCnxnFactory",
-        )
-        .with("secureClientPort", port)
-        .with(
-            "ssl.keyStore.location",
-            authority.issue("localhost").both.display(),
-        )
-        .with("ssl.trustStore.location", authority.file.display());
+        .with("serverCnxnFactory", netty);
     (ServerProcess::start(program, settings), port)
 }
 
 /// Returns what a client needs to connect with TLS.
 fn client_config(authority: &Authority) -> Arc<ClientConfig> {
-    let own = authority.issue("client").both;
-    let options = TlsOptions::ca_file(&authority.file).client_certificate(&own, &own);
-    Arc::new(options.config().unwrap())
+    Arc::new(known(authority, "client").config().unwrap())
 }
 
 /// Measures the memory that sessions take which have read something once.
@@ -239,19 +227,14 @@ impl fmt::Display for Latencies {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         let at = |part: usize| sorted[(sorted.len() - 1) * part / 100];
-        write!(
-            f,
-            "p50 {:.1?}, p99 {:.1?}, max {:.1?}",
-            at(50),
-            at(99),
-            at(100)
-        )
+        let (p50, p99, max) = (at(50), at(99), at(100));
+        write!(f, "p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}")
     }
 }
 
 /// Opens connections with a session each as fast as the server accepts them, and waits for all.
 fn crowd_in(address: SocketAddr, count: usize) -> Vec<TcpStream> {
-    let handshake = handshake();
+    let handshake = handshake(HOUR.as_millis() as i32);
     let connect = |_| {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(&handshake).unwrap();
@@ -324,7 +307,9 @@ fn read_securely(port: u16, config: &Arc<ClientConfig>, time: Duration) -> u64 {
     let tcp = TcpStream::connect(("localhost", port)).unwrap();
     tcp.set_nodelay(true).unwrap();
     let mut server = StreamOwned::new(connection, tcp);
-    server.write_all(&handshake()).unwrap();
+    server
+        .write_all(&handshake(HOUR.as_millis() as i32))
+        .unwrap();
     skip_frame(&mut server);
     assert_eq!(
         server.conn.protocol_version(),
@@ -351,19 +336,4 @@ fn skip_frame(server: &mut impl Read) -> usize {
     let mut body = vec![0; u32::from_be_bytes(length) as usize];
     server.read_exact(&mut body).unwrap();
     length.len() + body.len()
-}
-
-/// Asks for a new session.
-fn handshake() -> Vec<u8> {
-    framed(
-        &ConnectRequest {
-            protocol_version: 0,
-            last_zxid_seen: 0,
-            timeout: HOUR.as_millis() as i32,
-            session_id: 0,
-            password: Some(&[0; 16]),
-            read_only: Some(false),
-        }
-        .to_vec(),
-    )
 }

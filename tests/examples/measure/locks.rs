@@ -11,6 +11,8 @@ use quorate_tests::foreign::{Curator, Foreigner};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
+use crate::spread;
+
 /// Who contend, each with a session of its own.
 const CONTENDERS: usize = 10;
 
@@ -27,7 +29,8 @@ const RING: &str = "/ring";
 pub(crate) fn locks(servers: &str, others: Option<&str>) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let clients = connect(servers).await;
+        let addresses: Vec<&str> = servers.split(',').collect();
+        let clients = spread(&addresses, CONTENDERS, Duration::from_secs(20)).await;
         let mut curator = start_curator(servers).await;
         let mut elsewhere = match others {
             Some(others) => Some(start_curator(others).await),
@@ -115,18 +118,6 @@ fn median(turns: &[Handovers], of: fn(&Handovers) -> f64) -> f64 {
     values[values.len() / 2]
 }
 
-/// Clients, spread evenly over the servers.
-async fn connect(servers: &str) -> Vec<Client> {
-    let servers: Vec<&str> = servers.split(',').collect();
-    let mut clients = Vec::new();
-    for n in 0..CONTENDERS {
-        let client = Client::builder().session_timeout(Duration::from_secs(20));
-        let connected = client.connect(servers[n % servers.len()]).await;
-        clients.push(connected.unwrap());
-    }
-    clients
-}
-
 /// How long each hand-over of a turn took: from the call by which one lets go to the moment when the
 /// next one has it.
 #[derive(Debug)]
@@ -153,18 +144,14 @@ impl Log {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap()
     }
 
-    fn acquired(&self) {
+    /// Somebody has got it, and is about to let go.
+    fn hand_on(&self) {
         let now = self.nanos();
         let before = self.released.load(Ordering::Relaxed);
         if before > 0 {
-            self.took
-                .lock()
-                .unwrap()
-                .push(Duration::from_nanos(now - before));
+            let took = Duration::from_nanos(now - before);
+            self.took.lock().unwrap().push(took);
         }
-    }
-
-    fn releases(&self) {
         self.released.store(self.nanos(), Ordering::Relaxed);
     }
 
@@ -182,8 +169,7 @@ async fn contend(clients: &[Client]) -> Vec<Duration> {
         contenders.spawn(async move {
             while !log.is_over() {
                 let guard = lock.acquire().await.unwrap();
-                log.acquired();
-                log.releases();
+                log.hand_on();
                 guard.release().await.unwrap();
             }
         });
@@ -226,8 +212,7 @@ async fn ring(clients: &[Client]) -> Vec<Duration> {
             }
             loop {
                 deleted.await.unwrap();
-                log.acquired();
-                log.releases();
+                log.hand_on();
                 client.delete(&own, None).await.unwrap();
                 if log.is_over() {
                     return;

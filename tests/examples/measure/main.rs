@@ -141,28 +141,27 @@ fn sessions(mut cluster: Cluster) {
         clients
     });
     let leader = cluster.leader();
-    let lost = AtomicUsize::new(0);
     let began = Instant::now();
     cluster.kill(leader);
     cluster.settle();
     println!("settled after {:?}", began.elapsed());
     runtime.block_on(async {
         let back = clients.iter().map(|client| async {
-            let mut tries = 0;
+            let mut is_lost = false;
             while let Err(error) = client.sync("/").await {
                 assert!(!error.is_session_over(), "{error}");
-                tries += 1;
+                is_lost = true;
             }
-            lost.fetch_add(usize::from(tries > 0), Ordering::Relaxed);
+            usize::from(is_lost)
         });
-        join_all(back).await;
+        let lost: usize = join_all(back).await.iter().sum();
         println!("all {SESSIONS} answered after {:?}", began.elapsed());
         let exists = |(n, client): (usize, &Client)| client.exists(&format!("/{n}"));
         for found in join_all(clients.iter().enumerate().map(exists)).await {
             assert!(found.unwrap().is_some(), "an ephemeral znode is gone");
         }
+        println!("requests lost on {lost} connections");
     });
-    println!("requests lost on {} connections", lost.into_inner());
 }
 
 /// Connects so many clients, few enough at a time for the queues of connections to be accepted.
@@ -171,6 +170,16 @@ async fn connect_many(builder: &ClientBuilder, servers: &str, count: usize) -> V
     while clients.len() < count {
         let some = (0..100).map(|_| builder.clone().connect(servers));
         clients.extend(join_all(some).await.into_iter().map(Result::unwrap));
+    }
+    clients
+}
+
+/// Connects so many clients, each with a session of its own, spread evenly over the servers.
+async fn spread(servers: &[impl ToString], count: usize, timeout: Duration) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for server in servers.iter().cycle().take(count) {
+        let client = Client::builder().session_timeout(timeout);
+        clients.push(client.connect(&server.to_string()).await.unwrap());
     }
     clients
 }

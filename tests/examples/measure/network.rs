@@ -8,6 +8,7 @@ use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::Settings;
 use quorate_tests::differential::tree::compare;
+use quorate_tests::setup::others;
 use quorate_tests::workload::Load;
 
 /// How often each fault is brought about.
@@ -26,10 +27,7 @@ type Fault = fn(&mut Cluster, &Load);
 
 const FAULTS: &[(&str, Fault)] = &[
     ("the leader is cut off", |cluster, load| {
-        let leader = cluster.leader();
-        cut_off(cluster, leader);
-        sleep(CUT);
-        load.progress(PROGRESS);
+        cut_off(cluster, cluster.leader(), load);
     }),
     (
         "all start, and the first leader is cut off",
@@ -41,9 +39,7 @@ const FAULTS: &[(&str, Fault)] = &[
                 let mut ids = ids.iter().copied();
                 ids.find(|id| cluster.role(*id) == Some(Role::Leader))
             });
-            cut_off(cluster, leader);
-            sleep(CUT);
-            load.progress(PROGRESS);
+            cut_off(cluster, leader, load);
         },
     ),
     ("the leader's long packets are lost", |cluster, load| {
@@ -63,10 +59,11 @@ const FAULTS: &[(&str, Fault)] = &[
 /// How long a server is cut off, so that it does not seem slow.
 const CUT: Duration = Duration::from_secs(3);
 
-fn cut_off(cluster: &Cluster, id: usize) {
-    let mut others = cluster.ids();
-    others.retain(|other| *other != id);
-    cluster.network().part(&[id], &others);
+/// Cuts a server off, and waits until the others write without it.
+fn cut_off(cluster: &Cluster, id: usize, load: &Load) {
+    cluster.network().part(&[id], &others(cluster, &[id]));
+    sleep(CUT);
+    load.progress(PROGRESS);
 }
 
 /// Brings about each fault again and again, or only the one whose name contains `wanted`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use quorate_client::{Client, CreateMode, Error, Outcome, State};
+use quorate_client::{Client, CreateMode, Outcome, State};
 use quorate_testkit::cluster::Cluster;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -131,7 +131,6 @@ fn lose(
     delays.sort_unstable();
     runtime.block_on(join_all(clients.iter().map(Client::close)));
     cluster.start_all();
-    cluster.settle();
     (delays, unknown)
 }
 
@@ -148,7 +147,7 @@ async fn write(client: Client) -> Vec<Write> {
     while Instant::now() < over {
         let begun = Instant::now();
         let reply = client.create("/n-", "", CreateMode::EphemeralSequential);
-        let reply: Result<_, Error> = reply.await;
+        let reply = reply.await;
         writes.push(Write {
             begun,
             ended: Instant::now(),

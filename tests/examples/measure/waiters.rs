@@ -1,24 +1,24 @@
 //! A thousand who wait for one lock: what each costs, and whom a release wakes.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::select_all;
-use quorate_proto::xid::NOTIFICATION;
 use quorate_recipes::{Client, Guard, Lock};
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::{resident_memory, word};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
-use tokio::net::{TcpListener, TcpStream};
+use quorate_testkit::relay::Relay;
 use tokio::task::JoinHandle;
+
+use crate::spread;
 
 const WAITERS: usize = 1000;
 
+/// The timeout of their sessions.
+const SESSION: Duration = Duration::from_secs(60);
+
 const PATH: &str = "/locks/crowded";
 
-/// Measures memory on clients that are connected to the servers, and events on such as a tap is on.
+/// Measures memory on clients that are connected to the servers, and events on such as go through relays.
 pub(crate) fn waiters(cluster: &Cluster) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
@@ -29,7 +29,7 @@ pub(crate) fn waiters(cluster: &Cluster) {
 
 async fn memory(cluster: &Cluster) {
     let at_first = Resident::now(cluster);
-    let clients = connect(&cluster.addresses()).await;
+    let clients = spread(&cluster.addresses(), 1 + WAITERS, SESSION).await;
     let connected = Resident::now(cluster);
     let (guard, waiting) = crowd(cluster, &clients).await;
     let crowded = Resident::now(cluster);
@@ -43,23 +43,22 @@ async fn memory(cluster: &Cluster) {
 }
 
 async fn events(cluster: &Cluster) {
-    let told = Arc::new(AtomicUsize::new(0));
-    let mut taps = Vec::new();
-    for server in cluster.addresses() {
-        taps.push(tap(server, Arc::clone(&told)).await);
-    }
-    let clients = connect(&taps).await;
+    let relays: Vec<Relay> = cluster.addresses().iter().map(Relay::to).collect();
+    let addresses: Vec<&str> = relays.iter().map(Relay::address).collect();
+    let events = |relay: &Relay| relay.traffic().notifications();
+    let told = || relays.iter().map(events).sum::<usize>();
+    let clients = spread(&addresses, 1 + WAITERS, SESSION).await;
     let (mut guard, mut waiting) = crowd(cluster, &clients).await;
-    assert_eq!(told.load(Ordering::SeqCst), 0);
+    assert_eq!(told(), 0);
     let mut most = 0;
     while !waiting.is_empty() {
-        let before = told.load(Ordering::SeqCst);
+        let before = told();
         guard.release().await.unwrap();
         let (granted, _, others) = select_all(waiting).await;
         (guard, waiting) = (granted.unwrap(), others);
-        most = most.max(told.load(Ordering::SeqCst) - before);
+        most = most.max(told() - before);
     }
-    let told = told.load(Ordering::SeqCst);
+    let told = told();
     println!("{WAITERS} releases: {told} events, at most {most} for one");
     assert_eq!((told, most), (WAITERS, 1));
 }
@@ -88,17 +87,6 @@ fn watches(cluster: &Cluster) -> usize {
     cluster.addresses().into_iter().map(of).sum()
 }
 
-/// The holder and the waiters, each with a session of its own, spread over the servers.
-async fn connect(servers: &[SocketAddr]) -> Vec<Client> {
-    let mut clients = Vec::new();
-    for n in 0..=WAITERS {
-        let client = Client::builder().session_timeout(Duration::from_secs(60));
-        let server = servers[n % servers.len()].to_string();
-        clients.push(client.connect(&server).await.unwrap());
-    }
-    clients
-}
-
 /// Memory that processes have resident, in KiB.
 struct Resident {
     client: usize,
@@ -123,36 +111,4 @@ impl Resident {
             bytes(self.servers, before.servers),
         );
     }
-}
-
-/// Where to connect instead of to `server`, for events to be counted.
-async fn tap(server: SocketAddr, told: Arc<AtomicUsize>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let told = Arc::clone(&told);
-            tokio::spawn(async move {
-                let server = TcpStream::connect(server).await.unwrap();
-                let (mut from_client, mut to_client) = client.into_split();
-                let (mut from_server, mut to_server) = server.into_split();
-                tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });
-                // The answer to the handshake comes first, and is no reply.
-                let mut replies = false;
-                while let Ok(length) = from_server.read_u32().await {
-                    let mut frame = length.to_be_bytes().to_vec();
-                    frame.resize(4 + usize::try_from(length).unwrap(), 0);
-                    from_server.read_exact(&mut frame[4..]).await.unwrap();
-                    let xid = i32::from_be_bytes(frame[4..8].try_into().unwrap());
-                    let is_event = replies && xid == NOTIFICATION;
-                    told.fetch_add(usize::from(is_event), Ordering::SeqCst);
-                    replies = true;
-                    if to_client.write_all(&frame).await.is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-    });
-    address
 }
