@@ -11,8 +11,9 @@ use quorate_proto::{
 };
 
 use super::audit::AuditLog;
+use super::commit_queue::PendingRequest;
 use super::metrics::Metrics;
-use super::request::RequestOrigin;
+use super::request::{RequestKind, RequestOrigin};
 use super::stats::Seen;
 use super::{Connection, Flag, Service, millis, reads};
 use crate::session::{PASSWORD_BYTES, password};
@@ -34,7 +35,7 @@ const MAX_DIGESTS: usize = 1024;
 /// Applies transactions and answers requests.
 #[derive(Debug)]
 pub(super) struct Applier {
-    pub(super) service: Arc<Service>,
+    service: Arc<Service>,
     /// Replies and events are encoded here.
     scratch: Vec<u8>,
     /// Connections whose outbox was empty when the tree was locked.
@@ -183,42 +184,42 @@ impl Applier {
         }
     }
 
-    pub(super) fn answer_resumed(&mut self, timeout: i32, origin: &RequestOrigin) {
-        let (connection, session) = (&origin.connection, origin.session);
-        self.answer(OpCode::CreateSession, origin, |out| {
-            accept(out, connection, session, timeout);
-        });
+    /// Answers a request that has nothing more to wait for.
+    pub(super) fn answer_pending(&mut self, tree: &Tree, request: &PendingRequest) {
+        let origin = &request.origin;
+        let connection = &origin.connection;
+        match &request.kind {
+            RequestKind::Read { op, body } => self.answer_read(tree, *op, body, origin),
+            RequestKind::SessionResumed { timeout, .. } => {
+                self.answer(OpCode::CreateSession, origin, |out| {
+                    accept(out, connection, origin.session, *timeout);
+                });
+            }
+            RequestKind::SessionUnknown => {
+                self.answer(OpCode::CreateSession, origin, |out| {
+                    refuse_session(out, connection);
+                });
+                connection.close();
+            }
+            RequestKind::Refused(err) => self.answer_refused(tree, *err, origin),
+            RequestKind::Write { .. } => {
+                debug_assert!(false, "only its transaction answers a write");
+                connection.close();
+            }
+        }
     }
 
-    /// Tells the client that its session has ended.
-    pub(super) fn answer_unknown(&mut self, origin: &RequestOrigin) {
-        self.answer(OpCode::CreateSession, origin, |out| {
-            refuse_session(out, &origin.connection);
-        });
-        origin.connection.close();
-    }
-
-    pub(super) fn answer_refused(&mut self, tree: &Tree, err: ErrorCode, origin: &RequestOrigin) {
+    fn answer_refused(&mut self, tree: &Tree, err: ErrorCode, origin: &RequestOrigin) {
         if let Some(audit) = &self.service.audit {
             audit.refused(origin);
         }
-        let header = ReplyHeader {
-            xid: origin.xid,
-            zxid: tree.last_zxid().0,
-            err,
-        };
+        let (xid, zxid) = (origin.xid, tree.last_zxid().0);
         self.answer(OpCode::Error, origin, |out| {
-            frame::write(out, |out| header.encode(out));
+            frame::write(out, |out| ReplyHeader { xid, zxid, err }.encode(out));
         });
     }
 
-    pub(super) fn answer_read(
-        &mut self,
-        tree: &Tree,
-        op: OpCode,
-        body: &[u8],
-        origin: &RequestOrigin,
-    ) {
+    fn answer_read(&mut self, tree: &Tree, op: OpCode, body: &[u8], origin: &RequestOrigin) {
         let request = reads::ReadRequest {
             connection: &origin.connection,
             ids: &origin.ids,
@@ -401,13 +402,9 @@ impl Observer for Dispatcher<'_> {
 
 /// Appends the frame of a watch event.
 pub(crate) fn encode_event(out: &mut Vec<u8>, zxid: Zxid, event: EventType, path: &str) {
+    let (xid, zxid, err) = (xid::NOTIFICATION, zxid.0, ErrorCode::OK);
     frame::write(out, |out| {
-        ReplyHeader {
-            xid: xid::NOTIFICATION,
-            zxid: zxid.0,
-            err: ErrorCode::OK,
-        }
-        .encode(out);
+        ReplyHeader { xid, zxid, err }.encode(out);
         WatcherEvent::new(event, path).encode(out);
     });
 }
@@ -423,24 +420,16 @@ pub(super) fn reply(
         Applied::Failed(err) => *err,
         _ => ErrorCode::OK,
     };
+    let (xid, zxid) = (entry.header.cxid, entry.header.zxid.0);
     frame::write(out, |out| {
-        ReplyHeader {
-            xid: entry.header.cxid,
-            zxid: entry.header.zxid.0,
-            err,
-        }
-        .encode(out);
+        ReplyHeader { xid, zxid, err }.encode(out);
         match (&entry.txn, applied) {
             (Txn::Multi(parts), Applied::Multi(applied)) => {
+                let parts = parts.iter().zip(applied).enumerate();
                 let results = parts
-                    .iter()
-                    .zip(applied)
-                    .enumerate()
-                    .map(|(at, (part, applied))| result(part, applied, stats.has(at)));
-                MultiResponse {
-                    results: results.collect(),
-                }
-                .encode(out);
+                    .map(|(at, (part, applied))| result(part, applied, stats.has(at)))
+                    .collect();
+                MultiResponse { results }.encode(out);
             }
             (Txn::Reconfig(txn), Applied::Stat(stat)) => {
                 txn.data.encode(out);

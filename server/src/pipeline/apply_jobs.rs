@@ -113,9 +113,7 @@ impl MemberApplier {
                 self.follow(term, epoch, link, mode);
             }
             Job::Pause { handed_over } => self.pause(handed_over),
-            Job::ShowConfig => {
-                self.service.show_config();
-            }
+            Job::ShowConfig => self.service.show_config(),
             Job::Barrier(done) => drop(done),
             Job::Stop => return ControlFlow::Break(None),
         }
@@ -147,10 +145,9 @@ impl MemberApplier {
         let service = Arc::clone(&self.service);
         let tree = service.tree();
         self.applier.begin(&tree);
-        let applier = &mut self.applier;
         for (batch, last_zxid) in batches {
             self.commit_queue.push(batch, *last_zxid, |request| {
-                answer(applier, &tree, &request);
+                self.applier.answer_pending(&tree, &request);
             });
         }
         self.pass_barriers(&tree);
@@ -224,7 +221,7 @@ impl MemberApplier {
     /// Answers a session's requests up to the first that has to wait.
     fn advance(&mut self, tree: &Tree, session: SessionId) {
         while let Some(request) = self.commit_queue.pop_ready(session) {
-            answer(&mut self.applier, tree, &request);
+            self.applier.answer_pending(tree, &request);
         }
     }
 
@@ -363,18 +360,4 @@ fn is_of_client(entry: &TxnEntry<'_>) -> bool {
         entry.txn,
         Txn::CreateSession(_) | Txn::Error(ErrorCode::SESSION_MOVED)
     )
-}
-
-fn answer(applier: &mut Applier, tree: &Tree, request: &PendingRequest) {
-    let origin = &request.origin;
-    match &request.kind {
-        RequestKind::Read { op, body } => applier.answer_read(tree, *op, body, origin),
-        RequestKind::SessionResumed { timeout, .. } => applier.answer_resumed(*timeout, origin),
-        RequestKind::SessionUnknown => applier.answer_unknown(origin),
-        RequestKind::Refused(err) => applier.answer_refused(tree, *err, origin),
-        RequestKind::Write { .. } => {
-            debug_assert!(false, "only its transaction answers a write");
-            origin.connection.close();
-        }
-    }
 }

@@ -129,20 +129,14 @@ impl CommitQueue {
     /// pending request.
     pub(super) fn pop_write(&mut self, header: &TxnHeader) -> Option<RequestOrigin> {
         let queue = self.sessions.get_mut(&header.session_id)?;
-        let first = queue.front()?;
-        if !first.is_for(header) {
-            return None;
-        }
-        queue.pop_front().map(|write| write.origin)
+        let write = queue.pop_front_if(|first| first.is_for(header))?;
+        Some(write.origin)
     }
 
     /// Removes and returns the session's first pending request, unless it is blocked.
     pub(super) fn pop_ready(&mut self, session: SessionId) -> Option<PendingRequest> {
         let queue = self.sessions.get_mut(&session)?;
-        if queue.front()?.awaited.is_some() {
-            return None;
-        }
-        queue.pop_front()
+        queue.pop_front_if(|first| first.awaited.is_none())
     }
 
     /// Unblocks a session that could not be resumed before `zxid` was applied, and returns it. To

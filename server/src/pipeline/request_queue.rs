@@ -370,12 +370,8 @@ impl RequestQueue {
         if let QueueRole::Following(upstream) = &mut self.role {
             // It ends sessions only for the servers that they belong to.
             upstream.revalidate(session, timeout);
-            upstream.forward(
-                (session, 0),
-                OpCode::CloseSession,
-                Bytes::new(),
-                Arc::default(),
-            );
+            let op = OpCode::CloseSession;
+            upstream.forward((session, 0), op, Bytes::new(), Arc::default());
         }
     }
 
@@ -457,9 +453,14 @@ impl RequestQueue {
         let proposed = self.proposed.drain(..);
         out.extend(proposed.map(|(batch, last)| (batch, Some(last))));
         if !self.is_leading() && !self.batch.is_empty() {
-            let empty = self.spare.pop().unwrap_or_default();
-            out.push((std::mem::replace(&mut self.batch, empty), None));
+            out.push((self.take_batch(), None));
         }
+    }
+
+    /// Takes what is queued, and leaves an empty batch.
+    fn take_batch(&mut self) -> Batch {
+        let empty = self.spare.pop().unwrap_or_default();
+        std::mem::replace(&mut self.batch, empty)
     }
 
     /// Takes back a batch, for its buffers.
@@ -470,28 +471,17 @@ impl RequestQueue {
         }
     }
 
-    /// Swaps the queued requests with an empty batch. Returns false if nothing is queued; the
-    /// caller then has to be woken.
-    pub(super) fn take(&mut self, empty: &mut Batch) -> bool {
-        if self.batch.is_empty() {
-            self.idle = true;
-            return false;
-        }
-        std::mem::swap(&mut self.batch, empty);
-        true
-    }
-
     /// Takes the queued transactions and syncs. The requests that wait for them are kept for the
-    /// applier.
+    /// applier. If nothing is queued, the caller has to be woken.
     pub(super) fn take_proposals(&mut self) -> Option<Vec<Input>> {
         let QueueRole::Leading { epoch, .. } = self.role else {
             return None;
         };
-        let mut batch = self.spare.pop().unwrap_or_default();
-        if !self.take(&mut batch) {
-            self.spare.push(batch);
+        if self.batch.is_empty() {
+            self.idle = true;
             return None;
         }
+        let mut batch = self.take_batch();
         let proposals = batch.proposals(epoch);
         // Leaves room for as many records again.
         std::mem::swap(&mut self.batch.records, &mut batch.records);
@@ -615,12 +605,8 @@ impl Upstream {
 
     /// Asks for a `sync`.
     fn sync(&mut self, asker: (SessionId, i32)) {
-        self.forward(
-            asker,
-            OpCode::Sync,
-            Bytes::from_static(ROOT),
-            Arc::default(),
-        );
+        let body = Bytes::from_static(ROOT);
+        self.forward(asker, OpCode::Sync, body, Arc::default());
     }
 }
 

@@ -47,26 +47,17 @@ impl Service {
         let create = ServerWrite::CreateSession(timeout);
         self.enqueue(|queue, tree| {
             if self.config.local_sessions_enabled && self.is_member() {
-                return self.open_local_session(queue, timeout, origin);
+                if queue.is_open() {
+                    self.track_locally(origin.session, timeout);
+                    queue.push_resumed(true, timeout, origin);
+                }
+                return queue.is_open();
             }
             let here = self.config.server_id();
             self.sessions
                 .open(origin.session, timeout, here, self.now());
             queue.push_session_write(tree, origin, create)
         })
-    }
-
-    fn open_local_session(
-        &self,
-        queue: &mut RequestQueue,
-        timeout: i32,
-        origin: RequestOrigin,
-    ) -> bool {
-        if queue.is_open() {
-            self.track_locally(origin.session, timeout);
-            queue.push_resumed(true, timeout, origin);
-        }
-        queue.is_open()
     }
 
     /// Starts to track a local session, or gives it a new timeout.

@@ -231,13 +231,6 @@ impl LatchedDisk {
         self.failure.get()
     }
 
-    fn guard(&self) -> Result<(), StorageError> {
-        match self.failure.get() {
-            None => Ok(()),
-            Some(cause) => Err(StorageError::Stopped(Arc::new(cause.clone()))),
-        }
-    }
-
     /// Runs an operation that may fail without harm, because nothing on the disk depends on it.
     fn harmless<T>(
         &self,
@@ -245,7 +238,9 @@ impl LatchedDisk {
         path: &Path,
         act: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> Result<T, StorageError> {
-        self.guard()?;
+        if let Some(cause) = self.failure() {
+            return Err(StorageError::Stopped(Arc::new(cause.clone())));
+        }
         act(&*self.disk).map_err(|err| StorageError::io(operation, path, err))
     }
 

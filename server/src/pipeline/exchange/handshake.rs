@@ -76,13 +76,10 @@ impl Exchange {
             return false;
         }
         match self.stage {
-            Stage::Greeting => match self.read_first_frame() {
-                Ok(complete) => complete,
-                Err(fault) => {
-                    self.close(fault);
-                    true
-                }
-            },
+            Stage::Greeting => self.read_first_frame().unwrap_or_else(|fault| {
+                self.close(fault);
+                true
+            }),
             Stage::AwaitingAdmission(_) if !self.ended => self.connect(),
             _ => false,
         }
@@ -98,7 +95,7 @@ impl Exchange {
             let Word::Answered(answer) = word else {
                 return Ok(false);
             };
-            self.count_received();
+            self.count_received(1);
             if let Some(text) = answer {
                 self.output.extend_from_slice(text.as_bytes());
                 self.service.stats.sent.fetch_add(1, Relaxed);
@@ -132,13 +129,8 @@ impl Exchange {
         self.input.drain(..size);
         let metrics = &self.service.metrics;
         metrics.bytes_received_count.add(size as u64);
-        self.count_received();
+        self.count_received(1);
         Ok(true)
-    }
-
-    fn count_received(&self) {
-        self.connection.stats.received.fetch_add(1, Relaxed);
-        self.service.stats.received.fetch_add(1, Relaxed);
     }
 
     /// Asks for the client's session, if the server can serve it now. Returns false if the client

@@ -450,19 +450,16 @@ impl Exchange {
             self.enqueue(&mut frames);
         }
         if frames.requests > 0 {
-            let counters = [
-                &self.connection.stats.received,
-                &self.service.stats.received,
-            ];
-            for counter in counters {
-                counter.fetch_add(frames.requests, Relaxed);
-            }
-            self.service
-                .metrics
-                .bytes_received_count
-                .add(frames.at as u64);
+            self.count_received(frames.requests);
+            let metrics = &self.service.metrics;
+            metrics.bytes_received_count.add(frames.at as u64);
         }
         frames.at
+    }
+
+    fn count_received(&self, requests: u64) {
+        self.connection.stats.received.fetch_add(requests, Relaxed);
+        self.service.stats.received.fetch_add(requests, Relaxed);
     }
 
     /// Returns true if it is the server's doing that it [reads nothing](Exchange::wants_input) from the client,
@@ -493,11 +490,8 @@ impl Exchange {
                 break;
             };
             if op == OpCode::Auth || op == OpCode::Sasl {
-                self.authenticate(op, header, body);
+                self.authenticate(op, header.xid, body);
                 ids = None;
-                if self.closing {
-                    break;
-                }
                 continue;
             }
             let is_queued = !op.needs_no_txn() || op.asks_leader();
@@ -583,12 +577,8 @@ impl Exchange {
             self.ended = true;
             err = ErrorCode::OK;
         }
-        let xid = header.xid;
-        let reply = ReplyHeader {
-            xid,
-            zxid: zxid.0,
-            err,
-        };
+        let (xid, zxid) = (header.xid, zxid.0);
+        let reply = ReplyHeader { xid, zxid, err };
         let (before, mut sizes) = (self.output.len(), Seen::default());
         frame::write(&mut self.output, |out| reply.encode(out));
         sizes.add(self.output.len() - before);
@@ -634,7 +624,7 @@ impl Exchange {
                     break;
                 };
                 if op == OpCode::Auth || op == OpCode::Sasl {
-                    self.authenticate(op, header, body);
+                    self.authenticate(op, header.xid, body);
                     self.turn = None;
                     ids = self.connection.ids();
                     continue;
@@ -740,7 +730,7 @@ impl Exchange {
     }
 
     /// Checks credentials as soon as they are read, ahead of queued requests.
-    fn authenticate(&mut self, op: OpCode, header: RequestHeader, body: &[u8]) {
+    fn authenticate(&mut self, op: OpCode, xid: i32, body: &[u8]) {
         let (config, connection) = (&self.service.config, &self.connection);
         let checked = match op {
             OpCode::Auth => AuthPacket::from_slice(body).map(|packet| {
@@ -760,12 +750,7 @@ impl Exchange {
             Err(err) => (err, None),
         };
         frame::write(&mut self.output, |out| {
-            ReplyHeader {
-                xid: header.xid,
-                zxid: 0,
-                err,
-            }
-            .encode(out);
+            ReplyHeader { xid, zxid: 0, err }.encode(out);
             if op == OpCode::Sasl {
                 let token = token.as_deref().map(str::as_bytes);
                 SaslToken { token }.encode(out);
@@ -801,31 +786,22 @@ impl Exchange {
         };
         if config.demands_login() && !is_free && !is_known() {
             let err = ErrorCode::SESSION_CLOSED_REQUIRE_SASL_AUTH;
-            self.refuse(ReplyHeader {
-                xid: header.xid,
-                zxid: 0,
-                err,
-            });
-            self.close(Fault::Protocol(
-                "no credential of a scheme that is required",
-            ));
+            let fault = Fault::Protocol("no credential of a scheme that is required");
+            self.refuse(header.xid, 0, err, fault);
             return None;
         }
         Some(op)
     }
 
     fn refuse_op(&mut self, header: RequestHeader) {
-        let err = ErrorCode::UNIMPLEMENTED;
-        self.refuse(ReplyHeader {
-            xid: header.xid,
-            zxid: -1,
-            err,
-        });
-        self.close(Fault::Opcode(header.op));
+        let fault = Fault::Opcode(header.op);
+        self.refuse(header.xid, -1, ErrorCode::UNIMPLEMENTED, fault);
     }
 
-    fn refuse(&mut self, reply: ReplyHeader) {
-        self.final_reply = Some(reply);
+    /// Closes the connection, with this error as its last answer.
+    fn refuse(&mut self, xid: i32, zxid: i64, err: ErrorCode, fault: Fault) {
+        self.final_reply = Some(ReplyHeader { xid, zxid, err });
+        self.close(fault);
     }
 
     fn close(&mut self, fault: Fault) {
