@@ -62,15 +62,6 @@ impl FlawedDisk {
             }),
         }
     }
-
-    fn spares(&self, path: &Path) -> bool {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        match self.flaw {
-            Flaw::StaleSnapshots => name.starts_with("snapshot."),
-            Flaw::StaleLogs => name.starts_with("log."),
-            _ => false,
-        }
-    }
 }
 
 impl Disk for FlawedDisk {
@@ -98,10 +89,11 @@ impl Disk for FlawedDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        if self.spares(path) {
-            Ok(())
-        } else {
-            self.disk.remove(path)
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        match self.flaw {
+            Flaw::StaleSnapshots if name.starts_with("snapshot.") => Ok(()),
+            Flaw::StaleLogs if name.starts_with("log.") => Ok(()),
+            _ => self.disk.remove(path),
         }
     }
 

@@ -74,20 +74,18 @@ impl Mutant {
     /// Its name on the command line.
     pub fn name(self) -> String {
         match self {
-            Mutant::Member(bug) => kebab(&format!("{bug:?}")),
-            Mutant::Pipeline(bug) => kebab(&format!("{bug:?}")),
-            Mutant::Disk(flaw) => format!("disk-{}", kebab(&format!("{flaw:?}"))),
-            Mutant::LeftBehind | Mutant::EndlessPatience | Mutant::OldTree => {
-                kebab(&format!("{self:?}"))
-            }
+            Mutant::Member(bug) => kebab(bug),
+            Mutant::Pipeline(bug) => kebab(bug),
+            Mutant::Disk(flaw) => format!("disk-{}", kebab(flaw)),
+            Mutant::LeftBehind | Mutant::EndlessPatience | Mutant::OldTree => kebab(self),
         }
     }
 }
 
-/// A name in the way of the command line.
-fn kebab(name: &str) -> String {
+/// The name of a variant in the way of the command line.
+fn kebab(variant: impl std::fmt::Debug) -> String {
     let mut out = String::new();
-    for c in name.chars() {
+    for c in format!("{variant:?}").chars() {
         if c.is_uppercase() && !out.is_empty() {
             out.push('-');
         }
@@ -156,11 +154,10 @@ pub fn run_steady(seed: u64, traced: bool) -> Outcome {
 fn carry_out(plan: Plan, rng: Rng, mutant: Option<Mutant>, traced: bool) -> Outcome {
     let mut world = World::new(plan, rng, mutant, Trace::new(traced));
     let checked = catch(|| world.run());
-    let (counts, hash) = (world.counts(), world.trace.hash());
     Outcome {
         violation: checked.err(),
-        counts,
-        hash,
+        counts: world.counts(),
+        hash: world.trace.hash(),
         trace: world.trace.into_lines(),
     }
 }

@@ -251,7 +251,9 @@ const KINDS: &[(u32, Draw)] = &[
     (2, |rng| Fault::Damage(whom(rng), down(rng))),
     (3, |rng| Fault::Copy(whom(rng), down(rng))),
     (2, |_| Fault::HandOver),
-    (8, |rng| Fault::Ambush(point(rng), rng.u32(..4), blow(rng))),
+    (8, |rng| {
+        Fault::Ambush(one_of(rng, &POINTS), rng.u32(..4), blow(rng))
+    }),
 ];
 
 /// How long a member pauses.
@@ -281,8 +283,10 @@ fn death(rng: &mut Rng) -> Death {
     }
 }
 
-/// The steps that begin an epoch or change the members.
-const EPOCH_AND_CONFIG_POINTS: [Point; 8] = [
+/// So many of the [`POINTS`], the first ones, begin an epoch or change the members.
+const EPOCH_AND_CONFIG_POINTS: usize = 8;
+
+const POINTS: [Point; 15] = [
     Point::WriteAcceptedEpoch,
     Point::LeaderInfo,
     Point::AckEpoch,
@@ -291,10 +295,6 @@ const EPOCH_AND_CONFIG_POINTS: [Point; 8] = [
     Point::UpToDate,
     Point::ProposeConfig,
     Point::ActivateConfig,
-];
-
-/// All others.
-const OTHER_POINTS: [Point; 7] = [
     Point::StartSync,
     Point::Ack,
     Point::Lead,
@@ -304,12 +304,8 @@ const OTHER_POINTS: [Point; 7] = [
     Point::Truncate,
 ];
 
-fn point(rng: &mut Rng) -> Point {
-    let nth = rng.usize(..EPOCH_AND_CONFIG_POINTS.len() + OTHER_POINTS.len());
-    match nth.checked_sub(EPOCH_AND_CONFIG_POINTS.len()) {
-        None => EPOCH_AND_CONFIG_POINTS[nth],
-        Some(nth) => OTHER_POINTS[nth],
-    }
+fn one_of<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
+    all[rng.usize(..all.len())]
 }
 
 fn blow(rng: &mut Rng) -> Blow {
@@ -372,15 +368,13 @@ impl Plan {
             spares,
             clients: rng.usize(2..=4),
             thinks: rng.u64(5 * MILLI..80 * MILLI),
-            commit_log_count: *rng.choice(&[1, 3, 10, 500]).unwrap_or(&500),
-            snap_count: *rng.choice(&[3, 8, 20, 1_000]).unwrap_or(&1_000),
+            commit_log_count: one_of(rng, &[1, 3, 10, 500]),
+            snap_count: one_of(rng, &[3, 8, 20, 1_000]),
             force_snapshot: rng.u8(..8) == 0,
             purges: rng.bool(),
             latency: (fast, fast * rng.u64(1..10)),
             disk: (disk, disk * rng.u64(1..10)),
-            lag: *rng
-                .choice(&[0, MILLI, 20 * MILLI, 200 * MILLI])
-                .unwrap_or(&0),
+            lag: one_of(rng, &[0, MILLI, 20 * MILLI, 200 * MILLI]),
             foreign,
             steady: false,
             trouble,
@@ -454,13 +448,13 @@ fn faults(trouble: Micros, changing: bool, rng: &mut Rng) -> Vec<(Micros, Fault)
     let count = rng.usize(3..20);
     let mut faults: Vec<(Micros, Fault)> = (0..count)
         .map(|_| {
-            let draw = kinds[rng.usize(..kinds.len())];
+            let draw = one_of(rng, &kinds);
             (rng.u64(..trouble), draw(rng))
         })
         .collect();
     // Some runs strike at one point of a beginning in one way again and again.
     if rng.u8(..3) == 0 {
-        let point = EPOCH_AND_CONFIG_POINTS[rng.usize(..EPOCH_AND_CONFIG_POINTS.len())];
+        let point = one_of(rng, &POINTS[..EPOCH_AND_CONFIG_POINTS]);
         let strike = Fault::Ambush(point, 0, blow(rng));
         faults.extend((0..8).map(|_| (rng.u64(..trouble), strike)));
     }
