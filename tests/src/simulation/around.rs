@@ -145,10 +145,13 @@ impl QuorumHandle for Handle {
 /// See the [module](self).
 #[derive(Debug)]
 pub struct Around {
-    handle: Arc<Handle>,
+    /// What the member has done, and its links.
+    pub handle: Arc<Handle>,
     service: Arc<Service>,
-    now: Cell<Millis>,
-    deadline: Cell<Option<Millis>>,
+    /// What its clock shows.
+    pub now: Millis,
+    /// When it wants to be woken.
+    pub deadline: Cell<Option<Millis>>,
     role: Cell<Role>,
     /// Whether the thread that commits may apply, too.
     pub may_apply: bool,
@@ -168,23 +171,13 @@ impl Around {
         Around {
             handle,
             service,
-            now: Cell::new(0),
+            now: 0,
             deadline: Cell::new(None),
             role: Cell::new(Role::Looking),
             may_apply: false,
             bug,
             foreign,
         }
-    }
-
-    /// Sets the clock.
-    pub fn set_clock(&self, now: Millis) {
-        self.now.set(now);
-    }
-
-    /// When the member wants to be woken.
-    pub fn deadline(&self) -> Option<Millis> {
-        self.deadline.get()
     }
 
     fn note(&self, deed: Deed) {
@@ -227,7 +220,7 @@ impl Outside for Around {
     type Socket = WireSocket;
 
     fn now(&self) -> Millis {
-        self.now.get()
+        self.now
     }
 
     fn wake_at(&self, deadline: Option<Millis>) {

@@ -140,22 +140,18 @@ impl World {
                 self.next_data += 1;
                 let session = client.session.unwrap_or_default();
                 let healed = self.healed.is_some();
-                let mut next = client.next(self.next_data, healed, &mut self.rng);
-                if let Some((_, op)) = &mut next
-                    && let Some(change) = self.changes.pop_front()
-                    && let Some(reconfig) = self.draw_reconfig(change)
-                {
-                    *op = reconfig;
+                let Some((cxid, op)) = client.next(self.next_data, healed, &mut self.rng) else {
+                    return;
+                };
+                if client.waiting.len() == 1 {
+                    client.heard = self.now;
                 }
-                if let Some((cxid, op)) = next {
-                    let client = &mut self.clients[at];
-                    if client.waiting.len() == 1 {
-                        client.heard = self.now;
-                    }
-                    self.note(|| format!("client {at} asks {session:x}/{cxid} {op:?}"));
-                    self.history.asked(conn, session, cxid, op.clone());
-                    self.ask(conn, Ask::Request(cxid, op));
-                }
+                let change = self.changes.pop_front();
+                let reconfig = change.and_then(|change| self.draw_reconfig(change));
+                let op = reconfig.unwrap_or(op);
+                self.note(|| format!("client {at} asks {session:x}/{cxid} {op:?}"));
+                self.history.asked(conn, session, cxid, op.clone());
+                self.ask(conn, Ask::Request(cxid, op));
             }
             None if client.content && client.session.is_some() => {}
             None => self.client_connects(at),
@@ -211,10 +207,9 @@ impl World {
     }
 
     pub(super) fn ask_arrives(&mut self, id: ConnId) -> Checked {
-        let Some(conn) = self.conns.get_mut(&id) else {
+        let Some(&Conn { member, life, .. }) = self.conns.get(&id) else {
             return Ok(());
         };
-        let (member, life) = (conn.member, conn.life);
         if self.postponed(member, Event::Ask(id)) {
             return Ok(());
         }
@@ -223,7 +218,7 @@ impl World {
         };
         conn.asks.disarm();
         if let Some(ask) = conn.asks.pop(self.now)
-            && self.process(member, life).is_some()
+            && self.members[member].is_up_in(life)
         {
             let leaves = matches!(ask, Ask::Leave);
             self.serve(member, |service| service.ask(id, ask))?;

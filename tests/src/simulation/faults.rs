@@ -206,7 +206,6 @@ impl World {
         }
         self.ambushes.clear();
         self.changes.clear();
-        self.net.heal();
         self.arm_everything();
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
@@ -337,7 +336,7 @@ impl World {
         self.note(|| format!("! {} goes back to an older copy", victim + 1));
         self.kill(victim, Death::Killed, down);
         self.members[victim].disk = disk;
-        self.interrupted[victim] = None;
+        self.members[victim].interrupted = None;
         self.checker.goes_back(victim, &known);
     }
 
@@ -454,7 +453,7 @@ impl World {
             self.note(|| format!("{}: begins again without data", at + 1));
             self.members[at].disk = MemDisk::new();
             self.members[at].blank = true;
-            self.interrupted[at] = None;
+            self.members[at].interrupted = None;
             self.checker.wiped(at);
         }
         self.after(50 * MILLI, Event::Start(at));

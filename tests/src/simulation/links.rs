@@ -31,9 +31,7 @@ impl World {
     pub(super) fn dial(&mut self, at: usize, link: Link, to: usize) {
         let due = self.arrival();
         let id = self.net.connect(at, self.members[at].life, link, to);
-        if let Some(process) = self.members[at].process.as_deref_mut() {
-            process.links.insert(link, (id, 0));
-        }
+        self.members[at].running().links.insert(link, (id, 0));
         self.net.wire(id).lanes[0].push(due, Load::Open);
         self.arm_wire(id);
     }
@@ -51,7 +49,7 @@ impl World {
         let number = Link(process.next_link);
         process.next_link += 1;
         process.links.insert(number, (id, 1));
-        let socket = WireSocket::new((id, 1), learner, &process.handle.deeds);
+        let socket = WireSocket::new((id, 1), learner, &process.around.handle.deeds);
         let link = LinkEnd::new(number, socket);
         let end = &mut wire.ends[1];
         (end.life, end.open) = (life, true);
@@ -71,7 +69,7 @@ impl World {
         let Some(process) = self.members[at].process.as_deref_mut() else {
             return Ok(());
         };
-        let socket = WireSocket::new((id, 0), leader, &process.handle.deeds);
+        let socket = WireSocket::new((id, 0), leader, &process.around.handle.deeds);
         let link = LinkEnd::new(number, socket);
         link.identify(sid(leader));
         end.link = Some(link.clone());
@@ -155,9 +153,7 @@ impl World {
 
     /// A tree is installed: what has come meanwhile is read now.
     pub(super) fn installed(&mut self, at: usize, link: Link) {
-        let process = self.members[at].process.as_ref();
-        let wire = process.and_then(|process| process.links.get(&link).copied());
-        let Some((id, end)) = wire else {
+        let Some(&(id, end)) = self.members[at].running().links.get(&link) else {
             return;
         };
         if let Some(wire) = self.net.wires.get_mut(&id) {
@@ -178,17 +174,16 @@ impl World {
     }
 
     fn send_more_later(&mut self, at: usize, sent: SentTree) {
-        let (life, delay) = (self.members[at].life, self.rng.u64(100..5_000));
-        if let Some(process) = self.process(at, life) {
+        let delay = self.rng.u64(100..5_000);
+        if let Some(process) = &mut self.members[at].process {
             process.sent_trees.push_back(sent);
-            self.after(delay, Event::Tree(at, life));
+            self.after(delay, Event::Tree(at, self.members[at].life));
         }
     }
 
     /// Goes on to send the oldest of the trees that a member sends.
-    pub(super) fn go_on_with_tree(&mut self, at: usize, life: u64) -> Checked {
-        let process = self.process(at, life);
-        let Some(mut sent) = process.and_then(|process| process.sent_trees.pop_front()) else {
+    pub(super) fn go_on_with_tree(&mut self, at: usize) -> Checked {
+        let Some(mut sent) = self.members[at].running().sent_trees.pop_front() else {
             return Ok(());
         };
         if self.send_part(at, &mut sent)? {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Zxid;
@@ -17,11 +16,11 @@ use quorate_server::storage::replica::Replica;
 use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
 use quorate_server::storage::{Storage, StorageError, StorageOptions};
 use quorate_server::tree::{NodeWalk, Tree};
-use quorate_server::zab::{Entry, Input, Link, LogRead, Membership, Millis, Packet, Role};
+use quorate_server::zab::{Entry, Input, Link, Membership, Millis, Packet, Role};
 
 use super::Micros;
-use super::around::{Around, Handle, WireSocket};
-use super::checker::{OnDisk, sid};
+use super::around::{Around, WireSocket};
+use super::checker::{Change, Seen, sid};
 use super::clock::Clock;
 use super::flaw::{Flaw, FlawedDisk};
 use super::links::SentTree;
@@ -74,10 +73,12 @@ pub struct Member {
     pub failing: bool,
     /// It begins again without its data, and must not vote until it has it back.
     pub blank: bool,
-    /// A copy of its disk, and what is known of that.
-    pub copy: Option<(MemDisk, OnDisk)>,
+    /// A copy of its disk, and what was known of it then.
+    pub copy: Option<(MemDisk, Seen)>,
     /// What is damaged on its disk.
     pub rot: Option<Rot>,
+    /// What its disk was changing when its last process died.
+    pub interrupted: Option<Change>,
     /// The ensemble as its settings have it.
     pub configured: Membership,
 }
@@ -86,6 +87,16 @@ impl Member {
     /// Is there a process?
     pub fn is_up(&self) -> bool {
         self.process.is_some()
+    }
+
+    /// Does this one of its processes still run?
+    pub fn is_up_in(&self, life: u64) -> bool {
+        self.is_up() && self.life == life
+    }
+
+    /// The process of a member that is known to be up.
+    pub(super) fn running(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the member is up")
     }
 
     /// Makes the damaged byte what it was, unless another file has taken the place of that one: a
@@ -123,8 +134,6 @@ pub struct Process {
     pub member: member::Member<WireSocket>,
     /// What that has around it.
     pub around: Around,
-    /// What it has done, and its links.
-    pub handle: Arc<Handle>,
     /// The disk as this process sees it.
     pub host: DiskHost,
     /// What clients see, with the tree.
@@ -162,14 +171,12 @@ impl Process {
     pub fn new(
         member: member::Member<WireSocket>,
         around: Around,
-        handle: Arc<Handle>,
         host: DiskHost,
         service: HostedService,
     ) -> Self {
         Process {
             member,
             around,
-            handle,
             host,
             service,
             calls: [Call::Hear(Input::Wake)].into(),
@@ -409,7 +416,7 @@ impl DiskHost {
     /// Answers the oldest read of the log.
     pub fn read(&mut self) -> Option<Input> {
         let (link, after, upto) = self.reads.pop_front()?;
-        let read: LogRead = self.storage.log_range().read(after, upto, READ);
+        let read = self.storage.log_range().read(after, upto, READ);
         Some(Input::LogRead { link, read })
     }
 }

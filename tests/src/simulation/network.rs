@@ -275,17 +275,6 @@ impl Network {
         }
     }
 
-    /// Takes back all cuts.
-    pub fn heal(&mut self) {
-        self.cuts.iter_mut().for_each(|cuts| cuts.fill([0; 2]));
-        self.slowness = 1;
-        self.transfer = 0;
-        self.narrow.clear();
-        for wire in self.wires.values_mut() {
-            wire.stuck = [false; 2];
-        }
-    }
-
     /// What a member sends arrives again.
     pub fn unstick(&mut self, member: usize) {
         self.narrow.remove(&member);

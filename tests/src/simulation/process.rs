@@ -45,13 +45,6 @@ pub enum Call {
 }
 
 impl World {
-    /// The process of a member, if it is the one meant.
-    pub(super) fn process(&mut self, member: usize, life: u64) -> Option<&mut Process> {
-        let member = &mut self.members[member];
-        let alive = member.life == life;
-        member.process.as_deref_mut().filter(|_| alive)
-    }
-
     /// If a process is paused, lets the event come when it goes on.
     pub(super) fn postponed(&mut self, member: usize, event: Event) -> bool {
         let until = self.members[member].paused_until;
@@ -69,7 +62,7 @@ impl World {
         let flaw = self.flaw();
         let member = &mut self.members[at];
         let stumbles =
-            self.healed.is_none() && self.interrupted[at].is_some() && self.rng.u8(..) < 20;
+            self.healed.is_none() && member.interrupted.is_some() && self.rng.u8(..) < 20;
         if stumbles {
             // The power goes again while it recovers.
             let sync = member.disk.syncs() + self.rng.u64(1..8);
@@ -103,7 +96,7 @@ impl World {
 
     /// Gives a member a process with what it has found on its disk.
     fn begin_life(&mut self, at: usize, found: Found) -> Checked {
-        let change = self.interrupted[at].take();
+        let change = self.members[at].interrupted.take();
         self.checker.started(at, &found, change.as_ref())?;
         let (last_zxid, epochs) = (found.last_zxid, found.epochs);
         let (committed, proposed) = found.configs;
@@ -122,7 +115,10 @@ impl World {
             proposed,
             declared_new: false,
         };
-        let bug = self.member_bug();
+        let bug = match self.mutant {
+            Some(Mutant::Member(bug)) => Some(bug),
+            _ => None,
+        };
         if let Some(bug) = bug {
             bug.recover(sid(at), &mut recovered);
         }
@@ -137,8 +133,8 @@ impl World {
         let (seed, links) = (self.rng.u64(..), Arc::clone(&handle.links));
         let machine = member::Member::new(settings, recovered, &service.service, links, seed, now);
         let (served, foreign) = (Arc::clone(&service.service), self.plan.foreign.clone());
-        let around = Around::new(Arc::clone(&handle), served, bug, foreign);
-        let process = Process::new(machine, around, handle, found.host, service);
+        let around = Around::new(handle, served, bug, foreign);
+        let process = Process::new(machine, around, found.host, service);
         member.process = Some(Box::new(process));
         Ok(())
     }
@@ -196,19 +192,16 @@ impl World {
 
     /// Schedules the next call of a process.
     fn call(&mut self, at: usize, delay: Micros) {
-        let life = self.members[at].life;
-        let Some(process) = self.process(at, life) else {
-            return;
-        };
-        if !process.calls.is_empty() && !std::mem::replace(&mut process.called, true) {
-            self.after(delay, Event::Call(at, life));
+        if let Some(process) = &mut self.members[at].process
+            && !process.calls.is_empty()
+            && !std::mem::replace(&mut process.called, true)
+        {
+            self.after(delay, Event::Call(at, self.members[at].life));
         }
     }
 
-    pub(super) fn next_call(&mut self, at: usize, life: u64) -> Checked {
-        let Some(process) = self.process(at, life) else {
-            return Ok(());
-        };
+    pub(super) fn next_call(&mut self, at: usize) -> Checked {
+        let process = self.members[at].running();
         process.called = false;
         if let Some(call) = process.calls.pop_front() {
             self.make(at, call)?;
@@ -234,22 +227,19 @@ impl World {
             Call::Read(end) => self.read(end),
             Call::Lose(end) => self.lose(end),
             Call::AskAgain(link) => {
-                if let Some(process) = self.members[at].process.as_deref_mut() {
-                    let left_behind = std::mem::take(&mut process.left_behind);
-                    process.handle.links.send(link, &left_behind);
-                }
+                let process = self.members[at].running();
+                let left_behind = std::mem::take(&mut process.left_behind);
+                process.around.handle.links.send(link, &left_behind);
                 self.settle(at)
             }
         }
     }
 
-    pub(super) fn wake(&mut self, at: usize, life: u64) -> Checked {
+    pub(super) fn wake(&mut self, at: usize) -> Checked {
         let now = self.members[at].clock.millis(self.now);
-        let Some(process) = self.process(at, life) else {
-            return Ok(());
-        };
+        let process = self.members[at].running();
         process.wake = None;
-        let deadline = process.around.deadline();
+        let deadline = process.around.deadline.get();
         if deadline.is_some_and(|deadline| deadline <= now) {
             self.using(at, |member, around| member.hear(around, Input::Wake))
         } else {
@@ -261,13 +251,10 @@ impl World {
     /// Lets a process be woken when it wants to be.
     pub(super) fn rearm(&mut self, at: usize) {
         let member = &mut self.members[at];
-        let Some(process) = member.process.as_deref_mut() else {
-            return;
-        };
-        let Some(deadline) = process.around.deadline() else {
-            return;
-        };
-        if process.wake.is_none_or(|wake| deadline < wake) {
+        if let Some(process) = &mut member.process
+            && let Some(deadline) = process.around.deadline.get()
+            && process.wake.is_none_or(|wake| deadline < wake)
+        {
             process.wake = Some(deadline);
             let when = member.clock.when(deadline, self.now);
             let life = member.life;
@@ -302,7 +289,7 @@ impl World {
         let now = self.members[at].clock.millis(self.now);
         let process = self.members[at].process.as_deref_mut()?;
         process.service.set_clock(now);
-        process.around.set_clock(now);
+        process.around.now = now;
         // In a server the applier's thread may be at work, and then it gets the job.
         process.around.may_apply = process.lags_until <= self.now && self.rng.bool();
         Some(process)
@@ -331,7 +318,7 @@ impl World {
         let Some(process) = self.members[at].process.as_deref() else {
             return Ok(false);
         };
-        let deeds = process.handle.deeds.take();
+        let deeds = process.around.handle.deeds.take();
         let has_done = !deeds.is_empty();
         let mut blows = Vec::new();
         for deed in deeds {
@@ -361,8 +348,7 @@ impl World {
         if !matches!(deed, Deed::Begins(_) | Deed::Writes(..)) {
             return false;
         }
-        let process = self.members[at].process.as_deref_mut();
-        match process.and_then(|process| process.deeds_left.as_mut()) {
+        match &mut self.members[at].running().deeds_left {
             Some(0) => true,
             Some(left) => {
                 *left -= 1;
@@ -388,17 +374,19 @@ impl World {
             Deed::SendsTree(tree) => self.send_tree(at, tree),
             Deed::Says((wire, end), packet) => {
                 self.checker.sends(wire, at, end == 0, &packet)?;
-                self.remember(at, packet);
+                if self.mutant == Some(Mutant::LeftBehind) && matches!(packet, Packet::Request(_)) {
+                    // The next leader is asked for it, too.
+                    self.members[at].running().left_behind.push(packet);
+                }
             }
             Deed::Writes(end, bytes) => self.write(end, bytes),
             Deed::WritesLater(end) => self.write_later(at, end),
             Deed::Installed(link) => self.installed(at, link),
             Deed::HasProposals => self.later(at, Call::Propose),
             Deed::Anticipates(inputs) => {
-                if let Some(process) = self.members[at].process.as_deref_mut() {
-                    for input in inputs.into_iter().rev() {
-                        process.calls.push_front(Call::Hear(input));
-                    }
+                let calls = &mut self.members[at].running().calls;
+                for input in inputs.into_iter().rev() {
+                    calls.push_front(Call::Hear(input));
                 }
                 self.call(at, 0);
             }
@@ -412,8 +400,8 @@ impl World {
         let goes_on = self.counts.steps < MOST_STEPS;
         demand!("livelock", goes_on, "it goes round in circles");
         self.note(|| format!("{} < {}", at + 1, Show(input)));
-        let process = self.members[at].process.as_deref();
-        let wire_of = |link| process.and_then(|process| process.links.get(link).copied());
+        let process = self.members[at].running();
+        let wire_of = |link| process.links.get(link).copied();
         match input {
             Input::Notified { from, notification } => self.checker.hears(at, *from, notification),
             Input::Received {
@@ -431,7 +419,7 @@ impl World {
                 }
             }
             Input::SnapshotBegun { link, zxid } => {
-                let before = process.and_then(|process| process.committed_before.get(link));
+                let before = process.committed_before.get(link);
                 if let (Some((wire, _)), Some(committed)) = (wire_of(link), before) {
                     self.checker.dumps(wire, at, *zxid, *committed)?;
                 }
@@ -447,29 +435,24 @@ impl World {
 
     /// The peer of a member has decided something, which the invariants speak of.
     fn decides(&mut self, at: usize, output: Output) -> Checked {
+        let process = self.members[at].running();
         match output {
             Output::Notify { notification, .. } => self.checker.votes(at, &notification)?,
             Output::Connect { to, .. } => self.checker.elects(at, to)?,
             Output::Broadcast { entries, .. } => self.checker.proposes(at, &entries)?,
             Output::SendSnapshot { link, .. } => {
-                if let Some(process) = self.members[at].process.as_deref_mut() {
-                    let committed = self.checker.committed;
-                    process.committed_before.insert(link, committed);
-                }
+                let committed = self.checker.committed;
+                process.committed_before.insert(link, committed);
             }
             Output::Close { link, .. } => {
-                if let Some(process) = self.members[at].process.as_deref_mut() {
-                    process.given_up.insert(link);
-                }
+                process.given_up.insert(link);
             }
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
             Output::WriteEpoch { file, epoch } => self.checker.wants_epoch(at, file, epoch)?,
             Output::Apply { entries } => {
                 for entry in entries {
                     self.checker.applies(at, &entry)?;
-                    if let Some(process) = self.members[at].process.as_deref_mut() {
-                        process.service.committed(entry);
-                    }
+                    process.service.committed.push_back(entry);
                 }
                 self.lag(at);
             }
@@ -487,33 +470,14 @@ impl World {
         Ok(())
     }
 
-    /// Keeps a write that is sent to a leader, if the member is to ask the next one for it, too.
-    fn remember(&mut self, at: usize, packet: Packet) {
-        if self.mutant == Some(Mutant::LeftBehind)
-            && let Packet::Request(_) = packet
-            && let Some(process) = self.members[at].process.as_deref_mut()
-        {
-            process.left_behind.push(packet);
-        }
-    }
-
     /// Lets the applier of a member stand still for a while, now and then.
     fn lag(&mut self, at: usize) {
-        let lags = self.plan.lag > 0 && self.rng.u8(..) < 16;
-        if lags && let Some(process) = self.members[at].process.as_deref_mut() {
+        if self.plan.lag > 0 && self.rng.u8(..) < 16 {
             let until = self.now + self.rng.u64(..self.plan.lag);
+            let process = self.members[at].running();
             process.lags_until = process.lags_until.max(until);
-            let life = self.members[at].life;
-            self.at(until, Event::Apply(at, life));
+            self.at(until, Event::Apply(at, self.members[at].life));
         }
-    }
-
-    /// Applies all that is committed, although the applier may have stood still.
-    pub(super) fn finish_applying(&mut self, at: usize) -> Checked {
-        if let Some(process) = self.members[at].process.as_deref_mut() {
-            process.lags_until = 0;
-        }
-        self.settle(at)
     }
 
     /// Applies what is committed.
@@ -558,13 +522,14 @@ impl World {
         self.counts.crashes += 1;
         self.note(|| format!("{} dies: {death:?}", at + 1));
         // Nothing of it is done any more.
-        drop(process.handle.deeds.take());
-        let disk = &mut self.members[at].disk;
+        drop(process.around.handle.deeds.take());
+        let member = &mut self.members[at];
+        let disk = &mut member.disk;
         if process.host.busy && self.rng.bool() {
             // It dies somewhere in the middle of what the disk is doing.
             disk.cut_power_at_sync(disk.syncs() + self.rng.u64(1..6));
             if let Some(job) = process.host.next_job() {
-                self.interrupted[at] = Some(Change::by(&job));
+                member.interrupted = Some(Change::by(&job));
                 // Whether it came to its end is not known to anybody.
                 let _ = process.host.carry_out(job, &mut Effects::default());
             }
@@ -573,7 +538,7 @@ impl World {
             Death::Killed | Death::Disk => disk.kill(),
             Death::Power | Death::AtOutput(_) => disk.lose_power(self.rng.u64(..)),
         };
-        self.members[at].paused_until = 0;
+        member.paused_until = 0;
         self.lose_connections(at, matches!(death, Death::Killed | Death::Disk));
     }
 

@@ -78,8 +78,8 @@ pub struct HostedService {
     /// What its clock shows.
     clock: Arc<AtomicU64>,
     clients: BTreeMap<ConnId, ClientEnd>,
-    /// Committed transactions that the tree does not show yet.
-    committed: VecDeque<Entry>,
+    /// Committed transactions that the service has, and the tree does not show yet.
+    pub committed: VecDeque<Entry>,
     /// The bug of all connections, if they have one.
     pub bug: Option<PipelineBug>,
     /// When to look for expired sessions next.
@@ -133,11 +133,6 @@ impl HostedService {
     /// Returns the tree, locked.
     pub fn tree(&self) -> impl Deref<Target = Tree> + '_ {
         self.service.tree()
-    }
-
-    /// Takes note of a committed transaction, which the service has.
-    pub fn committed(&mut self, entry: Entry) {
-        self.committed.push_back(entry);
     }
 
     /// Returns the transactions that were applied together, and lets the applier go on if there are none. None are

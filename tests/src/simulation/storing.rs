@@ -17,18 +17,12 @@ use super::world::{Event, World};
 
 impl World {
     pub(super) fn queue_work(&mut self, at: usize, work: DiskWork) -> Checked {
-        if let Some(process) = self.members[at].process.as_deref_mut() {
-            if let DiskWork::Install { link, .. } = &work {
-                let is_wanted = !process.given_up.contains(link);
-                demand!(
-                    "M7",
-                    is_wanted,
-                    "{} takes the tree of a former leader",
-                    Name(at)
-                );
-            }
-            process.host.backlog.push(work);
+        let process = self.members[at].running();
+        if let DiskWork::Install { link, .. } = &work {
+            let (who, is_wanted) = (Name(at), !process.given_up.contains(link));
+            demand!("M7", is_wanted, "{who} takes the tree of a former leader");
         }
+        process.host.backlog.push(work);
         self.work(at);
         Ok(())
     }
@@ -49,11 +43,9 @@ impl World {
         self.after(delay, Event::Disk(at, life));
     }
 
-    pub(super) fn disk_done(&mut self, at: usize, life: u64) -> Checked {
+    pub(super) fn disk_done(&mut self, at: usize) -> Checked {
         let (hangs, snap_count) = (self.members[at].hangs, self.plan.snap_count);
-        let Some(process) = self.process(at, life) else {
-            return Ok(());
-        };
+        let process = self.members[at].running();
         process.host.busy = false;
         if hangs {
             return Ok(());
@@ -67,10 +59,12 @@ impl World {
         }
         let rewrites = matches!(change, Change::Truncate(_) | Change::Install(_));
         if rewrites {
-            self.finish_applying(at)?;
+            // All that is committed is applied first, although the applier may have stood still.
+            self.members[at].running().lags_until = 0;
+            self.settle(at)?;
         }
         let disk = self.members[at].disk.clone();
-        let Some(process) = self.process(at, life) else {
+        let Some(process) = &mut self.members[at].process else {
             return Ok(());
         };
         let lost = |tree| process.service.tree().is_lost_in(tree);
@@ -87,7 +81,7 @@ impl World {
         if let Err(err) = done {
             let failing = self.members[at].failing;
             demand!("storage", failing, "{}: {err}", Name(at));
-            self.interrupted[at] = Some(change);
+            self.members[at].interrupted = Some(change);
             self.crash(at, Death::Disk);
             return Ok(());
         }
@@ -108,15 +102,13 @@ impl World {
         if self.mutant == Some(Mutant::OldTree) && matches!(change, Change::Truncate(_)) {
             effects.tree = None;
         }
-        self.take_effect(at, life, effects)
+        self.take_effect(at, effects)
     }
 
     /// Carries out what the work of a disk comes to, and lets the disk go on.
-    fn take_effect(&mut self, at: usize, life: u64, effects: Effects) -> Checked {
-        if let Some(tree) = effects.tree
-            && let Some(process) = self.process(at, life)
-        {
-            process.replace(tree);
+    fn take_effect(&mut self, at: usize, effects: Effects) -> Checked {
+        if let Some(tree) = effects.tree {
+            self.members[at].running().replace(tree);
             self.settle(at)?;
         }
         for input in effects.told {
@@ -156,38 +148,32 @@ impl World {
 
     pub(super) fn read_log(&mut self, at: usize, link: Link, after: Zxid, upto: Zxid) {
         let delay = self.rng.u64(20..2_000);
-        let life = self.members[at].life;
-        if let Some(process) = self.members[at].process.as_deref_mut() {
-            process.host.reads.push_back((link, after, upto));
-            self.after(delay, Event::Read(at, life));
-        }
+        let process = self.members[at].running();
+        process.host.reads.push_back((link, after, upto));
+        self.after(delay, Event::Read(at, self.members[at].life));
     }
 
-    pub(super) fn log_read(&mut self, at: usize, life: u64, event: Event) {
+    pub(super) fn log_read(&mut self, at: usize, event: Event) {
         if self.members[at].hangs {
             self.after(10 * MILLI, event);
-            return;
-        }
-        let process = self.process(at, life);
-        if let Some(input) = process.and_then(|process| process.host.read()) {
+        } else if let Some(input) = self.members[at].running().host.read() {
             self.later(at, Call::Hear(input));
         }
     }
 
     fn take_snapshot(&mut self, at: usize) {
-        let (life, purges) = (self.members[at].life, self.plan.purges);
-        if let Some(process) = self.process(at, life) {
-            process.since_snapshot = 0;
-            process.snapshot = Some(Snapshot::new(&process.service.tree(), purges));
-            self.after(200, Event::Snapshot(at, life));
-        }
+        let process = self.members[at].running();
+        process.since_snapshot = 0;
+        process.snapshot = Some(Snapshot::new(&process.service.tree(), self.plan.purges));
+        self.after(200, Event::Snapshot(at, self.members[at].life));
     }
 
     pub(super) fn go_on_with_snapshot(&mut self, at: usize, life: u64, event: Event) {
         let delay = self.rng.u64(100..5_000);
-        let Some(process) = self.process(at, life) else {
+        if !self.members[at].is_up_in(life) {
             return;
-        };
+        }
+        let process = self.members[at].running();
         let Some(snapshot) = &mut process.snapshot else {
             return;
         };

@@ -9,14 +9,13 @@ use quorate_proto::Zxid;
 use quorate_server::zab::Membership;
 use quorate_simulation::{Checked, Trace};
 
-use super::checker::{self, Checker, Name, Z, demand, sid};
+use super::checker::{Checker, Name, Z, demand, sid};
 use super::client::Client;
 use super::clock::Clock;
 use super::faults::Active;
 use super::flaw::Flaw;
 use super::history::History;
 use super::member::Member;
-use super::member_bug::MemberBug;
 use super::network::{Lane, Network, WireId};
 use super::plan::{Blow, Change, MILLI, Plan, Point, SECOND};
 use super::reconfig;
@@ -89,8 +88,6 @@ pub struct World {
     queue: BinaryHeap<Reverse<(Micros, u64, Event)>>,
     events: u64,
     pub(super) members: Vec<Member>,
-    /// What the disk was changing when the last process of a member died.
-    pub(super) interrupted: Vec<Option<checker::Change>>,
     pub(super) net: Network,
     pub(super) clients: Vec<Client>,
     pub(super) conns: BTreeMap<ConnId, Conn>,
@@ -143,6 +140,7 @@ impl World {
             blank: false,
             copy: None,
             rot: None,
+            interrupted: None,
             configured: known[index].clone(),
         };
         let members = (0..count).map(member).collect();
@@ -152,7 +150,6 @@ impl World {
             queue: BinaryHeap::new(),
             events: 0,
             members,
-            interrupted: (0..count).map(|_| None).collect(),
             net: Network::new(count, plan.latency),
             clients: (0..plan.clients).map(|_| Client::default()).collect(),
             conns: BTreeMap::new(),
@@ -177,8 +174,7 @@ impl World {
     fn begin(&mut self) {
         self.checker.steady = self.plan.steady;
         self.checker.foreign = self.plan.foreign.clone();
-        let plan = format!("{:?}", self.plan);
-        self.trace.note(0, || plan);
+        self.trace.note(0, || format!("{:?}", self.plan));
         for member in 0..self.members.len() {
             let start = self.rng.u64(..50 * MILLI);
             self.after(start, Event::Start(member));
@@ -200,14 +196,6 @@ impl World {
             writes: self.history.writes,
             reads: self.history.reads,
             ..self.counts
-        }
-    }
-
-    /// The bug of all drivers, if they have one.
-    pub(super) fn member_bug(&self) -> Option<MemberBug> {
-        match self.mutant {
-            Some(Mutant::Member(bug)) => Some(bug),
-            _ => None,
         }
     }
 
@@ -264,15 +252,22 @@ impl World {
             | Event::Sessions(member, _)
             | Event::Vote(_, member)
                 if self.postponed(member, event) => {}
-            Event::Apply(member, life) | Event::Sessions(member, life)
-                if self.process(member, life).is_none() => {}
-            Event::Wake(member, life) => self.wake(member, life)?,
-            Event::Call(member, life) => self.next_call(member, life)?,
-            Event::Disk(member, life) => self.disk_done(member, life)?,
-            Event::Read(member, life) => self.log_read(member, life, event),
+            // What a process was to do has died with it.
+            Event::Wake(member, life)
+            | Event::Call(member, life)
+            | Event::Disk(member, life)
+            | Event::Read(member, life)
+            | Event::Apply(member, life)
+            | Event::Tree(member, life)
+            | Event::Sessions(member, life)
+                if !self.members[member].is_up_in(life) => {}
+            Event::Wake(member, _) => self.wake(member)?,
+            Event::Call(member, _) => self.next_call(member)?,
+            Event::Disk(member, _) => self.disk_done(member)?,
+            Event::Read(member, _) => self.log_read(member, event),
             Event::Snapshot(member, life) => self.go_on_with_snapshot(member, life, event),
             Event::Apply(member, _) => self.settle(member)?,
-            Event::Tree(member, life) => self.go_on_with_tree(member, life)?,
+            Event::Tree(member, _) => self.go_on_with_tree(member)?,
             Event::Sessions(member, _) => self.check_sessions(member, event)?,
             Event::Arrive(wire, from) => self.arrive(wire, from)?,
             Event::Overdue(wire, end) => self.give_up((wire, end))?,

@@ -6,7 +6,7 @@ use quorate_server::storage::epoch::{EpochFile, Epochs};
 use quorate_server::zab::{Entry, Input, Membership, Role, ServerId};
 use quorate_simulation::Checked;
 
-use super::{Checker, NO_EPOCHS, Name, Z, demand, index};
+use super::{Checker, NO_EPOCHS, Name, Seen, Z, demand, index};
 use crate::simulation::member::{Found, Job};
 
 /// What a disk is changing. If the power goes meanwhile, it may have any part of it.
@@ -51,16 +51,6 @@ impl Change {
     }
 }
 
-/// What a disk is known to hold.
-#[derive(Debug, Clone)]
-pub struct OnDisk {
-    /// The configuration that it has as committed.
-    config: Membership,
-    epochs: Epochs,
-    logged: Zxid,
-    fuzzy: Zxid,
-}
-
 impl Checker {
     /// Would the ensemble live on without the disk of a member? Only if every quorum of the others
     /// has everything that was committed; and if they are one, too, under the configurations that
@@ -74,15 +64,9 @@ impl Checker {
         members.all(|seen| self.is_quorum(seen.appended, others) && seen.config.is_quorum(others))
     }
 
-    /// What is on the disk of a member, which is copied.
-    pub fn copied(&self, member: usize) -> OnDisk {
-        let seen = &self.members[member];
-        OnDisk {
-            config: seen.config.clone(),
-            epochs: seen.epochs,
-            logged: seen.logged,
-            fuzzy: seen.fuzzy,
-        }
+    /// What is known of a member, whose disk is copied.
+    pub fn copied(&self, member: usize) -> Seen {
+        self.members[member].clone()
     }
 
     /// Has a member told a leader something that the others could not tell, and that may still be counted?
@@ -100,7 +84,7 @@ impl Checker {
 
     /// Would nothing be lost if the disk of a member were this older one? The others must do without what it
     /// has, and without what it has promised: otherwise two leaders may have the same epoch.
-    pub fn can_go_back(&self, member: usize, copy: &OnDisk) -> bool {
+    pub fn can_go_back(&self, member: usize, copy: &Seen) -> bool {
         let accepted = |index: usize| self.members[index].epochs.accepted;
         let newest = (0..self.members.len()).map(accepted).max();
         let forgets = |sid: ServerId| index(sid) == member || Some(accepted(index(sid))) < newest;
@@ -115,7 +99,7 @@ impl Checker {
     }
 
     /// The disk of a member is an older one.
-    pub fn goes_back(&mut self, member: usize, copy: &OnDisk) {
+    pub fn goes_back(&mut self, member: usize, copy: &Seen) {
         let seen = &mut self.members[member];
         (seen.epochs, seen.logged, seen.fuzzy) = (copy.epochs, copy.logged, copy.fuzzy);
         (seen.appended, seen.applied) = (copy.logged, copy.logged.max(Zxid(0)));

@@ -19,7 +19,7 @@ use quorate_simulation::Checked;
 
 pub use chain::Chain;
 use dialogue::Dialogue;
-pub use disks::{Change, OnDisk};
+pub use disks::Change;
 
 use super::network::WireId;
 
@@ -58,8 +58,8 @@ const NO_EPOCHS: Epochs = Epochs {
 };
 
 /// What is known of a member.
-#[derive(Debug)]
-struct Seen {
+#[derive(Debug, Clone)]
+pub struct Seen {
     /// The configuration that it knows to be committed.
     config: Membership,
     /// On the disk, for sure.
