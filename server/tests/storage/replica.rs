@@ -592,6 +592,16 @@ fn a_snapshot_that_shows_what_is_cut_off_goes_with_it() {
 }
 
 #[test]
+fn a_log_that_ends_within_its_header_is_a_gap() {
+    for len in 0..LOG_HEADER.len() {
+        let disk = MemDisk::new();
+        disk.put(path("log.1"), &LOG_HEADER[..len]);
+        let read = storage(&disk).log_range().read(Zxid(1), Zxid(5), 1 << 20);
+        assert!(matches!(read, LogRead::Gap), "{len}");
+    }
+}
+
+#[test]
 fn a_snapshot_tells_of_transactions_that_the_log_lacks() {
     let history = three_epochs();
     let (disk, _) = member(&history);

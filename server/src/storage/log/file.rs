@@ -66,7 +66,8 @@ impl LogFile {
         let mut log = LogFile {
             file,
             len,
-            buf: Vec::new(),
+            // `next` has to lie in it, also if the file ends before.
+            buf: vec![0; HEADER_SIZE],
             filled: 0,
             start: 0,
             body: 0..0,
