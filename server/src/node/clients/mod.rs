@@ -3,7 +3,7 @@
 mod handler;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,10 +40,11 @@ pub(crate) fn listen(address: SocketAddr, backlog: Option<u32>) -> io::Result<Tc
         socket.set_nonblocking(true)?;
         TcpListener::from_std(socket.into())
     };
+    let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     match bind(address) {
-        Err(error) if address.is_ipv6() && error.raw_os_error() == Some(NO_IPV6) => bind(
-            SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), address.port()),
-        ),
+        Err(error) if is_any && error.raw_os_error() == Some(NO_IPV6) => {
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
         other => other,
     }
 }
