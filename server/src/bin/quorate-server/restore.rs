@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_server::{
@@ -102,19 +102,41 @@ fn hand_over(config: &Config) -> io::Result<()> {
         return Ok(());
     }
     let owner = fs::metadata(&config.data_dir)?;
-    let (user, group) = (Some(owner.uid()), Some(owner.gid()));
-    let mut left = vec![
-        config.snapshot_dir(),
-        config.log_dir(),
-        config.data_dir.join(REPLACED_DIR),
-    ];
-    while let Some(path) = left.pop() {
-        chown(&path, user, group)?;
-        if path.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                left.push(entry?.path());
-            }
+    let aside = config.data_dir.join(REPLACED_DIR);
+    let roots = vec![config.snapshot_dir(), config.log_dir(), aside];
+    let give = |path| lchown(path, Some(owner.uid()), Some(owner.gid()));
+    all_below(roots, owner.uid())?.iter().try_for_each(give)
+}
+
+/// Returns `roots` and all below them. `user` may have made the links, so that only those are followed which are a root
+/// and lead to a directory of that user.
+fn all_below(mut roots: Vec<PathBuf>, user: u32) -> io::Result<Vec<PathBuf>> {
+    let mut all = Vec::new();
+    for root in &mut roots {
+        if fs::metadata(&root)?.uid() == user {
+            *root = root.canonicalize()?;
         }
     }
-    Ok(())
+    while let Some(path) = roots.pop() {
+        if fs::symlink_metadata(&path)?.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                roots.push(entry?.path());
+            }
+        }
+        all.push(path);
+    }
+    Ok(all)
+}
+
+#[test]
+fn links_lead_to_nothing_of_other_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name| dir.path().canonicalize().unwrap().join(name);
+    fs::create_dir(at("data")).unwrap();
+    std::os::unix::fs::symlink(dir.path(), at("data/up")).unwrap();
+    std::os::unix::fs::symlink(at("data"), at("link")).unwrap();
+    let user = fs::metadata(at("data")).unwrap().uid();
+    let below_link = |user| all_below(vec![at("link")], user).unwrap();
+    assert_eq!(below_link(user), [at("data"), at("data/up")]);
+    assert_eq!(below_link(user + 1), [at("link")]);
 }
