@@ -483,9 +483,9 @@ fn what_cannot_be_is_refused() {
     site.cluster("start --data-dir d --pid-file p")
         .ends_with(1)
         .has("--data-dir, --pid-file would be the same for all servers");
-    site.cluster("start --set dataDir=d")
+    site.cluster("start --set dataDir=d --set dataLogDir")
         .ends_with(1)
-        .has("dataDir would be the same for all servers");
+        .has("dataDir, dataLogDir would be the same for all servers");
     site.cluster("start --client-port 0 --hosts a,b")
         .ends_with(1)
         .has("possible on this host only");

@@ -13,7 +13,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoClientAuth, WebPkiClientVerifier};
+use rustls::server::{NoClientAuth, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, Connection, DigitallySignedStruct,
     DistinguishedName, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
@@ -207,7 +207,10 @@ fn load(settings: &TlsSettings, prefix: &str, visitors: Visitors) -> Result<Load
     let protocols = protocols(settings, prefix)?;
     let unusable = |error: rustls::Error| store.unusable(explain(&error));
     let auth = settings.client_auth;
-    let verifier = verifier(auth, visitors, &authorities, &provider, &trusted)?;
+    let verifier =
+        verifier(auth, visitors, &authorities, &provider, &trusted).map_err(|error| {
+            TlsError::new(format!("{prefix}trustStore.location"), error.to_string())
+        })?;
     if verifier.offer_client_auth()
         && let [own, intermediates @ ..] = &chain[..]
     {
@@ -289,16 +292,14 @@ fn verifier(
     authorities: &Authorities,
     provider: &Arc<CryptoProvider>,
     trusted: &Trusted,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let roots = Arc::clone(&authorities.roots);
     let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-    let verifier = match auth {
+    let chains = match auth {
         ClientAuth::None => return Ok(Arc::new(NoClientAuth)),
         ClientAuth::Want => builder.allow_unauthenticated().build(),
         ClientAuth::Need => builder.build(),
-    };
-    let chains =
-        verifier.map_err(|error| TlsError::new("trustStore.location", error.to_string()))?;
+    }?;
     Ok(Arc::new(ClientVerifier {
         chains,
         authorities: authorities.clone(),

@@ -147,8 +147,7 @@ fn lock(location: &ClusterLocation) -> io::Result<Option<File>> {
 
 /// Returns true if `pair`, such as `KEY=VALUE`, sets the key.
 fn is_about(pair: &str, key: &str) -> bool {
-    pair.split_once('=')
-        .is_some_and(|(set, _)| set.trim() == key)
+    pair.split('=').next().map(str::trim) == Some(key)
 }
 
 /// Returns the ensemble in the directory, which is created if there is none.
