@@ -150,8 +150,9 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}",
-        mutant.unwrap_or_default()
+        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}",
+        mutant.unwrap_or_default(),
+        if options.steady { " --steady" } else { "" }
     )?;
     Ok(false)
 }

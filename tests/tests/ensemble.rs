@@ -292,7 +292,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_lost_its_disk_gets_everything_again() {
+async fn a_server_that_was_away_gets_what_it_has_missed() {
     let (mut ensemble, leader, [away, _]) = three().await;
     let client = client_of(&ensemble, leader).await;
     client.create("/log", "", Persistent).await.unwrap();
@@ -310,7 +310,7 @@ async fn a_server_that_lost_its_disk_gets_everything_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_costs_no_client_an_error() {
+async fn handing_over_costs_no_client_an_error() {
     let mut ensemble = Ensemble::start(3).await.unwrap();
     let setup = client(&ensemble).await;
     setup.create("/register", "", Persistent).await.unwrap();

@@ -10,6 +10,7 @@
     reason = "the helpers of a test fail it like the test itself"
 )]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -100,11 +101,11 @@ fn pages() -> Vec<String> {
 }
 
 /// Returns the first four digits of ten ports that are free, below those that the system gives out.
-fn free_ten() -> String {
+fn free_ten(taken: &mut BTreeSet<u16>) -> String {
     loop {
         let ten = fastrand::u16(1100..3200);
         let free = |port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
-        if (ten * 10..ten * 10 + 10).all(free) {
+        if taken.insert(ten) && (ten * 10..ten * 10 + 10).all(free) {
             return ten.to_string();
         }
     }
@@ -144,7 +145,8 @@ fn missing<'a>(expected: &'a str, printed: &str) -> Option<&'a str> {
 #[test]
 fn the_commands_of_the_manual_work_one_after_the_other() {
     let programs = ours::programs();
-    let ports = PORTS.map(|ten| (ten, free_ten()));
+    let mut taken = BTreeSet::new();
+    let ports = PORTS.map(|ten| (ten, free_ten(&mut taken)));
     let mut all = Vec::new();
     for name in pages() {
         let page = fs::read_to_string(manual::directory().join(&name)).unwrap();

@@ -55,7 +55,7 @@ fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load
 fn killed() {
     under_load(&mut three(), |cluster, load| {
         let (leader, followers) = (cluster.leader(), cluster.followers());
-        // One follower, then the leader while that one is still catching up, then all at once.
+        // One follower, then the leader, then all at once.
         cluster.kill(followers[0]);
         load.progress(PROGRESS);
         cluster.start_all();

@@ -520,6 +520,7 @@ impl World {
             return;
         };
         self.counts.crashes += 1;
+        self.members[at].failing = false;
         self.note(|| format!("{} dies: {death:?}", at + 1));
         // Nothing of it is done any more.
         drop(process.around.handle.deeds.take());
