@@ -430,6 +430,7 @@ impl Exchange {
         let taken = self.take(&input);
         input.drain(..taken);
         self.input = input;
+        self.count_large();
         taken > 0
     }
 
