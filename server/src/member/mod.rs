@@ -214,15 +214,14 @@ impl<S: Socket> Member<S> {
     pub fn obstacles(&self) -> Vec<String> {
         let core = self.core.lock();
         let own = self.service.config.server_id();
-        let is_ahead = core
-            .duties
-            .is_ahead
-            .then(|| format!("server {own}: {AHEAD}"));
-        let has_nothing = core.peer.last_zxid() == Zxid(-1);
-        is_ahead
-            .into_iter()
-            .chain(has_nothing.then(|| NO_DATA.to_owned()))
-            .collect()
+        let mut obstacles = Vec::new();
+        if core.duties.is_ahead {
+            obstacles.push(format!("server {own}: {AHEAD}"));
+        }
+        if core.peer.last_zxid() == Zxid(-1) {
+            obstacles.push(NO_DATA.to_owned());
+        }
+        obstacles
     }
 
     /// Ends the member: it hears nothing more, and decides nothing.
@@ -448,11 +447,8 @@ impl<S: Socket> Member<S> {
             tenure.count(&output, now, &self.service);
             self.carry_out(outside, output, duties, &mut after);
         }
-        let deadline = [peer.deadline(), duties.serve_by]
-            .into_iter()
-            .flatten()
-            .min();
-        outside.wake_at(deadline);
+        let deadlines = peer.deadline().into_iter().chain(duties.serve_by);
+        outside.wake_at(deadlines.min());
         after
     }
 
@@ -502,10 +498,8 @@ impl<S: Socket> Member<S> {
             if drained.is_empty() {
                 return;
             }
-            after = self.step(
-                outside,
-                drained.iter().map(|link| Input::Drained { link: link.id }),
-            );
+            let inputs = drained.iter().map(|link| Input::Drained { link: link.id });
+            after = self.step(outside, inputs);
         }
     }
 
@@ -598,7 +592,6 @@ impl<S: Socket> Member<S> {
                 link,
                 sid,
                 observer,
-                ..
             } => {
                 tracing::info!(server = %sid, observer, "a server is in step");
                 if !self.has_member(sid)

@@ -50,7 +50,9 @@ pub(super) struct FailureDetector {
     longest: Millis,
     extended: Millis,
     extended_until: Millis,
-    is_mixed: bool,
+    /// Whether one of Apache's servers follows this leader. Then nobody is given up sooner than
+    /// it would do it: it would not vote for another leader before.
+    pub(super) is_mixed: bool,
     /// The member given up last, and when it was last heard.
     suspect: Option<(ServerId, Millis)>,
     /// When the one given up last was last heard, and the one before.
@@ -76,17 +78,6 @@ impl FailureDetector {
     /// Returns whether members are given up sooner than Apache's servers do it.
     pub(super) fn is_fast(&self) -> bool {
         self.shortest < self.longest
-    }
-
-    /// Returns whether one of Apache's servers follows this leader. Then nobody is given up sooner than
-    /// it would do it: it would not vote for another leader before.
-    pub(super) fn is_mixed(&self) -> bool {
-        self.is_mixed
-    }
-
-    /// Sets whether one of Apache's servers follows this leader.
-    pub(super) fn set_mixed(&mut self, is_mixed: bool) {
-        self.is_mixed = is_mixed;
     }
 
     /// Returns the interval between two PINGs, `tick / 2` at most.

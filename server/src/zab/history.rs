@@ -96,11 +96,7 @@ impl History {
     /// Returns the last durable transaction.
     pub(super) fn durable_zxid(&self) -> Zxid {
         let waiting = usize::try_from(self.appended.0 - self.durable.0).unwrap_or(usize::MAX);
-        let durable = self.entries.len().saturating_sub(waiting);
-        match durable.checked_sub(1) {
-            Some(index) => self.entries.get(index).map_or(self.floor, |e| e.zxid),
-            None => self.floor,
-        }
+        self.zxid_before(self.entries.len().saturating_sub(waiting))
     }
 
     /// Returns whether a committed transaction is not durable here yet.
@@ -154,14 +150,18 @@ impl History {
 
     /// Returns the last transaction before `zxid`, which has to be above the floor.
     pub(super) fn last_before(&self, zxid: Zxid) -> Zxid {
-        let index = self.entries.partition_point(|entry| entry.zxid < zxid);
+        self.zxid_before(self.entries.partition_point(|entry| entry.zxid < zxid))
+    }
+
+    /// Returns the transaction before the entry at `index`.
+    fn zxid_before(&self, index: usize) -> Zxid {
         let entry = index.checked_sub(1).and_then(|i| self.entries.get(i));
         entry.map_or(self.floor, |entry| entry.zxid)
     }
 
-    /// Returns the entry right after `zxid`.
-    pub(super) fn next_after(&self, zxid: Zxid) -> Option<&Entry> {
-        self.entries.get(self.index_after(zxid))
+    /// Returns the transaction right after `zxid`.
+    pub(super) fn next_after(&self, zxid: Zxid) -> Option<Zxid> {
+        Some(self.entries.get(self.index_after(zxid))?.zxid)
     }
 
     /// Returns whether the entries exceed the memory limits.

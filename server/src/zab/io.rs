@@ -294,8 +294,6 @@ pub enum Output {
         sid: ServerId,
         /// Whether it has no vote.
         observer: bool,
-        /// The learner's features.
-        features: Features,
     },
     /// A learner that had joined has left.
     LearnerLeft {

@@ -464,11 +464,7 @@ impl Learner {
     /// Reconnects to the leader: only a learner that has accepted its epoch before may ask for a
     /// snapshot.
     fn reconnect_for_snapshot(&self, reason: &'static str) -> StepResult {
-        Err(RoleEnded {
-            reason,
-            next_leader: Some(self.leader),
-            handed_over: false,
-        })
+        Err(RoleEnded::turning_to(Some(self.leader), reason))
     }
 
     /// Asks for the whole tree, since what the leader sends leaves a gap: at once, but not again and again.
@@ -513,7 +509,6 @@ impl Learner {
             {
                 self.handle_up_to_date(member, link)
             }
-            Packet::Unknown { .. } => Ok(()),
             other => self.handle_history(member, other),
         }
     }
@@ -550,18 +545,12 @@ impl Learner {
         let counts = |config: &Membership| member.settings.reconfig || config.is_change();
         let config = config.filter(counts);
         self.config = config.filter(|config| config.version > member.committed.version);
-        let proposed = member.proposed.as_ref().map(|config| config.version);
+        let proposed = member.proposed.as_ref();
         match &self.config {
-            Some(config) if proposed != Some(config.version) => {
+            Some(config) if proposed.is_none_or(|known| known.version != config.version) => {
                 member.propose_config(config.clone());
             }
-            None if member
-                .proposed
-                .as_ref()
-                .is_some_and(|config| !config.is_change()) =>
-            {
-                member.withdraw_config();
-            }
+            None if proposed.is_some_and(|known| !known.is_change()) => member.withdraw_config(),
             _ => {}
         }
     }
@@ -569,7 +558,8 @@ impl Learner {
     fn handle_up_to_date(&mut self, member: &mut MemberState, link: Link) -> StepResult {
         // A change of the members that is not committed yet stays proposed. The initial
         // configuration of an epoch is in force, even if the data is of an older one.
-        let committed = self.committed.max(Zxid::new(self.epoch, 0));
+        let epoch_start = Zxid::new(self.epoch, 0);
+        let committed = self.committed.max(epoch_start);
         let in_force = |config: &Membership| !config.is_change() || config.version <= committed;
         if let Some(config) = self.config.take().filter(in_force) {
             member.activate_config(config);
@@ -580,12 +570,7 @@ impl Learner {
         member.database_missing = false;
         member.failures.heard_from(self.leader, member.now);
         self.phase = LearnerPhase::Serving;
-        member.send(
-            link,
-            Packet::Ack {
-                zxid: Zxid::new(self.epoch, 0),
-            },
-        );
+        member.send(link, Packet::Ack { zxid: epoch_start });
         member.out.push(Output::Follow {
             epoch: self.epoch,
             leader: self.leader,
@@ -601,11 +586,8 @@ impl Learner {
         if leader == self.leader && member.is_observer() == self.observer {
             return Ok(());
         }
-        Err(RoleEnded {
-            reason: "the members have changed",
-            next_leader: Some(leader).filter(|leader| member.is_voter(*leader)),
-            handed_over: false,
-        })
+        let next = Some(leader).filter(|leader| member.is_voter(*leader));
+        Err(RoleEnded::turning_to(next, "the members have changed"))
     }
 
     /// Handles what comes after UPTODATE.
@@ -626,7 +608,6 @@ impl Learner {
                 next_leader: Some(to).filter(|to| member.is_voter(*to)),
                 handed_over: true,
             }),
-            Packet::Unknown { .. } => Ok(()),
             other => self.handle_history(member, other),
         }
     }
@@ -647,6 +628,7 @@ impl Learner {
                 self.handle_proposal(member, entry)?;
                 self.handle_commit(member, zxid, leader)
             }
+            Packet::Unknown { .. } => Ok(()),
             _ => Err(RoleEnded::because("the leader has spoken out of turn")),
         }
     }
@@ -692,14 +674,10 @@ impl Learner {
         if zxid <= self.committed {
             return Ok(());
         }
-        let next = member
-            .history
-            .next_after(self.committed)
-            .map(|entry| entry.zxid);
         let known = if self.features.extended() {
             member.history.contains(zxid)
         } else {
-            next == Some(zxid)
+            member.history.next_after(self.committed) == Some(zxid)
         };
         if !known {
             return self

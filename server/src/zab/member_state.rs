@@ -73,9 +73,14 @@ pub(super) struct RoleEnded {
 
 impl RoleEnded {
     pub(super) fn because(reason: &'static str) -> Self {
+        RoleEnded::turning_to(None, reason)
+    }
+
+    /// Ends a role without a handover. The member searches only if there is no `next_leader`.
+    pub(super) fn turning_to(next_leader: Option<ServerId>, reason: &'static str) -> Self {
         RoleEnded {
             reason,
-            next_leader: None,
+            next_leader,
             handed_over: false,
         }
     }
@@ -143,13 +148,9 @@ impl MemberState {
     /// returned position.
     pub(super) fn append(&mut self, entries: Vec<Entry>) -> Result<Position, RoleEnded> {
         for entry in &entries {
-            match entry.config() {
-                Ok(Some(config)) => {
-                    self.activate_configs_before(config.version);
-                    self.propose_config(config);
-                }
-                Ok(None) => {}
-                Err(reason) => return Err(RoleEnded::because(reason)),
+            if let Some(config) = entry.config().map_err(RoleEnded::because)? {
+                self.activate_configs_before(config.version);
+                self.propose_config(config);
             }
         }
         let position = self.history.append(&entries);
@@ -205,8 +206,7 @@ impl MemberState {
 
     /// Activates the proposed configuration if it is committed with `zxid`.
     pub(super) fn activate_config_upto(&mut self, zxid: Zxid) {
-        let proposed = &mut self.proposed;
-        if let Some(config) = proposed.take_if(|config| config.version <= zxid) {
+        if let Some(config) = self.proposed.take_if(|config| config.version <= zxid) {
             self.activate_config(config);
         }
     }
@@ -340,9 +340,8 @@ impl MemberState {
 
     /// Sends the commit of a transaction.
     pub(super) fn send_commit(&mut self, link: Link, zxid: Zxid) {
-        let activated = self.activated.iter().find(|(version, _)| *version == zxid);
-        let packet = match activated.copied() {
-            Some((zxid, leader)) => Packet::CommitAndActivate { zxid, leader },
+        let packet = match self.leader_named_by(zxid) {
+            Some(leader) => Packet::CommitAndActivate { zxid, leader },
             None => Packet::Commit { zxid },
         };
         self.send(link, packet);
@@ -350,15 +349,17 @@ impl MemberState {
 
     /// Sends a committed transaction to an observer.
     pub(super) fn send_inform(&mut self, link: Link, entry: Entry) {
-        let activated = self
-            .activated
-            .iter()
-            .find(|(version, _)| *version == entry.zxid);
-        let packet = match activated.copied() {
-            Some((_, leader)) => Packet::InformAndActivate { entry, leader },
+        let packet = match self.leader_named_by(entry.zxid) {
+            Some(leader) => Packet::InformAndActivate { entry, leader },
             None => Packet::Inform(entry),
         };
         self.send(link, packet);
+    }
+
+    /// Returns who leads after a transaction, if that has changed the members.
+    fn leader_named_by(&self, zxid: Zxid) -> Option<ServerId> {
+        let activated = self.activated.iter().find(|(version, _)| *version == zxid);
+        activated.map(|(_, leader)| *leader)
     }
 
     /// Returns whether everything that a vote would claim is durable.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use quorate_proto::Zxid;
 
 use super::election::{Decision, Election, Notification};
-use super::leader::JoinStage;
 use super::leader::Leader;
 use super::learner::Learner;
 use super::member_state::{MemberState, RoleEnded, StepResult};
@@ -90,7 +89,9 @@ enum State {
     Pausing {
         next_leader: Option<ServerId>,
         until: Millis,
-        reason: PauseReason,
+        /// Nobody followed it, so that the others had better find another leader. This pause ends when they are
+        /// about to elect one that lacks committed transactions.
+        is_unfollowed: bool,
     },
     /// Searches for a leader.
     Looking,
@@ -98,16 +99,6 @@ enum State {
     Leading(Box<Leader>),
     /// Follows or observes.
     Learning(Box<Learner>),
-}
-
-/// Why a member does not search at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PauseReason {
-    /// Nobody followed it, so that the others had better find another leader. This ends when they are about to
-    /// elect one that lacks committed transactions.
-    Unfollowed,
-    /// Anything else.
-    Other,
 }
 
 #[derive(Debug)]
@@ -137,7 +128,7 @@ impl Peer {
             state: State::Pausing {
                 next_leader: None,
                 until: now,
-                reason: PauseReason::Other,
+                is_unfollowed: false,
             },
             early_learners: BTreeMap::new(),
             role_began_at: None,
@@ -238,12 +229,7 @@ impl Peer {
     /// Returns whether the learners of this leader would be a quorum without it, synchronised or
     /// not.
     pub fn has_quorum_without_itself(&self) -> bool {
-        match &self.state {
-            State::Leading(leader) => {
-                leader.has_quorum_without_itself(&self.member, JoinStage::Introduced)
-            }
-            _ => false,
-        }
+        matches!(&self.state, State::Leading(leader) if leader.has_quorum_without_itself(&self.member))
     }
 
     /// Returns how many `sync`s this leader has not answered yet.
@@ -325,11 +311,11 @@ impl Peer {
                     leader.note_search(&self.member, notification.round, is_deserted)?;
                 }
                 // The others may agree on one of them before this member takes part.
-                State::Pausing { until, reason, .. }
-                    if *reason == PauseReason::Unfollowed && self.member.is_indispensable() =>
-                {
-                    *until = now;
-                }
+                State::Pausing {
+                    until,
+                    is_unfollowed: true,
+                    ..
+                } if self.member.is_indispensable() => *until = now,
                 _ => {}
             }
         }
@@ -493,15 +479,10 @@ impl Peer {
             None if hasty => now + self.pause(),
             _ => now,
         };
-        let reason = if without_quorum {
-            PauseReason::Unfollowed
-        } else {
-            PauseReason::Other
-        };
         let pausing = State::Pausing {
             next_leader,
             until,
-            reason,
+            is_unfollowed: without_quorum,
         };
         match std::mem::replace(&mut self.state, pausing) {
             State::Leading(mut leader) => {

@@ -94,25 +94,18 @@ impl Election {
     /// Returns the other voters that have not been heard searching.
     fn unheard(&self) -> impl Iterator<Item = ServerId> {
         let others = self.voters().into_iter().filter(|sid| *sid != self.id);
-        others.filter(|sid| {
-            !self
-                .search
-                .iter()
-                .any(|search| search.seekers.contains_key(sid))
-        })
+        let seekers = self.search.as_ref().map(|search| &search.seekers);
+        others.filter(move |sid| seekers.is_none_or(|seekers| !seekers.contains_key(sid)))
     }
 
     /// Says in the log why a member without a history does not vote.
     pub(super) fn explain_abstention(&mut self) {
         let unheard: Vec<i64> = self.unheard().map(|sid| sid.0).collect();
-        let abstains = self.abstains();
-        let Some(search) = &mut self.search else {
+        let abstains = self.may_have_forgotten() && self.abstains();
+        let Some(search) = self.search.as_mut().filter(|_| abstains) else {
             return;
         };
-        if !abstains
-            || !search.may_have_forgotten
-            || std::mem::replace(&mut search.is_explained, true)
-        {
+        if std::mem::replace(&mut search.is_explained, true) {
             return;
         }
         tracing::warn!(

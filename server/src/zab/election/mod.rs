@@ -510,13 +510,9 @@ impl Election {
         let search = self.search.as_mut()?;
         if received.vote.round == clock {
             // Format 0, so that within a round only the leaders are compared.
-            search.votes.insert(
-                from,
-                ReceivedVote {
-                    format: 0,
-                    ..received
-                },
-            );
+            let mut without_format = received;
+            without_format.format = 0;
+            search.votes.insert(from, without_format);
         }
         search.established.insert(from, received);
         let search = self.search.as_ref()?;
@@ -559,10 +555,7 @@ impl Election {
             let reported = self.unreachable.get(&sid);
             reported.is_some_and(|at| now < at + self.finalize_wait)
         };
-        let all = self
-            .voters()
-            .into_iter()
-            .all(|sid| agrees(sid) || gone(sid));
+        let all = self.voters().iter().all(|sid| agrees(*sid) || gone(*sid));
         let finalize_at = search.finalize_at.unwrap_or(now + self.finalize_wait);
         if elected && (all || finalize_at <= now) {
             let proposal = search.proposal;
@@ -585,11 +578,9 @@ impl Election {
         self.round = self.round.max(vote.round);
         self.elected = vote;
         self.deserters.clear();
-        for sid in search
-            .iter()
-            .flat_map(|search| search.nonvoters_told.keys())
-        {
-            self.answer_nonvoter(*sid, out);
+        let told = search.map(|search| search.nonvoters_told);
+        for sid in told.unwrap_or_default().into_keys() {
+            self.answer_nonvoter(sid, out);
         }
         Decision::Elected {
             leader: vote.leader,

@@ -101,21 +101,15 @@ impl Notification {
             WITHOUT_EPOCH | WITHOUT_FORMAT => 0,
             _ => bytes.try_get_i32().map_err(short("format"))?,
         };
-        let config = match format {
-            ..FORMAT => Bytes::new(),
-            FORMAT.. => decode_config(&mut bytes).ok_or(BadNotification::Short {
-                length,
-                missing: "configuration's end",
-            })?,
-        };
-        let proposed = match format {
-            ..FORMAT => None,
-            FORMAT.. => decode_config(&mut bytes),
-        };
-        let features = match proposed {
-            None => 0,
-            Some(_) => bytes.try_get_u32().unwrap_or_default(),
-        };
+        let (mut config, mut proposed, mut features) = (Bytes::new(), Bytes::new(), 0);
+        if format >= FORMAT {
+            let missing = "configuration's end";
+            config = decode_config(&mut bytes).ok_or(BadNotification::Short { length, missing })?;
+            if let Some(text) = decode_config(&mut bytes) {
+                proposed = text;
+                features = bytes.try_get_u32().unwrap_or_default();
+            }
+        }
         Ok(Notification {
             state,
             leader,
@@ -124,7 +118,7 @@ impl Notification {
             epoch,
             format,
             config,
-            proposed: proposed.unwrap_or_default(),
+            proposed,
             features: Features(features & Features::ALL.0),
         })
     }

@@ -4,11 +4,13 @@
 use quorate_proto::Zxid;
 
 use super::Leader;
-use super::handover::{LAST_COUNTER, ResignReason};
 use super::learner_progress::{JoinStage, LearnerProgress, UNSENT};
 use crate::zab::history::follows;
 use crate::zab::member_state::{MemberState, RoleEnded, StepResult};
 use crate::zab::{Entry, Link, Output, ServerId};
+
+/// The counter from which on the leader asks for a new epoch, which it can lead itself.
+const LAST_COUNTER: u32 = 0xffff_0000;
 
 impl Leader {
     /// Logs and broadcasts numbered transactions.
@@ -40,7 +42,7 @@ impl Leader {
         member.append(entries.clone())?;
         self.broadcast(member, entries, newest);
         if newest.counter() >= LAST_COUNTER {
-            self.resign(member, ResignReason::Exhausted);
+            self.resign(member, "the epoch has few numbers left");
         }
         Ok(())
     }
@@ -157,11 +159,7 @@ impl Leader {
         }
         match next_leader {
             None => Ok(()),
-            next_leader => Err(RoleEnded {
-                reason: "the members have changed",
-                next_leader,
-                handed_over: false,
-            }),
+            next => Err(RoleEnded::turning_to(next, "the members have changed")),
         }
     }
 

@@ -17,7 +17,6 @@
 
 use quorate_proto::Zxid;
 
-use super::handover::{OUTDATED, ResignReason};
 use super::learner_progress::{JoinStage, UNSENT};
 use super::{Leader, LeaderPhase};
 use crate::storage::epoch::{EpochFile, LAST_EPOCH};
@@ -26,6 +25,8 @@ use crate::zab::{Features, Link, Millis, Output, Packet};
 
 /// The reason given to a learner that has lost transactions, for the log.
 const LOST: &str = "it has transactions that this ensemble has lost; see its log";
+/// The reason for a new epoch after a member has accepted a newer one, for the log.
+const OUTDATED: &str = "a member has promised a newer epoch";
 
 impl Leader {
     /// Handles FOLLOWERINFO and OBSERVERINFO.
@@ -106,21 +107,17 @@ impl Leader {
         history > self.previous_epoch && history != self.epoch()
     }
 
-    /// Begins anew if a member has accepted a newer epoch.
+    /// Begins anew if a member has accepted a newer epoch: it can only take part in one that is newer still.
     fn restart_if_outdated(&mut self, member: &mut MemberState) -> StepResult {
         if self.phase == LeaderPhase::CollectingEpochs || member.newest_promised_epoch <= self.epoch
         {
             return Ok(());
         }
         if self.is_active() {
-            self.resign(member, ResignReason::Outdated);
+            self.resign(member, OUTDATED);
             return Ok(());
         }
-        Err(RoleEnded {
-            reason: OUTDATED,
-            next_leader: Some(member.id()),
-            handed_over: false,
-        })
+        Err(RoleEnded::turning_to(Some(member.id()), OUTDATED))
     }
 
     /// Handles that a voter searches, perhaps in a later round or so that too few are left for a quorum. Votes under
@@ -341,7 +338,6 @@ impl Leader {
                     link: *link,
                     sid: learner.sid,
                     observer: learner.observer,
-                    features: learner.features,
                 });
                 // It is to notice at once if this leader falls silent now.
                 if self.rounds.is_open() || learner.expects_frequent_pings(member) {

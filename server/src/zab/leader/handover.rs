@@ -18,20 +18,6 @@ use super::learner_progress::{JoinStage, LearnerProgress};
 use crate::zab::member_state::{MemberState, RoleEnded, StepResult};
 use crate::zab::{Millis, Output, Packet, ServerId};
 
-/// The counter from which on the leader asks for a new epoch.
-pub(super) const LAST_COUNTER: u32 = 0xffff_0000;
-/// The reason for a new epoch after a member has accepted a newer one, for the log.
-pub(super) const OUTDATED: &str = "a member has promised a newer epoch";
-
-/// Why a leader wants a new epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ResignReason {
-    /// The epoch runs out of zxids; the same leader can continue in the next.
-    Exhausted,
-    /// A member has accepted a newer epoch, and can only take part in one that is newer still.
-    Outdated,
-}
-
 /// A handover that waits until everything is committed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PendingHandover {
@@ -43,15 +29,11 @@ pub(super) struct PendingHandover {
 
 impl Leader {
     /// Asks the service to stop proposing, in order to begin a new epoch.
-    pub(super) fn resign(&mut self, member: &mut MemberState, why: ResignReason) {
+    pub(super) fn resign(&mut self, member: &mut MemberState, reason: &'static str) {
         if self.has_resigned || self.handover.is_some() {
             return;
         }
         self.has_resigned = true;
-        let reason = match why {
-            ResignReason::Exhausted => "the epoch has few numbers left",
-            ResignReason::Outdated => OUTDATED,
-        };
         member.out.push(Output::Resign { reason });
     }
 
@@ -90,8 +72,7 @@ impl Leader {
     /// Returns whether this member could hand over at once, and then stop: those who stay are a quorum, and
     /// understand who is to lead them.
     pub(in crate::zab) fn can_hand_over(&self, member: &MemberState) -> bool {
-        let stays = |r: &LearnerProgress| r.stage == JoinStage::Serving && r.features.extended();
-        self.is_quorum_without_itself(member, stays)
+        self.is_quorum_without_itself(member, understands_handover)
             && self.handover_obstacle(member, None).is_none()
     }
 
@@ -110,9 +91,7 @@ impl Leader {
         member: &MemberState,
         to: Option<ServerId>,
     ) -> Option<&'static str> {
-        let understands =
-            |r: &LearnerProgress| r.stage == JoinStage::Serving && r.features.extended();
-        if !self.is_quorum(member, understands) {
+        if !self.is_quorum(member, understands_handover) {
             return Some("too few would understand who is to take over");
         }
         let mut learners = self.learners.values();
@@ -153,11 +132,7 @@ impl Leader {
         reason: &'static str,
     ) -> StepResult {
         for (link, learner) in &self.learners {
-            let was_told_committed = learner.was_told_committed(member.history.last());
-            if was_told_committed
-                && learner.stage == JoinStage::Serving
-                && learner.features.extended()
-            {
+            if understands_handover(learner) && learner.was_told_committed(member.history.last()) {
                 member.send(*link, Packet::HandOver { to });
             }
         }
@@ -169,9 +144,13 @@ impl Leader {
     }
 }
 
+fn understands_handover(learner: &LearnerProgress) -> bool {
+    learner.stage == JoinStage::Serving && learner.features.extended()
+}
+
 /// Returns whether this learner can be the next leader once it has everything.
 fn can_take_over(member: &MemberState, to: Option<ServerId>, learner: &LearnerProgress) -> bool {
     let named = to.is_none_or(|to| to == learner.sid);
-    let follows = learner.stage == JoinStage::Serving && !learner.observer;
-    named && follows && learner.features.extended() && member.committed.is_voter(learner.sid)
+    let votes = !learner.observer && member.committed.is_voter(learner.sid);
+    named && votes && understands_handover(learner)
 }

@@ -50,7 +50,7 @@ pub(super) struct LearnerProgress {
 
 /// How far a learner has come on its way to serving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::zab) enum JoinStage {
+pub(super) enum JoinStage {
     /// Has connected.
     Connected,
     /// Has sent FOLLOWERINFO or OBSERVERINFO.
@@ -148,35 +148,23 @@ impl LearnerProgress {
     }
 
     fn begin_with(&mut self, plan: SyncPlan, member: &mut MemberState, status: &LeaderStatus) {
-        match plan {
-            SyncPlan::Snapshot => self.send_tree(member, status),
-            SyncPlan::ReadLog => self.read_log(member, member.history.floor()),
-            SyncPlan::Diff => self.start_from(
-                member,
-                status,
-                self.sent,
-                Packet::Diff {
-                    zxid: status.committed,
-                },
-            ),
-            SyncPlan::Truncate(zxid) => {
-                self.start_from(member, status, zxid, Packet::Truncate { zxid });
-            }
-        }
+        let zxid = status.committed;
+        let (kept, packet) = match plan {
+            SyncPlan::Snapshot => return self.send_tree(member, status),
+            SyncPlan::ReadLog => return self.read_log(member, member.history.floor()),
+            SyncPlan::Diff => (self.sent, Packet::Diff { zxid }),
+            SyncPlan::Truncate(zxid) => (zxid, Packet::Truncate { zxid }),
+        };
+        member.send(self.link, packet);
+        self.start_from(kept);
+        self.send_missing(member, status);
     }
 
-    fn start_from(
-        &mut self,
-        member: &mut MemberState,
-        status: &LeaderStatus,
-        zxid: Zxid,
-        packet: Packet,
-    ) {
-        member.send(self.link, packet);
+    /// Continues from `zxid`, up to which the learner has the leader's history.
+    fn start_from(&mut self, zxid: Zxid) {
         self.sent = zxid;
         self.commit_sent = zxid;
         self.stage = JoinStage::Syncing;
-        self.send_missing(member, status);
     }
 
     /// Sends a snapshot. It has to include everything that is committed, or will be once a quorum
@@ -197,9 +185,7 @@ impl LearnerProgress {
     /// Continues from the snapshot that is being written.
     pub(super) fn snapshot_begun(&mut self, member: &mut MemberState, zxid: Zxid) {
         if self.stage == JoinStage::PreparingSync && !self.flow.reading {
-            self.sent = zxid;
-            self.commit_sent = zxid;
-            self.stage = JoinStage::Syncing;
+            self.start_from(zxid);
             self.mark(member);
         }
     }
@@ -230,23 +216,18 @@ impl LearnerProgress {
                 if first {
                     let zxid = status.committed;
                     member.send(self.link, Packet::Diff { zxid });
-                    self.commit_sent = self.sent;
-                    self.stage = JoinStage::Syncing;
+                    self.start_from(self.sent);
                 }
                 self.send_entries(member, status, entries);
                 self.send_missing(member, status);
-                Ok(())
             }
             LogRead::DivergesAfter(last) if first => {
                 self.begin_with(back_to(last, self.sent), member, status);
-                Ok(())
             }
-            _ if first => {
-                self.send_tree(member, status);
-                Ok(())
-            }
-            _ => Err("the log no longer holds what the learner lacks"),
+            _ if first => self.send_tree(member, status),
+            _ => return Err("the log no longer holds what the learner lacks"),
         }
+        Ok(())
     }
 
     /// Continues after everything before the mark was written to the socket.
@@ -408,14 +389,14 @@ impl LearnerProgress {
     pub(super) fn is_silent(&self, member: &MemberState) -> bool {
         let limit = member.failures.silence_limit(member.now);
         let answers = self.stage == JoinStage::Serving && self.expects_frequent_pings(member);
-        let is_judged = answers && !member.failures.is_mixed();
+        let is_judged = answers && !member.failures.is_mixed;
         is_judged && member.now >= self.last_heard + limit
     }
 
     /// Sends a PING.
     pub(super) fn ping(&mut self, member: &mut MemberState) {
         let zxid = member.history.last();
-        let sessions = if self.expects_frequent_pings(member) && !member.failures.is_mixed() {
+        let sessions = if self.expects_frequent_pings(member) && !member.failures.is_mixed {
             Bytes::from_static(NEXT_PING_SOON)
         } else {
             Bytes::new()
@@ -449,10 +430,7 @@ impl LearnerProgress {
     /// Notes that everything up to `zxid` is durable on the learner.
     pub(super) fn acknowledged(&mut self, member: &MemberState, zxid: Zxid) {
         self.acked = self.acked.max(zxid);
-        if self
-            .awaited_ack
-            .is_some_and(|(awaited_ack, _)| awaited_ack <= zxid)
-        {
+        if self.awaited_ack.is_some_and(|(awaited, _)| awaited <= zxid) {
             self.awaited_ack = None;
             self.await_ack(member.now);
         }

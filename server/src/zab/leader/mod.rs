@@ -10,8 +10,7 @@ mod sync_plan;
 use std::collections::BTreeMap;
 
 use self::handover::PendingHandover;
-pub(super) use self::learner_progress::JoinStage;
-use self::learner_progress::{LeaderStatus, LearnerProgress};
+use self::learner_progress::{JoinStage, LeaderStatus, LearnerProgress};
 use self::read_index::HeartbeatRounds;
 use quorate_proto::Zxid;
 
@@ -156,34 +155,29 @@ impl Leader {
     }
 
     pub(super) fn wake(&mut self, member: &mut MemberState) -> StepResult {
-        if !self.is_active() && member.now >= self.until {
+        let now = member.now;
+        let is_due = |deadline: Option<Millis>| deadline.is_some_and(|deadline| now >= deadline);
+        if !self.is_active() && now >= self.until {
             return Err(RoleEnded::because("no quorum has joined in time"));
         }
-        if self
-            .give_up_deadline()
-            .is_some_and(|until| member.now >= until)
-        {
+        if is_due(self.give_up_deadline()) {
             return Err(RoleEnded::because(
                 "those who have elected it do not come any more",
             ));
         }
-        if self
-            .handover
-            .is_some_and(|handover| member.now >= handover.until)
-        {
+        if is_due(self.handover.map(|handover| handover.until)) {
             return Err(RoleEnded::because(
                 "no follower was ready to take over in time",
             ));
         }
-        let late = |deadline| member.now >= deadline;
-        if self.disk_deadline(member).is_some_and(late) {
+        if is_due(self.disk_deadline(member)) {
             self.hand_over_for_slow_disk(member)?;
         }
-        if member.now >= self.next_ping_at {
+        if now >= self.next_ping_at {
             self.ping_frequently(member)?;
         }
-        if member.now >= self.next_beat_at {
-            self.next_beat_at = member.now + (member.settings.tick / 2).max(1);
+        if now >= self.next_beat_at {
+            self.next_beat_at = now + (member.settings.tick / 2).max(1);
             self.beat(member)?;
         }
         Ok(())
@@ -193,16 +187,12 @@ impl Leader {
     /// have elected another leader.
     fn ping_frequently(&mut self, member: &mut MemberState) -> StepResult {
         let late = member.now - self.next_ping_at;
-        self.grace_until = self
-            .grace_until
-            .max(member.failures.grace(member.now, late, false));
+        let grace = member.failures.grace(member.now, late, false);
+        self.grace_until = self.grace_until.max(grace);
         self.next_ping_at = member.now + member.failures.ping_interval(member.settings.tick);
-        let mut served = self
-            .learners
-            .values()
-            .filter(|r| r.stage == JoinStage::Serving);
-        let is_mixed = served.any(|learner| !learner.features.frequent_pings());
-        member.failures.set_mixed(is_mixed);
+        let mut learners = self.learners.values();
+        member.failures.is_mixed =
+            learners.any(|r| r.stage == JoinStage::Serving && !r.features.frequent_pings());
         for learner in self.learners.values_mut() {
             if learner.expects_frequent_pings(member) {
                 learner.ping(member);
@@ -368,7 +358,8 @@ impl Leader {
                 let from = Speaker::Learner(link);
                 member.out.push(Output::Deliver { from, packet });
                 if zxid != MORE_FOLLOWS {
-                    self.ping_answered(member, link);
+                    learner.ping_answered();
+                    self.confirm_leadership(member);
                 }
             }
             (JoinStage::Synced, Packet::Ping { .. })
@@ -395,13 +386,13 @@ impl Leader {
             } else {
                 self.initial_zxid
             },
-            confirmed_round: self.rounds.completed(),
+            confirmed_round: self.rounds.completed,
         }
     }
 
-    /// Returns whether the voters that have reached `stage` are a quorum without the member itself.
-    pub(super) fn has_quorum_without_itself(&self, member: &MemberState, stage: JoinStage) -> bool {
-        self.is_quorum_without_itself(member, |learner| learner.stage >= stage)
+    /// Returns whether the voters that have introduced themselves are a quorum without the member itself.
+    pub(super) fn has_quorum_without_itself(&self, member: &MemberState) -> bool {
+        self.is_quorum_without_itself(member, |learner| learner.stage >= JoinStage::Introduced)
     }
 
     /// Returns whether the voters that `agrees` accepts are a quorum without the member itself.

@@ -20,7 +20,7 @@ use crate::zab::{Link, Output};
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatRounds {
     started: u64,
-    completed: u64,
+    pub(super) completed: u64,
     /// The last round that a `sync` waits for.
     requested: u64,
     /// The `sync`s of the leader's own clients.
@@ -31,11 +31,6 @@ impl HeartbeatRounds {
     /// Returns whether a round is under way.
     pub(super) fn is_open(&self) -> bool {
         self.started > self.completed
-    }
-
-    /// Returns the last completed round.
-    pub(super) fn completed(&self) -> u64 {
-        self.completed
     }
 }
 
@@ -78,15 +73,11 @@ impl Leader {
         let zxid = member.history.last();
         let round = self.rounds.started + 1;
         let syncs = match link {
-            None => Some(&mut self.rounds.syncs),
-            Some(link) => {
-                let learner = self.learners.get_mut(&link);
-                let learner = learner.filter(|learner| learner.stage == JoinStage::Serving);
-                learner.map(|learner| &mut learner.syncs)
-            }
-        };
-        let Some(syncs) = syncs else {
-            return;
+            None => &mut self.rounds.syncs,
+            Some(link) => match self.learners.get_mut(&link) {
+                Some(learner) if learner.stage == JoinStage::Serving => &mut learner.syncs,
+                _ => return,
+            },
         };
         syncs.0.push_back(PendingSync { zxid, round });
         self.rounds.requested = round;
@@ -97,14 +88,6 @@ impl Leader {
     pub(in crate::zab) fn pending_syncs(&self) -> usize {
         let of_learners = self.learners.values().map(|learner| learner.syncs.0.len());
         self.rounds.syncs.0.len() + of_learners.sum::<usize>()
-    }
-
-    /// Handles a learner's answer to a PING.
-    pub(super) fn ping_answered(&mut self, member: &mut MemberState, link: Link) {
-        if let Some(learner) = self.learners.get_mut(&link) {
-            learner.ping_answered();
-        }
-        self.confirm_leadership(member);
     }
 
     /// Completes the current round if a quorum has answered, and begins the next if a `sync` waits
