@@ -117,12 +117,8 @@ pub(super) fn encode(packet: &Packet, out: &mut Vec<u8>) {
             encode_parts(kind::NEW_LEADER, Zxid::new(*epoch, 0), Some(config), out);
         }
         Packet::CommitAndActivate { zxid, leader } => {
-            encode_parts(
-                kind::COMMIT_AND_ACTIVATE,
-                *zxid,
-                Some(&leader.0.to_be_bytes()),
-                out,
-            );
+            let data = leader.0.to_be_bytes();
+            encode_parts(kind::COMMIT_AND_ACTIVATE, *zxid, Some(&data), out);
         }
         Packet::InformAndActivate { entry, leader } => {
             let data = [&leader.0.to_be_bytes()[..], &entry.bytes].concat();
@@ -211,28 +207,20 @@ pub(super) fn decode(input: &mut BytesMut, max: usize) -> Result<Option<Packet>,
     let packet = input.split_to(size).freeze();
     let mut reader = Reader::new(&packet);
     let malformed = |kind| move |source| PacketError::Malformed { kind, source };
-    let (kind, zxid): (i32, Zxid) = (
-        reader.read().map_err(malformed(0))?,
-        reader.read().map_err(malformed(0))?,
-    );
+    let kind: i32 = reader.read().map_err(malformed(0))?;
+    let zxid: Zxid = reader.read().map_err(malformed(0))?;
     let data: Option<&[u8]> = reader.read().map_err(malformed(kind))?;
     let ids = reader.remaining();
     let data = data.map_or_else(Bytes::new, |data| packet.slice_ref(data));
-    match packet_of(kind, zxid, data, ids) {
-        Ok(Err(version)) => Err(PacketError::Version(version)),
-        Ok(Ok(packet)) => Ok(Some(packet)),
-        Err(source) => Err(PacketError::Malformed { kind, source }),
-    }
+    let packet = packet_of(kind, zxid, data, ids).map_err(malformed(kind))?;
+    packet.map(Some).map_err(PacketError::Version)
 }
 
 /// Refuses a first packet that no learner begins with, before the rest of it has come.
 pub(super) fn check_first(input: &[u8]) -> Result<(), PacketError> {
-    let Some(kind) = input.first_chunk::<4>().copied().map(i32::from_be_bytes) else {
-        return Ok(());
-    };
-    match kind {
-        kind::FOLLOWER_INFO | kind::OBSERVER_INFO => Ok(()),
-        _ => Err(PacketError::Stranger { kind }),
+    match input.first_chunk::<4>().copied().map(i32::from_be_bytes) {
+        None | Some(kind::FOLLOWER_INFO | kind::OBSERVER_INFO) => Ok(()),
+        Some(kind) => Err(PacketError::Stranger { kind }),
     }
 }
 
@@ -413,6 +401,11 @@ mod tests {
         digits.chunks(2).map(pair).collect()
     }
 
+    /// Decodes the first packet of these bytes.
+    fn first_of(bytes: &[u8], max: usize) -> Result<Option<Packet>, PacketError> {
+        decode(&mut BytesMut::from(bytes), max)
+    }
+
     fn both_ways(packet: &Packet, bytes: &[u8]) {
         let mut out = Vec::new();
         encode(packet, &mut out);
@@ -509,13 +502,9 @@ mod tests {
             body: Bytes::from_static(b"body"),
             ids: [Id::new("ip", "127.0.0.1"), Id::new("digest", "a:b")].into(),
         };
-        let mut out = Vec::new();
-        encode(&Packet::Request(request.clone()), &mut out);
-        let mut input = BytesMut::from(&out[..]);
-        assert_eq!(
-            decode(&mut input, 1000).unwrap(),
-            Some(Packet::Request(request))
-        );
+        let (packet, mut out) = (Packet::Request(request), Vec::new());
+        encode(&packet, &mut out);
+        assert_eq!(first_of(&out, 1000).unwrap(), Some(packet));
     }
 
     #[test]
@@ -523,8 +512,7 @@ mod tests {
         let bytes = hex(
             "00000001 ffffffffffffffff 00000014 6300000001234567 00000000 fffffff6 00007530 ffffffff",
         );
-        let Some(Packet::Request(request)) = decode(&mut BytesMut::from(&bytes[..]), 100).unwrap()
-        else {
+        let Some(Packet::Request(request)) = first_of(&bytes, 100).unwrap() else {
             panic!("no request");
         };
         assert_eq!(
@@ -547,26 +535,18 @@ mod tests {
 
     #[test]
     fn what_claims_to_be_long_is_refused_at_once() {
-        let mut input = BytesMut::from(&hex("00000002 0000000000000001 7fffffff")[..]);
-        assert!(matches!(
-            decode(&mut input, 1000),
-            Err(PacketError::TooLong { .. })
-        ));
-        let mut input = BytesMut::from(&hex("00000001 0000000000000001 ffffffff 7fffffff")[..]);
-        assert!(matches!(
-            decode(&mut input, 1000),
-            Err(PacketError::TooManyIds(i32::MAX))
-        ));
+        let data = first_of(&hex("00000002 0000000000000001 7fffffff"), 1000);
+        assert!(matches!(data, Err(PacketError::TooLong { .. })));
+        let ids = first_of(&hex("00000001 0000000000000001 ffffffff 7fffffff"), 1000);
+        assert!(matches!(ids, Err(PacketError::TooManyIds(i32::MAX))));
         // Each part is short enough, the whole is not.
         let mut bytes = hex("00000001 0000000000000001 ffffffff 00000100");
         bytes.extend([&[0, 0, 0, 100][..], &[b'x'; 100]].concat().repeat(9));
         let mut input = BytesMut::from(&bytes[..]);
         assert!(matches!(decode(&mut input, 1000), Ok(None)));
         input.extend_from_slice(&[0, 0, 0, 100]);
-        assert!(matches!(
-            decode(&mut input, 1000),
-            Err(PacketError::TooLong { len: 100, .. })
-        ));
+        let whole = decode(&mut input, 1000);
+        assert!(matches!(whole, Err(PacketError::TooLong { len: 100, .. })));
         assert!(check_first(b"GET / HTTP/1.1").is_err());
     }
 
@@ -583,10 +563,8 @@ mod tests {
         ) {
             let mut bytes = Vec::new();
             encode_parts(kind, Zxid(zxid), Some(&data), &mut bytes);
-            let whole = bytes.len();
-            for cut in 0..whole {
-                let mut input = BytesMut::from(&bytes[..cut]);
-                prop_assert!(matches!(decode(&mut input, 100), Ok(None)));
+            for cut in 0..bytes.len() {
+                prop_assert!(matches!(first_of(&bytes[..cut], 100), Ok(None)));
             }
             let mut input = BytesMut::from(&bytes[..]);
             if let Ok(packet) = decode(&mut input, 100) {

@@ -95,13 +95,11 @@ pub(super) fn count_rewrite(input: &Input, service: &Service) {
 /// Adds for how long transactions have had their numbers. Those that come together count as the last
 /// of them.
 fn add_age(latency: &Summary, entries: &[Entry], service: &Service) {
-    let last = entries
-        .last()
-        .and_then(|entry| TxnHeader::from_slice(&entry.bytes).ok());
-    if let Some(last) = last {
+    if let Some(last) = entries.last()
+        && let Ok(header) = TxnHeader::from_slice(&last.bytes)
         // The clock of the leader may be ahead.
-        if let Ok(age) = u64::try_from(service.clock.time_of_day().saturating_sub(last.time)) {
-            latency.add(age, entries.len() as u64);
-        }
+        && let Ok(age) = u64::try_from(service.clock.time_of_day().saturating_sub(header.time))
+    {
+        latency.add(age, entries.len() as u64);
     }
 }

@@ -16,57 +16,49 @@ use crate::zab::Input;
 /// How long nothing has to happen before the progress is written down once more.
 const MOMENT: Duration = Duration::from_millis(100);
 
-/// The state of the log thread. See the [module](self).
+/// The running member, for the work of its disk. See the [module](self).
 #[derive(Debug)]
 pub(super) struct MemberLogger {
-    disk: MemberDisk,
-    host: LoggerHost,
-}
-
-/// The running member, for the work of its disk.
-#[derive(Debug)]
-struct LoggerHost {
     quorum: Arc<Quorum>,
     snapshots: Snapshots,
 }
 
 impl MemberLogger {
-    pub(super) fn new(quorum: Arc<Quorum>, disk: MemberDisk, snapshots: Snapshots) -> Self {
-        let host = LoggerHost { quorum, snapshots };
-        MemberLogger { disk, host }
+    pub(super) fn new(quorum: Arc<Quorum>, snapshots: Snapshots) -> Self {
+        MemberLogger { quorum, snapshots }
     }
 
     /// Runs until the member stops or the disk fails; after a failure nothing more is acknowledged.
-    pub(super) fn run(mut self, mut end: StopOnDrop) {
-        end.cause = self.work().err();
-        self.host.quorum.begin_stop();
-        self.host.snapshots.wait();
+    pub(super) fn run(mut self, mut disk: MemberDisk, mut end: StopOnDrop) {
+        end.cause = self.work(&mut disk).err();
+        self.quorum.begin_stop();
+        self.snapshots.wait();
     }
 
-    fn work(&mut self) -> Result<(), ServerError> {
-        let quorum = Arc::clone(&self.host.quorum);
+    fn work(&mut self, disk: &mut MemberDisk) -> Result<(), ServerError> {
+        let quorum = Arc::clone(&self.quorum);
         let queue = &quorum.io.disk;
         let mut proposing = false;
         loop {
             // What was synced last is committed after that.
             if !proposing && queue.stays_empty(MOMENT) {
-                self.disk.note_progress(&self.host)?;
+                disk.note_progress(self)?;
             }
             // What is proposed here is made durable with the rest, by one sync.
             proposing = (proposing || queue.wait()) && quorum.member.propose(&quorum);
             let mut taken = queue.take();
             proposing |= taken.proposals;
             if taken.stopping {
-                return Ok(self.disk.note_progress(&self.host)?);
+                return Ok(disk.note_progress(self)?);
             }
             while let Some(work) = taken.work.pop() {
-                self.disk.carry_out(work, &mut self.host)?;
+                disk.carry_out(work, self)?;
             }
         }
     }
 }
 
-impl Host for LoggerHost {
+impl Host for MemberLogger {
     fn tell(&mut self, input: Input) {
         self.quorum.member.done(&self.quorum, input);
     }

@@ -229,11 +229,11 @@ impl Quorum {
             }
         });
         quorum.io.quorum.get_or_init(|| Arc::downgrade(&quorum));
-        let logger = MemberLogger::new(Arc::clone(&quorum), disk, snapshots);
+        let logger = MemberLogger::new(Arc::clone(&quorum), snapshots);
         let end = StopOnDrop::new(Arc::clone(service));
         thread::Builder::new()
             .name("logger".to_owned())
-            .spawn(move || logger.run(end))
+            .spawn(move || logger.run(disk, end))
             .map_err(ServerError::Thread)?;
         quorum.start_tasks(ports);
         Ok(quorum)
@@ -330,11 +330,9 @@ impl Quorum {
         self.tasks.lock().abort_all();
         self.io.disk.stop();
         self.installed.notify_waiters();
-        self.io
-            .links
-            .take()
-            .iter()
-            .for_each(|link| link.socket.abort());
+        for link in &self.io.links.take() {
+            link.socket.abort();
+        }
     }
 
     /// Returns the quorum addresses of a server, those in the configuration that is in force first. A
