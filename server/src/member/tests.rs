@@ -98,13 +98,8 @@ fn member() -> Member<Deaf> {
     config.ensemble = Some(Ensemble::new(ServerId(1), members.members.clone()));
     (config.init_limit, config.sync_limit) = (10, 5);
     let settings = settings(&config);
-    let service = Service::new(
-        config,
-        Tree::new(),
-        Clock::system(),
-        Arc::new(NoLinks),
-        None,
-    );
+    let links = Arc::new(NoLinks);
+    let service = Service::new(config, Tree::new(), Clock::system(), links, None);
     let recovered = Recovered {
         epochs: Epochs {
             accepted: 0,
@@ -117,6 +112,14 @@ fn member() -> Member<Deaf> {
         declared_new: false,
     };
     Member::new(settings, recovered, &service, Arc::default(), 1, 0)
+}
+
+/// The same with a link that it has accepted.
+fn member_with_link() -> (Member<Deaf>, Noted, Arc<LinkEnd<Deaf>>) {
+    let (member, outside) = (member(), Noted::default());
+    let link = LinkEnd::new(Link(7), Deaf::default());
+    member.accepted(&outside, Arc::clone(&link));
+    (member, outside, link)
 }
 
 impl Member<Deaf> {
@@ -142,9 +145,7 @@ fn a_member_that_is_ahead_says_so_until_it_has_a_leader() {
 
 #[test]
 fn a_link_is_over_only_when_its_tree_is_installed() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     assert!(member.install(&outside, &link, Box::new(Tree::new())));
     member.closed(&outside, link.id);
     let closes = |told: &Input| matches!(told, Input::Closed { .. });
@@ -175,9 +176,7 @@ fn only_rewrites_of_the_history_that_took_place_are_counted() {
 
 #[test]
 fn a_mark_that_the_service_sends_past_is_still_reported() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     link.mark();
     member.links.send(link.id, &[Packet::Sync]);
     assert_eq!(member.send_rest(&outside, &link), Flushed::Drained);
@@ -185,18 +184,14 @@ fn a_mark_that_the_service_sends_past_is_still_reported() {
 
 #[test]
 fn a_tree_of_a_leader_that_was_given_up_is_dropped() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     member.close(&outside, link.id, "it is of no use any more");
     assert!(!member.install(&outside, &link, Box::new(Tree::new())));
 }
 
 #[test]
 fn nobody_waits_for_a_tree_that_a_stopping_member_does_not_install() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     assert!(member.install(&outside, &link, Box::new(Tree::new())));
     member.stop();
     assert!(!member.is_installing(link.id));
@@ -205,9 +200,7 @@ fn nobody_waits_for_a_tree_that_a_stopping_member_does_not_install() {
 
 #[test]
 fn nothing_follows_half_a_tree() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     let mut tree = TreeOnItsWay::new(Arc::clone(&link), Zxid(0));
     let progress = member.go_on_with(&outside, &mut tree, 1);
     assert!(matches!(progress, Ok(TreeProgress::Send)));
@@ -260,9 +253,7 @@ fn a_leader_that_cannot_begin_to_serve_hands_over() {
 
 #[test]
 fn packets_that_were_read_together_with_a_tree_are_heard_before_it() {
-    let (member, outside) = (member(), Noted::default());
-    let link = LinkEnd::new(Link(7), Deaf::default());
-    member.accepted(&outside, Arc::clone(&link));
+    let (member, outside, link) = member_with_link();
     let (tree, mut bytes) = (Tree::new(), Vec::new());
     codec::encode(&Packet::Snapshot { zxid: Zxid(0) }, &mut bytes);
     assert!(!TreeDump::begin(&tree).next(&tree, 1 << 20, &mut bytes));

@@ -210,10 +210,7 @@ impl Net {
         self.member(sid)
             .receive(now, ServerId(99), &asking, &mut out);
         match out.pop() {
-            Some(Output::Notify {
-                to: ServerId(99),
-                notification,
-            }) => notification,
+            Some(Output::Notify { to, notification }) if to.0 == 99 => notification,
             other => panic!("no answer but {other:?}"),
         }
     }
@@ -298,8 +295,7 @@ fn the_newest_epoch_then_the_longest_log_then_the_largest_id_wins() {
 
 #[test]
 fn a_quorum_waits_for_a_voter_that_may_be_there() {
-    let mut net = Net::of(&ensemble(3, &[]), 1..=2);
-    net.start_new([1, 2]);
+    let mut net = Net::started(&ensemble(3, &[]), 1..=2);
     while let Some((from, to, notification)) = net.queue.pop_front() {
         if to != 3 {
             net.give(to, from, &notification);
@@ -319,20 +315,18 @@ fn a_quorum_waits_for_a_voter_that_may_be_there() {
 
 #[test]
 fn a_voter_found_gone_is_not_waited_for() {
-    let mut net = Net::started(&ensemble(3, &[]), [2]);
-    net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
-    assert_eq!(net.leader(2), None);
-    net.report(2, 3, false);
-    assert_eq!(net.leader(2), Some(2));
-
-    // It may be back where that was found out long ago.
-    let mut net = Net::started(&ensemble(3, &[]), [2]);
-    net.report(2, 3, false);
-    net.now = WAIT;
-    net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
-    assert_eq!(net.leader(2), None);
-    net.report(2, 3, false);
-    assert_eq!(net.leader(2), Some(2));
+    for was_gone_before in [false, true] {
+        let mut net = Net::started(&ensemble(3, &[]), [2]);
+        if was_gone_before {
+            // It may be back where that was found out long ago.
+            net.report(2, 3, false);
+            net.now = WAIT;
+        }
+        net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
+        assert_eq!(net.leader(2), None, "{was_gone_before}");
+        net.report(2, 3, false);
+        assert_eq!(net.leader(2), Some(2), "{was_gone_before}");
+    }
 }
 
 #[test]
@@ -776,10 +770,7 @@ fn who_has_a_leader_answers_only_those_who_search() {
     net.give(1, 2, &vote(Role::Looking, 2, 8, 4, 2));
     let (from, to, answer) = net.queue.pop_front().unwrap();
     assert_eq!((from, to), (1, 2));
-    assert_eq!(
-        (answer.state, answer.leader),
-        (Role::Following, ServerId(3))
-    );
+    assert_eq!((answer.state, answer.leader.0), (Role::Following, 3));
     assert_eq!((answer.zxid, answer.round, answer.epoch), (Zxid(8), 1, 2));
     assert_eq!(answer.config, ensemble(3, &[]).to_string());
 

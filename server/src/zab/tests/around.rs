@@ -1,6 +1,5 @@
 //! What the members of a test have around them: they do nothing by themselves, and say what they would do.
 
-use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -68,13 +67,13 @@ impl Socket for Wire {
 pub(super) struct Around {
     deeds: Arc<Deeds>,
     service: Arc<Service>,
-    now: Cell<Millis>,
+    pub(super) now: Millis,
     /// Nobody reports that a link has been drained.
-    clogged: Cell<bool>,
+    pub(super) clogged: bool,
 }
 
 impl Around {
-    pub(super) fn new(sid: i64) -> Self {
+    pub(super) fn new(sid: i64, now: Millis) -> Self {
         let deeds = Arc::<Deeds>::default();
         let mut config = Config::new("/nowhere");
         config.ensemble = Some(Ensemble::new(ServerId(sid), Members::default()));
@@ -85,25 +84,14 @@ impl Around {
         Around {
             deeds,
             service: Service::new(config, Tree::new(), clock, handle, None),
-            now: Cell::new(0),
-            clogged: Cell::new(false),
+            now,
+            clogged: false,
         }
     }
 
-    pub(super) fn member(
-        &self,
-        settings: Settings,
-        recovered: Recovered,
-        now: Millis,
-    ) -> Member<Wire> {
+    pub(super) fn member(&self, settings: Settings, recovered: Recovered) -> Member<Wire> {
         let links = Arc::default();
-        Member::new(settings, recovered, &self.service, links, 0, now)
-    }
-
-    /// Something is about to happen to the member.
-    pub(super) fn begin(&self, now: Millis, clogged: bool) {
-        self.now.set(now);
-        self.clogged.set(clogged);
+        Member::new(settings, recovered, &self.service, links, 0, self.now)
     }
 
     /// Takes what the member has done.
@@ -133,7 +121,7 @@ impl Outside for Around {
     type Socket = Wire;
 
     fn now(&self) -> Millis {
-        self.now.get()
+        self.now
     }
 
     fn wake_at(&self, _: Option<Millis>) {}
@@ -171,7 +159,7 @@ impl Outside for Around {
     }
 
     fn tells(&self, _: &Peer, input: Input, _: &mut Vec<Output>) -> Option<Input> {
-        let is_lost = self.clogged.get() && matches!(input, Input::Drained { .. });
+        let is_lost = self.clogged && matches!(input, Input::Drained { .. });
         (!is_lost).then_some(input)
     }
 

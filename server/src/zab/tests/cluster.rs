@@ -112,6 +112,11 @@ pub(super) fn text(roles: &str) -> String {
     lines.collect()
 }
 
+/// Returns the last change of the members in a history.
+fn shown_by(history: &[Entry]) -> Option<Membership> {
+    history.iter().rev().find_map(|e| e.config().unwrap())
+}
+
 fn reachable(sid: i64, reachable: bool) -> Input {
     let sid = ServerId(sid);
     Input::Reachable { sid, reachable }
@@ -220,34 +225,33 @@ impl Cluster {
         }
     }
 
-    /// Starts a member with these epochs and this log.
-    pub(super) fn start(&mut self, sid: i64, (accepted, current): (u32, u32), log: Vec<Entry>) {
+    /// Starts a member with this accepted and current epoch, and this log.
+    pub(super) fn start(&mut self, sid: i64, epochs: (u32, u32), log: Vec<Entry>) {
         let members = (self.members.clone(), None);
-        let epochs = Epochs { accepted, current };
         self.start_with(sid, epochs, (Vec::new(), log), members);
     }
 
     /// Starts a member with the disk of a killed one.
     pub(super) fn revive(&mut self, sid: i64, node: Node) {
+        let epochs = (node.epochs.accepted, node.epochs.current);
         let members = (node.committed, node.proposed);
-        self.start_with(sid, node.epochs, (node.base, node.log), members);
+        self.start_with(sid, epochs, (node.base, node.log), members);
         self.run();
     }
 
     pub(super) fn start_with(
         &mut self,
         sid: i64,
-        epochs: Epochs,
+        (accepted, current): (u32, u32),
         (base, log): (Vec<Entry>, Vec<Entry>),
         (committed, proposed): (Membership, Option<Membership>),
     ) {
+        let epochs = Epochs { accepted, current };
         let tree: Vec<Entry> = base.iter().chain(&log).cloned().collect();
-        let mut changes = tree.iter().filter_map(|entry| entry.config().unwrap());
-        let shown = changes.next_back();
         let newer = |config: &Membership| config.version > committed.version;
         let proposed = proposed.filter(newer).and_then(|kept| {
             if kept.is_change() {
-                shown.filter(newer)
+                shown_by(&tree).filter(newer)
             } else {
                 Some(kept)
             }
@@ -266,10 +270,9 @@ impl Cluster {
             observer: own.is_some_and(|own| own.role == PeerType::Observer),
             ..settings(sid)
         };
-        let around = Around::new(sid);
-        let member = around.member(settings, recovered, self.now);
+        let around = Around::new(sid, self.now);
         let node = Node {
-            member,
+            member: around.member(settings, recovered),
             around,
             base,
             log,
@@ -355,10 +358,8 @@ impl Cluster {
 
     /// Returns how many `sync`s of its clients a leader has answered.
     pub(super) fn synced(&self, leader: i64) -> usize {
-        let events = self.nodes[&leader].events.iter();
-        events
-            .filter(|event| matches!(event, Output::Synced))
-            .count()
+        let is_synced = |event: &&Output| matches!(event, Output::Synced);
+        self.nodes[&leader].events.iter().filter(is_synced).count()
     }
 
     pub(super) fn node(&mut self, sid: i64) -> &mut Node {
@@ -373,20 +374,17 @@ impl Cluster {
 
     /// Runs until nothing moves.
     pub(super) fn run(&mut self) {
-        let mut steps = 0;
-        while let Some((sid, input)) = self.queue.pop_front() {
-            steps += 1;
-            assert!(steps < 1_000_000, "it never comes to rest");
-            self.step(sid, input);
-        }
+        self.take_steps(1_000_000);
+        assert!(self.queue.is_empty(), "it never comes to rest");
     }
 
     /// Takes up to `count` of the steps that are due.
     pub(super) fn take_steps(&mut self, count: usize) {
         for _ in 0..count {
-            if let Some((sid, input)) = self.queue.pop_front() {
-                self.step(sid, input);
-            }
+            let Some((sid, input)) = self.queue.pop_front() else {
+                return;
+            };
+            self.step(sid, input);
         }
     }
 
@@ -409,11 +407,11 @@ impl Cluster {
                 *history = 0;
             }
         }
-        let Some(node) = self.nodes.get(&sid) else {
+        let Some(node) = self.nodes.get_mut(&sid) else {
             return;
         };
+        (node.around.now, node.around.clogged) = (self.now, self.clogged.contains(&sid));
         let (member, around) = (&node.member, &node.around);
-        around.begin(self.now, self.clogged.contains(&sid));
         match input {
             Input::Accepted { link } => member.accepted(around, around.end(link)),
             Input::Connected { link } => member.connected(around, around.end(link)),
@@ -440,22 +438,12 @@ impl Cluster {
         self.now = end;
     }
 
-    pub(super) fn disk(&mut self, sid: i64, input: Input) {
-        let node = self.node(sid);
-        if node.slow_disk {
-            node.held.push(input);
-        } else {
-            self.queue.push_back((sid, input));
-        }
-    }
-
     /// Reports what the disk of a member has done so far.
     pub(super) fn release(&mut self, sid: i64) {
         let node = self.node(sid);
         node.slow_disk = false;
-        let held = std::mem::take(&mut node.held);
-        self.queue
-            .extend(held.into_iter().map(|input| (sid, input)));
+        let held = std::mem::take(&mut node.held).into_iter();
+        self.queue.extend(held.map(|input| (sid, input)));
         self.run();
     }
 
@@ -525,7 +513,11 @@ impl Cluster {
             }
             DiskWork::Install { .. } => unreachable!("trees are handed over as they are"),
         };
-        self.disk(sid, done);
+        if node.slow_disk {
+            node.held.push(done);
+        } else {
+            self.queue.push_back((sid, done));
+        }
     }
 
     pub(super) fn connect(&mut self, sid: i64, link: Link, to: i64) {
@@ -567,8 +559,7 @@ impl Cluster {
             let node = self.node(to);
             node.base = tree.clone();
             node.log.clear();
-            let configs = tree.iter().rev();
-            let shown = configs.filter_map(|e| e.config().unwrap()).next();
+            let shown = shown_by(&tree);
             node.tree = tree;
             let installed = Input::Installed { link, zxid, shown };
             self.queue.push_back((to, installed));
@@ -659,11 +650,8 @@ impl Node {
 
     /// Ends its role, so that it connects to this leader without a search.
     pub(super) fn turn_to(&self, leader: i64, reason: &'static str) {
-        self.peer().end_role(member_state::RoleEnded {
-            reason,
-            next_leader: Some(ServerId(leader)),
-            handed_over: false,
-        });
+        let ended = member_state::RoleEnded::turning_to(Some(ServerId(leader)), reason);
+        self.peer().end_role(ended);
     }
 
     /// Takes note of what its peer has decided.

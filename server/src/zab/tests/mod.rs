@@ -16,7 +16,6 @@ use quorate_proto::Zxid;
 
 use self::cluster::*;
 use super::*;
-use crate::storage::epoch::Epochs;
 
 #[test]
 fn an_ensemble_begins_proposes_and_commits() {
@@ -37,9 +36,8 @@ fn sync(ours: &[Entry], base: Vec<Entry>, theirs: Vec<Entry>) -> Packet {
     assert_eq!(cluster.leader(), 3);
     cluster.seen.clear();
     let epoch = theirs.last().map_or(0, |entry| entry.zxid.epoch());
-    let (accepted, current) = (epoch, epoch);
     let members = (cluster.members.clone(), None);
-    cluster.start_with(1, Epochs { accepted, current }, (base, theirs), members);
+    cluster.start_with(1, (epoch, epoch), (base, theirs), members);
     cluster.advance(1000);
     cluster.assert_same();
     cluster.propose(3);
@@ -238,21 +236,17 @@ fn members_that_talk_as_apaches_do_are_understood() {
 #[test]
 fn leaders_come_and_go() {
     let mut cluster = Cluster::all(5, 1);
-    let mut count = 0;
-    for round in 0..12 {
+    for round in 1..=12 {
         cluster.propose(7);
-        count += 7;
         let leader = cluster.leader();
         let node = cluster.kill(leader);
         cluster.advance(1000);
         cluster.assert_same();
         cluster.propose(2);
-        count += 2;
-        let members = (cluster.members.clone(), None);
-        cluster.start_with(leader, node.epochs, (node.base, node.log), members);
+        cluster.revive(leader, node);
         cluster.advance(1000);
         cluster.assert_same();
-        assert_eq!(cluster.nodes[&1].tree.len(), count, "round {round}");
+        assert_eq!(cluster.nodes[&1].tree.len(), 9 * round, "round {round}");
     }
 }
 
@@ -494,11 +488,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
     let epoch = prop_oneof![0..4_u32, Just(i32::MAX.cast_unsigned()), Just(u32::MAX)];
     let sid = prop_oneof![0..5_i64, Just(i64::MIN)].prop_map(ServerId);
     (0..17, zxid, epoch, sid, any::<bool>()).prop_map(|(kind, zxid, epoch, sid, flag)| {
-        let features = if flag {
-            Features::ALL
-        } else {
-            Features::default()
-        };
+        let features = Features(if flag { Features::ALL.0 } else { 0 });
         match kind {
             0 => Packet::LearnerInfo {
                 observer: flag,

@@ -114,8 +114,6 @@ fn a_change_of_the_members_that_reached_nobody_is_forgotten() {
 #[test]
 fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
     let change = change(Zxid::new(1, 1), &text("vvvvv"));
-    let (accepted, current) = (1, 1);
-    let epochs = Epochs { accepted, current };
     let newer = [vec![change.clone()], entries(1, 2..=4)].concat();
     for (committed, behind) in [("v", vec![1]), ("vooov", vec![1, 5]), ("vv", vec![1, 2])] {
         let mut cluster = Cluster::new(1, 0);
@@ -128,7 +126,7 @@ fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
             };
             let old = config(committed, Zxid::new(1, 0));
             let members = (old, Some(config("vvvvv", change.zxid)));
-            cluster.start_with(sid, epochs, (Vec::new(), log), members);
+            cluster.start_with(sid, (1, 1), (Vec::new(), log), members);
         }
         cluster.advance(1000);
         assert!(!behind.contains(&cluster.leader()), "{committed}");
@@ -144,16 +142,14 @@ fn new_members_that_are_ahead_of_all_old_ones_are_led_by_one_of_them() {
 #[test]
 fn members_that_a_leader_needs_do_not_avoid_it_in_turns() {
     let change = change(Zxid::new(1, 1), &text("ovov"));
-    let (accepted, current) = (1, 1);
-    let epochs = Epochs { accepted, current };
     for late in (0..4_000).step_by(250) {
         let mut cluster = Cluster::new(4, 0);
         cluster.reconfig = true;
         let old = || config("vvvv", Zxid::new(1, 0));
         let members = (old(), Some(config("ovov", change.zxid)));
-        cluster.start_with(3, epochs, (Vec::new(), vec![change.clone()]), members);
+        cluster.start_with(3, (1, 1), (Vec::new(), vec![change.clone()]), members);
         for (sid, pause) in [(1, 0), (2, late), (4, 30_000)] {
-            cluster.start_with(sid, epochs, Default::default(), (old(), None));
+            cluster.start_with(sid, (1, 1), Default::default(), (old(), None));
             cluster.advance(pause);
         }
         assert!(cluster.nodes.values().all(Node::is_serving), "{late}");
@@ -165,15 +161,13 @@ fn members_that_a_leader_needs_do_not_avoid_it_in_turns() {
 fn a_configuration_of_an_epoch_to_come_is_completed() {
     let mut cluster = Cluster::new(2, 0);
     cluster.reconfig = true;
-    let (accepted, current) = (0, 0);
-    let epochs = Epochs { accepted, current };
     let next = config("vvv", Zxid::new(2, 0));
     for sid in 1..=2 {
         let members = (config("vv", Zxid::new(1, 0)), Some(next.clone()));
-        cluster.start_with(sid, epochs, Default::default(), members);
+        cluster.start_with(sid, (0, 0), Default::default(), members);
     }
     cluster.advance(1000);
-    cluster.start_with(3, epochs, Default::default(), (next.clone(), None));
+    cluster.start_with(3, (0, 0), Default::default(), (next.clone(), None));
     cluster.advance(1000);
     for node in cluster.nodes.values() {
         assert_eq!(node.membership(), (next.clone(), None));
@@ -248,8 +242,9 @@ fn a_tree_that_comes_brings_its_configuration_with_it() {
     let leader = cluster.leader();
     let log = std::mem::take(&mut cluster.node(leader).log);
     cluster.node(leader).base.extend(log);
+    let epochs = (node.epochs.accepted, node.epochs.current);
     let members = (node.committed, node.proposed);
-    cluster.start_with(2, node.epochs, (node.base, node.log), members);
+    cluster.start_with(2, epochs, (node.base, node.log), members);
     cluster.queue.clear();
     cluster.step(2, Input::Wake);
     // It connects again to a leader that it has, and hears no votes.
