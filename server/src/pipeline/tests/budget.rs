@@ -22,7 +22,7 @@ impl Ensemble {
 
 #[test]
 fn large_requests_wait_for_room_and_small_ones_do_not() {
-    let ensemble = Ensemble::led(1);
+    let ensemble = Ensemble::led_with(1, |config| config.large_request_threshold = Some(1_000));
     let mut clients = ensemble.held_up_clients(5);
     let mut calm = clients.remove(0);
     // There is room for two of them.
@@ -48,6 +48,8 @@ fn large_requests_wait_for_room_and_small_ones_do_not() {
     for client in clients.iter_mut().chain([&mut calm]) {
         assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
     }
+    let counted = &ensemble.services[0].stats.large;
+    until("none is coming in", || counted.load(Relaxed) == 0);
 }
 
 /// Begins another request than the last, which never ends.
