@@ -77,6 +77,8 @@ pub struct Peer {
     early_learners: BTreeMap<Link, EarlyLearner>,
     /// When the present role began; `None` once it serves.
     role_began_at: Option<Millis>,
+    /// How many leaders it has found silent since it last served.
+    leaders_lost: u32,
     /// The state of its random generator.
     random: u64,
 }
@@ -113,6 +115,8 @@ const SEARCH_PAUSE: Millis = 100;
 /// How many times [`Settings::finalize_wait`] a leader that lost its quorum waits before it votes
 /// again.
 const UNFOLLOWED_PAUSE_IN_FINALIZE_WAITS: Millis = 3;
+/// So many silent leaders in a row are avoided; of those that follow, half by chance.
+const ALWAYS_AVOIDED: u32 = 2;
 /// How many early learners are kept. An ensemble has 255 servers at most.
 const MAX_EARLY_LEARNERS: usize = 255;
 
@@ -132,6 +136,7 @@ impl Peer {
             },
             early_learners: BTreeMap::new(),
             role_began_at: None,
+            leaders_lost: 0,
             random: seed,
         }
     }
@@ -476,7 +481,7 @@ impl Peer {
             None if without_quorum => {
                 now + UNFOLLOWED_PAUSE_IN_FINALIZE_WAITS * self.member.settings.finalize_wait
             }
-            None if hasty => now + self.pause(),
+            None if hasty => now + SEARCH_PAUSE / 2 + self.random(SEARCH_PAUSE),
             _ => now,
         };
         let pausing = State::Pausing {
@@ -491,11 +496,7 @@ impl Peer {
             }
             State::Learning(mut learner) => {
                 if learner.has_lost_leader(&self.member) {
-                    self.election.leader_fell_silent(now, learner.leader());
-                    // Others that have followed it, or try to, have found out by then, too.
-                    let silence_limit = self.member.failures.silence_limit(now);
-                    let tried = began_at.map_or(silence_limit, |began_at| now - began_at);
-                    self.election.avoid(learner.leader(), now + 2 * tried);
+                    self.lose_leader(learner.leader(), began_at);
                     learner.suspect_leader(&mut self.member);
                 }
                 learner.close(&mut self.member, ended.reason);
@@ -509,12 +510,26 @@ impl Peer {
         });
     }
 
-    /// Returns a random pause, so that two members do not keep missing each other.
-    fn pause(&mut self) -> Millis {
+    /// Tells the election of a leader that has been silent; since `began_at` if this member never served under it.
+    fn lose_leader(&mut self, leader: ServerId, began_at: Option<Millis>) {
+        let now = self.member.now;
+        self.election.leader_fell_silent(now, leader);
+        self.leaders_lost = self.leaders_lost.saturating_add(1);
+        // It may only have waited for a member that avoids it, and two could take turns at that for ever.
+        if self.leaders_lost <= ALWAYS_AVOIDED || self.random(2) == 0 {
+            // Others that have followed it, or try to, have found out by then, too.
+            let silence_limit = self.member.failures.silence_limit(now);
+            let tried = began_at.map_or(silence_limit, |began_at| now - began_at);
+            self.election.avoid(leader, now + 2 * tried);
+        }
+    }
+
+    /// Returns a random number below `end`, so that two members do not keep missing each other.
+    fn random(&mut self, end: u64) -> u64 {
         // Knuth's linear congruential generator, whose upper half is the more random one.
         let (factor, step) = (6_364_136_223_846_793_005, 1_442_695_040_888_963_407);
         self.random = self.random.wrapping_mul(factor).wrapping_add(step);
-        SEARCH_PAUSE / 2 + (self.random >> 32) % SEARCH_PAUSE
+        (self.random >> 32) % end
     }
 
     /// Passes changed configurations on to the election.
@@ -547,6 +562,7 @@ impl Peer {
             State::Leading(_) | State::Learning(_) if self.is_serving() => {
                 self.election.serves_in(self.epoch());
                 self.role_began_at = None;
+                self.leaders_lost = 0;
                 Ok(())
             }
             _ => Ok(()),

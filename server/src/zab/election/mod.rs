@@ -74,7 +74,8 @@ pub struct Election {
     proposed_text: Bytes,
     /// The voters that cannot be reached or have fallen silent, and when that was reported.
     unreachable: BTreeMap<ServerId, Millis>,
-    avoided: Option<Avoided>,
+    /// A leader that could not be followed, and until when it is not joined.
+    avoided: Option<(ServerId, Millis)>,
 
     /// The current round (ZooKeeper's logical clock). It never decreases, and starts anew with each
     /// process.
@@ -85,15 +86,6 @@ pub struct Election {
     /// Voters that have voted for another leader since the member was elected.
     deserters: BTreeSet<ServerId>,
     search: Option<Search>,
-}
-
-/// A leader that could not be followed. See [`Election::avoid`].
-#[derive(Debug, Clone, Copy)]
-struct Avoided {
-    leader: ServerId,
-    /// How often in a row it could not.
-    failures: u32,
-    until: Millis,
 }
 
 /// Whom a server votes for, and why.
@@ -210,7 +202,6 @@ impl Election {
 
     /// Notes that the member serves. All followers of a leader report its epoch, however they found it.
     pub fn serves_in(&mut self, epoch: u32) {
-        self.avoided = None;
         self.elected.epoch = i64::from(epoch);
     }
 
@@ -262,17 +253,8 @@ impl Election {
     ///
     /// Votes are short, and pass where long packets get lost. Without this, each member in turn would believe the
     /// others, and try again.
-    ///
-    /// A leader may also be silent because it waits for a member that avoids it, and two could take turns at that
-    /// for ever. So only the first, second, fourth, eighth ... failure in a row has this effect.
     pub fn avoid(&mut self, leader: ServerId, until: Millis) {
-        let before = self.avoided.filter(|avoided| avoided.leader == leader);
-        let failures = before.map_or(1, |before| before.failures.saturating_add(1));
-        self.avoided = Some(Avoided {
-            leader,
-            failures,
-            until: if failures.is_power_of_two() { until } else { 0 },
-        });
+        self.avoided = Some((leader, until));
     }
 
     /// Returns when [`Election::wake`] is due.
@@ -496,7 +478,7 @@ impl Election {
 
     fn avoids(&self, leader: ServerId, now: Millis) -> bool {
         self.avoided
-            .is_some_and(|avoided| avoided.leader == leader && now < avoided.until)
+            .is_some_and(|(sid, until)| sid == leader && now < until)
     }
 
     /// Counts the vote of a server that follows or leads already.
