@@ -126,7 +126,7 @@ impl Search {
         let able = able.filter(|(sid, _)| is_ahead(**sid) && proposed.members.weight(**sid) != 0);
         let (leader, newest) = able.max_by_key(|(sid, offer)| (rank(offer), **sid))?;
         // A later epoch may have dropped the change: then the others do without the nominee, and would not vote for it.
-        let has_change = newest.epoch == i64::from(proposed.version.epoch());
+        let has_change = newest.zxid.epoch() == proposed.version.epoch();
         let is_missed = |sid| has_change && (is_away(sid) || self.without_data.contains(&sid));
         if proposed.is_quorum(|sid| !is_missed(sid) && !is_ahead(sid)) {
             return None;

@@ -643,7 +643,9 @@ fn who_is_ahead_is_needed_if_others_are_away_or_without_data() {
         let mut net = Net::of(&committed, running.iter().copied());
         net.propose([1, 2, 4], &committed, &proposed);
         for &sid in running {
-            net.start(sid, having([6, 5, -1, 7, -1][sid as usize - 1], 0));
+            // With five, an epoch has begun on 4 alone, and has kept the change.
+            let epoch = u32::from(sid == 4 && running.len() == 5);
+            net.start(sid, having([6, 5, -1, 7, -1][sid as usize - 1], epoch));
         }
         net.pass(1000);
         let leaders = [1, 2, 4].map(|sid| net.leader(sid));
