@@ -17,8 +17,8 @@ use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, LogRead};
 
 use crate::support::{
-    DATA, REPLACED, apply, create, files, fixture, options, path, recover, refusal, storage,
-    storage_with, with_log_in, write_parts,
+    DATA, LOG_HEADER, REPLACED, apply, create, files, fixture, options, path, recover, refusal,
+    storage, storage_with, with_log_in, write_parts,
 };
 
 /// A transaction that creates a znode named after it, and says who made it up.
