@@ -1,7 +1,7 @@
 //! What a member has around it in a run: whatever it does is noted, in order, and the
 //! [`World`](super::world::World) carries it out when the member is done.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -153,6 +153,8 @@ pub struct Around {
     /// When it wants to be woken.
     pub deadline: Cell<Option<Millis>>,
     role: Cell<Role>,
+    /// The configurations from which a server would have the addresses of others.
+    addresses: RefCell<Vec<Arc<Membership>>>,
     /// Whether the thread that commits may apply, too.
     pub may_apply: bool,
     bug: Option<MemberBug>,
@@ -174,10 +176,17 @@ impl Around {
             now: 0,
             deadline: Cell::new(None),
             role: Cell::new(Role::Looking),
+            addresses: RefCell::default(),
             may_apply: false,
             bug,
             foreign,
         }
+    }
+
+    /// Does the member know where another is?
+    pub fn has_address(&self, sid: ServerId) -> bool {
+        let has = |config: &Arc<Membership>| config.members.servers.contains_key(&sid);
+        self.addresses.borrow().iter().any(has)
     }
 
     fn note(&self, deed: Deed) {
@@ -232,6 +241,7 @@ impl Outside for Around {
     }
 
     fn dial(&self, link: Link, to: ServerId) {
+        assert!(self.has_address(to), "P16: it does not know where {to} is");
         self.note(Deed::Dials(link, to));
     }
 
@@ -247,7 +257,9 @@ impl Outside for Around {
         self.note(Deed::SendsTree(tree));
     }
 
-    fn reach(&self, _: &[Arc<Membership>]) {}
+    fn reach(&self, configs: &[Arc<Membership>]) {
+        self.addresses.replace(configs.to_vec());
+    }
 
     fn installed(&self, link: Link) {
         self.note(Deed::Installed(link));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_proto::TxnHeader;
 use quorate_proto::jute::Decode as _;
-use quorate_server::member;
+use quorate_server::member::{self, Outside as _};
 use quorate_server::zab::{Entry, Input, Link, Output, Packet, Recovered, Settings};
 use quorate_simulation::Checked;
 use quorate_simulation::stage::broken;
@@ -134,6 +134,7 @@ impl World {
         let machine = member::Member::new(settings, recovered, &service.service, links, seed, now);
         let (served, foreign) = (Arc::clone(&service.service), self.plan.foreign.clone());
         let around = Around::new(handle, served, bug, foreign);
+        around.reach(&machine.configs());
         let process = Process::new(machine, around, found.host, service);
         member.process = Some(Box::new(process));
         Ok(())
@@ -270,6 +271,13 @@ impl World {
     ) -> Checked {
         if let Some(process) = self.told_the_time(at) {
             happen(&process.member, &process.around);
+            let peer = process.member.peer();
+            let (committed, proposed) = peer.membership();
+            let configs = proposed.into_iter().chain([committed]);
+            for other in configs.flat_map(|config| config.members.servers.keys()) {
+                let is_known = process.around.has_address(*other);
+                demand!("P16", is_known, "{} cannot find {other}", Name(at));
+            }
         }
         self.settle(at)?;
         self.rearm(at);
