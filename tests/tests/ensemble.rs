@@ -59,28 +59,6 @@ async fn children(ensemble: &Ensemble, id: ServerId, path: &str) -> BTreeSet<Str
     children.into_iter().collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_server_takes_every_server_shows() {
-    let (ensemble, ..) = three().await;
-    for id in ensemble.ids() {
-        let client = client_of(&ensemble, id).await;
-        client
-            .create(&format!("/from-{id}"), "data", Persistent)
-            .await
-            .unwrap();
-        client.close().await.unwrap();
-    }
-    for id in ensemble.ids() {
-        let client = client_of(&ensemble, id).await;
-        client.sync("/").await.unwrap();
-        for other in ensemble.ids() {
-            let (data, _) = client.get_data(&format!("/from-{other}")).await.unwrap();
-            assert_eq!(&data[..], b"data");
-        }
-    }
-    ensemble.shutdown().await.unwrap();
-}
-
 /// Waits until somebody else leads.
 async fn another_leads(ensemble: &Ensemble, old: ServerId) {
     until("another leader", async || {

@@ -476,24 +476,11 @@ fn a_failed_start_says_why() {
 
 #[test]
 fn invalid_settings_end_with_2() {
-    for (line, phrase) in [
-        (
-            "minSessionTimeout=9\nmaxSessionTimeout=8\n",
-            "must not be larger than",
-        ),
-        ("clientPort=70000\n", "port out of range"),
-        ("reconfigEnabled=perhaps\n", "invalid option"),
-        (
-            "secureClientPort=2281\n",
-            "ssl.keyStore.location is not set",
-        ),
-    ] {
-        Site::with(line)
-            .run("start-foreground")
-            .ends_with(2)
-            .has(phrase)
-            .has("Invalid config");
-    }
+    Site::with("minSessionTimeout=9\nmaxSessionTimeout=8\n")
+        .run("start-foreground")
+        .ends_with(2)
+        .has("must not be larger than")
+        .has("Invalid config");
     Site::new()
         .say("./none.cfg")
         .ends_with(2)

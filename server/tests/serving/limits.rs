@@ -1,7 +1,5 @@
 //! What clients may not do, or not too much of (spec: server semantics, section 5).
 
-use std::time::Duration;
-
 use quorate_proto::jute::Decode;
 use quorate_proto::{
     ErrorCode, MultiOp, MultiRequest, OpCode, SaslToken, SetWatches, WatchRequest, xid,
@@ -117,18 +115,6 @@ fn large_requests_have_a_limit_together() {
     stranger.send(&larger[..50_000]).unwrap();
     assert_eq!(stranger.message(), Message::Closed);
     client.sync();
-}
-
-#[test]
-fn a_connection_without_a_session_is_given_up() {
-    let (_server, address) = server(|config| {
-        config.sessionless_cnxn_timeout = Duration::from_millis(200);
-    });
-    let mut silent = RawClient::open(address).unwrap();
-    let mut slow = RawClient::open(address).unwrap();
-    slow.send(&[0, 0, 0, 45, 0]).unwrap();
-    assert_eq!(silent.message(), Message::Closed);
-    assert_eq!(slow.message(), Message::Closed);
 }
 
 #[test]

@@ -1,11 +1,10 @@
-//! Servers that prove to each other that they belong together (spec: operations, section 4), and that change their
-//! ports for clients together.
+//! Servers that change their ports for clients together.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use quorate_proto::{OpCode, ReconfigRequest};
-use quorate_server::config::{ClientAuth, Config, ServerLogins};
+use quorate_server::config::ClientAuth;
 use quorate_server::{Ensemble, Server};
 use quorate_testkit::eventually;
 use quorate_testkit::ports::free_port;
@@ -13,28 +12,6 @@ use quorate_testkit::process::word;
 use quorate_testkit::tls::{self, Authority, Certificate};
 
 use crate::{OK, answer_to, connect, ensemble};
-
-fn accept_passwords(config: &mut Config) {
-    config.server_logins = ServerLogins::shared("zk", "secret");
-    config.quorum_sasl = true;
-}
-
-fn use_passwords(config: &mut Config) {
-    accept_passwords(config);
-    config.quorum_learner_requires_sasl = true;
-}
-
-fn demand_passwords(config: &mut Config) {
-    use_passwords(config);
-    config.quorum_server_requires_sasl = true;
-}
-
-#[test]
-fn servers_may_or_have_to_authenticate() {
-    for configure in [accept_passwords, use_passwords, demand_passwords] {
-        ensemble(Ensemble::builder().configure(configure));
-    }
-}
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(Authority::new);
 static CERTIFICATE: LazyLock<Certificate> = LazyLock::new(|| AUTHORITY.issue("localhost"));

@@ -4,7 +4,7 @@
 use quorate_proto::OpCode;
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, watched};
 
-use crate::{OK, await_metric, connect, create_ephemeral, deleted, sends_away, server};
+use crate::{OK, await_metric, connect, create_ephemeral, deleted, server};
 
 #[test]
 fn timeouts_are_kept_within_2_and_20_ticks() {
@@ -50,26 +50,6 @@ fn a_wrong_password_gets_no_session_but_closes_the_connection_that_has_it() {
     assert_eq!(holder.message(), Message::Closed);
     let mut back = RawClient::resume(address, holder.session());
     assert!(back.exists("/mine"), "the session lives on");
-}
-
-#[test]
-fn a_session_that_nobody_has_is_not_resumed() {
-    let (_server, address) = server(|_| {});
-    for id in [1, -1, i64::MAX, i64::MIN] {
-        let session = Session {
-            id,
-            ..Session::new(5000)
-        };
-        let mut client = RawClient::resume(address, &session);
-        assert_eq!(*client.session(), Session::new(0));
-        assert_eq!(client.message(), Message::Closed);
-    }
-}
-
-#[test]
-fn a_client_from_the_future_is_sent_away() {
-    let (_server, address) = server(|_| {});
-    assert!(sends_away(address, i64::MAX));
 }
 
 #[test]

@@ -147,6 +147,7 @@ fn a_client_that_has_seen_more_is_sent_away() {
     // What a leader of another make says before its first transaction.
     assert!(!ensemble.sends_away(1, 1 << 32));
     assert!(ensemble.sends_away(1, (1 << 32) + 1000));
+    assert!(ensemble.sends_away(0, i64::MAX));
 }
 
 #[test]

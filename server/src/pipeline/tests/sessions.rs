@@ -35,20 +35,21 @@ fn a_session_moves_between_servers_and_writes_at_one_of_them() {
 #[test]
 fn a_session_that_nobody_has_is_not_resumed_anywhere() {
     let ensemble = Ensemble::led(2);
+    let plausible = Session {
+        id: 0x0100_0000_1234_0000,
+        password: crate::session::password(SessionId(0x0100_0000_1234_0000)).to_vec(),
+        timeout: 5000,
+    };
+    let made_up = [1, -1, i64::MAX, i64::MIN].map(|id| Session {
+        id,
+        ..Session::new(5000)
+    });
     for server in 0..2 {
-        let stranger = Session {
-            id: 0x0100_0000_1234_0000,
-            password: crate::session::password(SessionId(0x0100_0000_1234_0000)).to_vec(),
-            timeout: 5000,
-        };
-        let mut client = ensemble.resume(server, &stranger);
-        assert_eq!(*client.session(), Session::new(0));
-        assert_eq!(client.message(), Message::Closed);
-        let mut holder = ensemble.client(server);
-        let mut forged = holder.session().clone();
-        forged.password = vec![7; 16];
-        assert!(ensemble.has_expired(server, &forged));
-        assert_eq!(holder.message(), Message::Closed);
+        for stranger in made_up.iter().chain([&plausible]) {
+            let mut client = ensemble.resume(server, stranger);
+            assert_eq!(*client.session(), Session::new(0));
+            assert_eq!(client.message(), Message::Closed);
+        }
     }
 }
 
