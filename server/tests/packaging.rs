@@ -12,9 +12,9 @@ use std::{
 };
 
 use quorate_server::config::{LoadedConfig, Source};
-use quorate_testkit::eventually;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::program::Said;
+use quorate_testkit::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -60,9 +60,9 @@ fn a_container_has_a_server() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    eventually("the server serves", || {
+    wait_until("the server serves", || {
         let said = Said::by(&mut in_container(dir.path(), port, "status"));
-        (said.code == Some(0)).then_some(())
+        said.code == Some(0)
     });
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     let said = Said::from(server.wait_with_output().unwrap());

@@ -104,6 +104,11 @@ pub fn eventually<T>(what: &str, seen: impl FnMut() -> Option<T>) -> T {
     eventually_within(PATIENCE, what, seen)
 }
 
+/// As [`eventually`], for what only has to be true.
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually(what, || holds().then_some(()));
+}
+
 /// As [`eventually`], for what may take longer than usual.
 pub fn eventually_within<T>(
     patience: Duration,

@@ -23,7 +23,7 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, read, request, set, znode};
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::{PATIENCE, eventually, eventually_within, seed};
+use quorate_testkit::{PATIENCE, eventually, eventually_within, seed, wait_until};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -368,8 +368,8 @@ fn killed_at_any_moment() {
     let mut client = RawClient::connect(server.address(), SESSION);
     for writer in &writers {
         let path = writer.ephemeral();
-        eventually("the end of a dead session", || {
-            owner(&mut client, &path).is_none().then_some(())
+        wait_until("the end of a dead session", || {
+            owner(&mut client, &path).is_none()
         });
     }
 }

@@ -23,7 +23,7 @@ use quorate_testkit::process::{ServerProcess, Settings, limit_files, peak_memory
 use quorate_testkit::raw::{
     Message, RawClient, Session, framed, numbered, read, request, set, znode,
 };
-use quorate_testkit::{PATIENCE, SetOnDrop, eventually, seed};
+use quorate_testkit::{PATIENCE, SetOnDrop, eventually, seed, wait_until};
 use quorate_tests::differential::program::fields;
 use quorate_tests::setup::handshake;
 
@@ -443,7 +443,7 @@ fn what_misbehaves_is_closed_and_logged_once() {
     };
     // A line may follow the close that it tells of.
     for (_, local) in criminals {
-        eventually("a line of the log", || (lines(local) > 0).then_some(()));
+        wait_until("a line of the log", || lines(local) > 0);
     }
     for (crime, local) in criminals {
         assert_eq!(lines(local), 1, "{crime} from {local}:\n{}", server.log());
@@ -565,11 +565,11 @@ fn connections_opened_and_dropped() {
     });
     // Nothing is left of them: neither connections nor the ephemerals of their sessions.
     let mut client = RawClient::connect(address, LONG);
-    eventually("the end of what was dropped", || {
+    wait_until("the end of what was dropped", || {
         let connections = word(address, "cons").unwrap();
         let connections = connections.lines().filter(|line| !line.is_empty());
         // This client, and the one that asks.
-        (!client.exists("/dropped") && connections.count() <= 2).then_some(())
+        !client.exists("/dropped") && connections.count() <= 2
     });
 }
 

@@ -15,7 +15,7 @@ use quorate_proto::jute::Encode;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{limit_files, peak_memory};
-use quorate_testkit::{PATIENCE, eventually};
+use quorate_testkit::{PATIENCE, wait_until};
 use quorate_tests::differential::program::fields;
 use quorate_tests::differential::tree::compare;
 use quorate_tests::workload::Load;
@@ -143,8 +143,8 @@ fn refused_and_named_once() {
     for (id, to, what, bytes) in strangers {
         let from = own_address();
         say(from, to, what, &bytes);
-        eventually(&format!("{what} is in the log"), || {
-            (named(&cluster, id, from) > 0).then_some(())
+        wait_until(&format!("{what} is in the log"), || {
+            named(&cluster, id, from) > 0
         });
         // It does not help to come back.
         say(from, to, what, &bytes);

@@ -5,10 +5,10 @@
 )]
 
 use quorate_proto::{ErrorCode, OpCode};
-use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, word};
 use quorate_testkit::raw::{RawClient, watched};
+use quorate_testkit::wait_until;
 
 const EPHEMERAL: i32 = 1;
 
@@ -35,7 +35,7 @@ fn what_happens_is_counted() {
             " /{}[1](queued=0,recved={packets},sent={packets}",
             client.local_addr()
         );
-        eventually("the counters", || ask("stat").contains(&line).then_some(()));
+        wait_until("the counters", || ask("stat").contains(&line));
     };
     // The handshake, two writes and three reads; the handshake and a read.
     counted(&first, 6);

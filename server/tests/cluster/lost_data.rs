@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_proto::ErrorCode;
-use quorate_testkit::eventually;
+use quorate_testkit::wait_until;
 
 use crate::{Site, await_saying, client};
 
@@ -118,9 +118,9 @@ fn a_member_keeps_a_copy_of_what_the_others_have_lost() {
 
         site.cluster("start").ends_with(0);
         writer.create("/last", b"", 0);
-        eventually("the data of the others", || {
+        wait_until("the data of the others", || {
             let mut reader = client(&site, 1);
-            (reader.exists("/last") && !reader.exists("/lost-0")).then_some(())
+            reader.exists("/last") && !reader.exists("/lost-0")
         });
         assert_first_server_has_a_copy_with(&site, "/lost-19");
     }

@@ -1,6 +1,7 @@
 //! An ensemble whose servers speak nothing but TLS.
 
 use quorate_testkit::tls::{Authority, Certificate};
+use quorate_testkit::wait_until;
 
 use super::*;
 
@@ -51,17 +52,17 @@ fn an_ensemble_with_tls_alone_is_asked_and_keeps_clients_out() {
 
     // A client's certificate makes no server.
     let log = || site.read(1, LOG);
-    let tells = |what: &str| eventually(what, || log().contains(what).then_some(()));
+    let tells = |what: &str| wait_until(what, || log().contains(what));
     let client = authority.issue_for_clients("localhost");
     secure(&site, "other", &client, &authority, &both);
     site.command("start --wait=0 other/zoo.cfg");
     tells(
         "refused on the election port: it cannot be secured by TLS: its certificate is for another purpose",
     );
-    eventually("the reason in its own log", || {
+    wait_until("the reason in its own log", || {
         let theirs = fs::read_to_string(site.path("logs/quorate-server.log")).unwrap();
         let reason = "others refuse this server's certificate";
-        theirs.contains(reason).then_some(())
+        theirs.contains(reason)
     });
     site.command("stop other/zoo.cfg").ends_with(0);
     site.command("check other/zoo.cfg")

@@ -25,7 +25,7 @@ use quorate_testkit::ports::free_port;
 use quorate_testkit::program::Said;
 use quorate_testkit::raw::{Nothing, RawClient, znode};
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{PATIENCE, eventually};
+use quorate_testkit::{PATIENCE, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -359,9 +359,7 @@ fn a_server_that_hangs_is_told() {
     let signal = |signal| kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     signal(Signal::STOP);
     // Each thread stops when it gets to it.
-    eventually("all threads stand still", || {
-        stands_still(pid).then_some(())
-    });
+    wait_until("all threads stand still", || stands_still(pid));
     let status = site.run("status");
     let stop = site.run("stop");
     signal(Signal::CONT);
@@ -538,7 +536,7 @@ fn what_a_killed_server_leaves_does_not_hinder() {
     let site = Site::running();
     let pid = site.pid();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
-    eventually("its end", || gone(pid).then_some(()));
+    wait_until("its end", || gone(pid));
     site.run("check")
         .ends_with(0)
         .has_warning("process", "was left behind");
@@ -711,9 +709,7 @@ fn a_start_purges_without_waiting_for_the_interval() {
     site.copy_fixture("standalone-plain");
     assert!(site.snapshots() > 3);
     site.run("start").ends_with(0);
-    eventually("old snapshots are gone", || {
-        (site.snapshots() == 3).then_some(())
-    });
+    wait_until("old snapshots are gone", || site.snapshots() == 3);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use quorate_testkit::process::word;
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, mortal, read, request, set, watched, znode,
 };
-use quorate_testkit::{PATIENCE, eventually};
+use quorate_testkit::{PATIENCE, wait_until};
 
 use crate::{
     OK, await_metric, connect, create_with_quota, metric, sends_away, server, server_and_client,
@@ -23,9 +23,7 @@ fn an_address_has_so_many_connections() {
     assert_eq!(third.message(), Message::Closed);
     drop(first);
     second.sync();
-    eventually("room for another", || {
-        (!sends_away(address, 0)).then_some(())
-    });
+    wait_until("room for another", || !sends_away(address, 0));
 }
 
 #[test]

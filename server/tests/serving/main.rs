@@ -30,9 +30,9 @@ use quorate_proto::{
 };
 use quorate_server::config::{Config, FourLetterWords};
 use quorate_server::{Ensemble, EnsembleBuilder, Server};
-use quorate_testkit::eventually;
 use quorate_testkit::process::word;
 use quorate_testkit::raw::{Message, RawClient, Session, znode};
+use quorate_testkit::wait_until;
 use tokio::runtime::Runtime;
 
 const OK: ErrorCode = ErrorCode::OK;
@@ -147,7 +147,7 @@ fn metric(address: SocketAddr, key: &str) -> i64 {
 
 /// Waits until `mntr` says `value` of `key`. The connection that asks counts in what it says.
 fn await_metric(address: SocketAddr, key: &str, value: i64) {
-    eventually(&format!("{key} is {value}"), || {
-        (metric(address, key) == value).then_some(())
+    wait_until(&format!("{key} is {value}"), || {
+        metric(address, key) == value
     });
 }

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 use quorate_proto::{OpCode, ReconfigRequest};
 use quorate_server::config::ClientAuth;
 use quorate_server::{Ensemble, Server};
-use quorate_testkit::eventually;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::word;
 use quorate_testkit::tls::{self, Authority, Certificate};
+use quorate_testkit::{eventually, wait_until};
 
 use crate::{OK, answer_to, connect, ensemble};
 
@@ -53,8 +53,8 @@ fn a_change_of_the_members_opens_and_closes_ports_for_clients() {
     let with_both = format!("{line};{secure}");
     reconfigure(addresses[1], &with_both);
     for address in &addresses {
-        eventually("every server shows it", || {
-            configuration(*address).contains(&with_both).then_some(())
+        wait_until("every server shows it", || {
+            configuration(*address).contains(&with_both)
         });
     }
     let open = || ensemble.server(id).and_then(Server::secure_client_addr);
@@ -67,9 +67,7 @@ fn a_change_of_the_members_opens_and_closes_ports_for_clients() {
     let (peers, _) = line.split_once(';').unwrap();
     reconfigure(addresses[1], &format!("{peers};;{secure}"));
     let usual = || ensemble.server(id).and_then(Server::client_addr);
-    eventually("the other port is closed", || {
-        usual().is_none().then_some(())
-    });
+    wait_until("the other port is closed", || usual().is_none());
     assert!(secret_word(secure, "srvr").is_some());
 
     // And back, at the same port.

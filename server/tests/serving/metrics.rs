@@ -9,7 +9,7 @@ use quorate_server::{Ensemble, Server};
 use quorate_testkit::process::word;
 use quorate_testkit::raw::{RawClient, request, watched};
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{eventually, manual};
+use quorate_testkit::{eventually, manual, wait_until};
 
 use crate::{OK, RUNTIME, connect, create_with_quota, metric, server};
 
@@ -24,8 +24,8 @@ fn value(server: &Server, name: &str) -> Option<f64> {
 /// Waits until metrics have these values. What is answered may be counted a moment later.
 fn await_values(server: &Server, expected: &[(&str, f64)]) {
     for (name, expected) in expected {
-        eventually(&format!("{name} is {expected}"), || {
-            (value(server, name) == Some(*expected)).then_some(())
+        wait_until(&format!("{name} is {expected}"), || {
+            value(server, name) == Some(*expected)
         });
     }
 }

@@ -11,7 +11,7 @@ use quorate_testkit::damage::damaged;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::raw::{Message, RawClient, Session};
 use quorate_testkit::tls::{self, Authority, Certificate};
-use quorate_testkit::{PATIENCE, eventually};
+use quorate_testkit::{PATIENCE, eventually, wait_until};
 use serde_json::Value;
 
 use crate::{OK, RUNTIME, answer_to, connect, create_ephemeral, server};
@@ -499,8 +499,8 @@ fn backups_can_follow_each_other_and_restorations_cannot() {
     let backups = [take(), take()];
     assert_eq!(backups.each_ref().map(|backup| backup.status), [200, 200]);
     restore(operators, &backups[0].body).is(200);
-    eventually("it serves again", || {
-        (get(operators, "/health/ready").status == 200).then_some(())
+    wait_until("it serves again", || {
+        get(operators, "/health/ready").status == 200
     });
     restore(operators, &backups[1].body).is(429);
     let (_server, _, operators) = operated(|config| {
@@ -543,7 +543,7 @@ fn a_share_of_the_clients_is_sent_away() {
         assert_eq!(fields(&answer).join(" "), names);
         assert_eq!(answer.json()["connections_shed"], leaving);
         assert_eq!(answer.json()["percentage_requested"], percentage);
-        eventually("they are gone", || (count() == left).then_some(()));
+        wait_until("they are gone", || count() == left);
     }
     for client in connected {
         let session = client.session();

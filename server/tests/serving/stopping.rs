@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_proto::OpCode;
 use quorate_server::Server;
 use quorate_server::config::Config;
-use quorate_testkit::eventually;
 use quorate_testkit::raw::{Message, RawClient, request, set, watched};
+use quorate_testkit::wait_until;
 use tokio::time::timeout;
 
 use crate::{OK, RUNTIME, connect, create_ephemeral, deleted, server, start};
@@ -108,9 +108,9 @@ fn a_long_replay_is_followed_by_a_snapshot() {
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with("snapshot.")).count() > 1
     };
-    eventually("a snapshot beside the first one", || {
+    wait_until("a snapshot beside the first one", || {
         client.sync();
-        newer().then_some(())
+        newer()
     });
     shut_down(server);
 }

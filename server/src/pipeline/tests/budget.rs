@@ -16,7 +16,7 @@ impl Ensemble {
     /// Waits until the first server has this many requests in work, and no more.
     fn has_in_work(&self, count: i64) {
         let outstanding = || self.services[0].stats.outstanding.load(Relaxed);
-        until("in work", || outstanding() == count);
+        wait_until("in work", || outstanding() == count);
     }
 }
 
@@ -36,7 +36,7 @@ fn large_requests_wait_for_room_and_small_ones_do_not() {
     let session = SessionId(waits.session().id);
     let heard = || ensemble.services[0].sessions.get(session).unwrap().heard();
     let before = heard();
-    until("heard", || {
+    wait_until("heard", || {
         waits.post(xid::PING, OpCode::Ping, &Nothing);
         heard() > before
     });
@@ -49,7 +49,7 @@ fn large_requests_wait_for_room_and_small_ones_do_not() {
         assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
     }
     let counted = &ensemble.services[0].stats.large;
-    until("none is coming in", || counted.load(Relaxed) == 0);
+    wait_until("none is coming in", || counted.load(Relaxed) == 0);
 }
 
 /// Begins another request than the last, which never ends.
@@ -119,7 +119,7 @@ fn who_is_not_read_from_is_alive() {
     let heard = || ensemble.services[0].sessions.get(session).unwrap().heard();
     for _ in 0..3 {
         let before = heard();
-        until("heard", || heard() > before);
+        wait_until("heard", || heard() > before);
     }
     ensemble.release();
     assert_eq!(clients[2].message().outcome(), (1, ErrorCode::OK));

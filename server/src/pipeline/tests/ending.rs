@@ -26,5 +26,5 @@ fn nobody_waits_for_an_applier_that_has_ended() {
     service.stopped(None);
     applier.join().unwrap();
     let request = std::thread::spawn(move || service.wait_until_applied());
-    until("the end of the wait", || request.is_finished());
+    wait_until("the end of the wait", || request.is_finished());
 }

@@ -59,10 +59,10 @@ fn about_to_send(ensemble: &Ensemble) -> [Asker; 2] {
     ensemble.settle();
     ensemble.stall(FOLLOWER);
     askers[0].ask();
-    until("about to send", || ensemble.is_stalled(FOLLOWER));
+    wait_until("about to send", || ensemble.is_stalled(FOLLOWER));
     askers[1].ask();
     let queue = &ensemble.services[FOLLOWER].queue;
-    until("queued", || queue.lock().has_requests());
+    wait_until("queued", || queue.lock().has_requests());
     askers
 }
 
@@ -124,7 +124,7 @@ fn leave_a_write_behind(ensemble: &Ensemble) -> RawClient {
     let mut left = ensemble.creator(FOLLOWER, "/n");
     ensemble.stall(FOLLOWER);
     left.post(LEFT_BEHIND, OpCode::Create, &znode("/left-behind", b"", 0));
-    until("about to send", || ensemble.is_stalled(FOLLOWER));
+    wait_until("about to send", || ensemble.is_stalled(FOLLOWER));
     left
 }
 
@@ -186,7 +186,7 @@ fn the_next_leader_fences_off_what_its_own_clients_have_left_behind() {
     let mut moved = ensemble.resume(2, left.session());
     ensemble.stall(2);
     moved.post(LEFT_BEHIND, OpCode::Multi, &MultiHeader::END);
-    until("about to send", || ensemble.is_stalled(2));
+    wait_until("about to send", || ensemble.is_stalled(2));
     hand_over_to(&ensemble, &[2]);
     ensemble.go_on(2);
     assert_eq!(moved.message().outcome(), (LEFT_BEHIND, ErrorCode::OK));
@@ -250,7 +250,7 @@ fn what_was_asked_elsewhere_is_no_answer_to_a_request_with_the_same_number() {
     let mut left = ensemble.client(FOLLOWER);
     ensemble.hold();
     left.post(1, OpCode::Create, &znode("/none/n", b"", 0));
-    until("the proposal", || ensemble.held() == 1);
+    wait_until("the proposal", || ensemble.held() == 1);
     let (address, session) = (ensemble.address(2), left.session().clone());
     let moved = thread::spawn(move || {
         let mut client = RawClient::resume(address, &session);

@@ -10,10 +10,10 @@ use parking_lot::{Condvar, Mutex};
 use quorate_proto::jute::Decode;
 use quorate_proto::{ErrorCode, Txn, TxnEntry, Zxid};
 use quorate_testkit::raw::{RawClient, Session};
+use quorate_testkit::wait_until;
 use tokio::runtime::Runtime;
 use tokio::task::block_in_place;
 
-use super::until;
 use crate::config::{self, Config, FourLetterWords, Members};
 use crate::node::BackgroundTasks;
 use crate::node::clients::{self, ClientListener};
@@ -377,13 +377,13 @@ impl Ensemble {
         heard.recv().unwrap();
         // Commits may still be on their way to the trees.
         let newest = || (0..self.services.len()).map(|server| self.last_zxid(server));
-        until("all trees alike", || newest().min() == newest().max());
+        wait_until("all trees alike", || newest().min() == newest().max());
     }
 
     /// Begins an epoch under a leader, and waits until all serve.
     pub(super) fn elect(&self, leader: usize) {
         self.tell(Event::Elect(leader));
-        until("all serve", || !self.services.iter().any(is_paused));
+        wait_until("all serve", || !self.services.iter().any(is_paused));
     }
 
     /// Ends the epoch: what is not committed yet will be, or never will.
@@ -398,7 +398,7 @@ impl Ensemble {
 
     fn end_roles(&self, committed: bool, kindly: bool) {
         self.tell(Event::Depose { committed, kindly });
-        until("all pause", || self.services.iter().all(is_paused));
+        wait_until("all pause", || self.services.iter().all(is_paused));
     }
 
     /// Commits nothing more.

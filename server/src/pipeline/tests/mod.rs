@@ -24,7 +24,7 @@ use quorate_proto::{
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, znode,
 };
-use quorate_testkit::{PATIENCE, eventually};
+use quorate_testkit::{PATIENCE, wait_until};
 
 use crate::config::Config;
 use crate::operators::words;
@@ -83,11 +83,6 @@ fn hello(session: &Session, read_only: bool) -> Vec<u8> {
         read_only: Some(read_only),
     };
     request.to_vec()
-}
-
-/// Waits until `reached`.
-fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    eventually(what, || reached().then_some(()));
 }
 
 /// Nothing comes for a moment.
@@ -180,11 +175,11 @@ fn who_leaves_most_unread_goes_if_it_is_too_much_for_all() {
     let connections = || service.connections.all();
     let has_backlog = || connections().iter().any(|one| one.backlog() > 0);
     let counted = || service.stats.unread.load(Relaxed);
-    until("something is unread", || has_backlog() && counted() > 0);
+    wait_until("something is unread", || has_backlog() && counted() > 0);
     service.connections.shed_unread(usize::MAX);
     assert_eq!(service.connections.len(), 2);
     service.connections.shed_unread(0);
-    until("the connection is gone", || service.connections.len() == 1);
+    wait_until("the connection is gone", || service.connections.len() == 1);
     assert_eq!(counted(), 0);
     assert!(calm.exists("/large"));
 }
@@ -223,7 +218,7 @@ fn a_sync_waits_for_what_was_proposed_before_it() {
     let mut readers = [0, 1].map(|server| ensemble.client(server));
     ensemble.hold();
     writer.post(1, OpCode::Create, &znode("/n", b"", 0));
-    until("proposed", || ensemble.held() > 0);
+    wait_until("proposed", || ensemble.held() > 0);
     for reader in &mut readers {
         sync_and_look(reader, "/n");
         silent(reader);

@@ -97,9 +97,9 @@ fn one_change_has_to_end_before_the_next() {
     let mut clients = [0, 1].map(|server| ensemble.client(server));
     ensemble.hold();
     clients[0].post(1, OpCode::Reconfig, &to_join("server.3=x:1:2;3", -1));
-    until("proposed", || ensemble.held() > 0);
+    wait_until("proposed", || ensemble.held() > 0);
     clients[1].post(1, OpCode::Reconfig, &to_join("server.3=y:1:2;3", -1));
-    until("proposed", || ensemble.held() > 1);
+    wait_until("proposed", || ensemble.held() > 1);
     ensemble.release();
     assert_eq!(clients[0].message().outcome(), (1, ErrorCode::OK));
     let busy = (1, ErrorCode::RECONFIG_IN_PROGRESS);

@@ -16,7 +16,7 @@ fn only_writes_of_unknown_outcome_cost_a_connection() {
         let [mut idle, mut writer, mut syncer] = [server; 3].map(|server| ensemble.client(server));
         ensemble.hold();
         writer.post(1, OpCode::Create, &znode("/n", b"", 0));
-        until("proposed", || ensemble.held() > 0);
+        wait_until("proposed", || ensemble.held() > 0);
         sync_and_look(&mut syncer, "/n");
         silent(&mut syncer);
         ensemble.depose(committed);
@@ -102,7 +102,7 @@ fn a_server_that_is_cut_off_for_long_sends_those_away_that_it_has() {
     ensemble.stall(1);
     let mut resuming = ensemble.open(1);
     let answer = thread::spawn(move || resuming.handshake(elsewhere.session(), 0));
-    until("about to ask", || ensemble.is_stalled(1));
+    wait_until("about to ask", || ensemble.is_stalled(1));
     // One role may end behind the other, without a leader that serves in between.
     ensemble.depose(true);
     ensemble.depose(true);
@@ -166,7 +166,7 @@ fn a_server_that_is_far_behind_disconnects_who_watches() {
     let creates = (0..).zip(&paths);
     let creates = creates.flat_map(|(n, path)| request(n, OpCode::Create, &znode(path, b"", 0)));
     writer.send(&creates.collect::<Vec<u8>>()).unwrap();
-    until("proposed", || ensemble.held() >= WRITES as usize);
+    wait_until("proposed", || ensemble.held() >= WRITES as usize);
     // Nothing is applied while everything is committed and the role ends.
     let held = ensemble.services[1].hold_applier();
     ensemble.release();
@@ -221,6 +221,6 @@ fn a_tree_that_changed_while_it_was_sent_is_not_compared_before_it_has_caught_up
     service.replace_tree(Tree::new());
     assert_eq!(mismatches_after(1), 0);
     service.follow(1, Link(1), Features::ALL, false);
-    until("a role", || service.mode() == Mode::Following);
+    wait_until("a role", || service.mode() == Mode::Following);
     assert_eq!(mismatches_after(2), 1);
 }

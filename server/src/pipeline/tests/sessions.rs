@@ -148,9 +148,9 @@ fn a_member_that_starts_has_heard_from_no_session() {
     let service = Service::new(config, tree, Clock::system(), quorum, None);
     let applier = start_applier(&service).unwrap();
     service.follow(1, Link(1), Features::ALL, false);
-    until("a role", || service.mode() == Mode::Following);
+    wait_until("a role", || service.mode() == Mode::Following);
     // Earlier it would answer without a look at its sessions.
-    until("time to report", || service.now() > 10);
+    wait_until("time to report", || service.now() > 10);
     let ping = ping(Zxid(1), Bytes::new());
     service.deliver(vec![(Speaker::Leader(Link(1)), ping.clone())]);
     assert_eq!(*sent.0.lock(), [ping]);
@@ -301,13 +301,13 @@ fn a_server_that_is_cut_off_can_be_read() {
         answer.map(|_| client)
     };
     let mut reader = read_only(&Session::new(5000)).unwrap();
-    until("ro", || isro() == "ro");
+    wait_until("ro", || isro() == "ro");
     assert!(reader.exists("/n"));
     assert_eq!(reader.create("/m", b"", 0), ErrorCode::NOT_READ_ONLY);
     let root = PathRecord { path: "/" };
     assert_eq!(reader.ask(OpCode::Sync, &root), ErrorCode::NOT_READ_ONLY);
     assert!(read_only(client.session()).is_none(), "known elsewhere");
     ensemble.elect(1);
-    until("rw", || isro() == "rw");
+    wait_until("rw", || isro() == "rw");
     assert_eq!(reader.message(), Message::Closed);
 }
