@@ -19,6 +19,7 @@ use tokio::sync::watch;
 pub mod apache;
 pub mod cluster;
 pub mod damage;
+pub mod files;
 pub mod manual;
 pub mod network;
 pub mod ours;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use quorate_proto::jute::{Decode, Encode, Reader};
 use quorate_proto::{
     Acl, AuthPacket, ConnectRequest, ConnectResponse, CreateRequest, CreateTtlRequest, ErrorCode,
-    EventType, GetDataResponse, OpCode, PathRecord, Perms, ReplyHeader, SetDataRequest,
-    VersionRequest, WatchedRequest, WatcherEvent, frame, xid,
+    EventType, GetDataResponse, OpCode, PathRecord, Perms, ReconfigRequest, ReplyHeader,
+    SetDataRequest, VersionRequest, WatchedRequest, WatcherEvent, frame, xid,
 };
 use socket2::SockRef;
 
@@ -35,6 +35,19 @@ impl Session {
             password: vec![0; 16],
             timeout,
         }
+    }
+
+    /// Returns the frame of the handshake that asks for it.
+    pub fn request(&self, last_zxid_seen: i64, read_only: bool) -> Vec<u8> {
+        let request = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen,
+            timeout: self.timeout,
+            session_id: self.id,
+            password: Some(&self.password),
+            read_only: Some(read_only),
+        };
+        framed(&request.to_vec())
     }
 }
 
@@ -123,15 +136,7 @@ impl RawClient {
     /// Asks for `session`, with id 0 for a new one, and answers what the server grants; `None`
     /// where it closes the connection without a word.
     pub fn handshake(&mut self, session: &Session, last_zxid_seen: i64) -> Option<Session> {
-        let request = ConnectRequest {
-            protocol_version: 0,
-            last_zxid_seen,
-            timeout: session.timeout,
-            session_id: session.id,
-            password: Some(&session.password),
-            read_only: Some(false),
-        };
-        self.send_frame(&request.to_vec()).ok()?;
+        self.send(&session.request(last_zxid_seen, false)).ok()?;
         let answer = self.read_frame().expect("an answer in time")?;
         let answer = ConnectResponse::from_slice(&answer).expect("a connect response");
         self.session = Session {
@@ -401,6 +406,16 @@ pub fn read(path: &str) -> WatchedRequest<'_> {
 /// A request to read something of a znode, and to hear when it changes.
 pub fn watched(path: &str) -> WatchedRequest<'_> {
     WatchedRequest { path, watch: true }
+}
+
+/// A request to add or change members by their lines, and to remove others by their ids.
+pub fn reconfig<'a>(joining: Option<&'a str>, leaving: Option<&'a str>) -> ReconfigRequest<'a> {
+    ReconfigRequest {
+        joining,
+        leaving,
+        new_members: None,
+        config_id: -1,
+    }
 }
 
 /// The body of a request that has none.

@@ -6,11 +6,9 @@ use std::str::FromStr;
 use std::{env, fs};
 
 use quorate_client::TlsOptions;
-use quorate_proto::ConnectRequest;
-use quorate_proto::jute::Encode;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::Settings;
-use quorate_testkit::raw::framed;
+use quorate_testkit::raw::Session;
 use quorate_testkit::tls::Authority;
 
 /// Returns the number in a variable of the environment, if that is set.
@@ -29,15 +27,7 @@ pub fn others(cluster: &Cluster, these: &[usize]) -> Vec<usize> {
 
 /// Returns the frame that asks for a new session; `timeout` in milliseconds.
 pub fn handshake(timeout: i32) -> Vec<u8> {
-    let request = ConnectRequest {
-        protocol_version: 0,
-        last_zxid_seen: 0,
-        timeout,
-        session_id: 0,
-        password: Some(&[0; 16]),
-        read_only: Some(false),
-    };
-    framed(&request.to_vec())
+    Session::new(timeout).request(0, false)
 }
 
 /// Returns the settings of a server that speaks TLS on a port.

@@ -7,7 +7,6 @@
 )]
 
 use std::collections::VecDeque;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
@@ -23,7 +22,7 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, read, request, set, znode};
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::{PATIENCE, eventually, eventually_within, seed, wait_until};
+use quorate_testkit::{PATIENCE, eventually, eventually_within, files, seed, wait_until};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -476,11 +475,7 @@ fn out_of_space_for_snapshots() {
     disk.grow("256m");
     let mut client = check_large(&mut server, acknowledged);
     // There are snapshots again, and nothing is left of the one that failed.
-    let count = |prefix: &str| {
-        let names = fs::read_dir(data_dir.join("version-2")).unwrap();
-        let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with(prefix)).count()
-    };
+    let count = |prefix| files::count(&data_dir.join("version-2"), prefix);
     let before = count("snapshot.");
     for n in 0..40 {
         assert_eq!(client.create(&format!("/after-{n}"), b"", 0), ErrorCode::OK);

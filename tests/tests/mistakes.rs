@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use quorate_testkit::ours;
 use quorate_testkit::ports::{free_port, free_ports};
+use quorate_testkit::program::Said;
 use quorate_tests::setup::shell;
 use tempfile::TempDir;
 
@@ -33,12 +34,10 @@ impl Terminal {
         shell
     }
 
-    /// Runs a line that has to succeed, and returns what it prints.
-    fn run(&self, line: &str) -> String {
-        let output = self.command(line).output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success(), "{line}: {said}");
-        said
+    /// Runs a line that has to succeed.
+    #[track_caller]
+    fn run(&self, line: &str) {
+        Said::by(&mut self.command(line)).ends_with(0);
     }
 
     /// Checks that a line is answered by all of these phrases, and ends it then.

@@ -8,9 +8,7 @@
 )]
 
 use std::collections::BTreeSet;
-use std::env;
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, CreateMode};
@@ -23,7 +21,7 @@ use quorate_testkit::program::Said;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{eventually, manual};
 use quorate_tests::differential::tree::{compare, compare_among};
-use quorate_tests::setup::others;
+use quorate_tests::setup::{others, shell};
 use quorate_tests::workload::Load;
 use tokio::runtime::Runtime;
 
@@ -130,11 +128,8 @@ impl Operator {
     /// Runs one of our commands where the configuration of server `id` is.
     fn run(&self, id: usize, command: &str) -> Said {
         let quorate = Quorate::from_env();
-        let programs = quorate.path().parent().unwrap().display();
-        let mut shell = Command::new("sh");
-        shell.env("PATH", format!("{programs}:{}", env::var("PATH").unwrap()));
-        shell.current_dir(self.cluster.home(id));
-        Said::by(shell.args(["-c", command]))
+        let programs = quorate.path().parent().unwrap();
+        Said::by(&mut shell(programs, self.cluster.home(id), command))
     }
 
     /// Carries out one line of the manual on server `id`.

@@ -14,10 +14,10 @@ use std::io::{self, Write};
 
 use quorate_client::Client;
 use quorate_testkit::cluster::{Cluster, Role, Seat};
+use quorate_testkit::files;
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_tests::differential::run;
 use quorate_tests::differential::tree::compare;
 use quorate_tests::setup::{number, others};
 use quorate_tests::workload::Load;
@@ -272,7 +272,7 @@ fn data_lost_beside_a_server_that_was_cut_off() {
             let copy = tempfile::tempdir().unwrap();
             cluster.kill(forgetful);
             if has_copy {
-                run::copy(&database, copy.path());
+                files::copy(&database, copy.path());
             }
             cluster.restart(forgetful);
             cluster.settle();
@@ -283,7 +283,7 @@ fn data_lost_beside_a_server_that_was_cut_off() {
             cluster.kill(forgetful);
             fs::remove_dir_all(&database).unwrap();
             if has_copy {
-                run::copy(copy.path(), &database);
+                files::copy(copy.path(), &database);
             }
         });
     }

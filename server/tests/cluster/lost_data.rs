@@ -1,10 +1,9 @@
 //! Ensembles whose members have lost their data, or some of it: nobody takes that for the beginning.
 
 use std::fs;
-use std::path::Path;
 
 use quorate_proto::ErrorCode;
-use quorate_testkit::wait_until;
+use quorate_testkit::{files, wait_until};
 
 use crate::{Site, await_saying, client};
 
@@ -85,14 +84,6 @@ fn assert_first_server_has_a_copy_with(site: &Site, znode: &str) {
     dump.ends_with(0).has(znode);
 }
 
-fn copy_files(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        fs::copy(file.path(), to.join(file.file_name())).unwrap();
-    }
-}
-
 /// A member has transactions that the others have lost: one was down, and the other has an old copy of its disk.
 /// Those may have written something else since, with the same zxids.
 #[test]
@@ -101,7 +92,7 @@ fn a_member_keeps_a_copy_of_what_the_others_have_lost() {
         let site = Site::running(3);
         let (data, old) = (site.file(3, "data/version-2"), site.path("old"));
         site.cluster("stop").ends_with(0);
-        copy_files(&data, &old);
+        files::copy(&data, &old);
         start_without(&site, 2);
         let mut writer = client(&site, 1);
         for n in 0..20 {
@@ -109,7 +100,7 @@ fn a_member_keeps_a_copy_of_what_the_others_have_lost() {
         }
         site.cluster("stop").ends_with(0);
         fs::remove_dir_all(&data).unwrap();
-        copy_files(&old, &data);
+        files::copy(&old, &data);
         start_without(&site, 1);
         let mut writer = client(&site, 3);
         for n in 0..written_since {
@@ -132,14 +123,14 @@ fn a_server_that_stood_alone_keeps_a_copy_when_it_joins_others() {
     client(&site, 1).create("/alone", b"", 0);
     site.cluster("stop").ends_with(0);
     let (alone, version) = (site.path("alone"), "zk/server-1/data/version-2");
-    copy_files(&site.path(version), &alone);
+    files::copy(&site.path(version), &alone);
     fs::remove_dir_all(site.path("zk")).unwrap();
 
     site.start(3).ends_with(0);
     site.cluster("stop").ends_with(0);
     start_without(&site, 1);
     fs::remove_dir_all(site.path(version)).unwrap();
-    copy_files(&alone, &site.path(version));
+    files::copy(&alone, &site.path(version));
     site.cluster("start").ends_with(0);
     assert!(!client(&site, 1).exists("/alone"));
     assert_first_server_has_a_copy_with(&site, "/alone");

@@ -18,11 +18,11 @@ use std::{
     time::SystemTime,
 };
 
-use quorate_proto::{ErrorCode, OpCode, ReconfigRequest};
+use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::eventually;
 use quorate_testkit::ports::{free_port, free_ports};
 use quorate_testkit::program::Said;
-use quorate_testkit::raw::RawClient;
+use quorate_testkit::raw::{RawClient, reconfig};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -313,12 +313,7 @@ const RECONFIG: &str = "--set reconfigEnabled=true \
 /// Removes a server from the ensemble of this client.
 fn remove_from(mut client: RawClient, id: &str) {
     client.authenticate("digest", b"super:secret");
-    let removal = ReconfigRequest {
-        joining: None,
-        leaving: Some(id),
-        new_members: None,
-        config_id: -1,
-    };
+    let removal = reconfig(None, Some(id));
     assert_eq!(client.ask(OpCode::Reconfig, &removal), ErrorCode::OK);
 }
 

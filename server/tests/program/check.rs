@@ -6,6 +6,7 @@ use std::{fs, thread};
 
 use quorate_testkit::eventually;
 use quorate_testkit::program::Said;
+use quorate_testkit::raw::framed;
 use quorate_testkit::tls::Authority;
 
 use super::{Checked, LIMITS, Site};
@@ -260,9 +261,8 @@ fn tell_version(listener: TcpListener, version: &str) {
 /// leads an ensemble of this configuration.
 fn another_server(listener: TcpListener, sid: i64, config: &str) {
     let mut vote = vote_without_config(sid, 2);
-    vote.extend(u32::try_from(config.len()).unwrap().to_be_bytes());
-    vote.extend(config.as_bytes());
-    answer_with(listener, sid, vote);
+    vote.extend(framed(config.as_bytes()));
+    answer_with(listener, sid, &vote);
 }
 
 /// The vote of a leader; that of version 3.4 ends with its format, 1.
@@ -276,9 +276,8 @@ fn vote_without_config(sid: i64, format: i32) -> Vec<u8> {
 }
 
 /// Answers with a vote whoever asks.
-fn answer_with(listener: TcpListener, sid: i64, vote: Vec<u8>) {
-    let mut frame = u32::try_from(vote.len()).unwrap().to_be_bytes().to_vec();
-    frame.extend(vote);
+fn answer_with(listener: TcpListener, sid: i64, vote: &[u8]) {
+    let frame = framed(vote);
     let mut greeting = (-65536_i64).to_be_bytes().to_vec();
     greeting.extend(sid.to_be_bytes());
     greeting.extend([0, 0, 0, 3]);
@@ -339,7 +338,7 @@ fn check_of_members_of_other_versions() {
         quorum = quorum.0,
     );
     let site = Site::member(1, &list);
-    answer_with(old.1, 2, vote_without_config(2, 1));
+    answer_with(old.1, 2, &vote_without_config(2, 1));
     another_server(newer.1, 3, &list);
     tell_version(client.1, "3.4.14-4c25, built on a day");
     tell_version(newer_client.1, "3.8.0-5a02, built on a day");

@@ -25,7 +25,7 @@ use quorate_testkit::ports::free_port;
 use quorate_testkit::program::Said;
 use quorate_testkit::raw::{Nothing, RawClient, znode};
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{PATIENCE, wait_until};
+use quorate_testkit::{PATIENCE, files, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -196,18 +196,12 @@ impl Site {
         let from = fixtures.join(name).join("data/version-2");
         let to = self.data().join("version-2");
         let _ = fs::remove_dir_all(&to);
-        fs::create_dir_all(&to).unwrap();
-        for entry in fs::read_dir(from).unwrap() {
-            let entry = entry.unwrap();
-            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-        }
+        files::copy(&from, &to);
     }
 
     /// How many snapshots the server has.
     fn snapshots(&self) -> usize {
-        let files = fs::read_dir(self.data().join("version-2")).unwrap();
-        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with("snapshot.")).count()
+        files::count(&self.data().join("version-2"), "snapshot.")
     }
 
     /// Runs the program to its end.

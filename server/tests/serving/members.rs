@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
-use quorate_proto::{OpCode, ReconfigRequest};
+use quorate_proto::OpCode;
 use quorate_server::config::ClientAuth;
 use quorate_server::{Ensemble, Server};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::word;
+use quorate_testkit::raw::reconfig;
 use quorate_testkit::tls::{self, Authority, Certificate};
 use quorate_testkit::{eventually, wait_until};
 
@@ -18,12 +19,7 @@ static CERTIFICATE: LazyLock<Certificate> = LazyLock::new(|| AUTHORITY.issue("lo
 
 /// Changes the line of a server.
 fn reconfigure(address: SocketAddr, line: &str) {
-    let request = ReconfigRequest {
-        joining: Some(line),
-        leaving: None,
-        new_members: None,
-        config_id: -1,
-    };
+    let request = reconfig(Some(line), None);
     assert_eq!(connect(address).ask(OpCode::Reconfig, &request), OK);
 }
 

@@ -8,12 +8,14 @@ use std::time::Duration;
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
     Acl, Create2Response, CreateMode, CreateRequest, ErrorCode, Extensions, MultiOp, MultiRequest,
-    OpCode, Perms, RecallEndedRequest, RecallRequest, ReconfigRequest, ReplyHeader, SetAclRequest,
-    VersionRequest, frame, xid,
+    OpCode, Perms, RecallEndedRequest, RecallRequest, ReplyHeader, SetAclRequest, VersionRequest,
+    frame, xid,
 };
 use quorate_server::Ensemble;
 use quorate_server::config::Config;
-use quorate_testkit::raw::{Message, RawClient, Session, framed, mortal, read, set, znode};
+use quorate_testkit::raw::{
+    Message, RawClient, Session, framed, mortal, read, reconfig, set, znode,
+};
 use quorate_testkit::{PATIENCE, assert_matches};
 
 use crate::{OK, RUNTIME, any, ask_as, connect, ensemble, mine, server, start};
@@ -199,13 +201,7 @@ fn every_member_repeats_what_another_has_answered() {
     let mut writer = Writer::new(connect(addresses[0]));
     writer.succeed();
     writer.fail();
-    let reconfig = ReconfigRequest {
-        joining: None,
-        leaving: Some("9"),
-        new_members: None,
-        config_id: -1,
-    };
-    writer.write(OpCode::Reconfig, &reconfig, OK);
+    writer.write(OpCode::Reconfig, &reconfig(None, Some("9")), OK);
     for address in &addresses {
         writer.is_repeated_by(*address);
     }

@@ -8,7 +8,7 @@ use quorate_proto::OpCode;
 use quorate_server::Server;
 use quorate_server::config::Config;
 use quorate_testkit::raw::{Message, RawClient, request, set, watched};
-use quorate_testkit::wait_until;
+use quorate_testkit::{files, wait_until};
 use tokio::time::timeout;
 
 use crate::{OK, RUNTIME, connect, create_ephemeral, deleted, server, start};
@@ -103,14 +103,9 @@ fn a_long_replay_is_followed_by_a_snapshot() {
     let (server, address) = start(&config);
     let mut client = connect(address);
     assert_eq!(client.create("/one", b"", 0), OK);
-    let newer = || {
-        let files = std::fs::read_dir(config.snapshot_dir()).unwrap();
-        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with("snapshot.")).count() > 1
-    };
     wait_until("a snapshot beside the first one", || {
         client.sync();
-        newer()
+        files::count(&config.snapshot_dir(), "snapshot.") > 1
     });
     shut_down(server);
 }

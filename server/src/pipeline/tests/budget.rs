@@ -139,10 +139,10 @@ fn handshakes_take_turns() {
     let ensemble = Ensemble::led_with(1, |config| config.max_client_cnxns = None);
     let mut calm = ensemble.client(0);
     ensemble.hold();
-    let hello = hello(&Session::new(10_000), false);
+    let hello = Session::new(10_000).request(0, false);
     let connect = |_| {
         let mut client = ensemble.open(0);
-        client.send_frame(&hello).unwrap();
+        client.send(&hello).unwrap();
         client
     };
     let mut clients: Vec<RawClient> = (0..100).map(connect).collect();

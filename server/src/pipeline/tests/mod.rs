@@ -17,10 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_proto::jute::Encode;
-use quorate_proto::{
-    ConnectRequest, ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid,
-};
+use quorate_proto::{ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid};
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, znode,
 };
@@ -70,19 +67,6 @@ impl QuorumHandle for Sent {
 fn lone_service() -> Arc<Service> {
     let (config, sent) = (Config::temporary().unwrap(), Arc::<Sent>::default());
     Service::new(config, Tree::new(), Clock::system(), sent, None)
-}
-
-/// The handshake of a client that has seen nothing.
-fn hello(session: &Session, read_only: bool) -> Vec<u8> {
-    let request = ConnectRequest {
-        protocol_version: 0,
-        last_zxid_seen: 0,
-        timeout: session.timeout,
-        session_id: session.id,
-        password: Some(&session.password),
-        read_only: Some(read_only),
-    };
-    request.to_vec()
 }
 
 /// Nothing comes for a moment.

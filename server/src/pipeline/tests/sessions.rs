@@ -296,7 +296,7 @@ fn a_server_that_is_cut_off_can_be_read() {
     assert!(ensemble.sends_away(1, 0));
     let read_only = |session: &Session| {
         let mut client = ensemble.open(1);
-        client.send_frame(&hello(session, true)).unwrap();
+        client.send(&session.request(0, true)).unwrap();
         let answer = client.read_frame().unwrap();
         answer.map(|_| client)
     };
