@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use clap::ValueEnum;
 use quorate_server::storage::disk::{Access, DirEntry, Disk, DiskFile};
 use quorate_server::storage::mem_disk::MemDisk;
 
 /// What a disk leaves out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Flaw {
     /// Files are never synced.
     FilesUnsynced,
@@ -25,19 +26,6 @@ pub enum Flaw {
     LostEpochs,
     /// The mark which says that a log is to be cut is not synced.
     MarksUnsynced,
-}
-
-impl Flaw {
-    /// All of them.
-    pub const ALL: [Flaw; 7] = [
-        Flaw::FilesUnsynced,
-        Flaw::NamesUnsynced,
-        Flaw::StaleSnapshots,
-        Flaw::StaleLogs,
-        Flaw::UncutLogs,
-        Flaw::LostEpochs,
-        Flaw::MarksUnsynced,
-    ];
 }
 
 /// A disk with a flaw.

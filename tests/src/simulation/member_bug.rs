@@ -4,6 +4,7 @@
 //! into [`quorate_server::member`], which is what ships. Each of these was a bug in some implementation of
 //! Zab, or is one slip away.
 
+use clap::ValueEnum;
 use quorate_proto::Zxid;
 use quorate_server::config::PeerType;
 use quorate_server::storage::epoch::EpochFile;
@@ -12,7 +13,7 @@ use quorate_server::zab::{
 };
 
 /// What a member does wrong.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum MemberBug {
     /// Says that proposals are durable when a follower has only begun to log them.
     AckEarly,
@@ -84,41 +85,6 @@ const ALL_DURABLE: Input = Input::Durable {
 };
 
 impl MemberBug {
-    /// All of them.
-    pub const ALL: [MemberBug; 31] = [
-        MemberBug::AckEarly,
-        MemberBug::JoinEarly,
-        MemberBug::EpochBeforeHistory,
-        MemberBug::ForgetCurrentEpoch,
-        MemberBug::ForgetAcceptedEpoch,
-        MemberBug::PromiseEarly,
-        MemberBug::PromiseTwice,
-        MemberBug::FollowOldEpoch,
-        MemberBug::AckOvertakes,
-        MemberBug::ApplyProposed,
-        MemberBug::ApplyReversed,
-        MemberBug::VoteEarly,
-        MemberBug::KeepHistory,
-        MemberBug::ActivateProposed,
-        MemberBug::LeadUnpromised,
-        MemberBug::LeadNewer,
-        MemberBug::LeadEarly,
-        MemberBug::CountObservers,
-        MemberBug::CountEarly,
-        MemberBug::CommitByMinority,
-        MemberBug::CommitByOldMembers,
-        MemberBug::CommitAtOnce,
-        MemberBug::TruncateNothing,
-        MemberBug::TruncateTooMuch,
-        MemberBug::DumpTooSoon,
-        MemberBug::SkipFirst,
-        MemberBug::SkipOutstanding,
-        MemberBug::KeepUncommitted,
-        MemberBug::OfferEarly,
-        MemberBug::SyncEarly,
-        MemberBug::SyncUnconfirmed,
-    ];
-
     /// Changes what the member `own` recovers.
     pub(super) fn recover(self, own: ServerId, recovered: &mut Recovered) {
         match self {

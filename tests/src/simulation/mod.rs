@@ -32,6 +32,7 @@ mod storing;
 pub mod transcript;
 pub mod world;
 
+use clap::ValueEnum;
 use fastrand::Rng;
 use flaw::Flaw;
 use member_bug::MemberBug;
@@ -63,10 +64,10 @@ pub enum Mutant {
 impl Mutant {
     /// All of them.
     pub fn all() -> Vec<Mutant> {
-        let of_members = MemberBug::ALL.into_iter().map(Mutant::Member);
+        let of_members = variants().map(Mutant::Member);
         of_members
-            .chain(PipelineBug::ALL.map(Mutant::Pipeline))
-            .chain(Flaw::ALL.map(Mutant::Disk))
+            .chain(variants().map(Mutant::Pipeline))
+            .chain(variants().map(Mutant::Disk))
             .chain([Mutant::LeftBehind, Mutant::EndlessPatience, Mutant::OldTree])
             .collect()
     }
@@ -74,24 +75,24 @@ impl Mutant {
     /// Its name on the command line.
     pub fn name(self) -> String {
         match self {
-            Mutant::Member(bug) => kebab(bug),
-            Mutant::Pipeline(bug) => kebab(bug),
-            Mutant::Disk(flaw) => format!("disk-{}", kebab(flaw)),
-            Mutant::LeftBehind | Mutant::EndlessPatience | Mutant::OldTree => kebab(self),
+            Mutant::Member(bug) => name_of(&bug),
+            Mutant::Pipeline(bug) => name_of(&bug),
+            Mutant::Disk(flaw) => format!("disk-{}", name_of(&flaw)),
+            Mutant::LeftBehind => "left-behind".to_owned(),
+            Mutant::EndlessPatience => "endless-patience".to_owned(),
+            Mutant::OldTree => "old-tree".to_owned(),
         }
     }
 }
 
+fn variants<T: ValueEnum + 'static>() -> impl Iterator<Item = T> {
+    T::value_variants().iter().cloned()
+}
+
 /// The name of a variant in the way of the command line.
-fn kebab(variant: impl std::fmt::Debug) -> String {
-    let mut out = String::new();
-    for c in format!("{variant:?}").chars() {
-        if c.is_uppercase() && !out.is_empty() {
-            out.push('-');
-        }
-        out.extend(c.to_lowercase());
-    }
-    out
+fn name_of(variant: &impl ValueEnum) -> String {
+    let value = variant.to_possible_value().expect("none is skipped");
+    value.get_name().to_owned()
 }
 
 /// What a run came to.

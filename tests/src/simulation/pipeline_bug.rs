@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use clap::ValueEnum;
 use quorate_proto::{Zxid, frame};
 use quorate_server::tree::Tree;
 
 use super::model::{Answer, Op};
 
 /// What a pipeline does wrong.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PipelineBug {
     /// Sends the second of two answers first.
     AnswerOvertakes,
@@ -20,15 +21,6 @@ pub enum PipelineBug {
     ReadOvertakes,
     /// Leaves a watch only some time after the read that was to set it.
     WatchLate,
-}
-
-impl PipelineBug {
-    /// All of them.
-    pub const ALL: [PipelineBug; 3] = [
-        PipelineBug::AnswerOvertakes,
-        PipelineBug::ReadOvertakes,
-        PipelineBug::WatchLate,
-    ];
 }
 
 /// A bug on one connection.
