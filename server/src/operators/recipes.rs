@@ -224,11 +224,7 @@ impl Search<'_> {
     /// Adds the closed barriers: a znode without content, for whose end clients of this server wait.
     fn find_barriers(&mut self, path: &str) {
         let watched = words::grouped(words::watches(self.service));
-        let below = if path == "/" {
-            "/".to_owned()
-        } else {
-            format!("{path}/")
-        };
+        let below = path::join(path, "");
         let tree = self.service.tree();
         for (watched, sessions) in watched {
             let node = tree.get(&watched).filter(|node| {

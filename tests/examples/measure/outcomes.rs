@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use quorate_client::{Client, CreateMode, Outcome, State};
 use quorate_testkit::cluster::Cluster;
+use quorate_tests::workload::connect_string;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -104,8 +105,8 @@ fn lose(
 ) -> (Vec<Duration>, usize) {
     let mut servers = cluster.ids();
     servers.sort_by_key(|id| *id != victim);
-    let servers = servers.iter().map(|id| cluster.address(*id).to_string());
-    let servers = servers.collect::<Vec<_>>().join(",");
+    let servers = servers.iter().map(|id| cluster.address(*id));
+    let servers = connect_string(&servers.collect::<Vec<_>>());
     // All of them connect to the first server.
     let builder = Client::builder().shuffle(false).settle(settle);
     let clients = runtime.block_on(crate::connect_many(&builder, &servers, CLIENTS));

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quorate_proto::jute::Decode;
 use quorate_proto::{
     ErrorCode, GetAclResponse, GetChildren2Response, GetDataResponse, OpCode, PathRecord,
-    ReplyHeader, Stat,
+    ReplyHeader, Stat, path,
 };
 
 use super::generate::SUPER;
@@ -45,8 +45,7 @@ pub fn walk(address: SocketAddr) -> Tree {
             }
             for path in paths {
                 let node = answer(&mut client);
-                let slash = if path == "/" { "" } else { path };
-                next.extend(node.children.iter().map(|name| format!("{slash}/{name}")));
+                next.extend(node.children.iter().map(|name| path::join(path, name)));
                 tree.insert(path.clone(), node);
             }
         }
