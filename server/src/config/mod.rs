@@ -38,6 +38,8 @@ pub use tls::TlsSettings;
 pub use types::{ClientAuth, FourLetterWords, Secret};
 pub use users::{SaslUsers, ServerLogins};
 
+#[doc(hidden)]
+pub use crate::membership::bracketed;
 pub use crate::membership::{
     Ensemble, HostPort, Member, Members, PeerAddress, PeerType, is_own_everywhere, is_wildcard,
 };

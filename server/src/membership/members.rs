@@ -416,7 +416,8 @@ impl fmt::Display for HostPort {
     }
 }
 
-fn bracketed(host: &str) -> String {
+/// Returns a host as it is written before a port.
+pub fn bracketed(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")
     } else {

@@ -14,7 +14,8 @@ use quorate_proto::Zxid;
 use crate::tree::{CONFIG_PATH, Tree};
 
 pub use members::{
-    Ensemble, HostPort, Member, Members, PeerAddress, PeerType, is_own_everywhere, is_wildcard,
+    Ensemble, HostPort, Member, Members, PeerAddress, PeerType, bracketed, is_own_everywhere,
+    is_wildcard,
 };
 pub(crate) use roster::Roster;
 pub use server_id::ServerId;

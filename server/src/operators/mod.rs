@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod process;
 #[cfg(feature = "http")]
 pub(crate) mod recipes;
+pub mod srvr;
 pub(crate) mod words;
 
 #[cfg(feature = "http")]

@@ -50,6 +50,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder, CreateMode};
 use quorate_proto::{ErrorCode, OpCode};
+use quorate_server::operators::srvr;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
@@ -248,8 +249,6 @@ fn wait_for(mut seen: impl FnMut() -> bool) {
 /// The last zxid of a server, by its own words.
 fn zxid(address: SocketAddr) -> i64 {
     let answer = word(address, "srvr").unwrap();
-    let zxid = answer
-        .lines()
-        .find_map(|line| line.strip_prefix("Zxid: 0x"));
+    let zxid = srvr::field(&answer, "Zxid: 0x");
     zxid.map_or(0, |zxid| i64::from_str_radix(zxid, 16).unwrap())
 }

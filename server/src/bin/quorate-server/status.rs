@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_proto::Zxid;
-use quorate_server::{ask_with_tls, config::Config};
+use quorate_server::{ask_with_tls, config::Config, operators::srvr};
 use tokio::{runtime::Runtime, time::timeout};
 
 use crate::{
@@ -110,7 +110,7 @@ fn mode_at_port(config: &Config, out: &mut dyn Write) -> io::Result<io::Result<S
     let (kind, why) = match asked.ask(&[address(asked.bound, port)]) {
         Ok(answer) => match mode_in(&answer) {
             Some(mode) => return Ok(Ok(mode.to_owned())),
-            None if refusal_in(&answer).is_some() => {
+            None if srvr::is_refusal(&answer) => {
                 let why = format!("It runs, but does not serve.\n{}", answer.trim());
                 return Ok(Err(io::Error::other(why)));
             }
@@ -171,14 +171,11 @@ pub(crate) fn state_at(address: SocketAddr) -> Option<String> {
 
 /// Returns the version of the server that takes clients at this address, if it serves.
 pub(crate) fn version_at(address: SocketAddr) -> Option<String> {
-    let answer = state_at(address)?;
-    let version = answer.strip_prefix("Zookeeper version: ")?;
-    version.split([',', '\n']).next().map(str::to_owned)
+    srvr::version(&state_at(address)?).map(str::to_owned)
 }
 
 fn refusal_in(answer: &str) -> Option<String> {
-    let refuses = answer.contains("is not currently serving requests");
-    refuses.then(|| answer.trim().replace('\n', "; "))
+    srvr::is_refusal(answer).then(|| answer.trim().replace('\n', "; "))
 }
 
 /// Returns what the server with these settings answers to `srvr`.
@@ -189,11 +186,7 @@ fn state(config: &Config) -> Option<String> {
 
 /// Returns the last transaction that the server with these settings has applied, if it serves.
 pub(crate) fn zxid(config: &Config) -> Option<Zxid> {
-    let answer = state(config)?;
-    let zxid = answer
-        .lines()
-        .find_map(|line| line.strip_prefix("Zxid: "))?;
-    cli::zxid(zxid.trim()).ok()
+    cli::zxid(srvr::field(&state(config)?, "Zxid:")?).ok()
 }
 
 /// Returns where a server that is bound to this address can be asked on its own machine.

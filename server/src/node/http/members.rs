@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use crate::membership::{Member, ServerId};
 use crate::operators::json::{Json, object};
+use crate::operators::srvr;
 use crate::pipeline::Service;
 
 /// How long a member may take.
@@ -44,25 +45,18 @@ async fn describe(sid: ServerId, member: &Member) -> Json {
         Ok(Err(error)) => return object! { "id": sid.0, "runs": false, "why": error.to_string() },
         Err(_) => return object! { "id": sid.0, "runs": false, "why": "no answer" },
     };
-    let field = |name: &str| {
-        let mut lines = said.lines();
-        lines.find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
-    };
-    let refuses = said.contains("is not currently serving requests");
-    let version = field("Zookeeper version:").map(|version| {
-        let version = version.split(',').next().unwrap_or_default();
-        match version.split_once("-quorate-") {
-            Some((_, own)) => own.to_owned(),
-            None => format!(
-                "ZooKeeper {}",
-                version.split('-').next().unwrap_or_default()
-            ),
-        }
+    let field = |name| srvr::field(&said, name);
+    let version = srvr::version(&said).map(|version| match version.split_once("-quorate-") {
+        Some((_, own)) => own.to_owned(),
+        None => format!(
+            "ZooKeeper {}",
+            version.split('-').next().unwrap_or_default()
+        ),
     });
     object! {
         "id": sid.0,
         "runs": true,
-        "mode": field("Mode:").or_else(|| refuses.then(|| "looking".to_owned())),
+        "mode": field("Mode:").or_else(|| srvr::is_refusal(&said).then_some("looking")),
         "version": version,
         "zxid": field("Zxid:"),
         "connections": field("Connections:"),

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use quorate_server::config::{Config, HostPort, Member};
+use quorate_server::operators::srvr;
 
 use super::Subject;
 use crate::status;
@@ -30,8 +31,7 @@ pub(super) fn stated_at(address: SocketAddr) -> Option<String> {
 }
 
 fn stated_in(answer: &str) -> Option<&str> {
-    let version = answer.lines().next()?.strip_prefix("Zookeeper version: ")?;
-    let (version, _) = version.split_once(',').unwrap_or((version, ""));
+    let version = srvr::version(answer)?;
     // Apache's number is followed by the revision that it was built from.
     match version.split_once('-') {
         Some((number, _)) if !version.contains("-quorate-") => Some(number),

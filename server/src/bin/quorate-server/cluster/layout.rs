@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_server::{ServerId, storage::INITIALIZE};
+use quorate_server::{ServerId, config::bracketed, storage::INITIALIZE};
 
 use super::{
     at_once, failure,
@@ -367,15 +367,6 @@ fn zoo_cfg(server: &NewServer, all: &[NewServer]) -> io::Result<String> {
          {lines}"
     );
     Ok(file)
-}
-
-/// Returns a host as it is written before a port.
-pub(super) fn bracketed(host: &str) -> String {
-    if host.contains(':') {
-        format!("[{host}]")
-    } else {
-        host.to_owned()
-    }
 }
 
 fn text(path: &Path) -> io::Result<&str> {

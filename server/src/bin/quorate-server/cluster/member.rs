@@ -10,13 +10,13 @@ use std::{
 
 use quorate_server::{
     ServerId,
-    config::{Config, Member, is_wildcard},
+    config::{Config, Member, bracketed, is_wildcard},
+    operators::srvr,
     storage::RESTORING,
 };
 
 use super::{
     failure,
-    layout::bracketed,
     reconfigured::Reconfigured,
     remote::{RemoteDir, quote},
 };
@@ -88,10 +88,7 @@ impl ServerState {
     }
 
     fn read(answer: &str) -> ServerState {
-        let field = |name: &str| {
-            let line = answer.lines().find_map(|line| line.strip_prefix(name));
-            line.map(|value| value.trim().to_owned())
-        };
+        let field = |name| srvr::field(answer, name).map(str::to_owned);
         match field("Mode:") {
             Some(mode) => ServerState::Serves(Serving {
                 mode,
