@@ -630,7 +630,11 @@ impl<S: Socket> Member<S> {
             Output::Activate { config } => {
                 outside.work(DiskWork::Activate(config.clone()));
                 self.service.activate(config.clone());
-                self.set_configs(outside, &[Arc::new(config)]);
+                // A change may have been proposed while this member was joining.
+                let mut configs = self.configs();
+                configs.retain(|known| known.version > config.version);
+                configs.insert(0, Arc::new(config));
+                self.set_configs(outside, &configs);
             }
         }
     }

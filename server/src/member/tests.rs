@@ -226,6 +226,18 @@ fn whoever_is_told_of_a_configuration_finds_it() {
 }
 
 #[test]
+fn a_proposed_change_outlasts_the_activation_of_an_older_configuration() {
+    let (member, outside, _) = member_with_link();
+    let at = |version| Membership {
+        version: Zxid(version),
+        ..(*member.config()).clone()
+    };
+    member.decides(&outside, Output::ProposeConfig { config: at(7) });
+    member.decides(&outside, Output::Activate { config: at(5) });
+    assert_eq!(member.configs(), [at(5), at(7)].map(Arc::new));
+}
+
+#[test]
 fn a_leader_that_has_served_is_not_late() {
     let (member, outside) = (member(), Noted::default());
     member.decides(&outside, Output::Lead { epoch: 1 });
