@@ -57,6 +57,8 @@ struct State {
     writes: u64,
     power_until_sync: Option<u64>,
     powerless: bool,
+    copy_at_sync: Option<u64>,
+    copy: Option<Box<State>>,
     fault: Option<Fault>,
     /// The error of every write, and of every sync.
     failing: [Option<io::ErrorKind>; 2],
@@ -254,6 +256,16 @@ impl MemDisk {
         self.0.state.lock().power_until_sync = Some(nth);
     }
 
+    /// Does `work`, and returns also the disk as it was before the `nth` sync of that, if there were so many.
+    pub fn copy_during<T>(&self, nth: u64, work: impl FnOnce() -> T) -> (T, Option<MemDisk>) {
+        let nth = self.syncs() + nth;
+        self.0.state.lock().copy_at_sync = Some(nth);
+        let done = work();
+        let mut state = self.0.state.lock();
+        state.copy_at_sync = None;
+        (done, state.copy.take().map(|copy| MemDisk::with(*copy)))
+    }
+
     /// Makes the `nth` call of `verb` fail once, counted from 1 since the disk was created. Half of
     /// a failing write is done.
     pub fn fail(&self, verb: Verb, nth: u64, error: io::ErrorKind) {
@@ -382,6 +394,13 @@ impl State {
     fn sync(&mut self) -> io::Result<()> {
         self.power()?;
         self.syncs += 1;
+        if self
+            .copy_at_sync
+            .take_if(|nth| *nth == self.syncs)
+            .is_some()
+        {
+            self.copy = Some(Box::new(self.clone()));
+        }
         if self.power_until_sync.is_some_and(|nth| self.syncs >= nth) {
             self.powerless = true;
         }

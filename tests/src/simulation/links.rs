@@ -8,7 +8,7 @@ use quorate_server::zab::{Input, Link};
 use quorate_simulation::{Checked, Violation};
 
 use super::around::WireSocket;
-use super::checker::sid;
+use super::checker::{Name, demand, sid};
 use super::member::TREE_BYTES;
 use super::network::{BUSY_MICROS, Load, MAX_SHORT_BYTES, WireEnd, WireId};
 use super::plan::{MILLI, SECOND};
@@ -115,10 +115,19 @@ impl World {
             return Ok(());
         };
         side.writes_later = false;
+        let process = self.members[at].running();
+        let is_awaited = process.marked.contains(&link.id) && process.sent_trees.is_empty();
         let mut flushed = Flushed::Quiet;
         self.using(at, |member, around| {
             flushed = member.send_rest(around, &link);
         })?;
+        let is_untold = is_awaited && flushed == Flushed::Quiet && link.socket.has_room();
+        demand!(
+            "L",
+            !is_untold,
+            "{} is not told of a drained link",
+            Name(at)
+        );
         if flushed == Flushed::Closed {
             let due = self.arrival();
             if let Some(wire) = self.net.wires.get_mut(&id) {

@@ -164,6 +164,8 @@ pub struct Process {
     pub links: BTreeMap<Link, WireEnd>,
     /// Those that its peer has given up.
     pub given_up: BTreeSet<Link>,
+    /// Those of which its peer waits to hear that they are drained.
+    pub marked: BTreeSet<Link>,
 }
 
 impl Process {
@@ -192,6 +194,7 @@ impl Process {
             next_link: 0,
             links: BTreeMap::new(),
             given_up: BTreeSet::new(),
+            marked: BTreeSet::new(),
         }
     }
 

@@ -32,7 +32,7 @@ pub struct Plan {
     pub commit_log_count: usize,
     /// Transactions between two snapshots.
     pub snap_count: u32,
-    /// Are learners always sent the whole tree?
+    /// Do some leaders always send the whole tree?
     pub force_snapshot: bool,
     /// Are old snapshots and logs removed?
     pub purges: bool,
@@ -284,7 +284,7 @@ fn death(rng: &mut Rng) -> Death {
 }
 
 /// So many of the [`POINTS`], the first ones, begin an epoch or change the members.
-const EPOCH_AND_CONFIG_POINTS: usize = 8;
+const EPOCH_AND_CONFIG_POINTS: usize = 9;
 
 const POINTS: [Point; 15] = [
     Point::WriteAcceptedEpoch,
@@ -370,7 +370,7 @@ impl Plan {
             thinks: rng.u64(5 * MILLI..80 * MILLI),
             commit_log_count: one_of(rng, &[1, 3, 10, 500]),
             snap_count: one_of(rng, &[3, 8, 20, 1_000]),
-            force_snapshot: rng.u8(..8) == 0,
+            force_snapshot: rng.u8(..4) == 0,
             purges: rng.bool(),
             latency: (fast, fast * rng.u64(1..10)),
             disk: (disk, disk * rng.u64(1..10)),

@@ -157,6 +157,7 @@ impl World {
             finalize_wait: self.rng.u64(10..200),
             // So small that learners fall behind by the few bytes of a run.
             chunk_bytes: 32 << self.rng.u32(..8),
+            force_snapshot: self.plan.force_snapshot && self.rng.bool(),
             ..self.default_settings(member)
         }
     }
@@ -432,6 +433,7 @@ impl World {
                     self.checker.dumps(wire, at, *zxid, *committed)?;
                 }
             }
+            Input::Drained { link } => drop(self.members[at].running().marked.remove(link)),
             Input::Truncated {
                 last_zxid: Some(zxid),
             }
@@ -455,6 +457,7 @@ impl World {
             Output::Close { link, .. } => {
                 process.given_up.insert(link);
             }
+            Output::Mark { link } => drop(self.members[at].running().marked.insert(link)),
             Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
             Output::WriteEpoch { file, epoch } => self.checker.wants_epoch(at, file, epoch)?,
             Output::Apply { entries } => {

@@ -54,9 +54,6 @@ impl World {
             return Ok(());
         };
         let change = Change::by(&job);
-        if let Change::Truncate(zxid) = change {
-            self.check_truncation(at, zxid)?;
-        }
         let rewrites = matches!(change, Change::Truncate(_) | Change::Install(_));
         if rewrites {
             // All that is committed is applied first, although the applier may have stood still.
@@ -73,10 +70,15 @@ impl World {
             committed: process.member.committed(),
             lost: matches!(&job, Job::Work(DiskWork::Install { tree, .. }) if lost(tree)),
             dumps: process.since_snapshot >= snap_count && process.may_take_snapshot(),
-            disk,
+            disk: disk.clone(),
             ..Effects::default()
         };
-        let done = process.host.carry_out(job, &mut effects);
+        let is_tried = !change.is_routine() || self.rng.u8(..) < 2;
+        let nth = if is_tried { self.rng.u64(1..10) } else { 0 };
+        let (done, midway) = disk.copy_during(nth, || process.host.carry_out(job, &mut effects));
+        if let Some(disk) = midway {
+            self.check_recovery(at, &disk, Some(&change))?;
+        }
         self.checker.notes_committed(at, effects.committed)?;
         if let Err(err) = done {
             let failing = self.members[at].failing;
@@ -92,7 +94,7 @@ impl World {
             "{who} works in the order {order:?}"
         );
         self.checker.disk(at, &change, &effects.told)?;
-        if !change.is_routine() || self.rng.u8(..) < 2 {
+        if is_tried {
             self.check_disk(at)?;
         }
         if matches!(change, Change::Append(_)) && effects.dumps {
@@ -124,18 +126,6 @@ impl World {
     pub(super) fn check_disk(&mut self, at: usize) -> Checked {
         let disk = self.members[at].disk.clone();
         self.check_recovery(at, &disk, None)
-    }
-
-    /// Truncates the log on a copy of the disk, and lets the power go in the middle of it.
-    fn check_truncation(&mut self, at: usize, zxid: Zxid) -> Checked {
-        let disk = self.members[at].disk.kill();
-        if let Ok(mut found) = DiskHost::recover(&self.members[at], &disk, self.flaw()) {
-            disk.cut_power_at_sync(disk.syncs() + self.rng.u64(1..8));
-            let job = Job::Work(DiskWork::Truncate { zxid });
-            // Whether it came to its end makes no difference.
-            let _ = found.host.carry_out(job, &mut Effects::default());
-        }
-        self.check_recovery(at, &disk, Some(&Change::Truncate(zxid)))
     }
 
     fn check_recovery(&mut self, at: usize, disk: &MemDisk, change: Option<&Change>) -> Checked {
