@@ -387,9 +387,7 @@ mod tests {
         let mut ensemble = ensemble.start().await.unwrap();
         let snapshots = |ensemble: &Ensemble| {
             let config = &ensemble.server(1).unwrap().service.config;
-            let files = std::fs::read_dir(config.snapshot_dir()).unwrap().flatten();
-            let names = files.filter_map(|file| file.file_name().into_string().ok());
-            names.filter(|name| name.starts_with("snapshot.")).count()
+            quorate_testkit::files::count(&config.snapshot_dir(), "snapshot.")
         };
         // Each time too few for a snapshot, which is due after 50 to 100.
         for _ in 0..3 {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::generate::{self, Generator};
@@ -13,6 +11,7 @@ use super::rules::{Version, Versions, reason};
 use super::tree::{self, Tree};
 use quorate_proto::ReplyHeader;
 use quorate_testkit::apache::Apache;
+use quorate_testkit::files::copy;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{self, ServerProcess, Settings};
 
@@ -290,20 +289,6 @@ fn told(what: &str, lines: &[String]) -> Result<(), String> {
             "{what}: {n} znodes differ\n{}",
             lines[..n.min(10)].join("\n")
         )),
-    }
-}
-
-/// Copies a directory with what is in it.
-pub fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
     }
 }
 
