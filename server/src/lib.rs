@@ -39,6 +39,8 @@ pub use membership::ServerId;
 #[doc(hidden)]
 pub use node::ask::ask_with_tls;
 #[doc(hidden)]
+pub use node::clients::ipv4_fallback;
+#[doc(hidden)]
 pub use node::quorum::probe;
 pub use node::tls::TlsError;
 #[doc(hidden)]

@@ -40,13 +40,14 @@ pub(crate) fn listen(address: SocketAddr, backlog: Option<u32>) -> io::Result<Tc
         socket.set_nonblocking(true)?;
         TcpListener::from_std(socket.into())
     };
+    bind(address).or_else(|error| bind(ipv4_fallback(address, &error).ok_or(error)?))
+}
+
+/// Returns the wildcard address of IPv4 if `address` is that of IPv6, and `error` says that the machine has no IPv6.
+pub fn ipv4_fallback(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
-    match bind(address) {
-        Err(error) if is_any && error.raw_os_error() == Some(NO_IPV6) => {
-            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
-        }
-        other => other,
-    }
+    let lacks_ipv6 = error.raw_os_error() == Some(NO_IPV6);
+    (is_any && lacks_ipv6).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into())
 }
 
 /// `EAFNOSUPPORT`: the machine has no IPv6.
@@ -327,5 +328,23 @@ fn prepare(service: &Service, stream: &TcpStream, address: SocketAddr) {
         if let Err(error) = socket.set_keepalive(true) {
             tracing::debug!(%address, %error, "no TCP keep-alive");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_wildcard_falls_back_to_ipv4_and_only_without_ipv6() {
+        let at = |address: &str| address.parse().unwrap();
+        let no_ipv6 = io::Error::from_raw_os_error(NO_IPV6);
+        assert_eq!(
+            ipv4_fallback(at("[::]:2181"), &no_ipv6),
+            Some(at("0.0.0.0:2181"))
+        );
+        assert_eq!(ipv4_fallback(at("[::1]:2181"), &no_ipv6), None);
+        let taken = io::ErrorKind::AddrInUse.into();
+        assert_eq!(ipv4_fallback(at("[::]:2181"), &taken), None);
     }
 }

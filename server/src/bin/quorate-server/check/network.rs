@@ -5,7 +5,10 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
 };
 
-use quorate_server::config::{Config, PartialConfig, Problem, ProblemKind};
+use quorate_server::{
+    config::{Config, PartialConfig, Problem, ProblemKind},
+    ipv4_fallback,
+};
 
 use super::{CheckReport, Subject, peer_addresses};
 use crate::processes;
@@ -133,11 +136,11 @@ fn state(address: SocketAddr, running: Option<u32>) -> PortState {
     // `std` sets SO_REUSEADDR as the server does, so that closing connections do not count.
     let error = match TcpListener::bind(address) {
         Ok(_) => return PortState::Usable(format!("{address} is free")),
-        Err(error) if error.kind() == ErrorKind::Unsupported && address.is_ipv6() => {
-            return state(([0, 0, 0, 0], address.port()).into(), running);
-        }
         Err(error) => error,
     };
+    if let Some(fallback) = ipv4_fallback(address, &error) {
+        return state(fallback, running);
+    }
     match error.kind() {
         ErrorKind::AddrInUse => in_use(address, running),
         ErrorKind::PermissionDenied => PortState::Unusable(
