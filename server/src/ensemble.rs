@@ -197,7 +197,7 @@ impl Ensemble {
         members.servers = self
             .members
             .iter()
-            .filter_map(|(id, slot)| Some((*id, slot.member(*id)?.clone())))
+            .filter_map(|(id, slot)| Some((*id, slot.config.own_member()?.clone())))
             .chain([(id, self.settings.member(id, &ports)?)])
             .collect();
         let mut slot = self.settings.slot(id, &members, reserved)?;
@@ -210,7 +210,7 @@ impl Ensemble {
     /// `server.1=127.0.0.1:…`.
     pub fn member_line(&self, id: impl Into<ServerId>) -> Option<String> {
         let id = id.into();
-        let member = self.members.get(&id)?.member(id)?;
+        let member = self.members.get(&id)?.config.own_member()?;
         Some(format!("server.{id}={member}"))
     }
 
@@ -310,12 +310,6 @@ impl Ensemble {
 }
 
 impl ServerSlot {
-    /// Returns the entry of server `id`, whose slot this is, in its own configuration.
-    fn member(&self, id: ServerId) -> Option<&Member> {
-        let ensemble = self.config.ensemble.as_ref()?;
-        ensemble.members.servers.get(&id)
-    }
-
     /// Returns the address for clients, which stays the same while the server is stopped.
     fn client_addr(&self) -> Option<SocketAddr> {
         let server = self.server.as_ref();

@@ -214,6 +214,13 @@ impl Config {
         ensemble.map_or(ServerId(0), |ensemble| ensemble.my_id)
     }
 
+    /// Returns this server's entry among the members, if it has one.
+    #[doc(hidden)]
+    pub fn own_member(&self) -> Option<&Member> {
+        let ensemble = self.ensemble.as_ref()?;
+        ensemble.members.servers.get(&ensemble.my_id)
+    }
+
     /// Checks that a server can run with these settings.
     ///
     /// # Errors

@@ -45,7 +45,7 @@ impl Quorum {
                 self.accept_on(kind, listener, &mut open);
             }
         }
-        let mut known = own_member(config).cloned();
+        let mut known = config.own_member().cloned();
         loop {
             match self.own_entry() {
                 Some(entry) if known.as_ref() != Some(&entry) => {
@@ -140,7 +140,7 @@ impl Quorum {
         }
         let ports = [ClientPort::Usual, ClientPort::Secure];
         let now = ports.map(|port| self.service.address_of(port).map(unify_wildcards));
-        let configured = own_member(&self.service.config);
+        let configured = self.service.config.own_member();
         let in_line = configured.map_or([false; 2], |own| {
             [&own.client, &own.secure_client].map(Option::is_some)
         });
@@ -231,7 +231,7 @@ impl Ports {
     /// (`electionPortBindRetry`): a port that is taken, a name or an address that is not there yet.
     pub(crate) async fn bind(config: &Config) -> Result<Self, ServerError> {
         let mut ports = Ports::default();
-        let own = own_member(config);
+        let own = config.own_member();
         for peer in own.into_iter().flat_map(|own| &own.addresses) {
             for (number, listeners) in [
                 (peer.quorum_port, &mut ports.quorum),
@@ -271,12 +271,6 @@ impl Ports {
         let address = address.transpose()?;
         Ok(address.map(|at| HostPort::new(at.ip().to_string(), at.port())))
     }
-}
-
-/// Returns this server's entry in its settings.
-pub(super) fn own_member(config: &Config) -> Option<&Member> {
-    let ensemble = config.ensemble.as_ref()?;
-    ensemble.members.servers.get(&ensemble.my_id)
 }
 
 /// Returns the address to open a port for other members on.

@@ -12,7 +12,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::login;
-use super::ports::own_member;
 use crate::config::{ClientAuth, Config, SaslUsers, Secret, is_wildcard};
 use crate::node::stream::{Security, Stream};
 use crate::node::tls::{Tls, TlsError, Visitors};
@@ -195,7 +194,7 @@ impl MemberSecurity {
 
 /// Returns the hosts in this server's line at which others look for it.
 fn own_hosts(config: &Config) -> Vec<String> {
-    let own = own_member(config);
+    let own = config.own_member();
     let addresses = own.into_iter().flat_map(|own| &own.addresses);
     let hosts = addresses.map(|address| address.host.clone());
     hosts.filter(|host| !is_wildcard(host)).collect()

@@ -48,7 +48,7 @@ pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckRep
         return;
     };
     same_addresses(&ensemble.members, report);
-    if !ensemble.members.servers.contains_key(&ensemble.my_id) {
+    if config.own_member().is_none() {
         // That was told with the settings. The server would take itself for one of the others.
         return;
     }

@@ -317,15 +317,13 @@ fn process(config: &Config, options: &Options, report: &mut CheckReport) -> Opti
 
 /// Returns the addresses for other servers in this server's own line, if it has one.
 fn peer_addresses(config: &Config) -> &[PeerAddress] {
-    let ensemble = config.ensemble.as_ref();
-    let own = ensemble.and_then(|ensemble| ensemble.members.servers.get(&ensemble.my_id));
-    own.map_or(&[], |own| &own.addresses)
+    config.own_member().map_or(&[], |own| &own.addresses)
 }
 
 fn my_id(config: &Config, report: &mut CheckReport) {
     let mut about = report.about("myid");
     match &config.ensemble {
-        Some(ensemble) if ensemble.members.servers.contains_key(&ensemble.my_id) => {
+        Some(ensemble) if config.own_member().is_some() => {
             let others = ensemble.members.servers.len() - 1;
             let id = ensemble.my_id;
             about.ok(format!("this is server {id} beside {others} others"));
