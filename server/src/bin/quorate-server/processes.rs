@@ -1,7 +1,7 @@
 //! Looks up processes, and which of them listen on a port.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs::{self, File, Metadata},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -66,35 +66,34 @@ fn stat(pid: u32) -> Vec<String> {
     fields.split_whitespace().map(str::to_owned).collect()
 }
 
+/// Returns the program and the arguments of process `pid`; nothing if they cannot be read.
+fn arguments(pid: u32) -> Vec<OsString> {
+    let raw = fs::read(proc_path(pid, "cmdline")).unwrap_or_default();
+    let arguments = raw.split(|byte| *byte == 0).filter(|word| !word.is_empty());
+    arguments
+        .map(|word| OsStr::from_bytes(word).into())
+        .collect()
+}
+
 /// Returns the command line of process `pid`, with arguments separated by blanks; `None` if it
 /// cannot be read.
 pub(crate) fn command_line(pid: u32) -> Option<String> {
-    let raw = fs::read(proc_path(pid, "cmdline")).ok()?;
-    let arguments: Vec<_> = raw
-        .split(|byte| *byte == 0)
-        .filter(|argument| !argument.is_empty())
-        .map(String::from_utf8_lossy)
-        .collect();
-    (!arguments.is_empty()).then(|| shorten(&arguments.join(" ")))
+    let line = arguments(pid).join(OsStr::new(" "));
+    (!line.is_empty()).then(|| shorten(&line.to_string_lossy()))
 }
 
 /// Returns true if process `pid` is a server of Apache ZooKeeper.
 pub(crate) fn is_apache(pid: u32) -> bool {
     let classes = ["QuorumPeerMain", "ZooKeeperServerMain"];
-    let raw = fs::read(proc_path(pid, "cmdline")).unwrap_or_default();
-    let line = String::from_utf8_lossy(&raw);
+    let line = arguments(pid).join(OsStr::new(" "));
+    let line = line.to_string_lossy();
     classes.iter().any(|class| line.contains(class))
 }
 
 /// Returns the file of settings with which process `pid`, a server of Apache ZooKeeper, was started.
 pub(crate) fn apache_settings(pid: u32) -> Option<PathBuf> {
-    let raw = fs::read(proc_path(pid, "cmdline")).ok()?;
-    let last = raw
-        .split(|byte| *byte == 0)
-        .rfind(|argument| !argument.is_empty())?;
-    let file = fs::read_link(proc_path(pid, "cwd"))
-        .ok()?
-        .join(OsStr::from_bytes(last));
+    let directory = fs::read_link(proc_path(pid, "cwd")).ok()?;
+    let file = directory.join(arguments(pid).last()?);
     file.is_file().then_some(file)
 }
 

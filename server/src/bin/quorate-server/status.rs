@@ -59,7 +59,7 @@ impl StatePort<'_> {
 pub(crate) fn print(config: &Config, options: &Options, out: &mut dyn Write) -> io::Result<bool> {
     let why = match mode_at_port(config, out)? {
         Ok(mode) => {
-            writeln!(out, "{mode}")?;
+            writeln!(out, "Mode: {mode}")?;
             return Ok(true);
         }
         Err(why) => why,
@@ -76,14 +76,14 @@ pub(crate) fn print(config: &Config, options: &Options, out: &mut dyn Write) -> 
     writeln!(
         out,
         "Process {pid} serves at {at}. If the settings have changed since its start, a restart applies them.\n\
-         {mode}"
+         Mode: {mode}"
     )?;
     Ok(true)
 }
 
-/// Returns the line with the mode in an answer to `srvr`.
+/// Returns the mode in an answer to `srvr`.
 fn mode_in(answer: &str) -> Option<&str> {
-    answer.lines().find(|line| line.starts_with("Mode: "))
+    srvr::field(answer, "Mode:")
 }
 
 /// Prints which port the settings name, and returns the mode of the server there, or why it is not known.
