@@ -133,7 +133,7 @@ impl Source {
         if let Some(path) = &self.file
             && let Some(entries) = reader.read_properties(path)
         {
-            reader.read_entries(path, entries);
+            reader.read_entries(path, &entries);
         }
         for (flag, key, value) in &self.flags {
             reader.read_setting(key, value, &SettingOrigin::Flag(flag.clone()));

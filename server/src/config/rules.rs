@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{ClientAuth, Config, Problem, ProblemKind, SettingOrigin};
+use super::{Config, Problem, ProblemKind, SettingOrigin};
 
 impl Config {
     /// Returns everything that keeps a server from running with these settings.
@@ -21,6 +21,8 @@ impl Config {
             }
         };
         use ProblemKind::{BadValue, Conflict, Missing, Unsupported};
+        let members_use_tls = self.ssl_quorum || self.port_unification;
+        let secures_metrics = self.secure_prometheus_address().is_some();
 
         rule(
             self.data_dir.as_os_str().is_empty(),
@@ -44,11 +46,7 @@ impl Config {
             "add the port, as in secureClientPort=2281",
         );
         rule(
-            (self.offers_tls()
-                || self.ssl_quorum
-                || self.port_unification
-                || self.offers_https()
-                || self.secure_prometheus_address().is_some())
+            (self.offers_tls() || members_use_tls || self.offers_https() || secures_metrics)
                 && !cfg!(feature = "tls"),
             if self.offers_tls() {
                 "secureClientPort"
@@ -67,9 +65,7 @@ impl Config {
             "name the file with this server's certificate and key (PEM, PKCS12 or JKS)",
         );
         rule(
-            self.offers_tls()
-                && self.client_tls.trust_store.is_none()
-                && self.client_tls.client_auth != ClientAuth::None,
+            self.offers_tls() && self.client_tls.lacks_authority(),
             "ssl.trustStore.location",
             Missing,
             "clients have to show a certificate, but ssl.trustStore.location names no authority",
@@ -168,7 +164,6 @@ impl Config {
             "operators have to show a certificate, but ssl.quorum.trustStore.location names no authority",
             "name the file with the authorities that sign them, or remove admin.needClientAuth",
         );
-        let secures_metrics = self.secure_prometheus_address().is_some();
         rule(
             secures_metrics && self.metrics_tls.key_store.is_none(),
             "metricsProvider.ssl.keyStore.location",
@@ -177,9 +172,7 @@ impl Config {
             "name the file with this server's certificate and key (PEM, PKCS12 or JKS)",
         );
         rule(
-            secures_metrics
-                && self.metrics_tls.trust_store.is_none()
-                && self.metrics_tls.client_auth != ClientAuth::None,
+            secures_metrics && self.metrics_tls.lacks_authority(),
             "metricsProvider.ssl.trustStore.location",
             Missing,
             "Prometheus has to show a certificate, but metricsProvider.ssl.trustStore.location names no authority",
@@ -218,7 +211,6 @@ impl Config {
             "name it by quorum.auth.user and quorum.auth.passwordPath, or by \
              java.security.auth.login.config",
         );
-        let members_use_tls = self.ssl_quorum || self.port_unification;
         for (store, key, holds) in [
             (
                 &self.quorum_tls.key_store,

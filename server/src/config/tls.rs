@@ -40,8 +40,12 @@ pub struct TlsSettings {
 impl TlsSettings {
     /// Returns true if a port can use TLS with these settings, as far as they tell.
     pub(super) fn suffices(&self) -> bool {
-        let trusts = self.trust_store.is_some() || self.client_auth == ClientAuth::None;
-        self.key_store.is_some() && trusts
+        self.key_store.is_some() && !self.lacks_authority()
+    }
+
+    /// Returns true if certificates are asked for, and nobody is trusted to sign them.
+    pub(super) fn lacks_authority(&self) -> bool {
+        self.trust_store.is_none() && self.client_auth != ClientAuth::None
     }
 
     /// Returns the defaults. Only `members` are checked for the host that they connect from.

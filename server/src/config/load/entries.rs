@@ -91,15 +91,13 @@ impl Reader {
         None
     }
 
-    pub(super) fn read_entries(&mut self, path: &Path, entries: Vec<Property>) {
+    pub(super) fn read_entries(&mut self, path: &Path, entries: &[Property]) {
         let dynamic = entries.iter().any(|entry| entry.key == "dynamicConfigFile");
-        let mut last: HashMap<String, usize> = HashMap::new();
-        for entry in &entries {
-            last.insert(entry.key.clone(), entry.line);
-        }
+        let lines = entries.iter().map(|entry| (&entry.key, entry.line));
+        let last: HashMap<&String, usize> = lines.collect();
         for entry in entries {
             let origin = SettingOrigin::line(path, entry.line);
-            let winner = last.get(&entry.key).copied().unwrap_or(entry.line);
+            let winner = last[&entry.key];
             if winner != entry.line {
                 let text = format!("has no effect: line {winner} sets it again");
                 self.notice(&origin, &entry.key, text);
