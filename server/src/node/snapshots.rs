@@ -57,11 +57,8 @@ impl Snapshots {
 
     /// Begins a snapshot, unless the last is still under way.
     pub(crate) fn begin(&mut self, service: &Arc<Service>) -> Result<(), ServerError> {
-        if self
-            .running
-            .as_ref()
-            .is_some_and(|running| !running.is_finished())
-        {
+        let last = self.running.as_ref();
+        if last.is_some_and(|last| !last.is_finished()) {
             tracing::warn!("the last snapshot is still being written; this one is left out");
             return Ok(());
         }
@@ -122,6 +119,57 @@ impl<'a> LiveTree<'a> {
     }
 }
 
+impl SnapshotSource for LiveTree<'_> {
+    fn head(&mut self) -> SnapshotHead {
+        let tree = self.service.tree();
+        self.generation = self.service.generation();
+        self.walk = Some(NodeWalk::new(&tree));
+        SnapshotHead::of(&tree)
+    }
+
+    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
+        if !self.service.is_running() {
+            return Progress::Abandon;
+        }
+        self.pace.rest();
+        let Some(walk) = &mut self.walk else {
+            return Progress::Done;
+        };
+        let tree = self.service.tree();
+        if self.service.generation() != self.generation {
+            // Another tree has taken its place.
+            return Progress::Abandon;
+        }
+        let more = walk.encode_next(&tree, out.len() + NODE_BYTES_PER_TREE_LOCK, out);
+        if more { Progress::More } else { Progress::Done }
+    }
+
+    fn tail(&mut self) -> SnapshotTail {
+        SnapshotTail::of(&self.service.tree(), self.service.config.digest_enabled)
+    }
+}
+
+/// Leaves most of the time of disk and processor to the log, by many short pauses.
+#[derive(Debug)]
+struct Pace {
+    working_since: Instant,
+}
+
+impl Pace {
+    fn new() -> Self {
+        let working_since = Instant::now();
+        Pace { working_since }
+    }
+
+    fn rest(&mut self) {
+        let worked = self.working_since.elapsed();
+        if worked >= WORK_BETWEEN_PAUSES {
+            thread::sleep(worked * PAUSE_FACTOR);
+            self.working_since = Instant::now();
+        }
+    }
+}
+
 /// The tree of a running service as it is at one moment: a backup, which no log completes.
 ///
 /// It is encoded while the tree is locked, which keeps writes waiting for about a fifth of a second for
@@ -160,60 +208,5 @@ impl SnapshotSource for StillSnapshot {
 
     fn tail(&mut self) -> SnapshotTail {
         self.tail
-    }
-}
-
-/// Leaves most of the time of disk and processor to the log, by many short pauses.
-#[derive(Debug)]
-struct Pace {
-    working_since: Instant,
-    worked: Duration,
-}
-
-impl Pace {
-    fn new() -> Self {
-        Pace {
-            working_since: Instant::now(),
-            worked: Duration::ZERO,
-        }
-    }
-
-    fn rest(&mut self) {
-        self.worked += self.working_since.elapsed();
-        if self.worked >= WORK_BETWEEN_PAUSES {
-            thread::sleep(self.worked * PAUSE_FACTOR);
-            self.worked = Duration::ZERO;
-        }
-        self.working_since = Instant::now();
-    }
-}
-
-impl SnapshotSource for LiveTree<'_> {
-    fn head(&mut self) -> SnapshotHead {
-        let tree = self.service.tree();
-        self.generation = self.service.generation();
-        self.walk = Some(NodeWalk::new(&tree));
-        SnapshotHead::of(&tree)
-    }
-
-    fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
-        if !self.service.is_running() {
-            return Progress::Abandon;
-        }
-        self.pace.rest();
-        let Some(walk) = &mut self.walk else {
-            return Progress::Done;
-        };
-        let tree = self.service.tree();
-        if self.service.generation() != self.generation {
-            // Another tree has taken its place.
-            return Progress::Abandon;
-        }
-        let more = walk.encode_next(&tree, out.len() + NODE_BYTES_PER_TREE_LOCK, out);
-        if more { Progress::More } else { Progress::Done }
-    }
-
-    fn tail(&mut self) -> SnapshotTail {
-        SnapshotTail::of(&self.service.tree(), self.service.config.digest_enabled)
     }
 }
