@@ -134,7 +134,7 @@ fn reset_connections(service: &Service, _: Option<&str>) -> Result<Json, String>
 }
 
 fn reset_server(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    words::reset_server(service, &mut String::new());
+    service.stats.reset();
     Ok(object! {})
 }
 

@@ -337,7 +337,7 @@ pub(crate) fn reset_connections(service: &Service, out: &mut String) {
     out.push_str("Connection stats reset.\n");
 }
 
-pub(crate) fn reset_server(service: &Service, out: &mut String) {
+fn reset_server(service: &Service, out: &mut String) {
     service.stats.reset();
     out.push_str("Server stats reset.\n");
 }

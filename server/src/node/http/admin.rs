@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, LOCATION};
@@ -32,7 +31,7 @@ use crate::storage::Storage;
 /// What the port for operators serves.
 #[derive(Debug)]
 pub(super) struct Admin {
-    service: Arc<Service>,
+    pub(super) service: Arc<Service>,
     snapshots: Snapshots,
     /// For the console.
     pub(super) history: Arc<History>,
@@ -52,11 +51,6 @@ impl Admin {
             snapshots: Snapshots::new(service, storage, logger),
             history: Arc::default(),
         }
-    }
-
-    /// Returns how long a connection may be silent, or take nothing.
-    pub(super) fn patience(&self) -> Duration {
-        self.service.config.admin_idle_timeout
     }
 
     pub(super) async fn answer(

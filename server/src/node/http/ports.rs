@@ -191,10 +191,11 @@ impl Site {
 
     /// Returns how long a connection may take nothing.
     fn patience(&self) -> Duration {
-        match self {
-            Site::Admin(admin) => admin.patience(),
-            Site::Metrics(service) => service.config.admin_idle_timeout,
-        }
+        let service = match self {
+            Site::Admin(admin) => &admin.service,
+            Site::Metrics(service) => service,
+        };
+        service.config.admin_idle_timeout
     }
 }
 

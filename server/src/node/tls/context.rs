@@ -317,18 +317,19 @@ fn protocols(
         Some(protocol) if settings.enabled_protocols.is_empty() => std::slice::from_ref(protocol),
         _ => &settings.enabled_protocols,
     };
-    let mut known: Vec<&'static SupportedProtocolVersion> = Vec::new();
+    let all = [&version::TLS13, &version::TLS12];
+    if names.is_empty() {
+        return Ok(all.into());
+    }
+    let mut known = Vec::new();
     for name in names {
         match name.as_str() {
             // Java's name for any of them.
-            "TLS" => known.extend([&version::TLS13, &version::TLS12]),
+            "TLS" => known.extend(all),
             "TLSv1.3" => known.push(&version::TLS13),
             "TLSv1.2" => known.push(&version::TLS12),
             _ => tracing::warn!(%name, "this version of TLS is not offered"),
         }
-    }
-    if names.is_empty() {
-        known = vec![&version::TLS13, &version::TLS12];
     }
     if known.is_empty() {
         let reason = "none of these versions is offered; TLSv1.2 and TLSv1.3 are";
