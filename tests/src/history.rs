@@ -529,8 +529,8 @@ impl<'a> Checker<'a> {
             let (Asked::SyncGet(register), Answer::Held(held)) = (&call.asked, &call.answer) else {
                 continue;
             };
-            let newer = self.registers[*register].range(held.version + 1..);
-            let missed = newer.into_iter().find(|(_, other)| {
+            let mut newer = self.registers[*register].range(held.version + 1..);
+            let missed = newer.find(|(_, other)| {
                 let write = self.writes.get(&other.id);
                 write.is_some_and(|w| w.is_acknowledged() && w.answered < call.invoked)
             });

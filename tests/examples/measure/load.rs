@@ -27,6 +27,7 @@ use crate::{SESSIONS, wait_for};
 
 /// Sessions in which nothing happens last for so long.
 const HOUR: Duration = Duration::from_secs(3600);
+const HOUR_MILLIS: i32 = HOUR.as_millis() as i32;
 
 /// Requests in flight on one connection.
 const BATCH: usize = 200;
@@ -53,7 +54,7 @@ fn start(program: impl Program + 'static, authority: &Authority) -> (ServerProce
     let port = free_port();
     let netty = "org.apache.zookeeper.server.NettyServerCnxnFactory";
     let settings = tls_settings(port, &authority.issue("localhost").both, &authority.file)
-        .with("maxSessionTimeout", HOUR.as_millis())
+        .with("maxSessionTimeout", HOUR_MILLIS)
         .with("serverCnxnFactory", netty);
     (ServerProcess::start(program, settings), port)
 }
@@ -106,7 +107,7 @@ pub(crate) fn storm() {
     let servers = [0, 1].map(|_| start(Quorate::from_env(), &Authority::new()).0);
     let address = servers[0].address();
     let calm = servers.each_ref().map(|server| {
-        let mut client = RawClient::connect(server.address(), HOUR.as_millis() as i32);
+        let mut client = RawClient::connect(server.address(), HOUR_MILLIS);
         assert_eq!(client.create("/calm", b"", 0), ErrorCode::OK);
         client
     });
@@ -234,7 +235,7 @@ impl fmt::Display for Latencies {
 
 /// Opens connections with a session each as fast as the server accepts them, and waits for all.
 fn crowd_in(address: SocketAddr, count: usize) -> Vec<TcpStream> {
-    let handshake = handshake(HOUR.as_millis() as i32);
+    let handshake = handshake(HOUR_MILLIS);
     let connect = |_| {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(&handshake).unwrap();
@@ -250,7 +251,7 @@ fn crowd_in(address: SocketAddr, count: usize) -> Vec<TcpStream> {
 /// Writes a large znode over and over, and returns how often.
 fn flood(address: SocketAddr, path: &str) -> usize {
     const DEPTH: usize = 4;
-    let mut client = RawClient::connect(address, HOUR.as_millis() as i32);
+    let mut client = RawClient::connect(address, HOUR_MILLIS);
     client.create(path, b"", 0);
     let end = Instant::now() + TURN;
     let large = vec![7; LARGE];
@@ -307,9 +308,7 @@ fn read_securely(port: u16, config: &Arc<ClientConfig>, time: Duration) -> u64 {
     let tcp = TcpStream::connect(("localhost", port)).unwrap();
     tcp.set_nodelay(true).unwrap();
     let mut server = StreamOwned::new(connection, tcp);
-    server
-        .write_all(&handshake(HOUR.as_millis() as i32))
-        .unwrap();
+    server.write_all(&handshake(HOUR_MILLIS)).unwrap();
     skip_frame(&mut server);
     assert_eq!(
         server.conn.protocol_version(),

@@ -26,45 +26,43 @@ const TURN: Duration = Duration::from_secs(4);
 const RING: &str = "/ring";
 
 /// Measures on the servers of a connect string, and Curator on those of another as well.
-pub(crate) fn locks(servers: &str, others: Option<&str>) {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        let addresses: Vec<&str> = servers.split(',').collect();
-        let clients = spread(&addresses, CONTENDERS, Duration::from_secs(20)).await;
-        let mut curator = start_curator(servers).await;
-        let mut elsewhere = match others {
-            Some(others) => Some(start_curator(others).await),
-            None => None,
-        };
-        let (mut ours, mut theirs, mut bare, mut away) = (vec![], vec![], vec![], vec![]);
-        for round in 1..=ROUNDS {
-            ours.push(Handovers::new(contend(&clients).await));
-            theirs.push(Handovers::new(handed(&mut curator).await));
-            bare.push(Handovers::new(ring(&clients).await));
-            if let Some(curator) = &mut elsewhere {
-                away.push(Handovers::new(handed(curator).await));
-            }
-            println!("{round}:");
-            let kinds = [
-                ("ours", &ours),
-                ("Curator's", &theirs),
-                ("bare deletions", &bare),
-                ("Curator's on the other servers", &away),
-            ];
-            for (kind, turns) in kinds {
-                if let Some(turn) = turns.last() {
-                    println!("  {kind}: {turn}");
-                }
+#[tokio::main]
+pub(crate) async fn locks(servers: &str, others: Option<&str>) {
+    let addresses: Vec<&str> = servers.split(',').collect();
+    let clients = spread(&addresses, CONTENDERS, Duration::from_secs(20)).await;
+    let mut curator = start_curator(servers).await;
+    let mut elsewhere = match others {
+        Some(others) => Some(start_curator(others).await),
+        None => None,
+    };
+    let (mut ours, mut theirs, mut bare, mut away) = (vec![], vec![], vec![], vec![]);
+    for round in 1..=ROUNDS {
+        ours.push(Handovers::new(contend(&clients).await));
+        theirs.push(Handovers::new(handed(&mut curator).await));
+        bare.push(Handovers::new(ring(&clients).await));
+        if let Some(curator) = &mut elsewhere {
+            away.push(Handovers::new(handed(curator).await));
+        }
+        println!("{round}:");
+        let kinds = [
+            ("ours", &ours),
+            ("Curator's", &theirs),
+            ("bare deletions", &bare),
+            ("Curator's on the other servers", &away),
+        ];
+        for (kind, turns) in kinds {
+            if let Some(turn) = turns.last() {
+                println!("  {kind}: {turn}");
             }
         }
-        println!("medians, of hand-overs a second, p50 and p99:");
-        compare("ours to Curator's", &ours, &theirs);
-        compare("ours to bare deletions", &ours, &bare);
-        compare("Curator's to bare deletions", &theirs, &bare);
-        if elsewhere.is_some() {
-            compare("ours to Curator's on the other servers", &ours, &away);
-        }
-    });
+    }
+    println!("medians, of hand-overs a second, p50 and p99:");
+    compare("ours to Curator's", &ours, &theirs);
+    compare("ours to bare deletions", &ours, &bare);
+    compare("Curator's to bare deletions", &theirs, &bare);
+    if elsewhere.is_some() {
+        compare("ours to Curator's on the other servers", &ours, &away);
+    }
 }
 
 /// Curator, warm.

@@ -19,12 +19,10 @@ const SESSION: Duration = Duration::from_secs(60);
 const PATH: &str = "/locks/crowded";
 
 /// Measures memory on clients that are connected to the servers, and events on such as go through relays.
-pub(crate) fn waiters(cluster: &Cluster) {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        memory(cluster).await;
-        events(cluster).await;
-    });
+#[tokio::main]
+pub(crate) async fn waiters(cluster: &Cluster) {
+    memory(cluster).await;
+    events(cluster).await;
 }
 
 async fn memory(cluster: &Cluster) {

@@ -90,7 +90,7 @@ pub struct Side {
     /// Apache's server executes createSession and deleteContainer for clients; we refuse them as
     /// we refuse what we do not know (spec: client protocol, section 4). Executing them would make
     /// the two trees differ, so that server gets an opcode that it refuses too.
-    pub replaces_internal: bool,
+    replaces_internal: bool,
     slots: [Option<(Label, RawClient)>; SLOTS],
     sessions: HashMap<Label, Session>,
     /// The names of the sessions.
@@ -121,6 +121,10 @@ impl Side {
     /// Is there a connection in the slot?
     pub fn connected(&self, slot: usize) -> bool {
         self.slots[slot].is_some()
+    }
+
+    fn holds(&self, slot: usize, label: Label) -> bool {
+        matches!(self.slots[slot], Some((held, _)) if held == label)
     }
 
     fn expires(&self, slot: usize) -> bool {
@@ -198,7 +202,7 @@ impl Side {
         // The connection that holds the session is about to be closed; what was sent to it before
         // could be lost with it.
         for other in 0..SLOTS {
-            if self.slots[other].as_ref().is_some_and(|(l, _)| *l == label) {
+            if self.holds(other, label) {
                 self.drain(other);
             }
         }
@@ -258,7 +262,7 @@ impl Side {
             None => self.read_to_end(slot, seen),
         }
         for other in (0..SLOTS).filter(|other| *other != slot) {
-            if self.slots[other].as_ref().is_some_and(|(l, _)| *l == label) {
+            if self.holds(other, label) {
                 if closed_silently {
                     self.drain(other);
                     seen.append(&mut self.early);
@@ -494,26 +498,18 @@ impl Masks {
     }
 
     fn multi(&mut self, response: &MultiResponse<'_>) -> String {
-        let mut text = String::from("{");
-        for result in &response.results {
-            let _ = match result {
-                MultiResult::Create(r) => write!(text, " Create {:?};", r.path),
-                MultiResult::Create2(r) => {
-                    write!(text, " Create2 {:?} {};", r.path, self.stat(&r.stat))
-                }
-                MultiResult::Delete => write!(text, " Delete;"),
-                MultiResult::SetData(r) => write!(text, " SetData {};", self.stat(&r.stat)),
-                MultiResult::Check => write!(text, " Check;"),
-                MultiResult::GetData(r) => {
-                    write!(text, " GetData {} {};", data(r.data), self.stat(&r.stat))
-                }
-                MultiResult::GetChildren(r) => {
-                    write!(text, " GetChildren {};", set(r.children.clone()))
-                }
-                MultiResult::Error(code) => write!(text, " Error {code:?};"),
-            };
-        }
-        text + " }"
+        let show = |result: &MultiResult<'_>| match result {
+            MultiResult::Create(r) => format!(" Create {:?};", r.path),
+            MultiResult::Create2(r) => format!(" Create2 {:?} {};", r.path, self.stat(&r.stat)),
+            MultiResult::Delete => " Delete;".to_owned(),
+            MultiResult::SetData(r) => format!(" SetData {};", self.stat(&r.stat)),
+            MultiResult::Check => " Check;".to_owned(),
+            MultiResult::GetData(r) => format!(" GetData {} {};", data(r.data), self.stat(&r.stat)),
+            MultiResult::GetChildren(r) => format!(" GetChildren {};", set(r.children.clone())),
+            MultiResult::Error(code) => format!(" Error {code:?};"),
+        };
+        let results: String = response.results.iter().map(show).collect();
+        format!("{{{results} }}")
     }
 
     /// A stat without its times, which are checked instead: all stats of a server must tell the

@@ -38,18 +38,16 @@ pub type Versions = [Version; 2];
 pub struct Rule {
     /// What differs and why.
     pub why: &'static str,
-    /// Where the specification says so.
-    pub spec: &'static str,
     accepts: fn(&Versions, &What, &What) -> bool,
 }
 
 /// Every rule.
-pub static RULES: &[Rule] = &[BEHIND_AN_ERROR, OLD_EVENTS];
+static RULES: &[Rule] = &[BEHIND_AN_ERROR, OLD_EVENTS];
 
-/// How much of a failed multiRead was worked on before it failed shows behind the header.
+/// How much of a failed multiRead was worked on before it failed shows behind the header (spec: client
+/// protocol, section 3).
 const BEHIND_AN_ERROR: Rule = Rule {
     why: "bytes behind the header of a failed multiRead, which clients ignore",
-    spec: "client protocol, section 3",
     accepts: |_, left, right| match (left, right) {
         (What::Reply(op, header, _), What::Reply(right_op, right_header, _)) => {
             let has_failed = *op == OpCode::MultiRead.number() && header.err != ErrorCode::OK;
@@ -59,9 +57,9 @@ const BEHIND_AN_ERROR: Rule = Rule {
     },
 };
 
+/// Events have had a zxid since 3.9 (spec: client protocol, section 10.2).
 const OLD_EVENTS: Rule = Rule {
     why: "servers before 3.9 send events with zxid -1",
-    spec: "client protocol, section 10.2",
     accepts: |versions, left, right| match (left, right) {
         (What::Event(zxid, kind, path), What::Event(right_zxid, right_kind, right_path)) => {
             let old = |version: Version, zxid: i64| version < Version(3, 9, 0) && zxid == -1;

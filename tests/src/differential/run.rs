@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::generate::{self, Generator};
@@ -321,23 +322,21 @@ fn shrink(
         found.what += "It does not repeat.\n";
         return found;
     }
-    remove_parts(program.len(), |from, to| {
+    remove_parts(program.len(), |part| {
         let mut steps = program.clone();
-        let to = to.min(steps.len());
-        steps.drain(from.min(to)..to);
+        steps.drain(part);
         try_steps(program, steps).then_some(program.len())
     });
     for at in (0..program.len()).rev() {
         let Some(Step::Batch(_, requests)) = program.get(at) else {
             continue;
         };
-        remove_parts(requests.len(), |from, to| {
+        remove_parts(requests.len(), |part| {
             let mut steps = program.clone();
             let Some(Step::Batch(_, requests)) = steps.get_mut(at) else {
                 return None;
             };
-            let to = to.min(requests.len());
-            requests.drain(from.min(to)..to);
+            requests.drain(part);
             let left = requests.len();
             try_steps(program, steps).then_some(left)
         });
@@ -347,12 +346,12 @@ fn shrink(
 
 /// Tries to remove ever smaller parts of a list of `len`; `remove` answers the new length where it
 /// could.
-fn remove_parts(mut len: usize, mut remove: impl FnMut(usize, usize) -> Option<usize>) {
+fn remove_parts(mut len: usize, mut remove: impl FnMut(Range<usize>) -> Option<usize>) {
     let mut part = len.div_ceil(2);
     while part > 0 {
         let mut at = 0;
         while at < len {
-            match remove(at, at + part) {
+            match remove(at..len.min(at + part)) {
                 Some(left) => len = left,
                 None => at += part,
             }
