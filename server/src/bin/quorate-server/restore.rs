@@ -1,10 +1,12 @@
 //! `restore`: replaces all data of a server that does not run by a backup.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::{ffi::OsStrExt, fs::MetadataExt};
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_server::{
@@ -12,6 +14,8 @@ use quorate_server::{
     config::Config,
     storage::{REPLACED_DIR, Restored, Storage, backup},
 };
+use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, openat};
+use rustix::io::Errno;
 
 use crate::cli::Options;
 use crate::pid_file::{self, Holder};
@@ -102,41 +106,69 @@ fn hand_over(config: &Config) -> io::Result<()> {
         return Ok(());
     }
     let owner = fs::metadata(&config.data_dir)?;
+    let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+    let mut give = |dir: BorrowedFd<'_>, name: &Path| {
+        chownat(
+            dir,
+            name,
+            Some(user),
+            Some(group),
+            AtFlags::SYMLINK_NOFOLLOW,
+        )
+    };
     let aside = config.data_dir.join(REPLACED_DIR);
-    let roots = vec![config.snapshot_dir(), config.log_dir(), aside];
-    let give = |path| lchown(path, Some(owner.uid()), Some(owner.gid()));
-    all_below(roots, owner.uid())?.iter().try_for_each(give)
+    for root in [config.snapshot_dir(), config.log_dir(), aside] {
+        // That user may have made the links, so that only one to a directory of theirs is followed.
+        let dir = fs::File::open(&root)?;
+        if dir.metadata()?.uid() == owner.uid() {
+            walk(dir.as_fd(), Path::new("."), &mut give)?;
+        } else if root.is_symlink() {
+            let root = root.display();
+            crate::warn(format!(
+                "{root} is a link to a directory of another user; give it to the server's (chown -R)"
+            ))?;
+        } else {
+            walk(CWD, &root, &mut give)?;
+        }
+    }
+    Ok(())
 }
 
-/// Returns `roots` and all below them. `user` may have made the links, so that only those are followed which are a root
-/// and lead to a directory of that user.
-fn all_below(mut roots: Vec<PathBuf>, user: u32) -> io::Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for root in &mut roots {
-        if fs::metadata(&root)?.uid() == user {
-            *root = root.canonicalize()?;
+/// Visits `name` in `dir` and all below it. No link is followed, not even one that takes a directory's place meanwhile.
+fn walk(
+    dir: BorrowedFd<'_>,
+    name: &Path,
+    visit: &mut impl FnMut(BorrowedFd<'_>, &Path) -> Result<(), Errno>,
+) -> Result<(), Errno> {
+    visit(dir, name)?;
+    let inner = match openat(
+        dir,
+        name,
+        OFlags::DIRECTORY | OFlags::NOFOLLOW,
+        Mode::empty(),
+    ) {
+        Err(Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+        inner => inner?,
+    };
+    for entry in Dir::read_from(&inner)? {
+        match entry?.file_name().to_bytes() {
+            b"." | b".." => {}
+            name => walk(inner.as_fd(), OsStr::from_bytes(name).as_ref(), visit)?,
         }
     }
-    while let Some(path) = roots.pop() {
-        if fs::symlink_metadata(&path)?.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                roots.push(entry?.path());
-            }
-        }
-        all.push(path);
-    }
-    Ok(all)
+    Ok(())
 }
 
 #[test]
-fn links_lead_to_nothing_of_other_users() {
-    let dir = tempfile::tempdir().unwrap();
-    let at = |name| dir.path().canonicalize().unwrap().join(name);
-    fs::create_dir(at("data")).unwrap();
-    std::os::unix::fs::symlink(dir.path(), at("data/up")).unwrap();
-    std::os::unix::fs::symlink(at("data"), at("link")).unwrap();
-    let user = fs::metadata(at("data")).unwrap().uid();
-    let below_link = |user| all_below(vec![at("link")], user).unwrap();
-    assert_eq!(below_link(user), [at("data"), at("data/up")]);
-    assert_eq!(below_link(user + 1), [at("link")]);
+fn a_walk_follows_no_link() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("data")).unwrap();
+    std::os::unix::fs::symlink(root.path(), root.path().join("data/up")).unwrap();
+    let mut seen = Vec::new();
+    let mut note = |_: BorrowedFd<'_>, name: &Path| {
+        seen.push(name.to_owned());
+        Ok(())
+    };
+    walk(CWD, root.path(), &mut note).unwrap();
+    assert_eq!(seen, [root.path(), "data".as_ref(), "up".as_ref()]);
 }
