@@ -560,7 +560,7 @@ impl Peer {
                 self.carry_out(decision)
             }
             State::Leading(_) | State::Learning(_) if self.is_serving() => {
-                self.election.serves_in(self.epoch());
+                self.election.set_epoch(self.epoch());
                 self.role_began_at = None;
                 self.leaders_lost = 0;
                 Ok(())

@@ -167,7 +167,7 @@ impl Exchange {
 
     /// Returns the session that the client has, once there is one.
     pub fn session(&self) -> Option<SessionId> {
-        self.connection.session().map(|session| session.id())
+        self.connection.session_id()
     }
 
     /// Returns the connection as the rest of the server sees it.

@@ -200,8 +200,8 @@ impl Election {
         self.finish(vote, out);
     }
 
-    /// Notes that the member serves. All followers of a leader report its epoch, however they found it.
-    pub fn serves_in(&mut self, epoch: u32) {
+    /// Sets the epoch of the leader that was found. All its followers report it, however they found the leader.
+    pub fn set_epoch(&mut self, epoch: u32) {
         self.elected.epoch = i64::from(epoch);
     }
 

@@ -389,7 +389,7 @@ fn a_newcomer_joins_an_ensemble_that_has_a_leader() {
     net.pass(WAIT);
     assert_eq!(net.leader(2), Some(2));
     for sid in 1..=2 {
-        net.member(sid).serves_in(2);
+        net.member(sid).set_epoch(2);
     }
     // However good it would be itself.
     net.member(3).round = 40;
@@ -766,7 +766,7 @@ fn a_newer_configuration_is_adopted_and_reported() {
 #[test]
 fn who_has_a_leader_answers_only_those_who_search() {
     let mut net = Net::settled([having(8, 1); 3]);
-    net.member(1).serves_in(2);
+    net.member(1).set_epoch(2);
     net.give(1, 2, &vote(Role::Following, 3, Zxid(8).0, 1, 2));
     assert!(net.queue.is_empty());
     net.give(1, 2, &vote(Role::Looking, 2, 8, 4, 2));
