@@ -21,8 +21,8 @@ pub struct Scene {
     pub title: &'static str,
     /// What happens, and when.
     fault: Option<(Micros, Fault)>,
-    /// When the writing begins, and for how long it goes on.
-    shown: (Micros, Micros),
+    /// The writing begins with the first line after that time which has these words, and goes on for so long.
+    shown: (Micros, &'static str, Micros),
     /// Learners are always sent the whole tree.
     sends_trees: bool,
 }
@@ -35,37 +35,37 @@ pub const SCENES: [Scene; 6] = [
     Scene {
         title: "A campaign",
         fault: None,
-        shown: (0, 60 * MILLI),
+        shown: (0, "", 42 * MILLI),
         sends_trees: false,
     },
     Scene {
         title: "A follower catches up from the log",
         fault: Some((2 * SECOND, ABSENCE)),
-        shown: (4 * SECOND, 20 * MILLI),
+        shown: (4 * SECOND, "vote", 20 * MILLI),
         sends_trees: false,
     },
     Scene {
         title: "A follower is sent the tree",
         fault: Some((2 * SECOND, ABSENCE)),
-        shown: (4 * SECOND, 100 * MILLI),
+        shown: (4 * SECOND, "vote", 100 * MILLI),
         sends_trees: true,
     },
     Scene {
         title: "A leader hands over",
         fault: Some((2 * SECOND, Fault::HandOver)),
-        shown: (2 * SECOND, 60 * MILLI),
+        shown: (2 * SECOND, "HANDOVER", 60 * MILLI),
         sends_trees: false,
     },
     Scene {
         title: "The members change",
         fault: Some((2 * SECOND, Fault::Reconfig(Change::Grow(1)))),
-        shown: (2_240 * MILLI, 10 * MILLI),
+        shown: (2 * SECOND, "new members", 10 * MILLI),
         sends_trees: false,
     },
     Scene {
         title: "A leader falls silent",
         fault: Some((2 * SECOND, Fault::Pause(Whom::Leader, 3 * SECOND))),
-        shown: (2_690 * MILLI, 20 * MILLI),
+        shown: (2 * SECOND, "silent", 20 * MILLI),
         sends_trees: false,
     },
 ];
@@ -73,17 +73,19 @@ pub const SCENES: [Scene; 6] = [
 /// What was written of a scene so far.
 #[derive(Debug, Default)]
 pub(super) struct Transcript {
-    begin: Micros,
-    end: Micros,
+    shown: (Micros, &'static str, Micros),
     lines: Vec<String>,
 }
 
 impl Transcript {
     fn write(&mut self, now: Micros, line: &str) {
-        if !(self.begin..self.end).contains(&now) {
+        let (begin, words, length) = &mut self.shown;
+        if self.lines.is_empty() && now >= *begin && line.contains(*words) {
+            *begin = now;
+        } else if self.lines.is_empty() || now >= *begin + *length {
             return;
         }
-        let time = (now - self.begin) as f64 / 1e3;
+        let time = (now - *begin) as f64 / 1e3;
         // Votes are repeated until somebody answers.
         if !self.lines.iter().any(|known| known.ends_with(line)) {
             self.lines.push(format!("{time:>7.1} ms  {line}"));
@@ -98,7 +100,6 @@ impl Scene {
     /// If an invariant is violated.
     pub fn play(self) -> String {
         let mut rng = Rng::with_seed(7);
-        let end = self.shown.0 + self.shown.1;
         let plan = Plan {
             spares: usize::from(matches!(self.fault, Some((_, Fault::Reconfig(_))))),
             thinks: 400 * MILLI,
@@ -106,7 +107,7 @@ impl Scene {
             disk: (900, 1_100),
             lag: 0,
             force_snapshot: self.sends_trees,
-            trouble: end,
+            trouble: self.shown.0 + SECOND,
             faults: self.fault.into_iter().collect(),
             ..Plan::draw_steady(&mut rng)
         };
@@ -114,14 +115,14 @@ impl Scene {
         // Leaders are meant to go in some of them.
         world.checker.steady = false;
         world.transcript = Some(Transcript {
-            begin: self.shown.0,
-            end,
+            shown: self.shown,
             lines: Vec::new(),
         });
         if let Err(violation) = world.run() {
             panic!("{}: {violation:?}", self.title);
         }
         let transcript = world.transcript.take().unwrap_or_default();
+        assert!(!transcript.lines.is_empty(), "{} never begins", self.title);
         transcript.lines.join("\n") + "\n"
     }
 }
@@ -176,7 +177,7 @@ fn own_step(deed: &Deed) -> Option<String> {
                 format!("goes by the new members: {voters} vote")
             }
             DiskWork::Truncate { zxid } => format!("cuts its log behind {}", Z(*zxid)),
-            DiskWork::ProposeConfig(_) => return None,
+            DiskWork::ProposeConfig(_) => "needs a quorum of the new members, too".to_owned(),
         },
         Deed::Tells(Input::SnapshotBegun { zxid, .. }) => format!("sends its tree at {}", Z(*zxid)),
         Deed::Begins(Output::Lead { epoch }) => format!("leads epoch {epoch}"),
