@@ -574,6 +574,7 @@ impl QuorumPeer {
                 self.election.set_epoch(self.epoch());
                 self.role_began_at = None;
                 self.leaders_lost = 0;
+                self.member.failed_candidacies = 0;
                 Ok(())
             }
             _ => Ok(()),

@@ -46,6 +46,8 @@ pub(super) struct PeerState {
     declared_new: bool,
     /// Whether the member has served since it started.
     has_served: bool,
+    /// How often, since it last served, the member was elected but its voters did not connect.
+    pub(super) failed_candidacies: u32,
     /// The last committed transaction of the last leader that sent this member a snapshot.
     pub(super) leader_committed: Option<Zxid>,
     /// The members to which the election connection has failed.
@@ -128,6 +130,7 @@ impl PeerState {
             database_missing,
             declared_new: recovered.declared_new,
             has_served: false,
+            failed_candidacies: 0,
             leader_committed: None,
             disconnected: BTreeSet::new(),
             known_committed: Zxid(0),

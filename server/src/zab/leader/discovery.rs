@@ -28,6 +28,8 @@ use crate::zab::{Features, Link, Millis, Output, Packet};
 const LOST: &str = "learner has transactions that this ensemble has lost; see its log";
 /// The logged reason for restarting discovery.
 const OUTDATED: &str = "a member has accepted a newer epoch";
+/// How many times the timeout for stepping down doubles, at most.
+const MAX_STEP_DOWN_DOUBLINGS: u32 = 5;
 
 impl Leader {
     /// Handles FOLLOWERINFO and OBSERVERINFO.
@@ -124,6 +126,9 @@ impl Leader {
     /// Handles the vote of a server that is LOOKING or has another leader. A later round, or too few
     /// remaining voters, starts the timer for stepping down. The timer allows for in-flight votes
     /// of servers that still join.
+    ///
+    /// The timeout doubles with each such step-down. A step-down starts a new round, which restarts
+    /// the wait of a slower voter: with a fixed timeout, that voter might never finish an election.
     pub(in crate::zab) fn handle_vote(
         &mut self,
         member: &PeerState,
@@ -131,7 +136,8 @@ impl Leader {
         deserted: bool,
     ) -> StepResult {
         let later = self.round.is_some_and(|own_round| own_round < round);
-        let timeout = member.settings.finalize_wait;
+        let doublings = member.failed_candidacies.min(MAX_STEP_DOWN_DOUBLINGS);
+        let timeout = member.settings.finalize_wait << doublings;
         self.step_down_at = if deserted || later {
             self.step_down_at.or(Some(member.now + timeout))
         } else {
@@ -314,8 +320,9 @@ impl Leader {
             let next_leader = self.successor(member, self.initial_zxid);
             return self.end_in_favour_of(member, next_leader, "membership changed");
         }
-        member.out.push(Output::Lead { epoch: self.epoch });
+        // The first request may be a `reconfig`, which counts the learners that have joined.
         self.admit(member);
+        member.out.push(Output::Lead { epoch: self.epoch });
         Ok(())
     }
 

@@ -162,6 +162,7 @@ impl Leader {
             ));
         }
         if is_due(self.step_down_deadline()) {
+            member.failed_candidacies = member.failed_candidacies.saturating_add(1);
             return Err(RoleEnded::because(
                 "the voters that elected this server did not connect",
             ));

@@ -665,10 +665,15 @@ impl Node {
         match output {
             Output::Apply { entries } => self.tree.extend(entries),
             Output::Looking { .. } => self.serves = false,
-            Output::Lead { .. } | Output::Follow { .. } => self.serves = true,
-            Output::Synced | Output::Ahead { .. } | Output::Differs { .. } => {
+            Output::Follow { .. } => self.serves = true,
+            Output::Lead { .. } => {
+                self.serves = true;
                 self.events.push(output);
             }
+            Output::Synced
+            | Output::LearnerJoined { .. }
+            | Output::Ahead { .. }
+            | Output::Differs { .. } => self.events.push(output),
             _ => {}
         }
     }

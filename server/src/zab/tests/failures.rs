@@ -118,6 +118,26 @@ fn leader_steps_down_promptly_if_its_voters_elect_another() {
     }
 }
 
+#[test]
+fn leader_waits_longer_each_time_its_voters_do_not_connect() {
+    let mut cluster = Cluster::second_alone();
+    let vote_in = |round, leader| Input::Notified {
+        from: ServerId(1),
+        notification: vote(Role::Looking, leader, 0, round, 0),
+    };
+    let role = |cluster: &Cluster| cluster.nodes[&2].role();
+    for (round, timeout) in (1..).zip([200, 400, 800, 1_600, 3_200, 6_400, 6_400]) {
+        cluster.step(2, vote_in(round, 2));
+        cluster.advance(300);
+        cluster.step(2, vote_in(round, 3));
+        cluster.step(2, vote_in(round + 1, 1));
+        cluster.advance(timeout - 1);
+        assert_eq!(role(&cluster), Role::Leading, "round {round}");
+        cluster.advance(1);
+        assert_eq!(role(&cluster), Role::Looking, "round {round}");
+    }
+}
+
 /// For five seconds, gives `deaf` members only [`Input::Busy`] instead of packets. No member may
 /// time out.
 fn assert_no_timeout_while_busy(deaf: impl Fn(i64, i64) -> bool) {

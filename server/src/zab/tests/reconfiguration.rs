@@ -80,6 +80,17 @@ fn leader_steps_down_for_a_new_quorum_port_but_not_for_a_new_election_port() {
     }
 }
 
+/// Otherwise it would reject an immediate `reconfig` for the lack of a quorum.
+#[test]
+fn leader_knows_its_followers_before_it_serves() {
+    let cluster = Cluster::without_the_first(1, &entries(1, 1..=3));
+    let events = &cluster.nodes[&cluster.leader()].events[..];
+    assert!(
+        matches!(events, [Output::LearnerJoined { .. }, Output::Lead { .. }]),
+        "{events:?}"
+    );
+}
+
 #[test]
 fn reconfiguration_needs_a_quorum_of_both_configurations() {
     let mut cluster = Cluster::reconfigurable();
