@@ -39,7 +39,7 @@ pub(crate) struct ConnectionStats {
     pub(crate) bytes_sent: AtomicU64,
     /// The opcode of the last request.
     pub(crate) last_op: AtomicI32,
-    pub(crate) last_cxid: AtomicI64,
+    pub(crate) last_cxid: AtomicI32,
     pub(crate) last_zxid: AtomicI64,
     /// In milliseconds since the Unix epoch.
     pub(crate) last_response: AtomicI64,

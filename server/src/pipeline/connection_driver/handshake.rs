@@ -29,7 +29,7 @@ pub(super) enum Stage {
     /// The first frame is incomplete.
     AwaitingFirstFrame,
     /// The client is waiting for the server to take a role.
-    AwaitingAdmission(Handshake),
+    AwaitingAdmission(Box<Handshake>),
     /// The client is waiting for this session to be opened or resumed.
     AwaitingSession(SessionId),
     /// The session is established.
@@ -119,14 +119,14 @@ impl ConnectionDriver {
             return Err(CloseReason::TooFast);
         }
         let session = SessionId(request.session_id);
-        self.stage = Stage::AwaitingAdmission(Handshake {
+        self.stage = Stage::AwaitingAdmission(Box::new(Handshake {
             session,
             is_new: session == SessionId(0),
             knows_password: request.password == Some(&password(session)),
             timeout: request.timeout,
             last_zxid_seen: Zxid(request.last_zxid_seen),
             accepts_read_only: request.read_only,
-        });
+        }));
         let size = frame::LENGTH_SIZE + frame.len();
         self.input.drain(..size);
         let metrics = &self.service.metrics;

@@ -119,8 +119,8 @@ pub struct ConnectionDriver {
     /// one.
     turn: Option<Turn>,
     /// The reply to the request that closes the connection, sent after all others.
-    final_reply: Option<ReplyHeader>,
-    reason: Option<CloseReason>,
+    final_reply: Option<Box<ReplyHeader>>,
+    reason: Option<Box<CloseReason>>,
 }
 
 impl Drop for ConnectionDriver {
@@ -328,7 +328,7 @@ impl ConnectionDriver {
         if let Some(reply) = self.final_reply.take() {
             frame::write(&mut self.output.bytes, |out| reply.encode(out));
         }
-        self.reason.take().map_or(Ok(()), Err)
+        self.reason.take().map_or(Ok(()), |reason| Err(*reason))
     }
 
     fn drain_outbox(&mut self) {
@@ -654,7 +654,7 @@ impl ConnectionDriver {
     fn record_last_request(&self, op: OpCode, xid: i32) {
         self.connection.stats.last_op.store(op.number(), Relaxed);
         if xid >= 0 {
-            self.connection.stats.last_cxid.store(xid.into(), Relaxed);
+            self.connection.stats.last_cxid.store(xid, Relaxed);
         }
     }
 
@@ -702,13 +702,13 @@ impl ConnectionDriver {
 
     /// Closes the connection with this error as its final reply.
     fn refuse(&mut self, xid: i32, zxid: i64, err: ErrorCode, reason: CloseReason) {
-        self.final_reply = Some(ReplyHeader { xid, zxid, err });
+        self.final_reply = Some(Box::new(ReplyHeader { xid, zxid, err }));
         self.close(reason);
     }
 
     fn close(&mut self, reason: CloseReason) {
         self.closing = true;
-        self.reason.get_or_insert(reason);
+        self.reason.get_or_insert_with(|| Box::new(reason));
     }
 }
 
@@ -751,5 +751,17 @@ impl<'a> Frames<'a> {
             .map_err(|_| CloseReason::Protocol("frame too short for a request header"))?;
         self.requests += 1;
         Ok(Some((header, reader.remaining())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every idle session pays for these structs, so state that few connections need is boxed.
+    #[test]
+    fn connection_state_stays_small() {
+        let sizes = (size_of::<ConnectionDriver>(), size_of::<Connection>());
+        assert!(sizes.0 + sizes.1 <= 544, "{sizes:?}");
     }
 }
