@@ -11,8 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_proto::certificate::identity;
 use quorate_proto::der::{self, BIT_STRING, SEQUENCE, content_of, element};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, SigningKey, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CrlDistributionPoint,
+    DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
+    RevokedCertParams, SerialNumber, SigningKey, date_time_ymd,
 };
 use tempfile::TempDir;
 use tokio_rustls::TlsAcceptor;
@@ -126,6 +127,32 @@ impl Authority {
         let mut params = params(name);
         params.subject_alt_names.clear();
         self.sign(&params)
+    }
+
+    /// Issues a certificate whose distribution point is a new file, and returns that file too.
+    pub fn issue_with_crl(&self, name: &str, is_revoked: bool) -> (Certificate, PathBuf) {
+        let file = self.directory.path().join(format!("{name}.crl"));
+        let (mut params, serial_number) = (params(name), SerialNumber::from_slice(name.as_bytes()));
+        params.serial_number = Some(serial_number.clone());
+        params.crl_distribution_points = vec![CrlDistributionPoint {
+            uris: vec![format!("file://{}", file.display())],
+        }];
+        let revoked = is_revoked.then_some(RevokedCertParams {
+            serial_number,
+            revocation_time: params.not_before,
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let list = CertificateRevocationListParams {
+            this_update: params.not_before,
+            next_update: params.not_after,
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::from_iter(revoked),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        fs::write(&file, list.signed_by(&self.issuer).unwrap().der()).unwrap();
+        (self.sign(&params), file)
     }
 
     /// Issues an X.509 v1 certificate, as `openssl x509 -req` does.

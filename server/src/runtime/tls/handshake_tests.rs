@@ -4,6 +4,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use quorate_testkit::tls::{Authority, Certificate};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{ClientCertPolicy, Tls, own_certificate};
@@ -121,6 +122,36 @@ fn missing_or_expired_crl_matters_only_if_required() {
     }
 }
 
+#[tokio::test]
+async fn certificate_is_checked_against_the_crl_file_that_it_names() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let using = |certificate: Certificate| {
+        let mut settings = Config::new("").quorum_tls;
+        settings.key_store = Some(certificate.both);
+        settings.trust_store = Some(authority.file.clone());
+        settings
+    };
+    let mut server = using(authority.issue_with_crl("localhost", false).0);
+    server.require_crl = true;
+    let (valid, crl) = authority.issue_with_crl("valid", false);
+    let valid = using(valid);
+    assert_eq!(rejection(&server, &valid).await, None);
+
+    fs::remove_file(crl).unwrap();
+    let revoked = using(authority.issue_with_crl("revoked", true).0);
+    let (foreign, crl) = stranger.issue_with_crl("foreign", false);
+    // If the server tried to read it, the error would be about the CRL.
+    fs::remove_file(crl).unwrap();
+    for (client, reason) in [
+        (valid, "CRL is missing"),
+        (revoked, "is revoked"),
+        (using(foreign), "not in the trust store"),
+    ] {
+        let said = rejection(&server, &client).await;
+        assert!(said.as_ref().unwrap().contains(reason), "{said:?}");
+    }
+}
+
 #[test]
 fn separate_key_file_is_read_in_every_encoding() {
     let mut settings = settings("plain");
@@ -155,15 +186,25 @@ fn pem_file_may_be_indented_and_concatenated() {
 }
 
 #[tokio::test]
-async fn client_address_matches_a_host_name_only_with_reverse_dns() {
-    let (mut settings, address) = (settings("plain"), Ipv4Addr::LOCALHOST.into());
+async fn localhost_matches_only_a_loopback_address() {
+    let settings = settings("plain");
     let mut certificate = own_certificate(&settings, "ssl.").unwrap();
-    certificate.hosts = vec![dns_lookup::lookup_addr(&address).unwrap()];
-    let verified = certificate.verify_client_host(&settings, address).await;
-    assert!(verified.unwrap_err().to_string().contains("127.0.0.1"));
-    settings.allow_reverse_dns = true;
-    let verified = certificate.verify_client_host(&settings, address).await;
+    let (local, remote) = (Ipv4Addr::LOCALHOST.into(), [192, 0, 2, 1].into());
+    let verified = certificate.verify_client_host(&settings, local).await;
     verified.unwrap();
+    let verified = certificate.verify_client_host(&settings, remote).await;
+    assert!(verified.unwrap_err().to_string().contains("192.0.2.1"));
     certificate.hosts = vec!["zk1.invalid".to_owned()];
-    assert!(!certificate.covers_name_of(address));
+    let verified = certificate.verify_client_host(&settings, local).await;
+    verified.unwrap_err();
+}
+
+#[tokio::test]
+async fn address_matches_its_name_in_reverse_dns() {
+    let address = Ipv4Addr::LOCALHOST.into();
+    let mut certificate = own_certificate(&settings("plain"), "ssl.").unwrap();
+    certificate.hosts = vec![dns_lookup::lookup_addr(&address).unwrap()];
+    assert!(certificate.matches_reverse_dns(address).await);
+    certificate.hosts = vec!["zk1.invalid".to_owned()];
+    assert!(!certificate.matches_reverse_dns(address).await);
 }

@@ -32,6 +32,7 @@ impl Certificate {
     }
 
     /// Checks that a client's certificate is valid for its address, if the settings require that.
+    /// `localhost` names the loopback addresses without DNS (RFC 6761).
     ///
     /// # Errors
     ///
@@ -43,6 +44,7 @@ impl Certificate {
     ) -> io::Result<()> {
         if !(settings.verify_host_name && settings.verify_client_host_name)
             || self.covers(&address.to_string())
+            || address.to_canonical().is_loopback() && self.covers("localhost")
             || settings.allow_reverse_dns && self.matches_reverse_dns(address).await
         {
             return Ok(());

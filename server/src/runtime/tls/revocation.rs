@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rustls::CertificateError;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::{
@@ -21,10 +22,13 @@ pub(super) struct RevocationLists {
     lists: Vec<CertRevocationList<'static>>,
     /// Whether every CA of a chain must have a list that has not expired.
     are_required: bool,
+    /// The files of `lists` if they are distribution points; `None` if they are configured, or no
+    /// list is required.
+    distribution_points: Option<Vec<PathBuf>>,
 }
 
 /// Returns the files with the lists: `crl.location`, or else, with `crl=true`, the `file:`
-/// distribution points in this server's own `chain`. A peer's certificate never selects a file.
+/// distribution points in this server's own `chain`.
 pub(super) fn files(settings: &TlsSettings, chain: &[CertificateDer<'_>]) -> Vec<PathBuf> {
     match &settings.crl_file {
         Some(file) => vec![file.clone()],
@@ -55,18 +59,29 @@ impl RevocationLists {
             };
             lists.extend(read(file).map_err(|reason| TlsError::new(at, reason))?);
         }
+        let is_distributed = settings.require_crl && settings.crl_file.is_none();
         Ok(RevocationLists {
             lists,
             are_required: settings.require_crl,
+            distribution_points: is_distributed.then(|| files.to_vec()),
         })
     }
 
-    /// Calls `verify` with the options that enforce the lists, if there are any.
-    pub(super) fn with_options<T>(
+    /// Calls `verify` for the chain of `end_entity`, with the options that enforce the lists.
+    pub(super) fn enforce(
         &self,
-        verify: impl FnOnce(Option<RevocationOptions<'_>>) -> T,
-    ) -> T {
-        let lists: Vec<&CertRevocationList<'_>> = self.lists.iter().collect();
+        end_entity: &CertificateDer<'_>,
+        verify: impl Fn(Option<RevocationOptions<'_>>) -> Result<(), rustls::Error>,
+    ) -> Result<(), rustls::Error> {
+        let files = self.other_files(end_entity);
+        let mut named = Vec::new();
+        if !files.is_empty() {
+            // Only a trusted CA may select a file to read.
+            verify(None)?;
+            let found = files.iter().find_map(|file| read(file).ok());
+            named = found.ok_or(CertificateError::UnknownRevocationStatus)?;
+        }
+        let lists: Vec<&CertRevocationList<'_>> = named.iter().chain(&self.lists).collect();
         let (unknown, expired) = if self.are_required {
             (UnknownStatusPolicy::Deny, ExpirationPolicy::Enforce)
         } else {
@@ -75,6 +90,18 @@ impl RevocationLists {
         let options = RevocationOptionsBuilder::new(&lists).ok();
         let options = options.map(|options| options.with_status_policy(unknown));
         verify(options.map(|options| options.with_expiration_policy(expired).build()))
+    }
+
+    /// Returns the `file:` distribution points of a certificate, if they apply and none is loaded.
+    fn other_files(&self, end_entity: &CertificateDer<'_>) -> Vec<PathBuf> {
+        let Some(loaded) = &self.distribution_points else {
+            return Vec::new();
+        };
+        let mut files = certificate::crl_files(end_entity);
+        if files.iter().any(|file| loaded.contains(file)) {
+            files.clear();
+        }
+        files
     }
 }
 

@@ -35,7 +35,7 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let verified = self.revocation.with_options(|options| {
+        let verified = self.revocation.enforce(end_entity, |options| {
             self.authorities
                 .verify_with_revocation(end_entity, shown, intermediates, now, options)
         });
