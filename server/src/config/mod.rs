@@ -205,6 +205,11 @@ impl Config {
         self.four_letter_words.allows(word) || self.read_only_mode_enabled && word == "isro"
     }
 
+    /// Returns whether clients may authenticate with the `ensemble` scheme.
+    pub(crate) fn has_ensemble_scheme(&self) -> bool {
+        self.ensemble_provider || !self.ensemble_auth_names.is_empty()
+    }
+
     /// Returns the range of session timeouts that a client can negotiate.
     pub fn session_timeouts(&self) -> RangeInclusive<Duration> {
         let shortest = self.min_session_timeout.unwrap_or(self.tick_time * 2);

@@ -114,6 +114,8 @@ macro_rules! settings {
             pub server_logins: ServerLogins,
             /// The Kerberos principals and keytabs in the JAAS file.
             pub(crate) kerberos: KerberosLogins,
+            /// Whether an `authProvider.*` key names the provider of the `ensemble` scheme.
+            pub(super) ensemble_provider: bool,
             /// TLS settings for clients; keys `ssl.*`.
             pub client_tls: TlsSettings,
             /// TLS settings for peers; keys `ssl.quorum.*`.
@@ -139,6 +141,7 @@ macro_rules! settings {
                     more_sasl_super_users: Vec::new(),
                     server_logins: ServerLogins::default(),
                     kerberos: KerberosLogins::default(),
+                    ensemble_provider: false,
                     client_tls: TlsSettings::new(false),
                     quorum_tls: TlsSettings::new(true),
                     metrics_tls: TlsSettings::new(false),

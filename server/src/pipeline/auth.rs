@@ -41,6 +41,7 @@ pub(crate) fn authenticate(
         // The TLS handshake has already added the identity, if there was a client certificate.
         "x509" if connection.ids().iter().any(|id| id.scheme == "x509") => true,
         "x509" => return Err("the x509 scheme needs a TLS client certificate".to_owned()),
+        "ensemble" => return Err("the ensemble scheme needs ensembleAuthName".to_owned()),
         // A client that swaps the arguments sends its credential as the scheme.
         scheme if scheme.contains(':') => return Err("unknown scheme".to_owned()),
         scheme => return Err(format!("unknown scheme {:?}", excerpt(scheme))),

@@ -292,6 +292,14 @@ fn ensemble_scheme_disconnects_clients_of_another_ensemble() {
     assert!(!connect(address).exists("/n"));
 }
 
+/// Otherwise a client would mistake any unnamed ensemble for the one that it expects.
+#[test]
+fn ensemble_scheme_fails_unless_it_is_configured() {
+    let (_server, mut client) = server_and_client(|_| {});
+    let err = client.authenticate("ensemble", b"prod");
+    assert_eq!(err, ErrorCode::AUTH_FAILED);
+}
+
 #[test]
 fn delete_container_from_a_client_closes_the_connection_without_a_reply() {
     let (_server, mut client) = server_and_client(|_| {});

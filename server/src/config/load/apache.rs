@@ -67,8 +67,8 @@ impl Reader {
         }
     }
 
-    /// Returns true if the key selects a built-in authentication provider, and records that of
-    /// SASL.
+    /// Returns true if the key selects a built-in authentication provider, and records those that
+    /// have an effect.
     pub(super) fn takes_provider(
         &mut self,
         key: &str,
@@ -77,8 +77,10 @@ impl Reader {
     ) -> bool {
         let scheme =
             unsupported::built_in_scheme(class).filter(|_| key.starts_with("authProvider."));
-        if scheme == Some("sasl") {
-            self.sasl_provider = Some((key.to_owned(), origin.clone()));
+        match scheme {
+            Some("sasl") => self.sasl_provider = Some((key.to_owned(), origin.clone())),
+            Some("ensemble") => self.config.ensemble_provider = true,
+            _ => {}
         }
         scheme.is_some()
     }

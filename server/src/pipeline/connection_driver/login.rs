@@ -30,7 +30,7 @@ impl ConnectionDriver {
             let Ok(packet) = AuthPacket::from_slice(body) else {
                 return self.close(CloseReason::Protocol(MALFORMED));
             };
-            if packet.scheme != "ensemble" {
+            if packet.scheme != "ensemble" || !config.has_ensemble_scheme() {
                 let proved = auth::authenticate(config, connection, &packet);
                 proved.map(|()| None).map_err(Rejection::new)
             } else if let Err(why) = auth::check_ensemble(config, &packet) {
