@@ -179,6 +179,14 @@ metrics! {
         digest_mismatches_count,
         /// Fatal errors that stopped the server.
         unrecoverable_error_count,
+        /// Snapshot commands that failed to write the snapshot.
+        snapshot_error_count,
+        /// Always 0, because snapshot commands are not rate limited.
+        snapshot_rate_limited_count,
+        /// Restore commands that failed.
+        restore_error_count,
+        /// Restore commands rejected by the rate limit.
+        restore_rate_limited_count,
         /// Requests to add a persistent watch (addWatch).
         op_count_add_watch,
         /// Requests to check whether a watch is set (checkWatches).
@@ -235,6 +243,8 @@ metrics! {
         sync_processor_batch_size,
         /// Time to write a snapshot, in milliseconds.
         snapshottime,
+        /// Duration of a successful restore command, in milliseconds.
+        restore_time,
         /// Time to load the snapshot and replay the log at startup, in milliseconds.
         dbinittime,
         /// Time to load the snapshot at startup, in milliseconds.

@@ -541,11 +541,22 @@ fn restore_is_rate_limited_but_snapshot_is_not() {
     let take = || get_as_operator(admin, "/commands/snapshot");
     let backups = [take(), take()];
     assert_eq!(backups.each_ref().map(|backup| backup.status), [200, 200]);
+    restore(admin, b"not a snapshot").is(400);
     restore(admin, &backups[0].body).is(200);
     wait_until("it serves again", || {
         get(admin, "/health/ready").status == 200
     });
     restore(admin, &backups[1].body).is(429);
+    let metrics = get(admin, "/commands/monitor").json();
+    for (name, count) in [
+        ("snapshot_error_count", 0),
+        ("restore_error_count", 1),
+        ("restore_rate_limited_count", 1),
+        ("cnt_restore_time", 1),
+    ] {
+        assert_eq!(metrics[name], count, "{name}");
+    }
+    assert!(metrics["cnt_snapshottime"].as_u64() >= Some(2), "{metrics}");
     let (_server, _, admin) = server_with_admin(|config| {
         config.admin_snapshot_enabled = false;
         config.admin_restore_enabled = false;

@@ -31,6 +31,8 @@ use crate::tree::Loader;
 const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum number of received chunks waiting to be written.
 const CHUNKS_IN_FLIGHT: usize = 16;
+/// The resolution of the timing metrics. A faster command would be recorded as taking no time.
+const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Takes and restores snapshots.
 #[derive(Debug)]
@@ -95,8 +97,12 @@ impl Snapshots {
         });
         let written = written.await?;
         drop(turn);
-        let (written, file) =
-            written.map_err(|why| refuse(StatusCode::INTERNAL_SERVER_ERROR, &why))?;
+        let metrics = &self.service.metrics;
+        let (written, file) = written.map_err(|why| {
+            metrics.snapshot_error_count.add(1);
+            refuse(StatusCode::INTERNAL_SERVER_ERROR, &why)
+        })?;
+        metrics.snapshottime.took(written.elapsed.max(RESOLUTION));
         tracing::info!(file = %written.path.display(), "snapshot taken on admin request");
         let streams = commands::parameter(query, "streaming") != Some("false");
         let mut response = if streams {
@@ -116,7 +122,9 @@ impl Snapshots {
         };
         self.require_service("restore")?;
         let interval = self.service.config.admin_rate_limit;
+        let (metrics, began) = (&self.service.metrics, Instant::now());
         if !self.restored.permits(interval) {
+            metrics.restore_rate_limited_count.add(1);
             let why = format!(
                 "restore is rate limited to once per {interval:?} (admin.rateLimiterIntervalInMS)"
             );
@@ -124,11 +132,13 @@ impl Snapshots {
         }
         let failed = |why: String| {
             self.restored.forget();
+            metrics.restore_error_count.add(1);
             let why = format!("restore failed, nothing was changed: {why}");
             refuse(StatusCode::BAD_REQUEST, &why)
         };
         let loader = self.receive(body).await?.map_err(&failed)?;
         let restored = logger.restore(loader).await.map_err(&failed)?;
+        metrics.restore_time.took(began.elapsed().max(RESOLUTION));
         let answer = object! {
             "last_zxid": restored.zxid.0,
             "replaced": restored.replaced.display().to_string(),
