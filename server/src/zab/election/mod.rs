@@ -233,10 +233,11 @@ impl Election {
         self.elected.epoch = i64::from(epoch);
     }
 
-    /// Returns whether so many voters now vote for another server that this leader cannot gather a
-    /// quorum. They may still return.
+    /// Returns whether so many voters are down or vote for another server that this leader cannot
+    /// gather a quorum. They may still return.
     pub fn is_deserted(&self) -> bool {
-        let loyal = |sid| !self.deserters.contains(&sid);
+        let is_gone = |sid| self.unreachable.contains_key(&sid) && !self.connected.contains(&sid);
+        let loyal = |sid| !self.deserters.contains(&sid) && !is_gone(sid);
         self.role == Role::Leading && !self.is_quorum(loyal)
     }
 
@@ -342,13 +343,12 @@ impl Election {
         if self.role != Role::Looking && notification.state == Role::Looking {
             out.push(self.notify(from, self.elected));
         }
-        // A server that has joined another leader reports the round of that leader's election.
-        if notification.round >= self.elected.round || notification.state != Role::Looking {
-            if notification.leader == self.id {
-                self.deserters.remove(&from)
-            } else {
-                self.deserters.insert(from)
-            };
+        // A vote of any round counts: a voter that has restarted is back in round 1, and one that
+        // has joined another leader reports the round of that leader's election.
+        if notification.leader == self.id {
+            self.deserters.remove(&from);
+        } else {
+            self.deserters.insert(from);
         }
         None
     }
@@ -538,8 +538,13 @@ impl Election {
         }
         search.established.insert(from, received);
         let search = self.search.as_ref()?;
-        let in_round = received.vote.round == clock && self.is_led(&search.votes, received);
-        let is_established = self.is_led(&search.established, received);
+        // A LOOKING voter may have lost data, and be waiting for this member's newer history.
+        // Joining its candidate would hide that history, and complete the candidate's quorum.
+        let is_ahead = search.initial.history() > received.vote.history();
+        let counts = |vote: &&ReceivedVote| !is_ahead || vote.state != Role::Looking;
+        let in_round = received.vote.round == clock
+            && self.is_led(received, |sid| search.votes.get(&sid).filter(counts));
+        let is_established = self.is_led(received, |sid| search.established.get(&sid));
         if is_established && received.vote.leader != self.id {
             return Some(self.finish(received.vote, out));
         }
@@ -553,21 +558,23 @@ impl Election {
         self.conclude(now, out)
     }
 
-    /// Returns whether the leader in `received` is LEADING and a quorum of `votes` follows it.
+    /// Returns whether the leader in `received` is LEADING, and a quorum follows it.
     ///
     /// A leader that has lost its database does not qualify, however many servers still follow it.
-    fn is_led(&self, votes: &BTreeMap<ServerId, ReceivedVote>, received: ReceivedVote) -> bool {
+    fn is_led<'a>(
+        &self,
+        received: ReceivedVote,
+        vote_of: impl Fn(ServerId) -> Option<&'a ReceivedVote>,
+    ) -> bool {
         let leader = received.vote.leader;
         let search = self.search.as_ref();
         let has_data = search.is_some_and(|search| search.initial.zxid != NO_DATABASE);
         let leads = if leader == self.id {
             received.vote.round == self.round && has_data
         } else {
-            votes
-                .get(&leader)
-                .is_some_and(|vote| vote.state == Role::Leading)
+            vote_of(leader).is_some_and(|vote| vote.state == Role::Leading)
         };
-        let agrees = |sid| votes.get(&sid).is_some_and(|vote| vote.agrees(&received));
+        let agrees = |sid| vote_of(sid).is_some_and(|vote| vote.agrees(&received));
         leads && self.is_quorum(agrees)
     }
 
@@ -791,6 +798,11 @@ impl Vote {
         epoch: i64::MIN,
     };
 
+    /// Returns the candidate's history, in a form that orders newer histories last.
+    fn history(&self) -> (i64, Zxid) {
+        (self.epoch, self.zxid)
+    }
+
     /// Returns whether this vote is better than `other`. A server with zero weight cannot lead.
     ///
     /// ```text
@@ -803,7 +815,7 @@ impl Vote {
     /// Server 1 has the longest history, but a quorum started epoch 2 without 1.4. That transaction
     /// was never committed and is dropped.
     fn beats(&self, other: &Vote, config: &Membership) -> bool {
-        let rank = |vote: &Vote| (vote.epoch, vote.zxid, vote.leader);
+        let rank = |vote: &Vote| (vote.history(), vote.leader);
         config.members.weight(self.leader) != 0 && rank(self) > rank(other)
     }
 }

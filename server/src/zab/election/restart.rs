@@ -26,6 +26,9 @@ pub(super) struct RestartWait {
     /// on this member, and would otherwise restart the wait forever.
     since: Option<Millis>,
     newest: Option<NewestHistory>,
+    /// When the wait for the newest history began, if this member has failed to follow its owner.
+    /// Reports do not restart it, or a server that cannot be followed would block every election.
+    avoided_since: Option<Millis>,
 }
 
 /// The best vote that a voter has cast for itself. The wait for that voter is timed separately and
@@ -44,15 +47,15 @@ impl RestartWait {
             report_limit: connect_limit.max(settings.sync_limit + settings.tick),
             since: None,
             newest: None,
+            avoided_since: None,
         }
     }
+}
 
-    /// Returns when the wait began, which is `now` if the last one is long over.
-    fn start(&mut self, now: Millis) -> Millis {
-        self.since
-            .take_if(|since| now > *since + 3 * self.report_limit);
-        *self.since.get_or_insert(now)
-    }
+/// Returns when a wait for `limit` began, which is `now` if the last one is long over.
+fn start(since: &mut Option<Millis>, now: Millis, limit: Millis) -> Millis {
+    since.take_if(|since| now > *since + 3 * limit);
+    *since.get_or_insert(now)
 }
 
 impl Election {
@@ -84,7 +87,7 @@ impl Election {
             return true;
         }
         // A server never votes for less than its own history.
-        let is_lost = |vote: &Vote| vote.leader == from && (vote.epoch, vote.zxid) > claimed;
+        let is_lost = |vote: &Vote| vote.leader == from && vote.history() > claimed;
         search
             .looking
             .retain(|_, vote| !vote.as_ref().is_some_and(is_lost));
@@ -124,10 +127,19 @@ impl Election {
             });
             is_uncounted || !search.has_reported(*sid)
         };
+        // This member does not vote for a candidate that it avoids, however new its history is.
+        let is_ahead = |sid: &ServerId| {
+            let vote = search.looking.get(sid).copied().flatten();
+            self.connected.contains(sid)
+                && vote.is_some_and(|vote| vote.history() > search.proposal.history())
+        };
+        // A leader that has timed out may only have been slow.
+        let is_down =
+            |sid: &ServerId| self.is_down(*sid, quorum_at) && !self.connected.contains(sid);
         let voters = self.committed.members.voters().map(|(sid, _)| sid);
         voters
-            .filter(|sid| *sid != self.id && !self.is_down(*sid, quorum_at))
-            .filter(may_be_ahead)
+            .filter(|sid| *sid != self.id)
+            .filter(|sid| is_ahead(sid) || may_be_ahead(sid) && !is_down(sid))
             .collect()
     }
 
@@ -141,7 +153,8 @@ impl Election {
         } else {
             self.restart_wait.connect_limit
         };
-        let deadline = self.restart_wait.start(now) + limit;
+        let wait = &mut self.restart_wait;
+        let deadline = start(&mut wait.since, now, wait.report_limit) + limit;
         deadline.max(self.newest_history_deadline(now, voters).unwrap_or(0))
     }
 
@@ -149,12 +162,20 @@ impl Election {
     /// the proposal, if that is one of these voters.
     fn newest_history_deadline(&mut self, now: Millis, voters: &[ServerId]) -> Option<Millis> {
         let proposal = self.search.as_ref()?.proposal;
-        let newest = self.restart_wait.newest.as_mut()?;
-        let vote = newest.vote;
+        let vote = self.restart_wait.newest.as_ref()?.vote;
         let is_awaited = voters.contains(&vote.leader)
             && self.connected.contains(&vote.leader)
-            && (vote.epoch, vote.zxid) > (proposal.epoch, proposal.zxid);
-        let since = is_awaited.then(|| *newest.awaited_since.get_or_insert(now))?;
-        Some(since + self.restart_wait.report_limit)
+            && vote.history() > proposal.history();
+        if !is_awaited {
+            return None;
+        }
+        let is_avoided = self.avoids(vote.leader, now);
+        let wait = &mut self.restart_wait;
+        let since = if is_avoided {
+            start(&mut wait.avoided_since, now, wait.report_limit)
+        } else {
+            *wait.newest.as_mut()?.awaited_since.get_or_insert(now)
+        };
+        Some(since + wait.report_limit)
     }
 }

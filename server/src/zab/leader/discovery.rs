@@ -137,7 +137,9 @@ impl Leader {
     ) -> StepResult {
         let later = self.round.is_some_and(|own_round| own_round < round);
         let doublings = member.failed_candidacies.min(MAX_STEP_DOWN_DOUBLINGS);
-        let timeout = member.settings.finalize_wait << doublings;
+        let settings = &member.settings;
+        // Restarted voters wait only a little longer than `sync_limit` for this member's history.
+        let timeout = (settings.finalize_wait << doublings).min(settings.sync_limit);
         self.step_down_at = if deserted || later {
             self.step_down_at.or(Some(member.now + timeout))
         } else {

@@ -226,6 +226,73 @@ fn candidate_is_deserted_when_its_restarted_voter_joins_an_earlier_leader() {
     assert!(net.member(1).is_deserted());
 }
 
+/// Server 1 has an older copy of its data, and waits for server 3. Server 2 lags, has given up on
+/// server 3, and leads with the vote of server 1.
+#[test]
+fn newest_history_is_not_hidden_from_a_restarted_voter_that_waits_for_it() {
+    let mut net = Net::of(&ensemble(3, &[]), [1, 3]);
+    net.start(1, restarted(LAGGING, 1));
+    net.report(1, 3, true);
+    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.start(3, having(NEWEST, 1));
+    let leading = vote(Role::Leading, 2, LAGGING, 1, 1);
+    net.give(3, 1, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.give(3, 2, &leading);
+    net.give(1, 2, &leading);
+    assert_eq!((net.leader(1), net.leader(3)), (None, None));
+    net.pass(1_000);
+    assert_eq!(net.leaders(), all([1, 3], 3));
+}
+
+#[test]
+fn restarted_member_waits_a_limited_time_for_a_newer_history_that_it_avoids() {
+    let mut net = first_of_three(restarted(LAGGING, 1));
+    net.member(1).avoid(ServerId(3), 60_000);
+    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    for _ in 0..12 {
+        net.give(1, 3, &vote(Role::Looking, 3, NEWEST, 1, 1));
+        assert_eq!(net.leader(1), None);
+        wait(&mut net, 1, 1_000);
+    }
+    assert_eq!(net.leader(1), Some(2));
+}
+
+#[test]
+fn restarted_member_waits_for_a_connected_leader_that_has_timed_out() {
+    let mut net = first_of_three(restarted(LAGGING, 1));
+    net.member(1).leader_fell_silent(0, ServerId(3));
+    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    wait(&mut net, 1, 11_999);
+    assert_eq!(net.leader(1), None);
+    wait(&mut net, 1, 1);
+    assert_eq!(net.leader(1), Some(2));
+}
+
+/// Otherwise the candidate would hide its history for longer than they wait for it.
+#[test]
+fn candidate_is_deserted_when_its_voters_restart_in_an_earlier_round() {
+    let mut net = first_of_three(having(NEWEST, 1));
+    net.give(1, 2, &vote(Role::Looking, 1, NEWEST, 5, 1));
+    wait(&mut net, 1, WAIT);
+    assert_eq!(net.leader(1), Some(1));
+    for sid in [2, 3] {
+        assert!(!net.member(1).is_deserted());
+        net.give(1, sid, &vote(Role::Looking, 3, LAGGING, 1, 1));
+    }
+    assert!(net.member(1).is_deserted());
+}
+
+#[test]
+fn candidate_does_not_count_on_a_voter_that_is_down() {
+    let mut net = first_of_three(having(NEWEST, 1));
+    net.report(1, 3, false);
+    net.give(1, 2, &vote(Role::Looking, 1, NEWEST, 1, 1));
+    assert_eq!(net.leader(1), Some(1));
+    assert!(!net.member(1).is_deserted());
+    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    assert!(net.member(1).is_deserted());
+}
+
 #[test]
 fn nominee_is_dropped_when_a_later_epoch_lacks_the_reconfiguration() {
     let old = ensemble(3, &[]);
