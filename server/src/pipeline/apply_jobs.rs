@@ -315,16 +315,10 @@ impl MemberApplier {
                 request.origin.connection.close();
                 continue;
             }
-            let session = request.origin.session;
-            if queue.is_leading()
-                && matches!(request.kind, RequestKind::Write { .. })
-                && let Some(session) = service.sessions.global().get(session)
-            {
-                // Claim the session, as the first write from a learner would. This fences stale
-                // requests that the client left at another server.
-                session.move_to(service.config.server_id());
+            if queue.is_leading() {
+                service.claim_session(&request);
             }
-            let local = service.sessions.is_local(session);
+            let local = service.sessions.is_local(request.origin.session);
             queue.requeue(tree, request, service.clock.time_of_day(), local);
         }
         let mut resuming: Vec<_> = queue.take_revalidating().into_values().collect();

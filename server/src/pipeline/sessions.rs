@@ -10,6 +10,9 @@ use parking_lot::MutexGuard;
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{ErrorCode, OpCode, SessionId, Zxid};
 
+use super::commit_queue::PendingRequest;
+use super::request::RequestKind;
+use super::request_queue::timeout_in;
 use super::{LazyTree, Mode, RequestOrigin, RequestQueue, Service, millis};
 use crate::session::{Session, Tracker};
 use crate::txn::{ClientWrite, ServerWrite};
@@ -134,6 +137,22 @@ impl Service {
     /// Returns whether a session with a connection here is now owned by another server.
     pub(crate) fn has_moved(&self, queue: &RequestQueue, session: &Session) -> bool {
         queue.is_leading() && !session.is_at(self.config.server_id())
+    }
+
+    /// On a new leader: takes the session of a write that its previous role left pending, as the
+    /// first write from a learner would. This fences stale requests that the client left at another
+    /// server.
+    pub(super) fn claim_session(&self, request: &PendingRequest) {
+        let RequestKind::Write { op, sent } = &request.kind else {
+            return;
+        };
+        let (id, here) = (request.origin.session, self.config.server_id());
+        if let (OpCode::CreateSession, Some(body)) = (op, sent) {
+            // A new leader tracks only the sessions in its tree.
+            self.sessions.open(id, timeout_in(body), here, self.now());
+        } else if let Some(session) = self.sessions.global().get(id) {
+            session.move_to(here);
+        }
     }
 
     /// On the leader: makes server `sid` the owner of a session, and returns whether the session

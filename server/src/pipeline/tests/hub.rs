@@ -400,6 +400,11 @@ impl Ensemble {
         self.end_roles(true, true);
     }
 
+    /// Like `hand_over`, as if the requests of the held proposals had reached the leader too late.
+    pub(super) fn hand_over_without_held(&self) {
+        self.end_roles(false, true);
+    }
+
     fn end_roles(&self, committed: bool, graceful: bool) {
         self.send_event(Event::Depose {
             committed,

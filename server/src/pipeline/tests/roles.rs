@@ -72,6 +72,22 @@ fn leadership_transfer_loses_no_request_or_connection() {
 }
 
 #[test]
+fn session_requested_during_a_leadership_transfer_is_usable() {
+    for successor in [1, 2] {
+        let ensemble = Ensemble::led(3);
+        ensemble.hold();
+        let address = ensemble.address(1);
+        let connecting = thread::spawn(move || RawClient::connect(address, 10_000));
+        wait_until("the request is forwarded", || ensemble.held() == 1);
+        ensemble.hand_over_without_held();
+        ensemble.elect(successor);
+        let mut client = connecting.join().unwrap();
+        assert_eq!(client.create("/a", b"", 0), ErrorCode::OK);
+        assert!(!ensemble.has_expired(0, client.session()), "{successor}");
+    }
+}
+
+#[test]
 fn client_connecting_during_an_election_waits_for_the_leader() {
     let ensemble = Ensemble::start(3);
     let address = ensemble.address(1);
