@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -129,30 +129,36 @@ impl Authority {
         self.sign(&params)
     }
 
-    /// Issues a certificate whose distribution point is a new file, and returns that file too.
-    pub fn issue_with_crl(&self, name: &str, is_revoked: bool) -> (Certificate, PathBuf) {
+    /// Issues a certificate whose distribution point is a new, empty CRL. Returns its file too.
+    pub fn issue_with_crl(&self, name: &str) -> (Certificate, PathBuf) {
         let file = self.directory.path().join(format!("{name}.crl"));
-        let (mut params, serial_number) = (params(name), SerialNumber::from_slice(name.as_bytes()));
-        params.serial_number = Some(serial_number.clone());
+        self.write_crl(&file, &[]);
+        let mut params = params(name);
+        params.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
         params.crl_distribution_points = vec![CrlDistributionPoint {
             uris: vec![format!("file://{}", file.display())],
         }];
-        let revoked = is_revoked.then_some(RevokedCertParams {
-            serial_number,
-            revocation_time: params.not_before,
+        (self.sign(&params), file)
+    }
+
+    /// Writes a CRL that revokes the certificates of [`Self::issue_with_crl`] with these names.
+    pub fn write_crl(&self, file: &Path, names: &[&str]) {
+        let issued = date_time_ymd(2020, 1, 1);
+        let revoked = |name: &&str| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(name.as_bytes()),
+            revocation_time: issued,
             reason_code: None,
             invalidity_date: None,
-        });
+        };
         let list = CertificateRevocationListParams {
-            this_update: params.not_before,
-            next_update: params.not_after,
+            this_update: issued,
+            next_update: date_time_ymd(2120, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
-            revoked_certs: Vec::from_iter(revoked),
+            revoked_certs: names.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        fs::write(&file, list.signed_by(&self.issuer).unwrap().der()).unwrap();
-        (self.sign(&params), file)
+        fs::write(file, list.signed_by(&self.issuer).unwrap().der()).unwrap();
     }
 
     /// Issues an X.509 v1 certificate, as `openssl x509 -req` does.

@@ -9,8 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
 use quorate_proto::certificate::{Authorities, Shown, identity};
+use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig,
     ServerConnection, SupportedCipherSuite, SupportedProtocolVersion, version,
@@ -245,17 +247,22 @@ fn load(
     let protocols = protocols(settings, prefix)?;
     let unusable = |error: rustls::Error| store.unusable(explain(&error));
     let identity = identity(chain, key, &provider).map_err(unusable)?;
-    let accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let mut accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&protocols)
         .map_err(unusable)?
         .with_client_cert_verifier(Arc::clone(&verifier) as _)
         .with_cert_resolver(Arc::clone(&identity) as _);
-    let connecting = ClientConfig::builder_with_provider(provider)
+    let mut connecting = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&protocols)
         .map_err(unusable)?
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
+        .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
         .with_client_cert_resolver(identity);
+    if verifier.revocation.follows_peers() {
+        // A resumed session skips the verifier, and only a reload empties the session caches.
+        accepting.session_storage = Arc::new(NoServerSessionStorage {});
+        connecting.resumption = Resumption::disabled();
+    }
     Ok(Loaded {
         accepting: Arc::new(accepting),
         connecting: Arc::new(connecting),

@@ -23,10 +23,16 @@ fn settings(name: &str) -> TlsSettings {
     settings
 }
 
-/// Returns the first error of the server or else the client, if there is one.
+fn load(settings: &TlsSettings) -> Tls {
+    Tls::load(settings, "ssl.", ClientCertPolicy::Servers).unwrap()
+}
+
 async fn rejection(server: &TlsSettings, client: &TlsSettings) -> Option<String> {
-    let load = |settings| Tls::load(settings, "ssl.", ClientCertPolicy::Servers).unwrap();
-    let (server, client) = (load(server), load(client));
+    handshake(&load(server), &load(client)).await
+}
+
+/// Returns the first error of the server or else the client, if there is one.
+async fn handshake(server: &Tls, client: &Tls) -> Option<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let outgoing = TcpStream::connect(listener.local_addr().unwrap()).await;
     let (incoming, _) = listener.accept().await.unwrap();
@@ -122,34 +128,84 @@ fn missing_or_expired_crl_matters_only_if_required() {
     }
 }
 
+/// Returns the settings of a peer with this certificate that trusts `authority`.
+fn trusting(authority: &Authority, certificate: &Certificate) -> TlsSettings {
+    let mut settings = Config::new("").quorum_tls;
+    settings.key_store = Some(certificate.both.clone());
+    settings.trust_store = Some(authority.file.clone());
+    settings
+}
+
+/// Returns the settings of a server that follows distribution points, and its own CRL file.
+fn following_crls(authority: &Authority) -> (TlsSettings, PathBuf) {
+    let (certificate, crl) = authority.issue_with_crl("localhost");
+    let mut settings = trusting(authority, &certificate);
+    settings.require_crl = true;
+    (settings, crl)
+}
+
+async fn assert_rejects(server: &TlsSettings, client: &TlsSettings, reason: &str) {
+    let said = rejection(server, client).await;
+    assert!(said.as_ref().unwrap().contains(reason), "{said:?}");
+}
+
 #[tokio::test]
 async fn certificate_is_checked_against_the_crl_file_that_it_names() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
-    let using = |certificate: Certificate| {
-        let mut settings = Config::new("").quorum_tls;
-        settings.key_store = Some(certificate.both);
-        settings.trust_store = Some(authority.file.clone());
-        settings
-    };
-    let mut server = using(authority.issue_with_crl("localhost", false).0);
-    server.require_crl = true;
-    let (valid, crl) = authority.issue_with_crl("valid", false);
-    let valid = using(valid);
-    assert_eq!(rejection(&server, &valid).await, None);
+    let authority = Authority::new();
+    let (server, _) = following_crls(&authority);
+    let (certificate, crl) = authority.issue_with_crl("client");
+    let client = trusting(&authority, &certificate);
+    assert_eq!(rejection(&server, &client).await, None);
+    authority.write_crl(&crl, &["client"]);
+    assert_rejects(&server, &client, "is revoked").await;
+    fs::remove_file(&crl).unwrap();
+    assert_rejects(&server, &client, "client.crl, which cannot be read").await;
+    fs::create_dir(&crl).unwrap();
+    assert_rejects(&server, &client, "not a regular file").await;
+}
 
-    fs::remove_file(crl).unwrap();
-    let revoked = using(authority.issue_with_crl("revoked", true).0);
-    let (foreign, crl) = stranger.issue_with_crl("foreign", false);
+#[tokio::test]
+async fn untrusted_certificate_selects_no_crl_file() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let (server, _) = following_crls(&authority);
+    let (certificate, crl) = stranger.issue_with_crl("client");
     // If the server tried to read it, the error would be about the CRL.
     fs::remove_file(crl).unwrap();
-    for (client, reason) in [
-        (valid, "CRL is missing"),
-        (revoked, "is revoked"),
-        (using(foreign), "not in the trust store"),
-    ] {
-        let said = rejection(&server, &client).await;
-        assert!(said.as_ref().unwrap().contains(reason), "{said:?}");
-    }
+    let client = trusting(&authority, &certificate);
+    assert_rejects(&server, &client, "not in the trust store").await;
+}
+
+#[tokio::test]
+async fn named_crl_file_cannot_undo_a_known_revocation() {
+    let authority = Authority::new();
+    let (mut server, own_crl) = following_crls(&authority);
+    let (certificate, crl) = authority.issue_with_crl("client");
+    let client = trusting(&authority, &certificate);
+    authority.write_crl(&own_crl, &["client"]);
+    assert_rejects(&server, &client, "is revoked").await;
+
+    // A certificate in the trust store is forgiven every error but its revocation.
+    let trusted = [&authority.file, &certificate.chain].map(|file| fs::read(file).unwrap());
+    let trust_store = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&trust_store, trusted.concat()).unwrap();
+    server.trust_store = Some(trust_store.path().into());
+    fs::remove_file(crl).unwrap();
+    assert_rejects(&server, &client, "is revoked").await;
+}
+
+#[tokio::test]
+async fn revoked_client_cannot_resume_its_tls_session() {
+    let authority = Authority::new();
+    let (server, _) = following_crls(&authority);
+    let (certificate, crl) = authority.issue_with_crl("client");
+    let mut client = trusting(&authority, &certificate);
+    // In this version, the client can resume a session without having read from it.
+    client.protocol = Some("TLSv1.2".to_owned());
+    let (server, client) = (load(&server), load(&client));
+    assert_eq!(handshake(&server, &client).await, None);
+    authority.write_crl(&crl, &["client"]);
+    let said = handshake(&server, &client).await;
+    assert!(said.as_ref().unwrap().contains("is revoked"), "{said:?}");
 }
 
 #[test]

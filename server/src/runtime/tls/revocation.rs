@@ -3,10 +3,12 @@
 use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls::CertificateError;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::{CertificateError, OtherError};
+use thiserror::Error;
 use webpki::{
     CertRevocationList, ExpirationPolicy, OwnedCertRevocationList, RevocationOptions,
     RevocationOptionsBuilder, UnknownStatusPolicy,
@@ -25,6 +27,20 @@ pub(super) struct RevocationLists {
     /// The files of `lists` if they are distribution points; `None` if they are configured, or no
     /// list is required.
     distribution_points: Option<Vec<PathBuf>>,
+}
+
+/// A distribution point in a peer's certificate that cannot be read.
+#[derive(Debug, Error)]
+#[error("names the CRL {}, which cannot be read: {reason}", file.display())]
+pub(super) struct UnreadableList {
+    file: PathBuf,
+    reason: String,
+}
+
+impl From<UnreadableList> for rustls::Error {
+    fn from(error: UnreadableList) -> Self {
+        CertificateError::Other(OtherError(Arc::new(error))).into()
+    }
 }
 
 /// Returns the files with the lists: `crl.location`, or else, with `crl=true`, the `file:`
@@ -74,22 +90,23 @@ impl RevocationLists {
         verify: impl Fn(Option<RevocationOptions<'_>>) -> Result<(), rustls::Error>,
     ) -> Result<(), rustls::Error> {
         let files = self.other_files(end_entity);
-        let mut named = Vec::new();
-        if !files.is_empty() {
-            // Only a trusted CA may select a file to read.
-            verify(None)?;
-            let found = files.iter().find_map(|file| read(file).ok());
-            named = found.ok_or(CertificateError::UnknownRevocationStatus)?;
-        }
-        let lists: Vec<&CertRevocationList<'_>> = named.iter().chain(&self.lists).collect();
-        let (unknown, expired) = if self.are_required {
-            (UnknownStatusPolicy::Deny, ExpirationPolicy::Enforce)
-        } else {
-            (UnknownStatusPolicy::Allow, ExpirationPolicy::Ignore)
+        let Some((first, alternatives)) = files.split_first() else {
+            return with_options(self.lists.iter(), self.are_required, verify);
         };
-        let options = RevocationOptionsBuilder::new(&lists).ok();
-        let options = options.map(|options| options.with_status_policy(unknown));
-        verify(options.map(|options| options.with_expiration_policy(expired).build()))
+        // Only a trusted CA that is not revoked may select a file to read. That file cannot undo a
+        // revocation in the loaded lists either.
+        with_options(self.lists.iter(), false, &verify)?;
+        let named = read(first).or_else(|reason| {
+            let found = alternatives.iter().find_map(|file| read(file).ok());
+            let file = first.clone();
+            found.ok_or(UnreadableList { file, reason })
+        })?;
+        with_options(named.iter().chain(&self.lists), true, verify)
+    }
+
+    /// Returns whether a certificate can be revoked in a file that is not watched for changes.
+    pub(super) fn follows_peers(&self) -> bool {
+        self.distribution_points.is_some()
     }
 
     /// Returns the `file:` distribution points of a certificate, if they apply and none is loaded.
@@ -105,8 +122,29 @@ impl RevocationLists {
     }
 }
 
+/// Calls `verify` with the options that enforce `lists`, if there are any.
+fn with_options<'a>(
+    lists: impl Iterator<Item = &'a CertRevocationList<'static>>,
+    are_required: bool,
+    verify: impl Fn(Option<RevocationOptions<'_>>) -> Result<(), rustls::Error>,
+) -> Result<(), rustls::Error> {
+    let lists: Vec<&CertRevocationList<'_>> = lists.collect();
+    let (unknown, expired) = if are_required {
+        (UnknownStatusPolicy::Deny, ExpirationPolicy::Enforce)
+    } else {
+        (UnknownStatusPolicy::Allow, ExpirationPolicy::Ignore)
+    };
+    let options = RevocationOptionsBuilder::new(&lists).ok();
+    let options = options.map(|options| options.with_status_policy(unknown));
+    verify(options.map(|options| options.with_expiration_policy(expired).build()))
+}
+
 /// Reads one list in DER format, or several in PEM format.
 fn read(file: &Path) -> Result<Vec<CertRevocationList<'static>>, String> {
+    // A pipe or a device might never end.
+    if fs::metadata(file).is_ok_and(|found| !found.is_file()) {
+        return Err("not a regular file".to_owned());
+    }
     let data = fs::read(file).map_err(|error| error.to_string())?;
     let text = pem::normalize(&data);
     let lists = CertificateRevocationListDer::pem_slice_iter(text.as_bytes());

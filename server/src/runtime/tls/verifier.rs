@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-use super::revocation::RevocationLists;
+use super::revocation::{RevocationLists, UnreadableList};
 use super::{ClientCertPolicy, certificate};
 use crate::config::ClientAuth;
 
@@ -180,6 +180,7 @@ fn describe_other(error: &(dyn std::error::Error + 'static)) -> String {
         Some(E::UnsupportedCrlSignatureAlgorithmContext(_)) => {
             "has a CA whose CRL has an unsupported signature, such as SHA-1"
         }
+        _ if error.is::<UnreadableList>() => return error.to_string(),
         _ => return format!("is invalid: {error}"),
     };
     reason.to_owned()
