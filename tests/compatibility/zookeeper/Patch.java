@@ -106,6 +106,7 @@ public final class Patch {
             }
         }
         replace("metrics.MetricsUtils", "currentServerMetrics", "return Probes.metrics();");
+        replace("server.ServerMetrics", "resetAll", "Probes.resetMetrics();");
         replace("server.DataTree", "getWatchCount", "return Probes.watchCount();");
         replace("RemoveWatchesTest", "isServerSessionWatcher",
                 "return Probes.hasWatch(zk1.getSessionId() == $1 ? zk1 : zk2, $2, $3);");

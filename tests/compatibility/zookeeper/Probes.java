@@ -4,6 +4,7 @@ import compatibility.ServerProcess;
 import java.lang.reflect.Method;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import org.apache.zookeeper.TestableZooKeeper;
 import org.apache.zookeeper.Watcher.WatcherType;
 import org.apache.zookeeper.ZooDefs;
@@ -16,23 +17,46 @@ import org.apache.zookeeper.server.DataNode;
 public final class Probes {
     private static final int CONTAINER_CHECK_MARGIN_MS = 700;
 
+    /** The counts and sums of each server's summaries at the last reset. */
+    private static final Map<ServerProcess, Map<String, String>> AT_RESET = new ConcurrentHashMap<>();
+
     private Probes() {}
+
+    /** A process cannot reset its metrics, so later readings subtract the current ones. */
+    public static void resetMetrics() {
+        for (ServerProcess server : ServerProcess.running()) {
+            Map<String, String> metrics = mntr(server);
+            metrics.keySet().removeIf(name -> !name.matches("(cnt|sum)_.*"));
+            AT_RESET.put(server, metrics);
+        }
+    }
 
     /** Returns {@code mntr} of all servers combined, because servers in one JVM share metrics. */
     public static Map<String, Object> metrics() {
         Map<String, Object> all = new HashMap<>();
         for (ServerProcess server : ServerProcess.running()) {
-            for (String line : server.ask("mntr").split("\n")) {
-                String[] fields = line.replaceFirst("^zk_", "").split("\t");
-                String value = fields.length == 2 ? fields[1] : "";
+            Map<String, String> atReset = AT_RESET.getOrDefault(server, Map.of());
+            mntr(server).forEach((name, value) -> {
                 if (value.matches("-?\\d+")) {
-                    all.merge(fields[0], Long.valueOf(value), (a, b) -> ((Number) a).longValue() + (Long) b);
+                    long sinceReset = Long.parseLong(value) - Long.parseLong(atReset.getOrDefault(name, "0"));
+                    all.merge(name, sinceReset, (a, b) -> ((Number) a).longValue() + (Long) b);
                 } else if (value.matches("-?\\d+\\.\\d+")) {
-                    all.merge(fields[0], Double.valueOf(value), (a, b) -> Math.max(((Number) a).doubleValue(), (Double) b));
+                    all.merge(name, Double.valueOf(value), (a, b) -> Math.max(((Number) a).doubleValue(), (Double) b));
                 }
-            }
+            });
         }
         return all;
+    }
+
+    private static Map<String, String> mntr(ServerProcess server) {
+        Map<String, String> metrics = new HashMap<>();
+        for (String line : server.ask("mntr").split("\n")) {
+            String[] fields = line.replaceFirst("^zk_", "").split("\t");
+            if (fields.length == 2) {
+                metrics.put(fields[0], fields[1]);
+            }
+        }
+        return metrics;
     }
 
     public static int watchCount() {

@@ -29,6 +29,7 @@ CLASS_OPTIONS = {
     "test.BufferSizeTest": ["-Djute.maxbuffer=100"],
     "test.SaslSuperUserTest": ["-Dzookeeper.superUser.1=other_super"],
 }
+MOCKING = ("ClientCnxnSocketFragilityTest",)
 # Apache's build sets this digest of super:test.
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 
@@ -49,13 +50,14 @@ def run(context: Context) -> list[Result]:
     options = [
         f"-Dlogback.configurationFile={HERE / 'logback.xml'}",
         f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}",
-        # Otherwise Mockito starts a second JVM to attach its agent.
-        "-Djdk.attach.allowAttachSelf=true",
         # Some tests block without responding to the interrupt of a timeout.
         "-Djunit.jupiter.execution.timeout.thread.mode.default=SEPARATE_THREAD",
     ]
     if not context.quick:
         options.append(f"-Dtest.data.dir={context.cached('zookeeper-data', [], _make_key_stores)}")
+    # Mockito cannot attach its agent at run time.
+    (mockito,) = (jar for jar in jars if jar.name.startswith("mockito-core-"))
+    mocking = {name: [f"-javaagent:{mockito}"] for name in MOCKING}
     suite = junit.JUnitSuite(
         program="Apache ZooKeeper",
         version=VERSION,
@@ -68,7 +70,7 @@ def run(context: Context) -> list[Result]:
         quick=QUICK,
         slow=SLOW,
         options=options,
-        class_options=CLASS_OPTIONS,
+        class_options=CLASS_OPTIONS | mocking,
         other_hostname=["test.ClientSSLTest"],
     )
     return [suite.run(context)]
