@@ -867,7 +867,7 @@ fn real_world_files_load_or_report_the_cause() {
         "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider \
          | no client can authenticate by SASL yet",
         "authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider",
-        "authProvider.1=org.example.Mine | world, auth, digest, ip, x509 and sasl are built in",
+        "authProvider.1=org.example.Mine | world, auth, digest, ip, x509, sasl and ensemble are built in",
         "requireClientAuthScheme=sasl | use sessionRequireClientSASLAuth",
         "quorum.auth.learner.loginContext=L | did you mean quorum.auth.learner.saslLoginContext?",
         "quorum.auth.server.loginContext=S | did you mean quorum.auth.server.saslLoginContext?",

@@ -158,7 +158,7 @@ it configures the Java client
     sasl.client*
 a sasl ACL entry matches only the named user
     letAnySaslUserDoX
-Java classes cannot be loaded; world, auth, digest, ip, x509 and sasl are built in
+Java classes cannot be loaded; world, auth, digest, ip, x509, sasl and ensemble are built in
     authProvider.*
 the AdminServer always uses HTTP/1
     admin.httpVersion

@@ -183,7 +183,7 @@ metrics! {
         snapshot_error_count,
         /// Always 0, because snapshot commands are not rate limited.
         snapshot_rate_limited_count,
-        /// Restore commands that failed.
+        /// Restore commands whose snapshot could not be received or installed.
         restore_error_count,
         /// Restore commands rejected by the rate limit.
         restore_rate_limited_count,

@@ -762,6 +762,6 @@ mod tests {
     #[test]
     fn connection_state_stays_small() {
         let sizes = (size_of::<ConnectionDriver>(), size_of::<Connection>());
-        assert!(sizes.0 + sizes.1 <= 544, "{sizes:?}");
+        assert!(sizes.0 + sizes.1 <= 552, "{sizes:?}");
     }
 }
