@@ -310,6 +310,12 @@ impl MemberApplier {
         let mut pending: Vec<PendingRequest> = self.commit_queue.drain().collect();
         // Restore arrival order, to the resolution of the clock.
         pending.sort_by_key(|request| (request.origin.received, request.origin.session));
+        // An upgrade precedes even the session's earlier requests, which are no longer local.
+        for origin in pending.iter().map(|request| &request.origin) {
+            if origin.upgraded && !origin.connection.is_over() {
+                service.repeat_upgrade(queue, tree, &origin.connection);
+            }
+        }
         for request in pending {
             if request.origin.connection.is_over() {
                 request.origin.connection.close();

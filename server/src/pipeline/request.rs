@@ -25,6 +25,8 @@ pub(crate) struct RequestOrigin {
     pub(crate) time: i64,
     /// Whether the session is local.
     pub(crate) local: bool,
+    /// Whether this write has upgraded its local session to a global one.
+    pub(crate) upgraded: bool,
     /// The summary for the audit log, if this is a write and auditing is enabled.
     pub(crate) asked: Option<Box<Asked>>,
     /// Which created znodes need a stat in the response.
@@ -51,6 +53,7 @@ impl RequestOrigin {
             received: on_clock,
             time: wall_clock,
             local: session.is_some_and(|session| session.is_local()),
+            upgraded: false,
             asked: None,
             stats: WantedStats::None,
             permit: None,

@@ -11,6 +11,7 @@ use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{ErrorCode, OpCode, SessionId, Zxid};
 
 use super::commit_queue::PendingRequest;
+use super::connection::Connection;
 use super::request::RequestKind;
 use super::request_queue::timeout_in;
 use super::{LazyTree, Mode, RequestOrigin, RequestQueue, Service, millis};
@@ -91,11 +92,31 @@ impl Service {
             };
         }
         if let Some(session) = self.sessions.upgrade(session.id()) {
-            let requester = self.requester(session.id(), 0, &[]);
-            let create = ServerWrite::CreateSession(session.timeout().cast_signed());
-            queue.push_server_write(tree, requester, create);
+            self.queue_upgrade(queue, tree, &session);
         }
         Ok(())
+    }
+
+    /// Repeats the upgrade of a connection's local session, unless the previous leader committed it.
+    pub(super) fn repeat_upgrade(
+        &self,
+        queue: &mut RequestQueue,
+        tree: &LazyTree<'_>,
+        connection: &Connection,
+    ) {
+        let is_missing =
+            |session: &&Arc<Session>| tree.get().session_timeout(session.id()).is_none();
+        if let Some(session) = connection.session().filter(is_missing) {
+            // A new leader tracks only the sessions in its tree.
+            self.sessions.global().adopt(Arc::clone(session));
+            self.queue_upgrade(queue, tree, session);
+        }
+    }
+
+    fn queue_upgrade(&self, queue: &mut RequestQueue, tree: &LazyTree<'_>, session: &Session) {
+        let requester = self.requester(session.id(), 0, &[]);
+        let create = ServerWrite::CreateSession(session.timeout().cast_signed());
+        queue.push_server_write(tree, requester, create);
     }
 
     /// Resumes a session. The response follows all of the session's requests on earlier

@@ -626,6 +626,7 @@ impl ConnectionDriver {
                 return queue.refuse(err, origin);
             }
             origin.local = session.is_local();
+            origin.upgraded = !origin.local;
         }
         queue.push_write(tree, origin, write);
     }

@@ -268,6 +268,27 @@ fn local_session_is_upgraded_by_its_first_ephemeral() {
 }
 
 #[test]
+fn upgrade_of_a_local_session_survives_a_leadership_transfer() {
+    for successor in [1, 2] {
+        let ensemble = Ensemble::led_with(3, |config| {
+            config.local_sessions_enabled = true;
+            config.local_sessions_upgrading_enabled = true;
+        });
+        let mut client = ensemble.client(1);
+        ensemble.hold();
+        client.post(1, OpCode::Create, &znode("/persistent", b"", 0));
+        client.post(2, OpCode::Create, &znode("/ephemeral", b"", 1));
+        wait_until("the upgrade is forwarded", || ensemble.held() == 3);
+        ensemble.hand_over_without_held();
+        ensemble.elect(successor);
+        for xid in [1, 2] {
+            assert_eq!(client.message().outcome(), (xid, ErrorCode::OK));
+        }
+        assert!(!ensemble.has_expired(0, client.session()), "{successor}");
+    }
+}
+
+#[test]
 fn local_sessions_expire_but_not_during_an_election() {
     let (ensemble, _tasks) =
         Ensemble::with_background_tasks(2, |config| config.local_sessions_enabled = true);
