@@ -57,6 +57,8 @@ pub(super) struct Cluster {
     pub(super) stuck: BTreeSet<(i64, Link)>,
     /// Members that do not respond to PINGs.
     pub(super) mute: BTreeSet<i64>,
+    /// Members that the test impersonates. Votes for them are dropped, without a connection error.
+    pub(super) scripted: BTreeSet<i64>,
     /// The number of votes sent.
     pub(super) votes: usize,
     /// Whether reconfiguration is enabled.
@@ -453,7 +455,7 @@ impl Cluster {
             Action::Execute(output) => self.node(sid).note(output),
             Action::Vote(ServerId(to), notification) => {
                 self.votes += 1;
-                if self.unplugged.contains(&sid) {
+                if self.unplugged.contains(&sid) || self.scripted.contains(&to) {
                     return;
                 }
                 let input = Input::Notified {

@@ -86,7 +86,10 @@ fn leader_that_receives_nothing_is_not_reelected() {
 
 #[test]
 fn leader_steps_down_promptly_if_its_voters_elect_another() {
-    let mut cluster = Cluster::second_alone();
+    let mut cluster = Cluster::new(3, 0);
+    cluster.scripted.insert(1);
+    cluster.start_new([2]);
+    cluster.run();
     let vote_in = |round, from, leader| Input::Notified {
         from: ServerId(from),
         notification: vote(Role::Looking, leader, 0, round, 0),

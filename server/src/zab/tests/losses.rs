@@ -144,10 +144,21 @@ fn server_that_lacks_committed_transactions_is_not_elected() {
 
 #[test]
 fn leader_partitioned_at_any_step_is_replaced_within_two_seconds() {
+    assert_new_leader_is_replaced_within(2_000, |node| node.peer().member.note_committed());
+}
+
+/// Members that have not served since their start also wait for the leader's history.
+#[test]
+fn first_leader_partitioned_at_any_step_is_replaced_after_the_restart_wait() {
+    assert_new_leader_is_replaced_within(2_000 + 12_000, |_| {});
+}
+
+fn assert_new_leader_is_replaced_within(limit: Millis, prepare: impl Fn(&Node)) {
     for steps in 0..150 {
         let mut cluster = Cluster::new(3, 0);
         for sid in 1..=3 {
             cluster.start(sid, (1, 1), entries(1, 1..=9));
+            prepare(cluster.node(sid));
         }
         while cluster.nodes[&3].role() != Role::Leading {
             let (sid, input) = cluster.queue.pop_front().expect("3 is elected");
@@ -155,7 +166,7 @@ fn leader_partitioned_at_any_step_is_replaced_within_two_seconds() {
         }
         cluster.take_steps(steps);
         cluster.unplugged.insert(3);
-        cluster.advance(2_000);
+        cluster.advance(limit);
         let serve = (1..=2).all(|sid| cluster.nodes[&sid].is_serving());
         assert!(serve, "partitioned after {steps} steps");
     }
