@@ -51,6 +51,7 @@ public final class Peers {
             CONFIG_FILES.put(peer, config);
             if (port > 0) {
                 server.awaitListening(port);
+                server.awaitRecovery();
             }
         } catch (IOException e) {
             throw new UncheckedIOException("Unable to run quorum server", e);

@@ -1,5 +1,6 @@
 """Apache ZooKeeper's own JUnit tests, from the published test jar. `Patch.java` adapts them."""
 
+import zipfile
 from pathlib import Path
 
 from harness import CHEAP_JVM, Context, Result, call, junit
@@ -29,7 +30,6 @@ CLASS_OPTIONS = {
     "test.BufferSizeTest": ["-Djute.maxbuffer=100"],
     "test.SaslSuperUserTest": ["-Dzookeeper.superUser.1=other_super"],
 }
-MOCKING = ("ClientCnxnSocketFragilityTest",)
 # Apache's build sets this digest of super:test.
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 
@@ -41,9 +41,9 @@ def prepare(context: Context) -> None:
 def run(context: Context) -> list[Result]:
     jars = context.maven(HERE / "pom.xml")
     adapter = context.javac([*junit.SOURCES, *sorted(HERE.glob("*.java"))], jars)
+    (tests,) = (jar for jar in jars if jar.name == f"zookeeper-{VERSION}-tests.jar")
 
     def patch(output: Path) -> None:
-        (tests,) = (jar for jar in jars if jar.name == f"zookeeper-{VERSION}-tests.jar")
         java = ["java", *CHEAP_JVM, "-cp", context.classpath([adapter, *jars])]
         call([*java, "compatibility.zookeeper.Patch", tests, output])
 
@@ -55,9 +55,11 @@ def run(context: Context) -> list[Result]:
     ]
     if not context.quick:
         options.append(f"-Dtest.data.dir={context.cached('zookeeper-data', [], _make_key_stores)}")
-    # Mockito cannot attach its agent at run time.
+    # Attaching Mockito's agent at run time is unreliable on a busy machine.
     (mockito,) = (jar for jar in jars if jar.name.startswith("mockito-core-"))
-    mocking = {name: [f"-javaagent:{mockito}"] for name in MOCKING}
+    class_options = {name: [*each] for name, each in CLASS_OPTIONS.items()}
+    for name in _mocking_classes(tests):
+        class_options.setdefault(name, []).append(f"-javaagent:{mockito}")
     suite = junit.JUnitSuite(
         program="Apache ZooKeeper",
         version=VERSION,
@@ -70,10 +72,20 @@ def run(context: Context) -> list[Result]:
         quick=QUICK,
         slow=SLOW,
         options=options,
-        class_options=CLASS_OPTIONS | mocking,
+        class_options=class_options,
         other_hostname=["test.ClientSSLTest"],
     )
     return [suite.run(context)]
+
+
+def _mocking_classes(jar: Path) -> set[str]:
+    """Returns the top-level classes that refer to Mockito, relative to the suite's package."""
+    with zipfile.ZipFile(jar) as archive:
+        entries = [entry for entry in archive.namelist() if b"org/mockito/" in archive.read(entry)]
+    names = (
+        entry.removeprefix("org/apache/zookeeper/").removesuffix(".class") for entry in entries
+    )
+    return {name.partition("$")[0].replace("/", ".") for name in names}
 
 
 def _make_key_stores(data: Path) -> None:

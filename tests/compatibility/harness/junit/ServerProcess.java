@@ -143,6 +143,13 @@ public final class ServerProcess {
         });
     }
 
+    /** Waits until the data is loaded. Unlike Apache's server, Quorate binds its ports before that. */
+    public void awaitRecovery() throws IOException {
+        if (QUORATE) {
+            await("load its data", () -> new String(Files.readAllBytes(log), UTF_8).contains(": serving clients"));
+        }
+    }
+
     /** Waits until the response to a four-letter word matches a regular expression. */
     public void awaitResponse(String word, String regex) throws IOException {
         Pattern expected = Pattern.compile(regex);
