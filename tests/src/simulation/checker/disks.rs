@@ -104,6 +104,7 @@ impl Checker {
     /// Records that a member's disk was rolled back to a copy.
     pub fn goes_back(&mut self, member: usize, copy: &Seen) {
         let seen = &mut self.members[member];
+        seen.lost.push((seen.epochs.current, seen.logged));
         (seen.epochs, seen.logged, seen.fuzzy) = (copy.epochs, copy.logged, copy.fuzzy);
         (seen.appended, seen.applied) = (copy.logged, copy.logged.max(Zxid(0)));
         seen.promised = seen.promised.min(copy.epochs.accepted);

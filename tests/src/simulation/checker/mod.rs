@@ -85,8 +85,8 @@ pub struct Seen {
     offers: BTreeMap<u32, (u32, Zxid)>,
     /// Whether it lost its disk and has not yet caught up.
     blank: bool,
-    /// The epoch and history on each disk that it has lost. A leader may still count the
-    /// acknowledgements that were sent from there.
+    /// The epoch and history on each disk that was lost or rolled back. A leader may still count
+    /// the acknowledgements that were sent from there.
     lost: Vec<(u32, Zxid)>,
     round: i64,
     /// The voters for each candidate, as received since the current election started.

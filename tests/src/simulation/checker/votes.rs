@@ -28,7 +28,7 @@ impl Checker {
         let seen = &mut self.members[member];
         seen.told |= told;
         // An elected leader that needs another epoch can continue immediately.
-        if seen.has_votes_for(sid(member), sid(member)) {
+        if seen.found.is_none() && seen.has_votes_for(sid(member), sid(member)) {
             seen.found = Some(sid(member));
         }
         seen.serves = None;
