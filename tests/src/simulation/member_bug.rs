@@ -246,12 +246,11 @@ impl MemberBug {
                 }
                 outputs.push(Output::Apply { entries });
             }
-            Output::SendSnapshot { link, .. }
-                if self == MemberBug::DumpTooSoon
-                    && matches!(outputs.last(), Some(Output::Apply { .. })) =>
-            {
+            Output::SendSnapshot { link, .. } if self == MemberBug::DumpTooSoon => {
+                let apply = outputs.pop_if(|last| matches!(last, Output::Apply { .. }));
                 let zxid = Zxid(0);
-                outputs.insert(outputs.len() - 1, Output::SendSnapshot { link, zxid });
+                outputs.push(Output::SendSnapshot { link, zxid });
+                outputs.extend(apply);
             }
             Output::ProposeConfig { config }
                 if self == MemberBug::ActivateProposed && config.is_change() =>
