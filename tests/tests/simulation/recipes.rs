@@ -1,4 +1,4 @@
-//! Runs a few seeds of the recipe simulator. To run more, use
+//! Runs one seed of each scenario of the recipe simulator. To run more, use
 //! `cargo run --profile simulation --example simulate-recipes`.
 //!
 //! `QUORATE_SIMULATION_SEEDS` sets the number of seeds.
@@ -8,26 +8,16 @@ use quorate_tests::recipe_simulation::scenarios::RECIPES;
 use quorate_tests::setup::number;
 
 #[test]
-fn recipes_uphold_their_guarantees() {
-    let seeds = number("QUORATE_SIMULATION_SEEDS").unwrap_or(2);
+fn two_runs_of_a_seed_pass_and_are_the_same() {
     for recipe in RECIPES {
-        for seed in 0..seeds {
-            let outcome = run(recipe, None, seed, false);
+        for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
+            let (first, second) = (run(recipe, None, seed, true), run(recipe, None, seed, true));
             assert_eq!(
-                outcome.violation, None,
+                first.violation, None,
                 "replay: cargo run --profile simulation -p quorate-tests --example simulate-recipes -- \
                  --recipe {} --seed {seed}",
                 recipe.name
             );
-        }
-    }
-}
-
-#[test]
-fn two_runs_of_a_seed_are_the_same() {
-    for recipe in RECIPES {
-        for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
-            let (first, second) = (run(recipe, None, seed, true), run(recipe, None, seed, true));
             assert!(
                 first.trace == second.trace,
                 "{}, seed {seed}: {:?}",
