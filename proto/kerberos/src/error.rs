@@ -139,7 +139,8 @@ impl Cause {
             }
             Cause::KeyVersion => {
                 "compare `kvno PRINCIPAL` with `klist -k KEYTAB`; the keytab needs the current \
-                 key, and older ones until their tickets have expired"
+                 key, and older ones until their tickets have expired. After a repair, run kinit \
+                 again"
             }
             Cause::NoTicket => "run kinit, or use a keytab",
             Cause::KdcUnreachable => {
@@ -158,8 +159,8 @@ impl Cause {
             Cause::Replay => "if this recurs, look for a host that captures and resends traffic",
             Cause::BadToken => "check that both sides are configured for Kerberos",
             Cause::Rejected => {
-                "see the server's log; the usual causes are clock skew, a missing key version in \
-                 its keytab, and a server that is not configured for Kerberos"
+                "see the server's log; the usual causes are clock skew, a keytab that is unreadable \
+                 or lacks the key version, and a server that is not configured for Kerberos"
             }
             Cause::Timeout => "check the load of both hosts, and the network between them",
             Cause::Other => "set KRB5_TRACE=/dev/stderr to trace the Kerberos library",

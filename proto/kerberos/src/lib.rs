@@ -26,6 +26,7 @@ mod tickets;
 pub use accept::{Acceptance, Acceptor, Peer, Step};
 pub use environment::use_configuration;
 pub use error::{Cause, Error};
+pub use gssapi::default_realm;
 pub use initiate::{Credentials, Initiation, Target};
 pub use pool::Pool;
 pub use tickets::Tickets;

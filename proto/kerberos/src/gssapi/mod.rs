@@ -113,7 +113,7 @@ pub(crate) fn load() -> Result<(), Error> {
 }
 
 /// Returns the default realm of `krb5.conf`.
-pub(crate) fn default_realm() -> Option<String> {
+pub fn default_realm() -> Option<String> {
     let library = Library::get().ok()?;
     library.with_context(|context| {
         let mut realm = null_mut();

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_kerberos::{Cause, Credentials, Error, Pool, Target, Tickets};
+use quorate_kerberos::{Cause, Credentials, Error, Peer, Pool, Target, Tickets, default_realm};
 
 use super::{CheckReport, Subject};
 use crate::cli::status;
-use crate::config::{Config, ServiceKeys, peer_hosts, peer_target};
+use crate::config::{Config, ServiceKeys, authorize_peer, is_wildcard, peer_hosts, peer_target};
 
 const KDC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,17 +36,94 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
             "set quorum.auth.kerberos.peerPrincipal, as in zookeeper/_HOST@EXAMPLE.COM",
         );
     }
+    let mut about = report.about("Kerberos");
     match status::runtime() {
         Ok(runtime) => {
-            runtime.block_on(with_kdc(config, &mut report.about("Kerberos")));
+            let is_serving = is_serving_member(config);
+            runtime.block_on(async {
+                peer_logins(config, is_serving, &mut about).await?;
+                own_services(config, &mut about).await
+            });
         }
-        Err(error) => report.about("Kerberos").error(error, ""),
+        Err(error) => about.error(error, ""),
     }
 }
 
-/// Tests each of the server's principals, and fetches the tickets for its peers. Stops early, with
-/// `None`, if the KDC is unreachable.
-async fn with_kdc(config: &Config, about: &mut Subject<'_>) -> Option<()> {
+/// Checks that a serving member could log in to its peers after a restart. A server that is not
+/// serving has nothing to lose.
+pub(super) fn rejoin(config: &Config, report: &mut CheckReport) {
+    if is_serving_member(config)
+        && config.verify_kerberos().is_ok()
+        && let Ok(runtime) = status::runtime()
+    {
+        runtime.block_on(peer_logins(config, true, &mut report.about("Kerberos")));
+    }
+}
+
+/// Returns whether the server logs in to its peers, and is serving now.
+fn is_serving_member(config: &Config) -> bool {
+    config.kerberos.own.is_some() && status::zxid(config).is_some()
+}
+
+/// Checks the principal with which the server logs in to its peers, and fetches their tickets.
+/// Stops early, with `None`, if the KDC is unreachable.
+async fn peer_logins(config: &Config, is_serving: bool, about: &mut Subject<'_>) -> Option<()> {
+    let (Some(credentials), Some(ensemble)) = (&config.kerberos.own, &config.ensemble) else {
+        return Some(());
+    };
+    if let Some(reason) = rejection_by_peers(config) {
+        about.error(
+            format!("the other servers would reject this server's login: {reason}"),
+            "correct the principal in the JAAS section QuorumLearner, or that setting or line",
+        );
+    }
+    let tickets = Tickets::new(credentials.clone());
+    let hosts = peer_hosts(&ensemble.members, ensemble.my_id);
+    let service = &config.quorum_service_principal;
+    let targets = hosts.iter().map(|host| peer_target(service, host));
+    for principal in targets.map(|it| it.to_string()).collect::<BTreeSet<_>>() {
+        let success = format!("obtained a ticket for {principal}");
+        let target = Target::Principal(principal);
+        match tickets.log_in(&target, KDC_TIMEOUT).await {
+            Err(error) if is_serving && error.cause == Cause::KdcUnreachable => {
+                let what = format!(
+                    "this server could not rejoin after a restart: {}",
+                    error.what
+                );
+                about.error(what, error.cause.remedy());
+                return None;
+            }
+            outcome => add(about, outcome.map(drop), success)?,
+        }
+    }
+    Some(())
+}
+
+/// Returns why peers with the same settings would reject this server's principal. Returns `None`
+/// if the configuration does not name the principal, or the host by which the peers know it.
+fn rejection_by_peers(config: &Config) -> Option<String> {
+    let Credentials::Keytab { principal, .. } = config.kerberos.own.as_ref()? else {
+        return None;
+    };
+    let (mut principal, default_realm) = (principal.clone()?, default_realm());
+    if !principal.contains('@') {
+        principal.extend(["@", default_realm.as_deref()?]);
+    }
+    let members = config.ensemble.as_ref()?.members.servers.values();
+    let addresses = members.flat_map(|member| &member.addresses);
+    let hosts: Vec<String> = addresses.map(|address| address.host.clone()).collect();
+    if hosts.iter().any(|host| is_wildcard(host)) {
+        return None;
+    }
+    let own = Peer {
+        principal,
+        default_realm,
+    };
+    authorize_peer(&own, &hosts, config.quorum_peer_principal.as_deref()).err()
+}
+
+/// Tests each principal that accepts logins. Stops early, with `None`, if the KDC is unreachable.
+async fn own_services(config: &Config, about: &mut Subject<'_>) -> Option<()> {
     let logins = &config.kerberos;
     let mut services: Vec<&ServiceKeys> = logins.clients.iter().chain(&logins.peers).collect();
     services.dedup();
@@ -63,16 +140,6 @@ async fn with_kdc(config: &Config, about: &mut Subject<'_>) -> Option<()> {
         });
         let outcome = log_in_to_itself(&tickets, principal, keys).await;
         add(about, outcome, format!("{principal} accepts logins"))?;
-    }
-    let tickets = Tickets::new(logins.own.clone()?);
-    let hosts = peer_hosts(&config.ensemble.as_ref()?.members, config.server_id());
-    let service = &config.quorum_service_principal;
-    let targets = hosts.iter().map(|host| peer_target(service, host));
-    for principal in targets.map(|it| it.to_string()).collect::<BTreeSet<_>>() {
-        let success = format!("obtained a ticket for {principal}");
-        let target = Target::Principal(principal);
-        let outcome = tickets.log_in(&target, KDC_TIMEOUT).await;
-        add(about, outcome.map(drop), success)?;
     }
     Some(())
 }

@@ -212,15 +212,19 @@ pub(crate) fn before_rolling_restart(files: &ServerFiles, options: &Options) -> 
     let mut report = before_restart(files, options);
     let config = files.read().config;
     if report.passed() && pid_file::server(&server_files::pid_file(&config, options)).is_some() {
+        kerberos::rejoin(&config, &mut report);
         rejoin::check(&config, &mut report);
     }
     report
 }
 
-/// Like [`before_restart`], and also checks that the ensemble keeps its quorum meanwhile.
+/// Like [`before_restart`], and also checks that the ensemble keeps its quorum meanwhile, and that
+/// the server could log in to its peers again.
 pub(crate) fn before_stop(files: &ServerFiles, options: &Options) -> CheckReport {
     let mut report = before_restart(files, options);
-    ensemble::quorum_survives_restart(&files.read().config, &mut report);
+    let config = files.read().config;
+    kerberos::rejoin(&config, &mut report);
+    ensemble::quorum_survives_restart(&config, &mut report);
     report
 }
 

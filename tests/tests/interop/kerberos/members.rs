@@ -1,5 +1,6 @@
 //! Kerberos between the members of an ensemble.
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -179,6 +180,38 @@ fn rolling_enablement_keeps_the_session() {
             !passed && output.contains("unknown service principal"),
             "{output}"
         );
+    });
+}
+
+#[test]
+fn restart_checks_fail_if_the_member_could_not_log_in_again() {
+    in_realm(async |realm| {
+        let mut cluster = prepare(realm, Seat::voters(3, Ours::plain), &STAGES);
+        cluster.start_all();
+        let zoo_cfg = cluster.home(1).join("zoo.cfg");
+        let assert_refused = |reason: &str| {
+            for command in ["check", "restart"] {
+                let (passed, output) = run(&mut Ours::plain().subcommand(command, &zoo_cfg));
+                assert!(!passed && output.contains(reason), "{command}: {output}");
+            }
+        };
+        let valid = fs::read_to_string(&zoo_cfg).unwrap();
+        let with_pattern = |pattern| {
+            let text = format!("{valid}\nquorum.auth.kerberos.peerPrincipal={pattern}\n");
+            fs::write(&zoo_cfg, text).unwrap();
+        };
+        with_pattern("zookeeper/_HOST");
+        assert_refused("the other servers would reject this server's login");
+
+        with_pattern("zk/_HOST");
+        let (passed, output) = run(&mut Ours::plain().subcommand("check", &zoo_cfg));
+        assert!(passed, "{output}");
+        realm.kill_kdc();
+        assert_refused("could not rejoin after a restart");
+        // Only a member that is serving has something to lose.
+        cluster.stop(1);
+        let (passed, output) = run(&mut Ours::plain().subcommand("check", &zoo_cfg));
+        assert!(passed && output.contains("KDC unreachable"), "{output}");
     });
 }
 
