@@ -118,11 +118,13 @@ fn listening_sockets() -> impl Iterator<Item = (SocketAddr, u64)> {
 /// `/proc/net/tcp6`.
 fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTENING: &str = "0A";
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
-    if *state != LISTENING {
+    // Most lines are connections, so the state is checked before the rest is split.
+    let mut fields = line.split_ascii_whitespace();
+    let (local, state) = (fields.nth(1)?, fields.nth(1)?);
+    if state != LISTENING {
         return None;
     }
+    let inode = fields.nth(5)?;
     let (address, port) = local.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     let address = SocketAddr::new(parse_address(address)?, port);
