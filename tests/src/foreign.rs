@@ -25,6 +25,9 @@ const JARS: &str = "/usr/share/java";
 /// Keeps the libraries' log out of a program's output.
 const NO_LOG: &str = "-Dorg.slf4j.simpleLogger.defaultLogLevel=off";
 
+/// Within a test, the optimizing compiler and a parallel collector cost more than they gain.
+const SHORT_RUN: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+
 /// The jars that a Curator program needs.
 const CURATOR: [&str; 12] = [
     "zookeeper",
@@ -64,7 +67,7 @@ pub fn python(name: &str) -> Command {
 pub fn java(jars: &[&str]) -> Command {
     let mut java = Command::new("java");
     let jars = env::var("QUORATE_APACHE_CLASSPATH").unwrap_or_else(|_| class_path(jars));
-    java.args(["-XX:TieredStopAtLevel=1", NO_LOG, "-cp", &jars]);
+    java.args(SHORT_RUN).args([NO_LOG, "-cp", &jars]);
     java
 }
 
@@ -87,6 +90,7 @@ impl Curator {
         // Use Debian's Eclipse compiler, so that no JDK is needed.
         compile(
             Command::new("java")
+                .args(SHORT_RUN)
                 .args(["-cp", &format!("{JARS}/*")])
                 .arg("org.eclipse.jdt.internal.compiler.batch.Main")
                 .args(["-17", "-proc:none", "-cp", &class_path(&CURATOR), "-d"])
@@ -97,7 +101,7 @@ impl Curator {
 
     /// The command that runs it.
     pub fn command(&self) -> Command {
-        self.java(&["-XX:TieredStopAtLevel=1"])
+        self.java(&SHORT_RUN)
     }
 
     /// Returns a command for long runs, with full JIT optimization.

@@ -57,7 +57,8 @@ pub fn users(directory: &Path) -> Settings {
 /// Returns a shell command that runs a script with `programs` in `PATH` and no Quorate
 /// configuration in the environment.
 pub fn shell(programs: &Path, home: &Path, script: &str) -> Command {
-    let mut shell = Command::new("bash");
+    // With a new `PATH` and a relative name, the standard library would fork this large process.
+    let mut shell = Command::new("/usr/bin/env");
     for variable in [
         "RUST_LOG",
         "JVMFLAGS",
@@ -71,7 +72,7 @@ pub fn shell(programs: &Path, home: &Path, script: &str) -> Command {
     }
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
     shell.env("HOME", home).env("PATH", path).current_dir(home);
-    shell.args(["-c", script]).stdin(Stdio::null());
+    shell.args(["bash", "-c", script]).stdin(Stdio::null());
     shell
 }
 

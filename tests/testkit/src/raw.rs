@@ -223,12 +223,13 @@ impl RawClient {
             return Err(ErrorKind::TimedOut.into());
         }
         self.stream.set_read_timeout(Some(left))?;
-        let start = self.input.len();
-        self.input.resize(start + 64 * 1024, 0);
-        let result = self.stream.read(&mut self.input[start..]);
-        self.input.truncate(start + *result.as_ref().unwrap_or(&0));
-        match result {
-            Ok(n) => Ok(n > 0),
+        // Not `Vec::resize`, which writes one byte at a time in a debug build.
+        let mut chunk = [0; 64 * 1024];
+        match self.stream.read(&mut chunk) {
+            Ok(n) => {
+                self.input.extend_from_slice(&chunk[..n]);
+                Ok(n > 0)
+            }
             Err(e) if is_end(e.kind()) => Ok(false),
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(true),
             Err(e) if e.kind() == ErrorKind::WouldBlock => Err(ErrorKind::TimedOut.into()),
