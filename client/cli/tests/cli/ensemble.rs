@@ -338,27 +338,16 @@ fn full_server() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_an_unbound_metrics_port() {
+async fn doctor_reports_a_full_disk_a_corrupt_log_and_an_unbound_metrics_port() {
     let server = full_server();
     let ran = run(&["--server", &server, "doctor"], "").await;
-    let told = format!("WARNING  {server} failed to bind its metrics port");
-    assert!(ran.out.contains(&told), "{ran:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_a_full_disk() {
-    let full = full_server();
-    let ran = run(&["--server", &full, "doctor"], "").await;
-    let told = format!("WARNING  the disk of {full} has 0 MiB left");
-    assert!(ran.out.contains(&told), "{ran:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_a_corrupt_log() {
-    let server = full_server();
-    let ran = run(&["--server", &server, "doctor"], "").await;
-    let expected = format!("{server} has a corrupt record in its transaction log");
-    assert!(ran.out.contains(&expected), "{ran:?}");
+    for expected in [
+        format!("WARNING  the disk of {server} has 0 MiB left"),
+        format!("{server} has a corrupt record in its transaction log"),
+        format!("WARNING  {server} failed to bind its metrics port"),
+    ] {
+        assert!(ran.out.contains(&expected), "{expected}: {ran:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
