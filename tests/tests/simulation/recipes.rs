@@ -8,25 +8,36 @@ use quorate_tests::recipe_simulation::scenarios::RECIPES;
 use quorate_tests::setup::number;
 
 #[test]
-fn two_runs_of_a_seed_pass_and_are_the_same() {
+fn seeds_show_no_violation() {
     for recipe in RECIPES {
         for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
-            let (first, second) = (run(recipe, None, seed, true), run(recipe, None, seed, true));
             assert_eq!(
-                first.violation, None,
+                run(recipe, None, seed, false).violation,
+                None,
                 "replay: cargo run --profile simulation -p quorate-tests --example simulate-recipes -- \
                  --recipe {} --seed {seed}",
                 recipe.name
             );
+        }
+    }
+}
+
+/// Replays one seed of `life`, or the given number of seeds of every scenario.
+#[test]
+fn two_runs_of_a_seed_are_the_same() {
+    let seeds = number("QUORATE_SIMULATION_SEEDS");
+    let mut recipes: Vec<_> = RECIPES.iter().collect();
+    recipes.retain(|recipe| seeds.is_some() || recipe.name == "life");
+    assert!(!recipes.is_empty());
+    for recipe in recipes {
+        for seed in 0..seeds.unwrap_or(1) {
+            let (first, second) = (run(recipe, None, seed, true), run(recipe, None, seed, true));
+            let mut steps = first.trace.iter().zip(&second.trace);
             assert!(
                 first.trace == second.trace,
                 "{}, seed {seed}: {:?}",
                 recipe.name,
-                first
-                    .trace
-                    .iter()
-                    .zip(&second.trace)
-                    .find(|(first, second)| first != second)
+                steps.find(|(first, second)| first != second)
             );
             assert_eq!(first.hash, second.hash);
         }

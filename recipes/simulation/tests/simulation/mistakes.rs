@@ -1,6 +1,6 @@
 //! Typical application bugs, each of which must be detected, and their fixes, which must pass.
 //!
-//! Use `QUORATE_SEEDS=1000` and `--release` to run more seeds.
+//! `.ci/run` repeats these tests in an optimized build, with `QUORATE_SEEDS=1000`.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::failure;
 /// A bug must be detected within this many seeds.
 const MOST: u64 = 100;
 /// The number of seeds for correct code.
-const FEW: u64 = 25;
+const FEW: u64 = 5;
 
 /// Works under a lock. Stops when the lock is lost only if `stops`.
 fn work(sim: &mut Setup, stops: bool) {
