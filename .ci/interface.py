@@ -25,9 +25,7 @@ def document():
     """Runs rustdoc once for all crates, so that they share one build of their dependencies."""
     command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps", "--features", FEATURES]
     command += [f"--package={crate}" for crate in CRATES]
-    # The stable toolchain has the format, too.
-    flags = "-Z unstable-options --output-format json"
-    json_output = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
+    json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-json")}
     subprocess.run(command, cwd=ROOT, env={**os.environ, **json_output}, check=True)
 
 
