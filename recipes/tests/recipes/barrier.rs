@@ -9,7 +9,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Barrier, Client, DoubleBarrier, Error, Inside, Layout, Outcome};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, spawn, until};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -53,7 +53,7 @@ async fn barrier_opens_when_its_holder_crashes() {
     let held = held.unwrap();
     let barrier = Barrier::new(&client, PATH);
     assert!(barrier.close_while_held().await.unwrap().is_none());
-    let waiting = tokio::spawn(async move { barrier.wait().await });
+    let waiting = spawn(async move { barrier.wait().await });
     expire(&server, owner.detach().await.unwrap()).await;
     soon("the opening", waiting).await.unwrap().unwrap();
     drop(held);
@@ -78,7 +78,7 @@ async fn barrier_open_is_not_repeated_after_a_lost_reply() {
     let closed = Barrier::new(&operator, PATH);
     closed.close().await.unwrap();
     relay.inject(Fault::LoseReply(OpCode::Delete));
-    let opening = tokio::spawn(async move { Barrier::new(&client, PATH).open().await });
+    let opening = spawn(async move { Barrier::new(&client, PATH).open().await });
     soon("the opening", closed.wait()).await.unwrap();
     closed.close().await.unwrap();
     soon("its end", opening).await.unwrap().unwrap();
@@ -97,7 +97,7 @@ async fn barrier_open_recovers_its_outcome_after_session_expiry() {
     for _ in 0..1000 {
         relay.inject(Fault::LoseRequest(OpCode::Multi));
     }
-    let opening = tokio::spawn(async move { Barrier::new(&client, PATH).open().await });
+    let opening = spawn(async move { Barrier::new(&client, PATH).open().await });
     soon("the opening", closed.wait()).await.unwrap();
     expire(&server, session).await;
     let outcome = soon("its end", opening).await.unwrap();
@@ -115,7 +115,7 @@ async fn barrier_close_is_not_repeated_after_a_lost_reply() {
     Barrier::new(&client, PATH).close().await.unwrap();
     opened.open().await.unwrap();
     relay.inject(Fault::LoseReply(OpCode::Multi));
-    let closing = tokio::spawn(async move { Barrier::new(&client, PATH).close().await });
+    let closing = spawn(async move { Barrier::new(&client, PATH).close().await });
     until("a closed barrier", async || {
         opened.is_closed().await.unwrap()
     })
@@ -131,7 +131,7 @@ fn double(client: &Client, members: usize) -> DoubleBarrier {
 }
 
 fn entering(barrier: DoubleBarrier) -> JoinHandle<Result<Inside, Error>> {
-    tokio::spawn(async move { barrier.enter().await })
+    spawn(async move { barrier.enter().await })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,10 +149,7 @@ async fn double_barrier_members_enter_and_leave_together() {
         }
         assert_eq!(barrier.members().await.unwrap().len(), 3);
         let last = inside.pop().unwrap();
-        let leaving: Vec<_> = inside
-            .into_iter()
-            .map(|one| tokio::spawn(one.leave()))
-            .collect();
+        let leaving: Vec<_> = inside.into_iter().map(|one| spawn(one.leave())).collect();
         sleep(Duration::from_millis(100)).await;
         assert!(leaving.iter().all(|leaving| !leaving.is_finished()));
         last.leave().await.unwrap();
@@ -181,9 +178,9 @@ async fn double_barrier_opens_with_one_event() {
     assert_eq!(relay.traffic().notifications(), 1);
     let mut leaving: Vec<_> = inside
         .into_iter()
-        .map(|one| tokio::spawn(one.unwrap().unwrap().leave()))
+        .map(|one| spawn(one.unwrap().unwrap().leave()))
         .collect();
-    leaving.push(tokio::spawn(last.leave()));
+    leaving.push(spawn(last.leave()));
     for leaving in leaving {
         soon("the end", leaving).await.unwrap().unwrap();
     }
@@ -290,7 +287,7 @@ async fn three_inside(client: &Client) -> [Inside; 3] {
 async fn double_barrier_outlives_its_closer() {
     let (_server, client) = one_client().await;
     let [early, slow, closer] = three_inside(&client).await;
-    let early = tokio::spawn(early.leave());
+    let early = spawn(early.leave());
     // `ready` and two members remain.
     contenders(&client, 3).await;
     client.delete(closer.node(), None).await.unwrap();
@@ -331,7 +328,7 @@ async fn double_barrier_has_no_closer_beside_a_foreign_member() {
     let markers = format!("{PATH}-finished");
     assert_eq!(children(&client, &markers).await, Vec::<String>::new());
     let lowest = ours.node().min(last.node()).to_owned();
-    let leaving = [ours, last].map(|member| tokio::spawn(member.leave()));
+    let leaving = [ours, last].map(|member| spawn(member.leave()));
     contenders(&client, 3).await;
     assert!(client.exists(&lowest).await.unwrap().is_some());
     client.delete(&foreign, None).await.unwrap();
@@ -354,7 +351,7 @@ async fn double_barrier_reports_the_same_departures_to_all() {
             let steady = soon("entry", steady).await.unwrap().unwrap();
             let late = hasty.leave_timeout(Duration::from_millis(50)).await;
             assert_matches!(late, Err(Error::TimedOut { .. }));
-            let steady = tokio::spawn(steady.leave());
+            let steady = spawn(steady.leave());
             let mut reported = Vec::new();
             if dies {
                 let node = third.node().to_owned();

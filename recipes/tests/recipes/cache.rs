@@ -10,7 +10,7 @@ use quorate_recipes::client::{OPEN_ACL, Transaction};
 use quorate_recipes::{
     Acl, Cache, CacheEvent, Client, Config, CreateOptions, Error, Group, Perms, client,
 };
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn, until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -169,7 +169,7 @@ async fn cache_converges_despite_connection_loss() {
     let cache = Cache::new(&client, "/a");
     let mut events = cache.events();
     let (sender, mut reported) = watch::channel(BTreeMap::new());
-    tokio::spawn(async move {
+    spawn(async move {
         while let Some(event) = events.next().await {
             let event = event.unwrap();
             sender.send_modify(|reported| follow(reported, event));

@@ -5,7 +5,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Config, ConfigTree, Error, Json};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, spawn, until};
 
 use crate::support::{
     OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, relayed,
@@ -106,7 +106,7 @@ async fn config_follow_reports_a_stale_value() {
 async fn config_watch_is_monotonic_and_delivers_the_latest_value() {
     let (_server, relay, client, writer) = relayed_and_direct().await;
     let mut versions = config(&client).watch();
-    let follower = tokio::spawn(async move {
+    let follower = spawn(async move {
         let mut newest = (0, 0);
         while let Some(version) = versions.next().await {
             if let Some(version) = version.unwrap() {
@@ -155,7 +155,7 @@ async fn config_retry_does_not_undo_later_writes() {
         assert_eq!(left.value, Json(value + 1), "{operation:?}");
     }
     relay.inject(Fault::LoseReply(OpCode::Delete));
-    let deleting = tokio::spawn(async move { ours.delete().await });
+    let deleting = spawn(async move { ours.delete().await });
     until(None).await;
     theirs.set(&Json(5)).await.unwrap();
     soon("the end", deleting).await.unwrap().unwrap();

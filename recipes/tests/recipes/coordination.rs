@@ -10,7 +10,7 @@ use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::coordination::{Cluster, Master, Overview, TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Client, Error, HoldState, LostReason, client};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, spawn, until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
@@ -30,7 +30,7 @@ async fn add_tasks(cluster: &Cluster) {
 }
 
 fn spawn_master(master: Master) -> tokio::task::JoinHandle<Error> {
-    tokio::spawn(async move { master.run().await })
+    spawn(async move { master.run().await })
 }
 
 /// Runs a master, and waits until it is active.
@@ -307,7 +307,7 @@ async fn task_recall_resolves_lost() {
         .tasks()
         .values()
         .cloned()
-        .map(|task| tokio::spawn(async move { task.lost().await }))
+        .map(|task| spawn(async move { task.lost().await }))
         .collect();
     let two = join(&cluster, "w2").await;
     serves(&mut one, TASKS / 2).await;
@@ -493,7 +493,7 @@ async fn task_is_never_served_by_two_workers() {
     let masters: Vec<_> = (0..2)
         .map(|n| {
             let should_continue = should_continue.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 let relay = Relay::to(address);
                 while should_continue() {
                     relay.heal();
@@ -514,7 +514,7 @@ async fn task_is_never_served_by_two_workers() {
         .map(|n| {
             let (users, used) = (Arc::clone(&users), Arc::clone(&used));
             let should_continue = should_continue.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 let relay = Relay::to(address);
                 while should_continue() {
                     relay.heal();

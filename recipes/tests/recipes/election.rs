@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, LostReason};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, beside, soon};
+use quorate_testkit::{assert_matches, beside, soon, spawn};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
@@ -278,7 +278,7 @@ async fn election_never_has_two_leaders() {
     let candidates: Vec<_> = (0..4)
         .map(|n| {
             let (address, leaders, terms) = (server.address(), leaders.clone(), terms.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 let relay = Relay::to(address);
                 while Instant::now() < end || terms.load(Ordering::SeqCst) <= 4 {
                     relay.heal();

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Error, FencingToken, Job, JobRun};
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, spawn, until};
 
 use crate::support::{
     LONG, OPERATIONS, dropped_at_every_await, expire, nothing_left, one_client, relayed, server,
@@ -37,7 +37,7 @@ async fn job_runs_on_one_host_per_moment() {
         for _ in 0..HOSTS {
             let (client, runs) = (server.client(LONG).await, Arc::clone(&runs));
             let job = job(&self::job(&client));
-            hosts.push(tokio::spawn(async move {
+            hosts.push(spawn(async move {
                 let mut done = 0;
                 for number in 1..=MOMENTS {
                     let work = async |run: JobRun| {
@@ -122,7 +122,7 @@ async fn job_survives_session_expiry() {
     let runs = Arc::new(Mutex::new(Vec::new()));
     let hosts = [&one, &other].map(|client| {
         let (job, runs) = (job(client), Arc::clone(&runs));
-        tokio::spawn(async move {
+        spawn(async move {
             job.every(INTERVAL, async |run| runs.lock().push(run.moment()))
                 .await
         })

@@ -9,7 +9,7 @@ use quorate_recipes::{
     Client, Error, Json, Lock, LostReason, MultiLock, ReentrantLock, Semaphore, SimpleLock,
 };
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{assert_matches, beside, soon};
+use quorate_testkit::{assert_matches, beside, soon, spawn};
 use tokio::time::timeout;
 
 use crate::support::{
@@ -26,7 +26,7 @@ async fn reentrant_lock_admits_only_its_owner() {
     let inner = soon("the same lock", reentrant.clone().acquire("me")).await;
     let inner = inner.unwrap();
     assert_eq!(outer.fencing_token(), inner.fencing_token());
-    let other = tokio::spawn(async move { reentrant.acquire("you").await.unwrap() });
+    let other = spawn(async move { reentrant.acquire("you").await.unwrap() });
     contenders(&client, 2).await;
     outer.release().await.unwrap();
     contenders(&client, 2).await;
@@ -274,7 +274,7 @@ async fn simple_lock_release_retry_spares_the_next_holder() {
     let (_server, relay, one, other) = relayed_and_direct().await;
     let guard = simple(&one).acquire().await.unwrap();
     let next = simple(&other);
-    let next = tokio::spawn(async move { next.acquire().await.unwrap() });
+    let next = spawn(async move { next.acquire().await.unwrap() });
     // The delete succeeds, but the client has to retry it.
     relay.inject(Fault::LoseReply(OpCode::Delete));
     soon("the release", guard.release()).await.unwrap();

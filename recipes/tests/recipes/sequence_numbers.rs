@@ -6,7 +6,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential, Persistent};
 use quorate_recipes::{Client, Election, PriorityQueue, Queue, RwLock, Semaphore};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::soon;
+use quorate_testkit::{soon, spawn};
 
 use crate::support::{LONG, PATH, connect, one_client};
 
@@ -62,7 +62,7 @@ where
     let twin = format!("{rival}{:010}", number + 2);
     let twin = raw(&twin, Ephemeral).await;
     let relay = Relay::to(server.address());
-    let waiting = tokio::spawn(acquire(connect(relay.address(), LONG).await));
+    let waiting = spawn(acquire(connect(relay.address(), LONG).await));
     // The waiter watches the contender with the same number.
     relay
         .until(|traffic| traffic.requests(OpCode::GetData) > 0)

@@ -12,7 +12,7 @@ use quorate_recipes::{
     Semaphore, SimpleLock, State, client,
 };
 use quorate_server::{Ensemble, ServerId};
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, soon, spawn, until};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -51,9 +51,7 @@ async fn of_the_client(client: &Client) -> Waiting {
         ("the stream of states", drained(client.states()).boxed()),
         ("the channel of states", over.map(drop).boxed()),
     ];
-    pending
-        .map(|(what, future)| (what, tokio::spawn(future)))
-        .into()
+    pending.map(|(what, future)| (what, spawn(future))).into()
 }
 
 /// Starts one recipe of each kind that waits for `other` or holds a guard. All of them keep the
@@ -98,28 +96,25 @@ async fn of_recipes(client: &Client, other: &Client) -> Waiting {
     }
     .into();
     waiting.extend([
-        ("instances", tokio::spawn(drained(resolver))),
-        ("the loss of a lock", tokio::spawn(lost.map(drop))),
-        ("the loss of a leadership", tokio::spawn(deposed.map(drop))),
-        (
-            "the end of a persistent node",
-            tokio::spawn(ended.map(drop)),
-        ),
+        ("instances", spawn(drained(resolver))),
+        ("the loss of a lock", spawn(lost.map(drop))),
+        ("the loss of a leadership", spawn(deposed.map(drop))),
+        ("the end of a persistent node", spawn(ended.map(drop))),
         (
             "a candidacy",
-            tokio::spawn(async move {
+            spawn(async move {
                 drop(candidacy.leading().await);
             }),
         ),
         (
             "a share",
-            tokio::spawn(async move { while share.changed().await.is_ok() {} }),
+            spawn(async move { while share.changed().await.is_ok() {} }),
         ),
     ]);
     // Keep the guards until the client ends.
     waiting.push((
         "what others hold",
-        tokio::spawn({
+        spawn({
             let mut states = client.watch_state();
             async move {
                 let _held = (their_lock, their_write, they_lead, permit, held, led, node);
@@ -346,7 +341,7 @@ async fn shut_down_without_servers() -> Result<(), String> {
     let queue = Queue::<String>::new(&client, "/queue");
     queue.put(&"an item".to_owned()).await.unwrap();
     let item = queue.take().await.unwrap();
-    let _theirs = tokio::spawn({
+    let _theirs = spawn({
         let barrier = DoubleBarrier::new(&other, "/double", 2);
         async move { barrier.enter().await }
     });

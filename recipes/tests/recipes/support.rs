@@ -11,7 +11,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use quorate_proto::OpCode;
 use quorate_recipes::{Client, Error, Lock, LostReason, client};
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{PATIENCE, assert_matches, soon};
+use quorate_testkit::{PATIENCE, assert_matches, soon, spawn};
 use tokio::time::{Instant, timeout};
 
 pub(crate) use crate::servers::{Servers, server};
@@ -201,7 +201,7 @@ where
     let mut tasks = Vec::new();
     for (number, relay) in relays.iter().cycle().take(workers).enumerate() {
         let client = connect(relay.address(), LONG).await;
-        tasks.push(tokio::spawn(work(number, client)));
+        tasks.push(spawn(work(number, client)));
     }
     // On a busy machine, the whole workload needs more time than a single step.
     let mut all = pin!(timeout(PATIENCE * 5, try_join_all(tasks)));

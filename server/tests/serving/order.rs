@@ -8,10 +8,10 @@ use quorate_proto::jute::Encode;
 use quorate_proto::{
     ErrorCode, EventType, MultiOp, MultiRequest, OpCode, PathRecord, WatchRequest, xid,
 };
-use quorate_testkit::SetOnDrop;
 use quorate_testkit::raw::{
     Message, Nothing, RawClient, numbered, read, request, set, watched, znode,
 };
+use quorate_testkit::{SetOnDrop, scaled};
 
 use super::{OK, any, await_metric, connect, metric, server, server_and_client};
 
@@ -128,7 +128,7 @@ fn replaced_connection_writes_no_more() {
         let mut old = connect(address);
         assert_eq!(old.create("/n", b"", 0), OK);
         let set = request(1, OpCode::SetData, &set("/n", b"old")).repeat(50);
-        for round in 0..20 {
+        for round in 0..scaled(4, 20) {
             let (session, set) = (old.session().clone(), set.clone());
             let sends = thread::spawn(move || while old.send(&set).is_ok() {});
             let mut new = RawClient::resume(address, &session);
@@ -148,7 +148,7 @@ fn replaced_connection_writes_no_more() {
 fn session_reads_its_writes_from_a_previous_connection() {
     under_load(|address| {
         let mut old = connect(address);
-        for round in 0..20 {
+        for round in 0..scaled(4, 20) {
             let path = format!("/n{round}");
             old.post(1, OpCode::Create, &znode(&path, b"", 0));
             let mut new = RawClient::resume(address, old.session());

@@ -7,6 +7,7 @@ use quorate_proto::Zxid;
 use quorate_server::storage::StorageError;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
+use quorate_testkit::scaled;
 
 use super::support::{Server, digest_at, server_after, storage};
 
@@ -64,7 +65,7 @@ fn power_failures_at_every_sync() {
     let syncs = undisturbed().syncs();
     assert!(syncs > 40);
     for nth in 1..=syncs {
-        for seed in 0..6 {
+        for seed in 0..scaled(2, 6) {
             let what = format!("power failure at sync {nth}, seed {seed}");
             let (disk, mut acknowledged) = interrupted(nth);
             let disk = disk.lose_power(seed);

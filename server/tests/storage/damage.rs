@@ -25,7 +25,7 @@ fn flip(content: &mut [u8], flips: &[(Index, u8)]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_testkit::scaled(60, 300)))]
 
     #[test]
     fn flipped_bits_in_a_log_lose_nothing_silently(

@@ -15,6 +15,7 @@ use quorate_server::storage::snapshot::{SnapshotHead, SnapshotSource, SnapshotTa
 use quorate_server::storage::{Case, Storage, StorageError};
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, LogRead};
+use quorate_testkit::scaled;
 
 use super::support::{
     DATA, LOG_HEADER, REPLACED, apply, create, files, fixture, options, path, recover, refusal,
@@ -202,7 +203,7 @@ fn crash_everywhere(
             disk.fail(verb, nth, std::io::ErrorKind::Other);
             let done = act(&mut replica);
             check(&disk.kill(), &format!("{verb:?} {nth} fails, killed"));
-            for seed in 0..12 {
+            for seed in 0..scaled(2, 12) {
                 let what = format!("{verb:?} {nth} fails ({done:?}), power lost, seed {seed}");
                 let disk = disk.lose_power(seed);
                 check(&disk, &what);

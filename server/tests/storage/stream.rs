@@ -114,7 +114,7 @@ fn invalid_snap_stream_is_rejected_with_its_offset() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_testkit::scaled(60, 300)))]
 
     /// No input makes the receiver panic or return an unusable tree.
     #[test]

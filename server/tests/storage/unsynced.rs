@@ -9,6 +9,7 @@ use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::log::LogReader;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::{Case, Storage, StorageError, StorageOptions};
+use quorate_testkit::scaled;
 
 use super::fuzzy::snapshot_while_busy;
 use super::support::{
@@ -88,7 +89,7 @@ fn any_blocks_of_any_log_may_be_missing() {
     for log in names(&written, "log.") {
         let content = read(&written, &log);
         for from in (0..end_of(&content)).step_by(512) {
-            for blocks in [1, 8, 100] {
+            for blocks in scaled(vec![1, 100], vec![1, 8, 100]) {
                 let to = (from + blocks * 512).min(content.len());
                 let disk = edited(&written, &log, |content| content[from..to].fill(0));
                 check(&disk, &format!("{log} lacks {from}..{to}"));
@@ -101,7 +102,8 @@ fn any_blocks_of_any_log_may_be_missing() {
 #[test]
 fn power_failure_recovers_a_prefix_of_the_history() {
     let mut lost = 0;
-    for seed in 0..300 {
+    let seeds = scaled(42, 300);
+    for seed in 0..seeds {
         let disk = MemDisk::new();
         let mut server = start(&disk).unwrap();
         server.commit(3 + seed as usize % 7).unwrap();
@@ -113,9 +115,9 @@ fn power_failure_recovers_a_prefix_of_the_history() {
         }
         let last = server.acknowledged;
         let found = check(&disk.lose_power(seed), &format!("seed {seed}"));
-        lost += i32::from(found < last);
+        lost += u64::from(found < last);
     }
-    assert!(lost > 100, "{lost}");
+    assert!(lost > seeds / 3, "{lost}");
 }
 
 /// A member votes with its epoch, and would otherwise beat members that have more of the history.

@@ -4,15 +4,13 @@ use std::env;
 
 use fastrand::Rng;
 
-use crate::seed;
-
-/// The number of inputs per test, unless `QUORATE_ROUNDS` overrides it.
-const ROUNDS: usize = 5_000;
+use crate::{scaled, seed};
 
 /// Calls `read` with corrupted copies of the samples, each with the index of its sample.
+/// `QUORATE_ROUNDS` overrides their number.
 pub fn damaged(samples: &[Vec<u8>], mut read: impl FnMut(usize, &[u8])) {
     let rounds = env::var("QUORATE_ROUNDS");
-    let rounds = rounds.map_or(ROUNDS, |rounds| rounds.parse().unwrap());
+    let rounds = rounds.map_or(scaled(1_000, 5_000), |rounds| rounds.parse().unwrap());
     let mut rng = Rng::with_seed(seed());
     for _ in 0..rounds {
         let sample = rng.usize(..samples.len());

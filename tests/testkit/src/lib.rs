@@ -10,11 +10,13 @@
 )]
 
 use std::fmt::Debug;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 pub mod apache;
 pub mod cluster;
@@ -64,6 +66,13 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     .await;
 }
 
+/// Like [`tokio::spawn`], but erases the type of the future. Tokio's task code is then compiled once
+/// per output type instead of once per call site.
+pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    let erased: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(future);
+    tokio::spawn(erased)
+}
+
 /// Spawns a task that runs an operation on a clone of a value. The first form below clones `sender`
 /// under the same name; the second binds the clone to a new name.
 ///
@@ -80,7 +89,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 macro_rules! beside {
     ($name:ident = $value:expr, $run:expr) => {{
         let $name = $value;
-        tokio::spawn(async move { $run })
+        $crate::spawn(async move { $run })
     }};
     ($name:ident, $run:expr) => {
         $crate::beside!($name = $name.clone(), $run)
@@ -135,6 +144,13 @@ pub fn seed() -> u64 {
     let seed = set.map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     eprintln!("to reproduce: QUORATE_SEED={seed}");
     seed
+}
+
+/// Returns the size of a randomized test or a stress test: `full` if `QUORATE_THOROUGH` is set, as in
+/// `.ci/run`, and otherwise `quick`.
+pub fn scaled<T>(quick: T, full: T) -> T {
+    let is_thorough = std::env::var_os("QUORATE_THOROUGH").is_some_and(|value| !value.is_empty());
+    if is_thorough { full } else { quick }
 }
 
 /// Sets a flag on drop, so that threads that poll it stop even if the test panics.

@@ -22,12 +22,9 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, read, request, set, znode};
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::{PATIENCE, eventually, eventually_within, files, seed, wait_until};
+use quorate_testkit::{PATIENCE, eventually, eventually_within, files, scaled, seed, wait_until};
 use rustix::process::Signal;
 use tempfile::TempDir;
-
-/// The number of times the server is killed.
-const ROUNDS: usize = 20;
 
 /// The number of concurrent writers.
 const WRITERS: usize = 8;
@@ -338,7 +335,7 @@ fn acknowledged_writes_survive_sigkill_at_any_moment() {
     let mut rng = Rng::with_seed(seed());
     let mut server = ServerProcess::start(Quorate::from_env(), settings());
     let mut writers = prepare(server.address());
-    for _ in 0..ROUNDS {
+    for _ in 0..scaled(6, 20) {
         let pause = Duration::from_millis(rng.u64(20..400));
         under_load(server.address(), &mut writers, || {
             // This sleep randomizes the time of the kill; it does not wait for a state.

@@ -23,12 +23,9 @@ use quorate_testkit::process::{ServerProcess, Settings, limit_files, peak_memory
 use quorate_testkit::raw::{
     Message, RawClient, Session, framed, numbered, read, request, set, znode,
 };
-use quorate_testkit::{PATIENCE, SetOnDrop, eventually, seed, wait_until};
+use quorate_testkit::{PATIENCE, SetOnDrop, eventually, scaled, seed, wait_until};
 use quorate_tests::differential::program::fields;
 use quorate_tests::setup::handshake;
-
-/// The total number of frames in the flood.
-const FRAMES: usize = 100_000;
 
 /// The number of concurrent flooding connections.
 const FLOODERS: u64 = 4;
@@ -411,13 +408,14 @@ fn flood(flooder: impl Fn(&mut Rng) + Sync) {
 fn server_survives_a_flood_of_malformed_frames() {
     let server = server();
     let address = server.address();
+    let frames = scaled(10_000, 100_000);
     let sent = AtomicUsize::new(0);
     let connections = AtomicUsize::new(0);
     while_serving(&server, || {
         let mut client = RawClient::connect(address, LONG);
         assert_eq!(client.create("/h", b"", 0), ErrorCode::OK);
         flood(|rng| {
-            while sent.load(Ordering::Relaxed) < FRAMES {
+            while sent.load(Ordering::Relaxed) < frames {
                 sent.fetch_add(misbehave(address, rng), Ordering::Relaxed);
                 connections.fetch_add(1, Ordering::Relaxed);
             }
@@ -548,7 +546,7 @@ fn unread_responses_use_bounded_memory() {
             client.send(&ask).unwrap();
         }
         // A client that eventually reads receives every response.
-        for client in &mut greedy[..2] {
+        for client in &mut greedy[..scaled(1, 2)] {
             let mut length = || client.read_frame().unwrap().map(|frame| frame.len());
             assert_eq!(length(), Some(16));
             for _ in 0..300 {
@@ -563,7 +561,7 @@ fn dropped_connections_leak_nothing() {
     let server = server();
     let address = server.address();
     while_serving(&server, || {
-        flood(|rng| (0..1000).for_each(|_| open_and_drop(address, rng)));
+        flood(|rng| (0..scaled(200, 1000)).for_each(|_| open_and_drop(address, rng)));
     });
     // Neither the connections nor their sessions' ephemerals are leaked.
     let mut client = RawClient::connect(address, LONG);

@@ -5,7 +5,7 @@ use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::Settings;
 use quorate_testkit::raw::RawClient;
-use quorate_testkit::wait_until;
+use quorate_testkit::{scaled, wait_until};
 
 /// Settings under which a busy machine does not count as a fault.
 fn patient_settings() -> Settings {
@@ -25,9 +25,9 @@ fn warnings(cluster: &Cluster, id: usize) -> Vec<String> {
 /// Members that start together race to connect to each other, and members that stop together lose
 /// each other in any order.
 #[test]
-fn healthy_ensemble_logs_no_warning_in_200_starts() {
+fn healthy_ensemble_logs_no_warning_in_repeated_starts() {
     let mut cluster = Cluster::prepare(Seat::voters(5, Quorate::from_env), patient_settings());
-    for round in 0..40 {
+    for round in 0..scaled(5, 40) {
         cluster.start_all();
         let mut client = RawClient::connect(cluster.address(round % 5 + 1), 60_000);
         assert_eq!(client.create(&format!("/{round}"), b"", 0), ErrorCode::OK);

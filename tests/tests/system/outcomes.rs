@@ -8,17 +8,13 @@ use quorate_client::CreateMode::{Persistent, PersistentSequential};
 use quorate_client::{Client, Outcome};
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_testkit::soon;
+use quorate_testkit::{scaled, soon};
 use quorate_tests::workload::{Progress, connect_string};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-/// The number of concurrent writers.
-const CLIENTS: usize = 50;
 /// Writes in flight per client.
 const DEPTH: usize = 4;
-/// Writes that have to be acknowledged between two faults.
-const PROGRESS: usize = 1_000;
 
 /// Appends entries with unique names. Returns the acknowledged names and the number of failed
 /// writes, each of which must report that it was not applied.
@@ -55,7 +51,7 @@ fn write_outcomes_are_always_resolved() {
     runtime
         .block_on(first.create("/log", "", Persistent))
         .unwrap();
-    let clients: Vec<_> = (0..CLIENTS)
+    let clients: Vec<_> = (0..scaled(10, 50))
         .map(|id| {
             let client = runtime.block_on(Client::connect(&addresses)).unwrap();
             // After this, the client has detected its server's capabilities.
@@ -63,7 +59,12 @@ fn write_outcomes_are_always_resolved() {
             runtime.spawn(append(client, id, Arc::clone(&load)))
         })
         .collect();
-    let progress = || load.wait_for(PROGRESS, || clients.iter().any(JoinHandle::is_finished));
+    let between_faults = scaled(200, 1_000);
+    let progress = || {
+        load.wait_for(between_faults, || {
+            clients.iter().any(JoinHandle::is_finished)
+        })
+    };
     progress();
 
     let (leader, followers) = (cluster.leader(), cluster.followers());

@@ -5,13 +5,14 @@
 //! `QUORATE_ROUNDS` sets how often each fault is injected (default 1).
 
 use std::fs;
+use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_testkit::cluster::{Cluster, Role, Seat};
 use quorate_testkit::network::Network;
-use quorate_testkit::or_skip;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::small_disk::SmallDisk;
+use quorate_testkit::{or_skip, scaled};
 use quorate_tests::differential::tree::compare;
 use quorate_tests::setup::{number, others};
 use quorate_tests::workload::Load;
@@ -19,8 +20,10 @@ use quorate_tests::workload::Load;
 /// The number of concurrent sessions.
 const SESSIONS: usize = 6;
 
-/// Writes that have to be acknowledged between two faults.
-const PROGRESS: usize = 500;
+/// Waits for the writes that have to be acknowledged between two faults.
+fn progress(load: &Load) {
+    load.progress(scaled(100, 500));
+}
 
 fn three() -> Cluster {
     Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings())
@@ -29,11 +32,12 @@ fn three() -> Cluster {
 /// Injects `trouble` repeatedly under load, and then checks that the ensemble has recovered and
 /// converged.
 fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load)) {
-    let load = Load::start(&cluster.addresses(), SESSIONS);
+    let pause = scaled(Duration::from_millis(50), Duration::ZERO);
+    let load = Load::start_paced(&cluster.addresses(), SESSIONS, pause);
     for _ in 0..number("QUORATE_ROUNDS").unwrap_or(1) {
         trouble(cluster, &load);
         cluster.start_all();
-        load.progress(PROGRESS);
+        progress(&load);
     }
     load.finish();
     compare(cluster);
@@ -45,7 +49,7 @@ fn ensemble_survives_servers_stopping_in_turn() {
         for id in cluster.ids() {
             let status = cluster.stop(id);
             assert!(status.success(), "{status}");
-            load.progress(PROGRESS);
+            progress(load);
             cluster.start_all();
         }
     });
@@ -57,7 +61,7 @@ fn unresponsive_leader_is_replaced() {
         let leader = cluster.leader();
         cluster.pause(leader);
         assert_ne!(cluster.settle(), leader);
-        load.progress(PROGRESS);
+        progress(load);
         // The resumed server still acts as the leader until it learns of the new one.
         cluster.resume(leader);
         cluster.settle();
@@ -85,7 +89,7 @@ fn readers_stay_connected() {
     let load = Load::start(&cluster.addresses(), SESSIONS);
     cluster.kill(leader);
     cluster.settle();
-    load.progress(PROGRESS);
+    progress(&load);
     for (client, state) in clients.iter().zip(&states) {
         runtime.block_on(client.get_children("/")).unwrap();
         assert!(!state.has_changed().unwrap(), "{:?}", client.state());
@@ -151,7 +155,7 @@ fn followers_go_on(cut: impl Fn(&Network, usize, usize)) {
             cut(cluster.network(), leader, *follower);
         }
         cluster.settle_among(&rest);
-        load.progress(PROGRESS);
+        progress(load);
         cluster.network().heal();
     });
 }
@@ -168,7 +172,7 @@ fn ensemble_survives_a_bridge_partition() {
         for middle in [leader, follower] {
             let rest = others(cluster, &[middle]);
             cluster.network().part(&rest[..2], &rest[2..]);
-            load.progress(PROGRESS);
+            progress(load);
             cluster.network().heal();
             cluster.settle();
         }
@@ -188,7 +192,7 @@ fn ensemble_survives_packet_loss_and_latency() {
             "netem",
             ids.iter().try_for_each(|id| network.delay(*id, 20)),
         );
-        load.progress(PROGRESS / 10);
+        load.progress(50);
         cluster.network().heal();
     });
 }
@@ -219,10 +223,10 @@ fn ensemble_survives_a_full_disk() {
             assert!(!status.success(), "{status}");
             let log = cluster.log(id);
             assert!(log.contains("No space left on device"), "{log}");
-            load.progress(PROGRESS);
+            progress(load);
             disks[id - 1].free();
             cluster.start_all();
-            load.progress(PROGRESS);
+            progress(load);
         }
     });
 }

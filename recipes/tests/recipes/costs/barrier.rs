@@ -5,7 +5,7 @@ use futures::poll;
 use quorate_proto::OpCode;
 use quorate_recipes::{Client, DoubleBarrier, Inside};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::soon;
+use quorate_testkit::{soon, spawn};
 use tokio::task::unconstrained;
 
 use super::Cost;
@@ -35,7 +35,7 @@ async fn enter(relay: &Relay, clients: &[Client], path: &str, members: usize) ->
             // `ready` again if the event has no zxid.
             assert!(poll!(&mut entry).is_pending());
         }
-        entering.push(tokio::spawn(entry));
+        entering.push(spawn(entry));
     }
     soon("entry", try_join_all(entering)).await.unwrap()
 }
@@ -44,7 +44,7 @@ async fn enter(relay: &Relay, clients: &[Client], path: &str, members: usize) ->
 async fn leave(relay: &Relay, mut inside: Vec<Inside>, with_report: bool) {
     let members = inside.len();
     let leave = |member: Inside| {
-        tokio::spawn(async move {
+        spawn(async move {
             if with_report {
                 assert_eq!(member.leave().await.unwrap().finished.len(), members);
             } else {

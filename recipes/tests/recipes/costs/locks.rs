@@ -5,7 +5,7 @@ use futures::{FutureExt, poll};
 use quorate_recipes::CreateMode::{EphemeralSequential, Persistent};
 use quorate_recipes::{Client, Election, Layout, Lock, RwLock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::soon;
+use quorate_testkit::{soon, spawn};
 use tokio::task::unconstrained;
 
 use super::Cost;
@@ -91,7 +91,7 @@ async fn hand_over_among_a_thousand_takes_one_request() {
         let (server, relay, _) = relayed().await;
         let clients = sessions(&relay, 3).await;
         let first = acquire(clients[0].clone(), "/line").await;
-        let second = tokio::spawn(acquire(clients[1].clone(), "/line"));
+        let second = spawn(acquire(clients[1].clone(), "/line"));
         queued(&relay, 1).await;
         let mut third = unconstrained(acquire(clients[2].clone(), "/line"));
         let prepared = async {
@@ -127,11 +127,11 @@ async fn writer_admits_a_hundred_readers_with_one_request() {
     const READERS: usize = 100;
     let (_server, relay, writer) = relayed().await;
     let first = WRITE(writer.clone(), "/rw").await;
-    let second = tokio::spawn(WRITE(writer.clone(), "/rw"));
+    let second = spawn(WRITE(writer.clone(), "/rw"));
     queued(&relay, 1).await;
     let mut clients = sessions(&relay, SESSIONS).await;
     let readers = clients.iter().cycle().take(READERS);
-    let readers = readers.map(|client| tokio::spawn(READ(client.clone(), "/rw")));
+    let readers = readers.map(|client| spawn(READ(client.clone(), "/rw")));
     let readers = try_join_all(readers.collect::<Vec<_>>());
     queued(&relay, 1 + READERS).await;
     drop(first);

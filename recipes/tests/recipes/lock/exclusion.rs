@@ -8,7 +8,7 @@ use fastrand::Rng;
 use futures::future::{join_all, poll_fn};
 use quorate_recipes::{Client, Error, FencingToken, Guard};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{PATIENCE, soon};
+use quorate_testkit::{PATIENCE, soon, spawn};
 use tokio::sync::Barrier;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,7 +35,7 @@ async fn lock_is_exclusive_under_random_faults() {
     let contenders: Vec<_> = (0..CONTENDERS)
         .map(|_| {
             let (rng, history, over) = (rng.fork(), history.clone(), Arc::clone(&over));
-            tokio::spawn(async move {
+            spawn(async move {
                 let relay = Relay::to(address);
                 Contender {
                     rng,
@@ -140,7 +140,7 @@ impl Contender {
             }
             1..8 => drop(guard),
             _ => {
-                let released = tokio::spawn(guard.release());
+                let released = spawn(guard.release());
                 self.relay.heal();
                 match soon("release", released).await.unwrap() {
                     Ok(()) | Err(Error::Lost { .. }) => {}

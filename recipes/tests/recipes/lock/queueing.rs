@@ -7,7 +7,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential};
 use quorate_recipes::{Client, Error, Guard, Layout, Lock, client};
 use quorate_testkit::relay::{Fault, Relay, Traffic};
-use quorate_testkit::{assert_matches, beside, soon};
+use quorate_testkit::{assert_matches, beside, soon, spawn};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 fn acquiring(lock: Lock) -> JoinHandle<Result<Guard, Error>> {
-    tokio::spawn(async move { lock.acquire().await })
+    spawn(async move { lock.acquire().await })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -411,7 +411,7 @@ async fn waiters_share_concurrent_listings() {
     let guard = lock(&client).acquire().await.unwrap();
     let lists = relay.traffic().requests(OpCode::GetChildren);
     let pass = |lock: Lock| async move { drop(lock.acquire().await.unwrap()) };
-    let waiting = (0..WAITERS).map(|_| tokio::spawn(pass(lock(&client))));
+    let waiting = (0..WAITERS).map(|_| spawn(pass(lock(&client))));
     let waiting = join_all(waiting.collect::<Vec<_>>());
     // Every waiter is watching its predecessor.
     queued(&relay, WAITERS).await;
