@@ -103,6 +103,8 @@ fn container_script_takes_over_its_volumes_and_never_serves_as_root() {
     assert_eq!(ids[0], owner.to_string());
     if is_root {
         assert!(ids.contains(&"4242") && !ids.contains(&"0"), "{ids:?}");
+    } else {
+        quorate_testkit::skip("root", "only root can start a process with other groups");
     }
 }
 

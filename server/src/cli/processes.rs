@@ -151,16 +151,18 @@ fn shorten(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::iter;
     use std::net::TcpListener;
+
+    use quorate_testkit::or_skip;
 
     use super::*;
 
     #[test]
     fn listening_process_is_found() {
-        for address in ["127.0.0.1:0", "[::1]:0"] {
-            let Ok(listener) = TcpListener::bind(address) else {
-                continue;
-            };
+        let ipv4 = TcpListener::bind("127.0.0.1:0").unwrap();
+        let ipv6 = or_skip("ipv6", TcpListener::bind("[::1]:0"));
+        for listener in iter::once(ipv4).chain(ipv6) {
             let bound = listener.local_addr().unwrap();
             let found = listeners(bound.port());
             let mine = found.iter().find(|found| found.address == bound).unwrap();
