@@ -25,7 +25,8 @@ def document():
     """Runs rustdoc once for all crates, so that they share one build of their dependencies."""
     command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps", "--features", FEATURES]
     command += [f"--package={crate}" for crate in CRATES]
-    json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-json")}
+    flags = "-Z unstable-options --output-format json"
+    json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-unstable"), "RUSTDOCFLAGS": flags}
     subprocess.run(command, cwd=ROOT, env={**os.environ, **json_output}, check=True)
 
 
