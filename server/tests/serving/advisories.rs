@@ -5,7 +5,7 @@ use quorate_proto::{
 };
 use quorate_server::config::Config;
 use quorate_testkit::raw::{request, set, znode};
-use quorate_testkit::{PATIENCE, eventually_within, files, scaled};
+use quorate_testkit::{PATIENCE, eventually_within, files};
 
 use super::{OK, RUNTIME, connect, server, server_and_client};
 
@@ -78,21 +78,21 @@ fn malformed_quota_znodes_prevent_neither_writes_nor_a_restart() {
 /// CVE-2026-115448.
 #[test]
 fn deep_tree_survives_a_snapshot_and_a_restart() {
-    let levels = scaled(1000, 4000);
+    const DEPTH: usize = 4000;
     let data = tempfile::tempdir().unwrap();
     let keep = |config: &mut Config| {
         config.data_dir = data.path().to_owned();
         config.snap_count = 100;
     };
     let (first, mut client) = server_and_client(keep);
-    let deepest = "/a".repeat(levels);
-    for start in (0..levels).step_by(100) {
+    let deepest = "/a".repeat(DEPTH);
+    for start in (0..DEPTH).step_by(100) {
         let paths = (start + 1..=start + 100).map(|depth| &deepest[..2 * depth]);
         let ops = paths.map(|path| MultiOp::Create(znode(path, b"", 0)));
         let multi = MultiRequest { ops: ops.collect() };
         assert_eq!(client.ask(OpCode::Multi, &multi), OK);
     }
-    // The transactions above are fewer than half of `snapCount`, so this snapshot has them all.
+    // The 40 transactions above are fewer than half of `snapCount`, so this snapshot has them all.
     let files = data.path().join("version-2");
     // Snapshots run at low CPU priority, so they are slow on a busy machine.
     eventually_within(5 * PATIENCE, "a second snapshot", || {

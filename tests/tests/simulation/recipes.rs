@@ -32,6 +32,7 @@ fn two_runs_of_a_seed_are_the_same() {
     for recipe in recipes {
         for seed in 0..seeds.unwrap_or(1) {
             let (first, second) = (run(recipe, None, seed, true), run(recipe, None, seed, true));
+            assert_eq!(first.violation, None, "{}, seed {seed}", recipe.name);
             let mut steps = first.trace.iter().zip(&second.trace);
             assert!(
                 first.trace == second.trace,

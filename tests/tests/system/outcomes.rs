@@ -59,12 +59,8 @@ fn write_outcomes_are_always_resolved() {
             runtime.spawn(append(client, id, Arc::clone(&load)))
         })
         .collect();
-    let between_faults = scaled(200, 1_000);
-    let progress = || {
-        load.wait_for(between_faults, || {
-            clients.iter().any(JoinHandle::is_finished)
-        })
-    };
+    let has_failed = || clients.iter().any(JoinHandle::is_finished);
+    let progress = || load.wait_for(scaled(200, 1_000), has_failed);
     progress();
 
     let (leader, followers) = (cluster.leader(), cluster.followers());
