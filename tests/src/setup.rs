@@ -5,12 +5,10 @@ use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::{env, fs};
 
-use quorate_client::TlsOptions;
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{RawClient, Session, watched};
-use quorate_testkit::tls::Authority;
 
 /// Parses an environment variable as a number, if it is set.
 pub fn number<T: FromStr>(variable: &str) -> Option<T> {
@@ -40,9 +38,13 @@ pub fn tls_settings(port: u16, key_store: &Path, trust_store: &Path) -> Settings
 }
 
 /// Returns TLS options that trust a CA and present a certificate issued by it.
-pub fn known(authority: &Authority, name: &str) -> TlsOptions {
+#[cfg(feature = "tls")]
+pub fn known(
+    authority: &quorate_testkit::tls::Authority,
+    name: &str,
+) -> quorate_client::TlsOptions {
     let own = authority.issue(name).both;
-    TlsOptions::ca_file(&authority.file).client_certificate(&own, &own)
+    quorate_client::TlsOptions::ca_file(&authority.file).client_certificate(&own, &own)
 }
 
 /// Writes the passwords of alice and bob to a directory, and returns the settings that use them.
