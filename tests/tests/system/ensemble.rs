@@ -9,6 +9,7 @@ use futures::future::join_all;
 use quorate_client::CreateMode::{Ephemeral, Persistent, PersistentSequential};
 use quorate_client::{Client, Error, Membership};
 use quorate_server::{Ensemble, ServerId};
+use quorate_testkit::process::word;
 use quorate_testkit::{PATIENCE, soon, until};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -325,7 +326,13 @@ async fn graceful_shutdown_responds_to_in_flight_requests() {
     for each in ensemble.ids() {
         ensemble.slow_disk(each, Duration::from_millis(200));
     }
-    let write = client.create("/slow", "", Persistent);
+    let write = tokio::spawn(client.create("/slow", "", Persistent));
+    // A request that the server has not read yet is not in flight, and fails with the connection.
+    until("the server has read the write", async || {
+        let stats = tokio::task::block_in_place(|| word(address, "srvr")).unwrap();
+        stats.contains("Outstanding: 1") || write.is_finished()
+    })
+    .await;
     let asks = async {
         let closed = async {
             while tokio::net::TcpStream::connect(address).await.is_ok() {
@@ -339,7 +346,7 @@ async fn graceful_shutdown_responds_to_in_flight_requests() {
     };
     let (stopped, written, read) = tokio::join!(ensemble.stop(id), write, asks);
     stopped.unwrap();
-    written.unwrap();
+    written.unwrap().unwrap();
     assert!(read.unwrap().contains(&"slow".to_owned()));
     ensemble.shutdown().await.unwrap();
 }
