@@ -335,7 +335,12 @@ fn acknowledged_writes_survive_sigkill_at_any_moment() {
     let mut rng = Rng::with_seed(seed());
     let mut server = ServerProcess::start(Quorate::from_env(), settings());
     let mut writers = prepare(server.address());
-    for _ in 0..scaled(6, 20) {
+    for round in 0.. {
+        // A slow machine needs more rounds until the writers delete children and exceed `snapCount`.
+        if round >= scaled(6, 20) && writers.iter().all(|w| w.acknowledged >= 2 * KEPT) {
+            break;
+        }
+        assert!(round < 200, "too few acknowledged writes: {writers:?}");
         let pause = Duration::from_millis(rng.u64(20..400));
         under_load(server.address(), &mut writers, || {
             // This sleep randomizes the time of the kill; it does not wait for a state.
@@ -361,7 +366,6 @@ fn acknowledged_writes_survive_sigkill_at_any_moment() {
             assert_eq!(owner(&mut client, &writer.ephemeral()), None);
         }
     }
-    assert!(writers.iter().all(|w| w.acknowledged > 0), "{writers:?}");
     // Sessions that were not resumed expire, and their ephemerals are deleted.
     let mut client = RawClient::connect(server.address(), SESSION);
     for writer in &writers {

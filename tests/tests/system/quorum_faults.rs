@@ -12,7 +12,7 @@ use quorate_testkit::cluster::{Cluster, Role, Seat};
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::{or_skip, scaled};
+use quorate_testkit::{or_skip, scaled, wait_until};
 use quorate_tests::differential::tree::compare;
 use quorate_tests::setup::{number, others};
 use quorate_tests::workload::Load;
@@ -171,7 +171,14 @@ fn ensemble_survives_a_bridge_partition() {
         let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
         for middle in [leader, follower] {
             let rest = others(cluster, &[middle]);
+            let is_leader_partitioned = middle != cluster.leader();
             cluster.network().part(&rest[..2], &rest[2..]);
+            if is_leader_partitioned {
+                // The writes could otherwise complete before any server detects the partition.
+                wait_until("a follower that has lost its leader", || {
+                    rest.iter().any(|id| cluster.role(*id).is_none())
+                });
+            }
             progress(load);
             cluster.network().heal();
             cluster.settle();
