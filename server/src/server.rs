@@ -206,12 +206,13 @@ impl Server {
             audit.server("serverStop", "invoked");
         }
         self.service.drain();
-        self.clients.closed().await;
         if let Some(quorum) = &self.quorum {
             let time_limit = self.service.config.shutdown_timeout;
             let _ = timeout(time_limit, self.service.connections.wait_until_closed()).await;
             quorum.stop().await;
         }
+        // Until it has stopped, the member may open a client port for a new configuration.
+        self.clients.closed().await;
         let stopped = self.stopped().await;
         self.service.connections.wait_until_closed().await;
         self.flush_audit_log().await;
@@ -232,6 +233,7 @@ impl Server {
             quorum.stop().await;
         }
         self.service.drain();
+        self.clients.closed().await;
         self.service.connections.for_each(Connection::close);
         // The stop was requested, so there is no error to report.
         let _ = self.stopped().await;
@@ -402,6 +404,18 @@ mod tests {
 
     use super::*;
     use crate::Ensemble;
+
+    /// On a single thread, an aborted task cannot end unless `closed` waits for it.
+    #[tokio::test]
+    async fn closing_the_client_port_waits_for_its_accept_task() {
+        let server = Server::builder().start().await.unwrap();
+        let runtime = tokio::runtime::Handle::current().metrics();
+        let before = runtime.num_alive_tasks();
+        server.clients.close();
+        server.clients.closed().await;
+        assert!(runtime.num_alive_tasks() < before);
+        server.shutdown().await.unwrap();
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn leader_that_cannot_start_serving_transfers_leadership() {

@@ -256,6 +256,7 @@ pub(super) struct Ensemble {
     events: Sender<Event>,
     progress: Arc<Progress>,
     stalls: Vec<Arc<Stall>>,
+    _listeners: Vec<Arc<ClientListener>>,
 }
 
 impl Ensemble {
@@ -281,6 +282,7 @@ impl Ensemble {
         let entered = runtime.enter();
         let (events, todo) = mpsc::channel();
         let (mut services, mut stalls) = (Vec::new(), Vec::new());
+        let mut listeners = Vec::new();
         for me in 0..servers {
             let mut config = Config::temporary().unwrap();
             config.tick_time = Duration::from_millis(500);
@@ -299,6 +301,7 @@ impl Ensemble {
             let address = listener.local_addr().unwrap();
             let clients = ClientListener::new(&service, None);
             clients.open(ClientPort::Usual, listener, address).unwrap();
+            listeners.push(clients);
             services.push(service);
         }
         let progress = Arc::<Progress>::default();
@@ -315,6 +318,7 @@ impl Ensemble {
             events,
             progress,
             stalls,
+            _listeners: listeners,
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{JoinHandle, JoinSet, yield_now};
+use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::sleep;
 
 use crate::admin::four_letter_words;
@@ -173,16 +173,17 @@ impl ClientPorts {
     }
 }
 
-/// Accepts connections on the client ports.
+/// Accepts connections on the client ports. Dropping it closes them.
 #[derive(Debug)]
 pub(crate) struct ClientListener {
     service: Arc<Service>,
     /// The client TLS context, once a port needs it.
     tls: Mutex<Option<Arc<Tls>>>,
     /// The accept task of each [`ClientPort`].
-    tasks: [Mutex<Option<JoinHandle<()>>>; 2],
-    /// The task that reloads changed certificates.
-    certificates: Mutex<JoinSet<()>>,
+    accepting: [Mutex<Option<AbortHandle>>; 2],
+    /// The tasks that accept connections and reload certificates. An aborted task keeps its port
+    /// until it has ended.
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl ClientListener {
@@ -191,8 +192,8 @@ impl ClientListener {
         Arc::new(ClientListener {
             service: Arc::clone(service),
             tls: Mutex::new(tls),
-            tasks: Default::default(),
-            certificates: Mutex::default(),
+            accepting: Default::default(),
+            tasks: Mutex::default(),
         })
     }
 
@@ -239,8 +240,8 @@ impl ClientListener {
             ClientPort::Usual => tracing::info!(%address, "serving clients"),
             ClientPort::Secure => tracing::info!(%address, "serving clients with TLS"),
         }
-        let task = tokio::spawn(accept(Arc::clone(&self.service), port, listener, security));
-        let before = self.tasks[port as usize].lock().replace(task);
+        let task = self.spawn(accept(Arc::clone(&self.service), port, listener, security));
+        let before = self.accepting[port as usize].lock().replace(task);
         self.service.set_client_address(port, Some(address));
         if let Some(before) = before {
             before.abort();
@@ -263,36 +264,36 @@ impl ClientListener {
 
     fn reload_on_change(&self, tls: &Arc<Tls>) {
         let follow = Arc::clone(tls).reload_on_change(self.service.stats.certificate_ends());
-        self.certificates.lock().spawn(follow);
+        self.spawn(follow);
+    }
+
+    /// Spawns a task that shutdown waits for, and frees the tasks that have ended.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task)
     }
 
     /// Closes a port immediately, so that it can be bound to another address.
     pub(crate) fn close_port(&self, port: ClientPort) {
-        let task = self.tasks[port as usize].lock().take();
+        let task = self.accepting[port as usize].lock().take();
         self.service.set_client_address(port, None);
         if let Some(task) = task {
             task.abort();
         }
     }
 
-    /// Closes the ports now.
+    /// Stops accepting connections, without waiting for the ports to close.
     pub(crate) fn close(&self) {
         self.close_port(ClientPort::Usual);
         self.close_port(ClientPort::Secure);
-        self.certificates.lock().abort_all();
+        self.tasks.lock().abort_all();
     }
 
-    /// Waits until the ports are closed during shutdown.
+    /// Ends all tasks, and waits until the ports can be bound again.
     pub(crate) async fn closed(&self) {
-        for task in &self.tasks {
-            let task = task.lock().take();
-            if let Some(task) = task {
-                // The port is closed even if the task panicked or was aborted.
-                let _ = task.await;
-            }
-        }
-        let mut certificates = std::mem::take(&mut *self.certificates.lock());
-        certificates.shutdown().await;
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
     }
 }
 
