@@ -104,9 +104,9 @@ impl Server {
         let operators = admin_listeners.serve(&service, &storage, logger);
         write_audit_log(&service)?;
         let clients = ClientListener::new(&service, client_ports.tls());
-        let quorum = match replication {
+        let member = match replication {
             Replication::Member(member, ports) => {
-                Some(MemberRuntime::start(*member, &clients, ports, links)?)
+                Some((MemberRuntime::start(*member, &clients, links)?, ports))
             }
             Replication::Standalone { report, logger, .. } => {
                 Logger::start(&service, &logger, &storage, &report, seed())?;
@@ -115,6 +115,10 @@ impl Server {
         };
         let background = BackgroundTasks::start(&service, &storage);
         clients.serve(client_ports)?;
+        let quorum = member.map(|(quorum, ports)| {
+            quorum.serve(ports);
+            quorum
+        });
         if let Some(audit) = &service.audit {
             audit.server("serverStart", "success");
         }

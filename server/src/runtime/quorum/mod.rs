@@ -225,7 +225,6 @@ impl MemberRuntime {
     pub(crate) fn start(
         recovered: RecoveredMember,
         clients: &Arc<ClientListener>,
-        ports: Ports,
         faults: Faults,
     ) -> Result<Arc<Self>, ServerError> {
         let RecoveredMember {
@@ -282,15 +281,23 @@ impl MemberRuntime {
         quorum
             .start_heartbeat()
             .inspect_err(|_| quorum.begin_stop())?;
-        quorum.start_tasks(ports);
+        quorum.start_tasks();
         Ok(quorum)
     }
 
+    /// Accepts connections from other members, and moves all ports as the configuration requires.
+    ///
+    /// The caller must serve the initial client ports first, or they could replace the moved ones.
+    pub(crate) fn serve(self: &Arc<Self>, ports: Ports) {
+        let keep_ports = Arc::clone(self).keep_ports(ports);
+        let task = stop_on_panic(Arc::clone(&self.service), keep_ports);
+        self.tasks.lock().spawn(task);
+    }
+
     /// Starts the tasks that live as long as the member.
-    fn start_tasks(self: &Arc<Self>, ports: Ports) {
+    fn start_tasks(self: &Arc<Self>) {
         let service = || Arc::clone(&self.service);
         let mut tasks = self.tasks.lock();
-        tasks.spawn(stop_on_panic(service(), Arc::clone(self).keep_ports(ports)));
         tasks.spawn(stop_on_panic(
             service(),
             Arc::clone(self).refresh_addresses(),

@@ -71,7 +71,8 @@ impl Bench {
         let member = MemberRuntime::recover(config, &storage, 1).await.unwrap();
         let (service, _) = member.state();
         let clients = ClientListener::new(&service, None);
-        let quorum = MemberRuntime::start(member, &clients, own, Faults::default()).unwrap();
+        let quorum = MemberRuntime::start(member, &clients, Faults::default()).unwrap();
+        quorum.serve(own);
         Bench {
             service,
             quorum,
