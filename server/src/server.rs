@@ -205,7 +205,7 @@ impl Server {
     }
 
     /// Like [`Server::shutdown`], but without a leadership transfer, for stopping a whole ensemble.
-    pub(crate) async fn stop(self) -> Result<(), Arc<ServerError>> {
+    pub(crate) async fn stop(mut self) -> Result<(), Arc<ServerError>> {
         if let Some(audit) = &self.service.audit {
             audit.server("serverStop", "invoked");
         }
@@ -219,6 +219,7 @@ impl Server {
         self.clients.closed().await;
         let stopped = self.stopped().await;
         self.service.connections.wait_until_closed().await;
+        self.operators.close().await;
         self.flush_audit_log().await;
         stopped
     }
@@ -231,7 +232,7 @@ impl Server {
     }
 
     /// Stops the server as if its process were killed.
-    pub(crate) async fn kill(self) {
+    pub(crate) async fn kill(mut self) {
         self.clients.close();
         if let Some(quorum) = &self.quorum {
             quorum.stop().await;
@@ -242,6 +243,7 @@ impl Server {
         // The stop was requested, so there is no error to report.
         let _ = self.stopped().await;
         self.service.connections.wait_until_closed().await;
+        self.operators.close().await;
     }
 
     /// Returns this member's status; `None` for a standalone server.
@@ -408,6 +410,24 @@ mod tests {
 
     use super::*;
     use crate::Ensemble;
+
+    #[cfg(feature = "http")]
+    #[tokio::test]
+    async fn admin_port_is_free_after_a_shutdown_or_a_kill() {
+        let port = quorate_testkit::ports::free_port();
+        for is_killed in [false, true, false] {
+            let mut config = Config::temporary().unwrap();
+            config.admin_enabled = true;
+            config.admin_port = Some(port);
+            let server = Server::start(config).await.unwrap();
+            assert_eq!(server.admin_addr().map(|bound| bound.port()), Some(port));
+            if is_killed {
+                server.kill().await;
+            } else {
+                server.shutdown().await.unwrap();
+            }
+        }
+    }
 
     /// On a single thread, an aborted task cannot end unless `closed` waits for it.
     #[tokio::test]

@@ -37,6 +37,8 @@ impl AdminListeners {
 pub(crate) struct AdminPorts;
 
 impl AdminPorts {
+    pub(crate) async fn close(&mut self) {}
+
     pub(crate) fn admin(&self) -> Option<SocketAddr> {
         None
     }

@@ -168,6 +168,11 @@ impl AdminPorts {
         self.secure_metrics
     }
 
+    /// Closes the ports, and waits until they can be bound again.
+    pub(crate) async fn close(&mut self) {
+        self.tasks.shutdown().await;
+    }
+
     /// Serves `site` on a port, and returns its address.
     fn serve(&mut self, listener: Listener, service: &Service, site: Site) -> SocketAddr {
         let Listener {
