@@ -38,9 +38,19 @@ proptest! {
             let range = if everywhere { content.len() } else { end_of(content) };
             flip(&mut content[..range], &flips);
         });
+        let flipped = read(&disk, log);
         if let Ok(recovered) = storage(&disk).recover() {
-            prop_assert_eq!(recovered.report.last_zxid, Zxid(LAST));
-            prop_assert_eq!(recovered.tree.digest(), digest_at(LAST));
+            let last = recovered.report.last_zxid;
+            if last != Zxid(LAST) {
+                // A wrong length and a second flip resemble a torn write (spec: disk formats, section 4).
+                prop_assert!(log == "log.a" && flips.len() > 1);
+                let findings = &recovered.report.findings;
+                let torn = findings.iter().find(|found| found.case == Case::TornTail).unwrap();
+                let start = usize::try_from(torn.offset.unwrap()).unwrap();
+                let length = |content: &[u8]| content[start + 8..start + 12].to_vec();
+                prop_assert_ne!(length(&flipped), length(&read(&database(), log)));
+            }
+            prop_assert_eq!(recovered.tree.digest(), digest_at(last.0));
             let again = recover(&disk);
             prop_assert_eq!(again.tree.digest(), recovered.tree.digest());
         }
@@ -177,7 +187,7 @@ fn missing_sector_may_overlap_the_start_of_a_valid_record() {
     }
 }
 
-/// Corruption of an acknowledged record is never mistaken for a torn tail.
+/// One corrupt byte in an acknowledged record is never mistaken for a torn tail.
 #[test]
 fn each_flipped_byte_of_the_last_record_is_detected() {
     let disk = database();
