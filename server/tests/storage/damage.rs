@@ -44,6 +44,7 @@ proptest! {
             if last != Zxid(LAST) {
                 // A wrong length and a second flip resemble a torn write (spec: disk formats, section 4).
                 prop_assert!(log == "log.a" && flips.len() > 1);
+                prop_assert!(usize::try_from(LAST - last.0).unwrap() <= flips.len());
                 let findings = &recovered.report.findings;
                 let torn = findings.iter().find(|found| found.case == Case::TornTail).unwrap();
                 let start = usize::try_from(torn.offset.unwrap()).unwrap();
