@@ -274,7 +274,7 @@ impl ClientListener {
         tasks.spawn(task)
     }
 
-    /// Closes a port immediately, so that it can be bound to another address.
+    /// Aborts the accept task of a port. The port can be bound again once that task has ended.
     pub(crate) fn close_port(&self, port: ClientPort) {
         let task = self.accepting[port as usize].lock().take();
         self.service.set_client_address(port, None);
