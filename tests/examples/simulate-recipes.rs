@@ -117,13 +117,14 @@ fn many(options: &Options, recipe: &Recipe, bypass: Bypass) -> io::Result<bool> 
         total.seeds as f64 / seconds * 60.0,
         total.counts,
     )?;
-    match total.failed {
-        None => Ok(true),
-        Some((seed, violation)) => {
-            writeln!(out, "seed {seed} fails: {violation}")?;
-            replay(options, recipe, bypass, seed)
-        }
+    let Some((seed, violation)) = total.failed else {
+        return Ok(true);
+    };
+    writeln!(out, "seed {seed} fails: {violation}")?;
+    if replay(options, recipe, bypass, seed)? {
+        writeln!(out, "the replay differs: the run is not deterministic")?;
     }
+    Ok(false)
 }
 
 /// Runs a seed with its trace.
@@ -155,6 +156,11 @@ fn all_bypasses(options: &Options, recipe: &Recipe) -> io::Result<bool> {
     for bypass in recipe.bypasses {
         let total = run_all(options, recipe, Some(bypass), || {});
         let (what, seeds) = match total.failed {
+            Some((seed, _)) if run(recipe, None, seed, false).violation.is_some() => {
+                all_noticed = false;
+                let what = format!("SEED {seed} ALSO FAILS WITHOUT THE BYPASS");
+                (what, total.seeds)
+            }
             Some((seed, violation)) => (violation.to_string(), seed - options.from + 1),
             None => {
                 all_noticed = false;

@@ -125,7 +125,10 @@ fn many(options: &Options) -> io::Result<bool> {
         return Ok(true);
     };
     writeln!(out, "seed {seed} fails: {violation}")?;
-    replay(options, seed)
+    if replay(options, seed)? {
+        writeln!(out, "the replay differs: the run is not deterministic")?;
+    }
+    Ok(false)
 }
 
 /// Runs a seed with its trace.
@@ -163,11 +166,15 @@ fn all_mutants(options: &Options) -> io::Result<bool> {
     writeln!(out, "{:<28} {:>7}  noticed as", "mutant", "seeds")?;
     for mutant in Mutant::all() {
         let total = run_all(options, Some(mutant), || {});
-        all_noticed &= total.failed.is_some();
-        let what = match total.failed {
-            Some((_, violation)) => violation.to_string(),
-            None => "NOT NOTICED".to_owned(),
+        let noticed = match total.failed {
+            None => Err("NOT NOTICED".to_owned()),
+            Some((seed, _)) if run_one(options, seed, None, false).violation.is_some() => {
+                Err(format!("SEED {seed} ALSO FAILS WITHOUT THE MUTANT"))
+            }
+            Some((_, violation)) => Ok(violation.to_string()),
         };
+        all_noticed &= noticed.is_ok();
+        let (Ok(what) | Err(what)) = noticed;
         writeln!(out, "{:<28} {:>7}  {what:.100}", mutant.name(), total.seeds)?;
     }
     Ok(all_noticed)
