@@ -1,7 +1,7 @@
 //! Leader election.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -9,8 +9,8 @@ use futures::stream::FuturesUnordered;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, LostReason};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, beside, soon, spawn};
-use tokio::time::{Instant, sleep};
+use quorate_testkit::{assert_matches, beside, scaled, soon, spawn};
+use tokio::time::sleep;
 
 use crate::support::{
     OPERATIONS, PATH, Servers, assert_node_deleted, connect, contenders, dropped_at_every_await,
@@ -273,30 +273,34 @@ async fn election_observer_ignores_unrelated_znodes() {
 async fn election_never_has_two_leaders() {
     const SESSION: Duration = Duration::from_millis(500);
     let server = Servers::start(Duration::from_millis(50)).await;
-    let (leaders, terms) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let end = Instant::now() + Duration::from_secs(5);
+    let (newest, terms) = (Arc::new(Mutex::new(None)), Arc::new(AtomicUsize::new(0)));
     let candidates: Vec<_> = (0..4)
         .map(|n| {
-            let (address, leaders, terms) = (server.address(), leaders.clone(), terms.clone());
+            let (address, newest, terms) = (server.address(), newest.clone(), terms.clone());
             spawn(async move {
                 let relay = Relay::to(address);
-                while Instant::now() < end || terms.load(Ordering::SeqCst) <= 4 {
+                while terms.load(Ordering::SeqCst) < scaled(6, 16) {
                     relay.heal();
                     let client = connect(relay.address(), SESSION).await;
                     let candidate = election(&client, &n.to_string());
                     let _ = candidate
                         .lead(async |leadership| {
-                            terms.fetch_add(1, Ordering::SeqCst);
-                            for step in 0..fastrand::u64(1..100) {
-                                if step == 20 {
-                                    relay.cut();
+                            let token = Some(leadership.fencing_token());
+                            // Every other leader is partitioned, and leads until it sees the loss.
+                            let is_cut = terms.fetch_add(1, Ordering::SeqCst) % 2 == 0;
+                            if is_cut {
+                                relay.cut();
+                            }
+                            for _ in 0..if is_cut { u64::MAX } else { 20 } {
+                                {
+                                    let mut newest = newest.lock().unwrap();
+                                    if leadership.state().is_lost() {
+                                        return;
+                                    }
+                                    assert!(*newest <= token, "a later leader has begun");
+                                    *newest = token;
                                 }
-                                if leadership.state().is_lost() {
-                                    return;
-                                }
-                                assert_eq!(leaders.fetch_add(1, Ordering::SeqCst), 0);
-                                leaders.fetch_sub(1, Ordering::SeqCst);
-                                sleep(Duration::from_millis(5)).await;
+                                sleep(Duration::from_millis(2)).await;
                             }
                         })
                         .await;

@@ -362,11 +362,12 @@ fn misspelled_keys_are_distinguished_from_ignored_keys() {
             "zoo.cfg:5: metricsProvider.port: unknown, and has no effect",
         ]
     );
-    for (key, fate) in manual::compatibility("Settings") {
-        if fate.starts_with("no effect: ") {
-            let notices = Fixture::new(&format!("dataDir=DIR\n{key}=1\n")).notices();
-            assert_contains(&notices[0], ": known, ");
-        }
+    let mut ignored = manual::compatibility("Settings");
+    ignored.retain(|_, fate| fate.starts_with("no effect: "));
+    assert!(!ignored.is_empty());
+    for key in ignored.keys() {
+        let notices = Fixture::new(&format!("dataDir=DIR\n{key}=1\n")).notices();
+        assert_contains(&notices[0], ": known, ");
     }
 }
 
