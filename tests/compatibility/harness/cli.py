@@ -37,13 +37,19 @@ def main() -> int:
         return _run_inside(suite, context)
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
-    failed = []
+    failed, empty = [], []
     for suite, context in contexts.items():
         results = _run(suite, context)
         if results is None or not all(result.ok for result in results):
             failed.append(suite)
+        elif not results:
+            print(f"SKIPPED {suite}: needs a run without --quick")
+            empty.append(suite)
         if results and options.page:
             page.record(suite, results)
+    # Only a run of all suites may skip some.
+    if options.suites:
+        failed += empty
     if options.page:
         options.page.write_text(page.render())
     if contexts:
@@ -62,7 +68,7 @@ def _parse() -> tuple[argparse.Namespace, dict[str, list[str]]]:
     release = ROOT / "target" / "release"
     add("--programs", type=Path, default=release, metavar="DIR", help="default: target/release")
     add("--server", type=Server, choices=list(Server), default=Server.QUORATE)
-    add("--quick", action="store_true", help="run only the part that CI runs")
+    add("--quick", action="store_true", help="run only the short part of each suite, if any")
     add("--page", type=Path, metavar="FILE", help="record the results, and write the page")
     add("--no-run", action="store_true", help="write the page from the recorded results")
     add("--inside", action="store_true", help=argparse.SUPPRESS)

@@ -153,7 +153,7 @@ class _Launcher:
         outcomes, finished = self._parse(name, report)
         if problem or not finished:
             outcomes.append(Outcome(name, Status.FAILED, f"the JVM did not finish: {problem}"))
-        if not outcomes and methods != "*":
+        if not outcomes and (methods != "*" or self._context.quick):
             outcomes.append(Outcome(f"{name}#{methods}", Status.FAILED, "no such test"))
         if all(outcome.status is not Status.FAILED for outcome in outcomes):
             shutil.rmtree(work / "tmp")
