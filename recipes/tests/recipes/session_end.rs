@@ -7,16 +7,15 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{
-    Barrier, Cache, Client, Config, Counter, DoubleBarrier, Election, Error, Group, HoldState,
-    Lock, LostReason, MultiLock, NameService, Partitioner, PersistentNode, Queue, RwLock,
-    Semaphore, SimpleLock, State, client,
+    Barrier, Cache, Client, Config, Counter, DoubleBarrier, Election, Error, Group, Lock,
+    LostReason, MultiLock, NameService, Partitioner, PersistentNode, Queue, RwLock, Semaphore,
+    SimpleLock, State, client,
 };
 use quorate_server::{Ensemble, ServerId};
 use quorate_testkit::{assert_matches, beside, soon, spawn, until};
-use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::support::{LONG, connect, lock, nothing_left, on_some_attempt, two_clients};
+use crate::support::{LONG, connect, on_some_attempt};
 
 /// Waiting tasks, by name.
 type Waiting = Vec<(&'static str, JoinHandle<()>)>;
@@ -424,20 +423,4 @@ async fn close_resolves_waiters_of_a_client_that_never_connected() {
     assert_matches!(soon("the read", read).await, Err(client::Error::Closed));
     assert_matches!(soon("the watch", watch).await, Err(client::Error::Closed));
     soon("the connection", connected).await.unwrap();
-}
-
-/// A synchronous program blocks on a runtime for each call, and keeps guards outside it.
-#[test]
-fn lock_guard_works_outside_the_runtime() {
-    let runtime = Runtime::new().unwrap();
-    let (_server, client, other) = runtime.block_on(two_clients());
-    let lock = lock(&client);
-    let guard = runtime.block_on(lock.acquire()).unwrap();
-    assert_eq!(guard.state(), HoldState::Held);
-    runtime.block_on(other.delete(guard.node(), None)).unwrap();
-    runtime.block_on(soon("the loss", guard.lost()));
-    assert!(guard.state().is_lost());
-    let guard = runtime.block_on(lock.acquire()).unwrap();
-    drop(guard);
-    runtime.block_on(nothing_left(&client));
 }

@@ -9,11 +9,12 @@ use quorate_recipes::{Error, HoldState, Lock, LostReason};
 use quorate_server::Ensemble;
 use quorate_testkit::relay::{Fault, Relay, Traffic};
 use quorate_testkit::{assert_matches, beside, soon};
+use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::support::{
     LONG, PATH, Servers, assert_node_deleted, children, connect, contenders, lock, no_orphans,
-    one_client, relayed, relayed_and_direct, two_clients,
+    nothing_left, one_client, relayed, relayed_and_direct, two_clients,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,6 +152,22 @@ async fn guard_can_be_dropped_outside_the_runtime() {
     drop(client);
     std::thread::spawn(|| drop(guard)).join().unwrap();
     no_orphans(&observer).await;
+}
+
+/// A synchronous program blocks on a runtime for each call, and keeps guards outside it.
+#[test]
+fn lock_guard_works_outside_the_runtime() {
+    let runtime = Runtime::new().unwrap();
+    let (_server, client, other) = runtime.block_on(two_clients());
+    let lock = lock(&client);
+    let guard = runtime.block_on(lock.acquire()).unwrap();
+    assert_eq!(guard.state(), HoldState::Held);
+    runtime.block_on(other.delete(guard.node(), None)).unwrap();
+    runtime.block_on(soon("the loss", guard.lost()));
+    assert!(guard.state().is_lost());
+    let guard = runtime.block_on(lock.acquire()).unwrap();
+    drop(guard);
+    runtime.block_on(nothing_left(&client));
 }
 
 /// The holder must see its loss before the next grant, whether its server is unresponsive or
