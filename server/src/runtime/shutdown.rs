@@ -1,5 +1,6 @@
 //! Fail-stop guards: the server stops when a critical thread or task exits.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread;
 
@@ -42,7 +43,13 @@ impl Drop for StopOnPanic {
 }
 
 /// Runs a critical task: if it panics, the server stops.
-pub(crate) async fn stop_on_panic<T>(service: Arc<Service>, task: impl Future<Output = T>) -> T {
-    let _end = StopOnPanic(service);
-    task.await
+pub(crate) fn stop_on_panic(
+    service: Arc<Service>,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    // Tokio's task code is compiled anew for each type of future, so these tasks share one type.
+    Box::pin(async move {
+        let _end = StopOnPanic(service);
+        task.await;
+    })
 }
