@@ -292,7 +292,7 @@ pub(crate) fn write_request(
 
 #[cfg(test)]
 mod tests {
-    use futures::poll;
+    use futures::FutureExt;
     use quorate_proto::ErrorCode;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
@@ -360,10 +360,7 @@ mod tests {
             let mut sent = vec![0; length];
             server.read_exact(&mut sent).await.unwrap();
             drop(receive(&mut wire).await.unwrap());
-            assert_eq!(
-                poll!(poll_fn(|cx| wire.poll_read(cx))).map_err(drop),
-                Poll::Pending
-            );
+            assert!(poll_fn(|cx| wire.poll_read(cx)).now_or_never().is_none());
             wire.shrink();
             assert!(
                 wire.input.capacity() <= KEPT_BUFFER_BYTES

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::poll;
+use futures::FutureExt;
 use quorate_client::simulation::pretend_suspension;
 use quorate_recipes::{Client, Lock, LostReason};
 use quorate_server::Ensemble;
@@ -24,7 +24,7 @@ fn lock_loss_is_reported_soon_after_resume_from_suspend() {
         let client = client.connect(relay.address()).await.unwrap();
         let guard = Lock::new(&client, "/lock").acquire().await.unwrap();
         let mut lost = pin!(guard.lost());
-        assert!(poll!(&mut lost).is_pending());
+        assert!((&mut lost).now_or_never().is_none());
         // The network comes back later than the machine, so only timers can detect the loss.
         relay.cut();
         pause();

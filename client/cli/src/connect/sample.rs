@@ -54,7 +54,7 @@ impl Sample {
                 .await
                 .map_err(SampleError::Unreachable)
         };
-        let (srvr, mntr, cons) = futures::join!(query("srvr"), query("mntr"), query("cons"));
+        let (srvr, mntr, cons) = tokio::join!(query("srvr"), query("mntr"), query("cons"));
         let mut metrics = match srvr? {
             WordResponse::Text(text) => from_srvr(&text),
             WordResponse::NotAllowed => BTreeMap::new(),

@@ -1,7 +1,7 @@
 //! The costs of the double barrier.
 
+use futures::FutureExt;
 use futures::future::try_join_all;
-use futures::poll;
 use quorate_proto::OpCode;
 use quorate_recipes::{Client, DoubleBarrier, Inside};
 use quorate_testkit::relay::Relay;
@@ -33,7 +33,7 @@ async fn enter(relay: &Relay, clients: &[Client], path: &str, members: usize) ->
             }
             // Process those replies now. A member that finds the opening event already queued reads
             // `ready` again if the event has no zxid.
-            assert!(poll!(&mut entry).is_pending());
+            assert!((&mut entry).now_or_never().is_none());
         }
         entering.push(spawn(entry));
     }

@@ -1,7 +1,7 @@
 //! The costs of the locks, the semaphore and the election.
 
+use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, try_join_all};
-use futures::{FutureExt, poll};
 use quorate_recipes::CreateMode::{EphemeralSequential, Persistent};
 use quorate_recipes::{Client, Election, Layout, Lock, RwLock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Relay;
@@ -63,9 +63,9 @@ async fn uncontended_lock_takes_one_round_trip_and_four_requests() {
         let start = Cost::so_far(&relay, &clients).await;
         let mut acquiring = unconstrained(acquire(client.clone(), path));
         // The first poll sends the requests, and their replies suffice for the second.
-        let guard = match poll!(&mut acquiring) {
-            std::task::Poll::Ready(guard) => guard,
-            std::task::Poll::Pending => {
+        let guard = match (&mut acquiring).now_or_never() {
+            Some(guard) => guard,
+            None => {
                 client.sync("/").await.unwrap();
                 acquiring.now_or_never().expect("a grant")
             }

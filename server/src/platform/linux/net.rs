@@ -8,7 +8,6 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
 use std::time::Duration;
 
-use rustix::net::SendFlags;
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::TcpStream;
 
@@ -25,7 +24,7 @@ pub(crate) fn reserve_port(host: IpAddr) -> io::Result<(Socket, SocketAddr)> {
 
 /// Writes to a connection, bypassing Tokio. Never raises SIGPIPE.
 pub(crate) fn send(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
-    Ok(rustix::net::send(stream, bytes, SendFlags::NOSIGNAL)?)
+    SockRef::from(stream).send_with_flags(bytes, libc::MSG_NOSIGNAL)
 }
 
 /// Makes a connection fail when sent data stays unacknowledged for `time_limit`.

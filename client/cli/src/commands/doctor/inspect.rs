@@ -99,7 +99,7 @@ async fn examine(shell: &Shell, prober: &Prober, address: &str) -> Rest {
         let (_, certificate) = parse_x509_certificate(&certificate).ok()?;
         Some(certificate.validity().not_after.timestamp())
     };
-    futures::join!(settings, clock(shell, prober, address), certificate)
+    tokio::join!(settings, clock(shell, prober, address), certificate)
 }
 
 /// Returns how many milliseconds a server's clock is ahead of this host's, by comparing the time at

@@ -1,11 +1,13 @@
 //! The messages between the holder and its supervisor: JSON lines on a Unix socket.
 
 use std::io;
+use std::net::Shutdown;
 use std::os::unix::net;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::UnixStream;
 
@@ -76,7 +78,7 @@ impl Channel {
 
     /// Ends the stream to the peer.
     pub(super) fn shut_down(&mut self) {
-        let _ = rustix::net::shutdown(self.0.get_mut().get_ref(), rustix::net::Shutdown::Write);
+        let _ = SockRef::from(self.0.get_mut().get_ref()).shutdown(Shutdown::Write);
     }
 
     /// Receives a message; `None` at the end of the stream. This method is cancel safe.
