@@ -53,7 +53,7 @@ pub(crate) fn reserve(port: u16) -> io::Result<(u16, Socket)> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{Shutdown, TcpListener};
 
     use super::*;
 
@@ -63,7 +63,10 @@ mod tests {
         for port in first..first + 3 {
             for _restart in 0..2 {
                 assert!(reserve(port).is_err(), "{port} was reserved twice");
-                drop(TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap());
+                let server = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+                // A process that another test spawns shares the socket until its `exec`, so closing
+                // alone may leave it listening.
+                Socket::from(server).shutdown(Shutdown::Both).unwrap();
             }
         }
     }
