@@ -200,7 +200,8 @@ impl<S: Socket> Links<S> {
         self.0.lock().insert(link.id, link);
     }
 
-    pub(super) fn remove(&self, link: Link) -> Option<Arc<LinkEnd<S>>> {
-        self.0.lock().remove(&link)
+    pub(super) fn remove(&self, link: Link) {
+        // Dropped after the lock is released.
+        let _removed = self.0.lock().remove(&link);
     }
 }

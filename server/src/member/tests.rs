@@ -11,10 +11,14 @@ use crate::storage::epoch::{EpochFile, Epochs};
 use crate::storage::snapshot::TreeDump;
 use crate::zab::Position;
 
+const LINK: Link = Link(7);
+
 /// A socket that accepts all writes and never responds.
 #[derive(Debug, Default)]
 struct SinkSocket {
     taken: Cell<usize>,
+    /// Notified of a close at once, as if the link's task ran on another thread.
+    closes_at_once: RefCell<Weak<MemberDriver<SinkSocket>>>,
 }
 
 impl Socket for SinkSocket {
@@ -23,7 +27,11 @@ impl Socket for SinkSocket {
         Ok(bytes.len())
     }
 
-    fn write_later(&self) {}
+    fn write_later(&self) {
+        if let Some(member) = self.closes_at_once.take().upgrade() {
+            member.closed(&RecordingEnv::default(), LINK);
+        }
+    }
 }
 
 /// An environment that records the member's calls.
@@ -34,6 +42,7 @@ struct RecordingEnv {
     /// The number of inputs that the peer had received when disk work was last queued.
     inputs_before_work: Cell<usize>,
     installed: RefCell<Vec<Link>>,
+    close_reasons: RefCell<Vec<&'static str>>,
     /// Queried on each `reach`, to record whether it already has the configurations.
     member: RefCell<Weak<MemberDriver<SinkSocket>>>,
     has_them: RefCell<Vec<bool>>,
@@ -73,7 +82,8 @@ impl MemberEnv for RecordingEnv {
         self.installed.borrow_mut().push(link);
     }
 
-    fn closing(&self, _: &LinkEnd<SinkSocket>, _: &'static str) {
+    fn closing(&self, _: &LinkEnd<SinkSocket>, reason: &'static str) {
+        self.close_reasons.borrow_mut().push(reason);
         self.tree.take();
     }
 
@@ -121,7 +131,7 @@ fn member_with_link() -> (
     Arc<LinkEnd<SinkSocket>>,
 ) {
     let (member, env) = (member(), RecordingEnv::default());
-    let link = LinkEnd::new(Link(7), SinkSocket::default());
+    let link = LinkEnd::new(LINK, SinkSocket::default());
     member.accepted(&env, Arc::clone(&link));
     (member, env, link)
 }
@@ -191,6 +201,16 @@ fn snapshot_from_a_closed_link_is_dropped() {
     let (member, env, link) = member_with_link();
     member.close(&env, link.id, "closed by the test");
     assert!(!member.install(&env, &link, Box::new(Tree::new()), None));
+}
+
+#[test]
+fn close_reason_is_reported_once_even_if_the_link_ends_immediately() {
+    let (member, env, link) = member_with_link();
+    let member = Rc::new(member);
+    link.socket.closes_at_once.replace(Rc::downgrade(&member));
+    member.close(&env, link.id, "first");
+    member.close(&env, link.id, "second");
+    assert_eq!(*env.close_reasons.borrow(), ["first"]);
 }
 
 #[test]
