@@ -442,7 +442,7 @@ impl EnsembleBuilder {
             } else {
                 PeerType::Participant
             },
-            client: ports.client_address().map_err(ServerError::Scratch)?,
+            client: ports.client_address(),
             secure_client: None,
         })
     }

@@ -43,7 +43,7 @@ pub use ensemble::{Ensemble, EnsembleBuilder};
 pub use error::ServerError;
 pub use membership::ServerId;
 #[doc(hidden)]
-pub use runtime::clients::ipv4_fallback;
+pub use runtime::listener::ipv4_fallback;
 #[doc(hidden)]
 pub use runtime::quorum::probe;
 pub use runtime::tls::TlsError;

@@ -5,6 +5,7 @@ mod background;
 pub(crate) mod clients;
 mod handshake_limit;
 mod http;
+pub(crate) mod listener;
 pub(crate) mod quorum;
 mod replay;
 mod shutdown;

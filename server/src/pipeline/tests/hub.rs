@@ -17,7 +17,8 @@ use tokio::task::block_in_place;
 use crate::config::{self, Config, FourLetterWords, Members};
 use crate::pipeline::{ClientPort, Clock, Mode, QuorumHandle, Service};
 use crate::runtime::BackgroundTasks;
-use crate::runtime::clients::{self, ClientListener};
+use crate::runtime::clients::ClientListener;
+use crate::runtime::listener::Listener;
 use crate::runtime::start_applier;
 use crate::tree::Tree;
 use crate::zab::{Entry, Features, Input, Link, Membership, Packet, PacketSource, ServerId};
@@ -297,10 +298,9 @@ impl Ensemble {
             let service = Service::new(config, Tree::new(), Clock::system(), wire, None);
             start_applier(&service).unwrap();
             let local = "127.0.0.1:0".parse().unwrap();
-            let listener = clients::listen(local, None).unwrap();
-            let address = listener.local_addr().unwrap();
+            let listener = Listener::bind(local, None).unwrap();
             let clients = ClientListener::new(&service, None);
-            clients.open(ClientPort::Usual, listener, address).unwrap();
+            clients.open(ClientPort::Usual, listener).unwrap();
             listeners.push(clients);
             services.push(service);
         }

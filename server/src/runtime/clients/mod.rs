@@ -3,88 +3,27 @@
 mod handler;
 mod kerberos;
 
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet, yield_now};
-use tokio::time::sleep;
 
 use crate::admin::four_letter_words;
 use crate::config::Config;
 use crate::error::ServerError;
 use crate::pipeline::connection_driver::ConnectionDriver;
 use crate::pipeline::{ClientPort, Phase, Service};
-use crate::platform::{self, NO_IPV6};
+use crate::platform;
 use crate::runtime::handshake_limit::HandshakeLimit;
+use crate::runtime::listener::Listener;
 use crate::runtime::stream::Security;
 use crate::runtime::tls::{ClientCertPolicy, Tls, TlsError};
 
-/// Binds a port. As in Java, either wildcard address accepts both IPv4 and IPv6, or only IPv4 on a
-/// host without IPv6.
-pub(crate) fn listen(address: SocketAddr, backlog: Option<u32>) -> io::Result<TcpListener> {
-    let bind = |address: SocketAddr| {
-        let domain = Domain::for_address(address);
-        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-        platform::allow_rebinding(&socket)?;
-        if address.is_ipv6() {
-            socket.set_only_v6(!address.ip().is_unspecified())?;
-        }
-        socket.bind(&address.into())?;
-        socket
-            .listen(backlog.map_or(1024, |backlog| i32::try_from(backlog).unwrap_or(i32::MAX)))?;
-        socket.set_nonblocking(true)?;
-        TcpListener::from_std(socket.into())
-    };
-    if address.ip() == Ipv4Addr::UNSPECIFIED {
-        return bind((Ipv6Addr::UNSPECIFIED, address.port()).into()).or_else(|_| bind(address));
-    }
-    bind(address).or_else(|error| bind(ipv4_fallback(address, &error).ok_or(error)?))
-}
-
-/// Returns the address of a listener that was bound to `wanted`. `0.0.0.0` is not reported as `::`,
-/// to which a local client cannot connect if IPv6 is disabled.
-pub(crate) fn bound_address(listener: &TcpListener, wanted: SocketAddr) -> io::Result<SocketAddr> {
-    let mut bound = listener.local_addr()?;
-    if wanted.ip() == Ipv4Addr::UNSPECIFIED && bound.ip().is_unspecified() {
-        bound.set_ip(wanted.ip());
-    }
-    Ok(bound)
-}
-
-/// Returns the IPv4 wildcard address if `address` is the IPv6 wildcard and `error` indicates that
-/// the host has no IPv6.
-pub fn ipv4_fallback(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
-    let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
-    let lacks_ipv6 = error.raw_os_error() == Some(NO_IPV6);
-    (is_any && lacks_ipv6).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into())
-}
-
 /// How long busy clients get to become idle before their connections are closed.
 pub(crate) const MAX_WAIT_FOR_IDLE: Duration = Duration::from_millis(500);
-
-/// The backoff after `accept` fails for lack of resources.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Waits for the next connection on a port. Cancel safe.
-pub(crate) async fn next_connection(port: &TcpListener) -> (TcpStream, SocketAddr) {
-    let mut failing = false;
-    loop {
-        match port.accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) => {
-                if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(port = ?port.local_addr().ok(), %error, "failed to accept connections");
-                }
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
 
 /// File descriptors that clients may not use. Each further kind of connection may use a part of
 /// them, and the rest is for the log, without which the server cannot continue.
@@ -124,8 +63,8 @@ impl ConnectionKind {
 /// The client ports, bound but not served yet.
 #[derive(Debug, Default)]
 pub(crate) struct ClientPorts {
-    plain: Option<(TcpListener, SocketAddr)>,
-    secure: Option<(TcpListener, SocketAddr)>,
+    plain: Option<Listener>,
+    secure: Option<Listener>,
     tls: Option<Arc<Tls>>,
 }
 
@@ -136,33 +75,25 @@ impl ClientPorts {
     /// # Errors
     ///
     /// Fails if a port is in use, or if the client TLS stores cannot be loaded.
-    pub(crate) fn open(
-        config: &mut Config,
-        opened: Option<TcpListener>,
-    ) -> Result<Self, ServerError> {
+    pub(crate) fn open(config: &mut Config, opened: Option<Listener>) -> Result<Self, ServerError> {
         let mut ports = ClientPorts::default();
         if config.offers_tls() {
             ports.tls = Some(client_tls(config)?);
         }
         let backlog = config.client_port_listen_backlog;
-        let open = |address, opened| {
-            let failed = |source| ServerError::Listen { address, source };
-            let listener = match opened {
-                Some(listener) => listener,
-                None => listen(address, backlog).map_err(failed)?,
-            };
-            let bound = bound_address(&listener, address).map_err(failed)?;
-            Ok::<_, ServerError>((listener, bound))
+        let open = |address, opened: Option<Listener>| {
+            let bound = opened.map_or_else(|| Listener::bind(address, backlog), Ok);
+            bound.map_err(|source| ServerError::Listen { address, source })
         };
         if let Some(address) = config.client_address() {
-            let port = open(address, opened)?;
-            config.client_port = Some(port.1.port());
-            ports.plain = Some(port);
+            let listener = open(address, opened)?;
+            config.client_port = Some(listener.address().port());
+            ports.plain = Some(listener);
         }
         if let Some(address) = config.secure_client_address() {
-            let port = open(address, None)?;
-            config.secure_client_port = Some(port.1.port());
-            ports.secure = Some(port);
+            let listener = open(address, None)?;
+            config.secure_client_port = Some(listener.address().port());
+            ports.secure = Some(listener);
         }
         Ok(ports)
     }
@@ -210,8 +141,8 @@ impl ClientListener {
             (ClientPort::Usual, ports.plain),
             (ClientPort::Secure, ports.secure),
         ] {
-            if let Some((listener, address)) = opened {
-                self.open(port, listener, address)?;
+            if let Some(listener) = opened {
+                self.open(port, listener)?;
             }
         }
         Ok(())
@@ -223,12 +154,8 @@ impl ClientListener {
     /// # Errors
     ///
     /// Fails if the client TLS stores cannot be loaded.
-    pub(crate) fn open(
-        &self,
-        port: ClientPort,
-        listener: TcpListener,
-        address: SocketAddr,
-    ) -> Result<(), TlsError> {
+    pub(crate) fn open(&self, port: ClientPort, listener: Listener) -> Result<(), TlsError> {
+        let address = listener.address();
         let security = match port {
             ClientPort::Secure => Security::Tls(self.tls()?),
             ClientPort::Usual if self.service.config.client_port_unification => {
@@ -303,17 +230,12 @@ fn client_tls(config: &Config) -> Result<Arc<Tls>, TlsError> {
 }
 
 /// Accepts connections until the service stops.
-async fn accept(
-    service: Arc<Service>,
-    port: ClientPort,
-    listener: TcpListener,
-    security: Security,
-) {
+async fn accept(service: Arc<Service>, port: ClientPort, listener: Listener, security: Security) {
     let mut phase = service.subscribe_phase();
     let word_slots = Arc::<HandshakeLimit>::default();
     loop {
         let (stream, address) = tokio::select! {
-            accepted = next_connection(&listener) => accepted,
+            accepted = listener.accept() => accepted,
             _ = phase.wait_for(|phase| !matches!(phase, Phase::Serving)) => return,
         };
         // On a dual-stack socket, IPv4 clients have IPv4-mapped IPv6 addresses.
@@ -353,36 +275,5 @@ fn prepare(service: &Service, stream: &TcpStream, address: SocketAddr) {
         if let Err(error) = socket.set_keepalive(true) {
             tracing::debug!(%address, %error, "failed to set SO_KEEPALIVE");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn ipv4_wildcard_accepts_every_address_family_of_the_host() {
-        let wanted = (Ipv4Addr::UNSPECIFIED, 0).into();
-        let listener = listen(wanted, None).unwrap();
-        let bound = bound_address(&listener, wanted).unwrap();
-        assert_eq!(bound.ip(), Ipv4Addr::UNSPECIFIED);
-        for host in ["127.0.0.1", "::1"] {
-            let exists = std::net::TcpListener::bind((host, 0)).is_ok();
-            let connected = TcpStream::connect((host, bound.port())).await;
-            assert_eq!(connected.is_ok(), exists, "{host}");
-        }
-    }
-
-    #[test]
-    fn ipv4_fallback_applies_only_to_the_wildcard_without_ipv6() {
-        let at = |address: &str| address.parse().unwrap();
-        let no_ipv6 = io::Error::from_raw_os_error(NO_IPV6);
-        assert_eq!(
-            ipv4_fallback(at("[::]:2181"), &no_ipv6),
-            Some(at("0.0.0.0:2181"))
-        );
-        assert_eq!(ipv4_fallback(at("[::1]:2181"), &no_ipv6), None);
-        let taken = io::ErrorKind::AddrInUse.into();
-        assert_eq!(ipv4_fallback(at("[::]:2181"), &taken), None);
     }
 }

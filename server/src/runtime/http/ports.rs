@@ -13,7 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -23,7 +23,8 @@ use crate::admin::exposition;
 use crate::config::{ClientAuth, Config};
 use crate::pipeline::Service;
 use crate::platform;
-use crate::runtime::clients::{ConnectionKind, bound_address, listen, next_connection};
+use crate::runtime::clients::ConnectionKind;
+use crate::runtime::listener::Listener;
 use crate::runtime::standalone::LoggerWaker;
 use crate::runtime::stream::Security;
 use crate::runtime::tls::{ClientCertPolicy, Tls, TlsError};
@@ -48,32 +49,29 @@ pub(crate) struct AdminPorts {
 /// The admin and metrics ports, bound but not served yet.
 #[derive(Debug, Default)]
 pub(crate) struct AdminListeners {
-    admin: Option<Listener>,
+    admin: Option<HttpPort>,
     /// Also serves TLS if both metrics ports are the same.
-    metrics: Option<Listener>,
-    secure_metrics: Option<Listener>,
+    metrics: Option<HttpPort>,
+    secure_metrics: Option<HttpPort>,
     /// The number of metrics ports that could not be bound.
     unbound_metrics: u64,
 }
 
 #[derive(Debug)]
-struct Listener {
+struct HttpPort {
     /// The setting that names the port.
     key: &'static str,
-    address: SocketAddr,
-    socket: TcpListener,
+    listener: Listener,
     security: Security,
 }
 
-impl Listener {
+impl HttpPort {
     /// Binds a port, or logs why that failed.
     fn bind(key: &'static str, address: SocketAddr, security: Security) -> Option<Self> {
-        let bound = |socket| Ok((bound_address(&socket, address)?, socket));
-        match listen(address, None).and_then(bound) {
-            Ok((address, socket)) => Some(Listener {
+        match Listener::bind(address, None) {
+            Ok(listener) => Some(HttpPort {
                 key,
-                address,
-                socket,
+                listener,
                 security,
             }),
             Err(error) => {
@@ -96,7 +94,7 @@ impl AdminListeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, TlsError> {
         let mut bound = AdminListeners::default();
         if let Some(address) = config.operators_address() {
-            bound.admin = Listener::bind("admin.serverPort", address, security(config)?);
+            bound.admin = HttpPort::bind("admin.serverPort", address, security(config)?);
         }
         let plain = config.prometheus_address();
         let mut plain_security = Security::Plain;
@@ -111,12 +109,12 @@ impl AdminListeners {
                 plain_security = Security::Either(tls);
             } else {
                 let key = "metricsProvider.httpsPort";
-                bound.secure_metrics = Listener::bind(key, address, Security::Tls(tls));
+                bound.secure_metrics = HttpPort::bind(key, address, Security::Tls(tls));
                 bound.unbound_metrics += u64::from(bound.secure_metrics.is_none());
             }
         }
         let key = "metricsProvider.httpPort";
-        bound.metrics = plain.and_then(|address| Listener::bind(key, address, plain_security));
+        bound.metrics = plain.and_then(|address| HttpPort::bind(key, address, plain_security));
         bound.unbound_metrics += u64::from(plain.is_some() && bound.metrics.is_none());
         Ok(bound)
     }
@@ -131,22 +129,22 @@ impl AdminListeners {
         let unbound = &service.stats.unbound_metrics_ports;
         unbound.store(self.unbound_metrics, Relaxed);
         let mut ports = AdminPorts::default();
-        if let Some(listener) = self.admin {
+        if let Some(port) = self.admin {
             let admin = Admin::new(service, storage, logger);
             if service.config.admin_console_enabled {
                 let history = Arc::clone(&admin.history);
                 ports.tasks.spawn(history.follow(Arc::clone(service)));
             }
-            ports.admin = Some(ports.serve(listener, service, Site::Admin(Arc::new(admin))));
+            ports.admin = Some(ports.serve(port, service, Site::Admin(Arc::new(admin))));
         }
         let site = || Site::Metrics(Arc::clone(service));
-        if let Some(listener) = self.metrics {
-            let offers_tls = listener.security.tls().is_some();
-            ports.metrics = Some(ports.serve(listener, service, site()));
+        if let Some(port) = self.metrics {
+            let offers_tls = port.security.tls().is_some();
+            ports.metrics = Some(ports.serve(port, service, site()));
             ports.secure_metrics = ports.metrics.filter(|_| offers_tls);
         }
-        if let Some(listener) = self.secure_metrics {
-            ports.secure_metrics = Some(ports.serve(listener, service, site()));
+        if let Some(port) = self.secure_metrics {
+            ports.secure_metrics = Some(ports.serve(port, service, site()));
         }
         ports
     }
@@ -174,13 +172,13 @@ impl AdminPorts {
     }
 
     /// Serves `site` on a port, and returns its address.
-    fn serve(&mut self, listener: Listener, service: &Service, site: Site) -> SocketAddr {
-        let Listener {
+    fn serve(&mut self, port: HttpPort, service: &Service, site: Site) -> SocketAddr {
+        let HttpPort {
             key,
-            address,
-            socket,
+            listener,
             security,
-        } = listener;
+        } = port;
+        let address = listener.address();
         if let Some(tls) = security.tls() {
             let reload = Arc::clone(tls).reload_on_change(service.stats.certificate_ends());
             self.tasks.spawn(reload);
@@ -190,7 +188,7 @@ impl AdminPorts {
             Site::Metrics(_) => "metrics",
         };
         tracing::info!(%address, key, "serving {what}");
-        self.tasks.spawn(accept(socket, security, site));
+        self.tasks.spawn(accept(listener, security, site));
         address
     }
 }
@@ -262,11 +260,11 @@ struct Connection {
 }
 
 /// Accepts connections until it is dropped.
-async fn accept(port: TcpListener, security: Security, site: Site) {
+async fn accept(listener: Listener, security: Security, site: Site) {
     let mut tasks = JoinSet::new();
     let mut open: Vec<Connection> = Vec::new();
     loop {
-        let (stream, address) = next_connection(&port).await;
+        let (stream, address) = listener.accept().await;
         while tasks.try_join_next().is_some() {}
         let lacks_descriptors = !ConnectionKind::Http.has_room(&stream);
         // An evicted connection closes later, so its replacement borrows from the members' reserve.

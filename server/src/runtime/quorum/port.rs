@@ -21,15 +21,16 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::link::LinkSocket;
 use super::security::is_permanent;
 use super::{MemberLink, MemberRuntime, tcp};
 use crate::member::{Flushed, Inbox, LinkEnd, LinkError, Progress};
-use crate::runtime::clients::{ConnectionKind, next_connection};
+use crate::runtime::clients::ConnectionKind;
 use crate::runtime::handshake_limit::HandshakeSlot;
+use crate::runtime::listener::Listener;
 use crate::runtime::stream::Stream;
 use crate::zab::{self, Input, Link, ServerId};
 
@@ -43,9 +44,9 @@ const MAX_IDENTITY_BYTES: usize = 8 << 20;
 
 impl MemberRuntime {
     /// Accepts connections for as long as the member runs.
-    pub(super) async fn accept(self: Arc<Self>, listener: TcpListener) {
+    pub(super) async fn accept(self: Arc<Self>, listener: Listener) {
         loop {
-            let (stream, address) = next_connection(&listener).await;
+            let (stream, address) = listener.accept().await;
             if !ConnectionKind::Member.has_room(&stream) {
                 if self.refusals.is_new(address.ip(), "too many") {
                     tracing::warn!(

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::Socket;
-use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
@@ -16,7 +15,7 @@ use crate::config::{Config, HostPort, Member, PeerAddress};
 use crate::error::ServerError;
 use crate::pipeline::ClientPort;
 use crate::platform;
-use crate::runtime::clients::listen;
+use crate::runtime::listener::Listener;
 use crate::runtime::stop_on_panic;
 
 /// The interval between attempts to bind a port.
@@ -168,9 +167,10 @@ impl MemberRuntime {
             if let Some(address) = wanted[port as usize]
                 && now[port as usize] != Some(address)
             {
-                let listener = listen(address, self.service.config.client_port_listen_backlog)
-                    .map_err(|source| ServerError::Listen { address, source })?;
-                self.clients.open(port, listener, address)?;
+                let listener =
+                    Listener::bind(address, self.service.config.client_port_listen_backlog)
+                        .map_err(|source| ServerError::Listen { address, source })?;
+                self.clients.open(port, listener)?;
             }
         }
         Ok(())
@@ -180,12 +180,10 @@ impl MemberRuntime {
     fn accept_on(
         self: &Arc<Self>,
         kind: PortKind,
-        listener: TcpListener,
+        listener: Listener,
         open: &mut BTreeMap<PortKey, AbortHandle>,
     ) {
-        let Ok(address) = listener.local_addr() else {
-            return;
-        };
+        let address = listener.address();
         let mut tasks = self.tasks.lock();
         if self.member.is_stopped() {
             return;
@@ -213,10 +211,10 @@ fn unify_wildcards(address: SocketAddr) -> SocketAddr {
 /// Bound ports. Connections wait in the listen backlog until the member has started.
 #[derive(Debug, Default)]
 pub(crate) struct Ports {
-    pub(super) quorum: Vec<TcpListener>,
-    pub(super) election: Vec<TcpListener>,
+    pub(super) quorum: Vec<Listener>,
+    pub(super) election: Vec<Listener>,
     /// The client port, if it had to be known before startup.
-    pub(crate) client: Option<TcpListener>,
+    pub(crate) client: Option<Listener>,
 }
 
 impl Ports {
@@ -272,9 +270,9 @@ impl Ports {
 
     /// Returns the quorum and election address.
     pub(crate) fn address(&self) -> io::Result<PeerAddress> {
-        let address = |listeners: &[TcpListener]| match listeners.first() {
-            Some(listener) => listener.local_addr(),
-            None => Err(io::ErrorKind::AddrNotAvailable.into()),
+        let address = |listeners: &[Listener]| match listeners.first() {
+            Some(listener) => Ok(listener.address()),
+            None => Err(io::Error::from(io::ErrorKind::AddrNotAvailable)),
         };
         let quorum = address(&self.quorum)?;
         Ok(PeerAddress {
@@ -285,10 +283,9 @@ impl Ports {
     }
 
     /// Returns the client address, if it is already known.
-    pub(crate) fn client_address(&self) -> io::Result<Option<HostPort>> {
-        let address = self.client.as_ref().map(TcpListener::local_addr);
-        let address = address.transpose()?;
-        Ok(address.map(|at| HostPort::new(at.ip().to_string(), at.port())))
+    pub(crate) fn client_address(&self) -> Option<HostPort> {
+        let address = self.client.as_ref()?.address();
+        Some(HostPort::new(address.ip().to_string(), address.port()))
     }
 }
 
@@ -308,8 +305,8 @@ async fn resolve(host: &str, port: u16) -> Result<SocketAddr, ServerError> {
     first.map_err(|source| ServerError::OwnHost { host, source })
 }
 
-fn listen_at(address: SocketAddr) -> Result<TcpListener, ServerError> {
-    listen(address, None).map_err(|source| ServerError::QuorumPort { address, source })
+fn listen_at(address: SocketAddr) -> Result<Listener, ServerError> {
+    Listener::bind(address, None).map_err(|source| ServerError::QuorumPort { address, source })
 }
 
 /// The retry state for binding a port.

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, RwLock};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -39,8 +39,9 @@ use super::refusal_log::RefusalLog;
 use super::security::MemberSecurity;
 use super::tcp;
 use crate::config::{Config, HostPort};
-use crate::runtime::clients::{ConnectionKind, next_connection};
+use crate::runtime::clients::ConnectionKind;
 use crate::runtime::handshake_limit::HandshakeLimit;
+use crate::runtime::listener::Listener;
 use crate::zab::election::Notification;
 use crate::zab::{Input, Membership, ServerId};
 
@@ -127,10 +128,9 @@ impl ElectionPort {
     }
 
     /// Accepts connections on `listener`, until the task is aborted.
-    pub(crate) fn open(&self, listener: TcpListener) -> AbortHandle {
-        if let Ok(local) = listener.local_addr() {
-            self.port.local_port.store(local.port(), Relaxed);
-        }
+    pub(crate) fn open(&self, listener: Listener) -> AbortHandle {
+        let number = listener.address().port();
+        self.port.local_port.store(number, Relaxed);
         let accept = Arc::clone(&self.port).accept(listener);
         self.port.tasks.lock().spawn_on(accept, &self.port.runtime)
     }
@@ -187,11 +187,11 @@ impl Port {
     }
 
     /// Accepts connections for as long as the port is open.
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+    async fn accept(self: Arc<Self>, listener: Listener) {
         let mut handshakes = JoinSet::new();
         loop {
             while handshakes.try_join_next().is_some() {}
-            let (stream, address) = next_connection(&listener).await;
+            let (stream, address) = listener.accept().await;
             if !ConnectionKind::Member.has_room(&stream) {
                 self.refuse(address, &Refusal::TooMany);
                 continue;

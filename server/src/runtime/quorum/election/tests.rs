@@ -8,6 +8,8 @@ use quorate_testkit::raw::framed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
+use tokio::net::TcpListener;
+
 use super::*;
 use crate::config::Ensemble;
 use crate::zab::{Features, Role};
@@ -32,7 +34,7 @@ async fn nodes<const N: usize>(sids: [i64; N]) -> [Node; N] {
     let mut text = String::new();
     for sid in sids {
         let port = quorate_testkit::ports::free_port();
-        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+        let listener = Listener::bind(([127, 0, 0, 1], port).into(), None).unwrap();
         text += &format!("server.{sid}=127.0.0.1:1:{port}\n");
         listeners.push(listener);
     }
@@ -50,7 +52,7 @@ fn config(id: i64, membership: &Membership) -> Config {
 }
 
 impl Node {
-    fn start(id: i64, membership: &Membership, listener: TcpListener) -> Node {
+    fn start(id: i64, membership: &Membership, listener: Listener) -> Node {
         let config = config(id, membership);
         let faults = Faults::default();
         let (told, events) = unbounded_channel();
@@ -245,7 +247,7 @@ async fn new_connection_carries_no_earlier_vote() {
     one.await_reachable(2, false).await;
     one.send(2, 6);
     one.current.lock().clear();
-    let listener = TcpListener::bind(address).await.unwrap();
+    let listener = Listener::bind(address, None).unwrap();
     let mut again = Node::start(2, &one.membership, listener);
     again.tells(&mut one, 7).await;
     one.tells(&mut again, 8).await;
