@@ -101,7 +101,6 @@ impl Server {
         let (service, report, logger) = replication.state();
         service.config.check_ttl_nodes(&service.tree())?;
         service.metrics.count_start(report);
-        let operators = admin_listeners.serve(&service, &storage, logger);
         write_audit_log(&service)?;
         let clients = ClientListener::new(&service, client_ports.tls());
         let member = match replication {
@@ -114,6 +113,8 @@ impl Server {
             }
         };
         let background = BackgroundTasks::start(&service, &storage);
+        // After the steps that can fail: the tasks of these ports would outlive the error.
+        let operators = admin_listeners.serve(&service, &storage, logger);
         clients.serve(client_ports)?;
         let quorum = member.map(|(quorum, ports)| {
             quorum.serve(ports);
