@@ -69,7 +69,7 @@ struct ServerSlot {
 }
 
 impl Ensemble {
-    /// Starts `servers` voters with ids from 1, and waits until a leader is serving requests.
+    /// Starts `servers` voters with ids from 1, and waits until all of them are serving requests.
     ///
     /// # Errors
     ///
@@ -401,7 +401,8 @@ impl EnsembleBuilder {
         self
     }
 
-    /// Starts the servers and waits until a leader is serving requests.
+    /// Starts the servers and waits until all of them are serving requests. A server that has not
+    /// joined 30 seconds after the election is only logged.
     ///
     /// # Errors
     ///
@@ -429,6 +430,10 @@ impl EnsembleBuilder {
             ensemble.members.insert(id, slot);
         }
         ensemble.leader().await?;
+        // Until it has joined, a server has no data, and would abstain if the leader were killed.
+        if ensemble.settled().await.is_err() {
+            tracing::warn!("not every server has joined the new ensemble; check their settings");
+        }
         Ok(ensemble)
     }
 
@@ -470,5 +475,26 @@ impl EnsembleBuilder {
             links: Faults::default(),
             disk: DiskFaults::default(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn start_waits_for_a_server_that_joins_after_the_election() {
+        let settings = Ensemble::builder().voters(2).observers(1);
+        // The voters elect their leader without the observer, which starts late.
+        let settings = settings.configure(|config| {
+            if config.server_id() == ServerId(3) {
+                std::thread::sleep(Duration::from_millis(200));
+            }
+        });
+        let ensemble = settings.start().await.unwrap();
+        for id in ensemble.ids() {
+            let status = ensemble.server(id).unwrap().member_status().unwrap();
+            assert!(status.serves, "server {id}");
+        }
     }
 }
