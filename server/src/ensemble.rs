@@ -69,7 +69,7 @@ struct ServerSlot {
 }
 
 impl Ensemble {
-    /// Starts `servers` voters with ids from 1, and waits until all of them are serving requests.
+    /// Starts `servers` voters with ids from 1, like [`EnsembleBuilder::start`].
     ///
     /// # Errors
     ///
@@ -401,8 +401,8 @@ impl EnsembleBuilder {
         self
     }
 
-    /// Starts the servers and waits until all of them are serving requests. A server that has not
-    /// joined 30 seconds after the election is only logged.
+    /// Starts the servers and waits until all of them are serving requests. If a server has not
+    /// joined 30 seconds after the election, logs a warning and returns without it.
     ///
     /// # Errors
     ///
@@ -432,7 +432,13 @@ impl EnsembleBuilder {
         ensemble.leader().await?;
         // Until it has joined, a server has no data, and would abstain if the leader were killed.
         if ensemble.settled().await.is_err() {
-            tracing::warn!("not every server has joined the new ensemble; check their settings");
+            let serves = |id| {
+                let status = ensemble.server(id).and_then(Server::member_status);
+                status.is_some_and(|status| status.serves)
+            };
+            let mut missing = ensemble.ids();
+            missing.retain(|id| !serves(*id));
+            tracing::warn!(?missing, "not every server has joined the new ensemble");
         }
         Ok(ensemble)
     }

@@ -113,7 +113,8 @@ impl Server {
             }
         };
         let background = BackgroundTasks::start(&service, &storage);
-        // After the steps that can fail: the tasks of these ports would outlive the error.
+        // The tasks of these ports would outlive an error. Serving the client ports cannot fail,
+        // because their TLS stores are already loaded.
         let operators = admin_listeners.serve(&service, &storage, logger);
         clients.serve(client_ports)?;
         let quorum = member.map(|(quorum, ports)| {

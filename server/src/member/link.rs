@@ -90,10 +90,14 @@ impl<S: Socket> LinkEnd<S> {
         self.outbox.lock().mark();
     }
 
-    /// Closes the link once all queued data is sent.
-    pub(crate) fn close(&self) {
-        self.outbox.lock().close();
+    /// Closes the link once all queued data is sent. Returns false if it was already closing.
+    pub(crate) fn close(&self) -> bool {
+        let mut outbox = self.outbox.lock();
+        let was_open = !outbox.is_closing();
+        outbox.close();
+        drop(outbox);
         self.socket.write_later();
+        was_open
     }
 
     /// Returns true if the link will close once all queued data is sent.

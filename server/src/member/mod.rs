@@ -340,10 +340,11 @@ impl<S: Socket> MemberDriver<S> {
         };
         // Close before removing: the removal aborts a snapshot transfer, and no packet may follow a
         // partial snapshot.
-        end.close();
-        // The link's task may have ended and removed it by now, but does not know the reason.
-        self.links.remove(link);
-        env.closing(&end, reason);
+        if end.close() {
+            // The link's task may have ended and removed it by now, but does not know the reason.
+            self.links.remove(link);
+            env.closing(&end, reason);
+        }
     }
 
     /// Returns true while a snapshot received on the link is being installed.

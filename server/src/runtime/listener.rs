@@ -15,7 +15,7 @@ const DEFAULT_BACKLOG: u32 = 1024;
 /// The backoff after `accept` fails for lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A listening socket. Its port can be bound again as soon as it is dropped.
+/// A listening socket. On Linux, its port can be bound again as soon as it is dropped.
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: TcpListener,
