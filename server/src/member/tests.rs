@@ -28,7 +28,8 @@ impl Socket for SinkSocket {
     }
 
     fn write_later(&self) {
-        if let Some(member) = self.closes_at_once.take().upgrade() {
+        let member = self.closes_at_once.take().upgrade();
+        if let Some(member) = member {
             member.closed(&RecordingEnv::default(), LINK);
         }
     }
