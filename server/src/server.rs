@@ -431,6 +431,25 @@ mod tests {
         }
     }
 
+    #[cfg(all(feature = "http", feature = "tls"))]
+    #[tokio::test]
+    async fn admin_port_is_free_after_a_start_that_fails_late() {
+        let [admin, a, b, c, d] = std::array::from_fn(|_| quorate_testkit::ports::free_port());
+        let lines = format!("server.1=127.0.0.1:{a}:{b}\nserver.2=127.0.0.1:{c}:{d}\n");
+        let members = lines.parse::<crate::zab::Membership>().unwrap().members;
+        let mut config = Config::temporary().unwrap();
+        config.ensemble = Some(crate::config::Ensemble::new(ServerId(1), members));
+        (config.init_limit, config.sync_limit) = (10, 5);
+        (config.admin_enabled, config.admin_port) = (true, Some(admin));
+        // These stores are loaded after recovery.
+        let missing = Some(config.data_dir.join("missing.pem"));
+        config.ssl_quorum = true;
+        (config.quorum_tls.key_store, config.quorum_tls.trust_store) = (missing.clone(), missing);
+        let error = Server::start(config).await.unwrap_err();
+        assert!(error.to_string().contains("missing.pem"), "{error}");
+        std::net::TcpListener::bind(("127.0.0.1", admin)).unwrap();
+    }
+
     /// On a single thread, an aborted task cannot end unless `closed` waits for it.
     #[tokio::test]
     async fn closing_the_client_port_waits_for_its_accept_task() {
