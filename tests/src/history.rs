@@ -144,9 +144,9 @@ pub fn check(
     checker.check_marks();
     for conversation in conversations {
         checker.check_conversation(conversation);
-        if strict {
-            checker.check_synced(conversation);
-        }
+    }
+    if strict {
+        checker.check_synced();
     }
     if checker.wrong.is_empty() {
         Ok(checker.summary())
@@ -222,6 +222,8 @@ struct Checker<'a> {
     writes: HashMap<WriteId, &'a Call>,
     /// The observed value of each register at each version.
     registers: Vec<BTreeMap<i32, Held>>,
+    /// The same values by zxid.
+    by_zxid: Vec<BTreeMap<i64, Held>>,
     /// The zxids of the writes whose effect was observed.
     seen: HashMap<WriteId, i64>,
     wrong: Vec<String>,
@@ -235,6 +237,7 @@ impl<'a> Checker<'a> {
             remains,
             writes: calls.filter_map(|c| Some((c.asked.id()?, c))).collect(),
             registers: vec![BTreeMap::new(); remains.registers.len()],
+            by_zxid: vec![BTreeMap::new(); remains.registers.len()],
             seen: HashMap::new(),
             wrong: Vec::new(),
         }
@@ -286,6 +289,7 @@ impl<'a> Checker<'a> {
         });
         for (register, held, at) in told.chain(remains).collect::<Vec<_>>() {
             self.see(held.id, held.zxid, at);
+            self.by_zxid[register].entry(held.zxid).or_insert(held);
             let before = *self.registers[register].entry(held.version).or_insert(held);
             if before != held {
                 self.wrong(format!("register {register}: both {before:?} and {held:?}"));
@@ -410,9 +414,9 @@ impl<'a> Checker<'a> {
                 continue;
             };
             for register in both {
-                let versions = self.registers[register].values();
-                let after = versions.clone().find(|held| held.zxid >= zxid);
-                let before = versions.rev().find(|held| held.zxid < zxid);
+                let values = &self.by_zxid[register];
+                let after = values.range(zxid..).next().map(|(_, held)| held);
+                let before = values.range(..zxid).next_back().map(|(_, held)| held);
                 let version = |held: Option<&Held>| held.map_or(0, |held| held.version);
                 let there = after.is_some_and(|held| held.zxid == zxid);
                 if !there && version(after) <= version(before) + 1 {
@@ -454,17 +458,19 @@ impl<'a> Checker<'a> {
     fn check_marks(&mut self) {
         let mut owners = HashMap::new();
         for conversation in self.conversations {
-            let unmarked = |id| {
-                let unmarks = conversation.calls.iter();
-                unmarks.rev().find(|call| call.asked == Asked::Unmark(id))
-            };
+            let mut last_unmarks = HashMap::new();
+            for call in &conversation.calls {
+                if let Asked::Unmark(id) = call.asked {
+                    last_unmarks.insert(id, &call.answer);
+                }
+            }
             for call in &conversation.calls {
                 let Asked::Mark(id) = call.asked else {
                     continue;
                 };
                 owners.insert(id, conversation.session);
                 let there = self.remains.marks.contains_key(&id);
-                let deleted = unmarked(id).map(|call| &call.answer);
+                let deleted = last_unmarks.get(&id).copied();
                 let may_be = conversation.end != Some(End::Closed)
                     && call.answer != Answer::Refused
                     && deleted != Some(&Answer::Deleted);
@@ -498,9 +504,8 @@ impl<'a> Checker<'a> {
             }
             if let Answer::Held(held) = &call.answer {
                 let register = call.asked.registers()[0];
-                let versions = &self.registers[register];
-                let newest = versions.values().rev().find(|other| other.zxid <= seen);
-                if let Some(newest) = newest.filter(|newest| newest.version > held.version) {
+                let newest = self.by_zxid[register].range(..=seen).next_back();
+                if let Some((_, newest)) = newest.filter(|(_, it)| it.version > held.version) {
                     self.wrong(format!("{call:?}, but {seen:#x} was seen and {newest:?}"));
                 }
             }
@@ -527,23 +532,36 @@ impl<'a> Checker<'a> {
     }
 
     /// After a sync, a session sees all previously acknowledged writes.
-    fn check_synced(&mut self, conversation: &Conversation) {
-        for call in &conversation.calls {
-            let (Asked::SyncGet(register), Answer::Held(held)) = (&call.asked, &call.answer) else {
-                continue;
-            };
-            let mut newer = self.registers[*register].range(held.version + 1..);
-            let missed = newer.find(|(_, other)| {
-                let write = self.writes.get(&other.id);
-                write.is_some_and(|w| w.is_acknowledged() && w.answered < call.invoked)
-            });
-            if let Some((_, missed)) = missed {
-                let session = conversation.session;
-                self.wrong(format!(
-                    "session {session:#x}: {call:?} does not show {missed:?}"
-                ));
+    fn check_synced(&mut self) {
+        let registers = 0..self.registers.len();
+        let earliest: Vec<_> = registers.map(|n| self.earliest_acknowledged(n)).collect();
+        for Conversation { session, calls, .. } in self.conversations {
+            for call in calls {
+                if let (Asked::SyncGet(register), Answer::Held(held)) = (&call.asked, &call.answer)
+                    && let Some((_, (at, missed))) =
+                        earliest[*register].range(held.version + 1..).next()
+                    && *at < call.invoked
+                {
+                    self.wrong(format!(
+                        "session {session:#x}: {call:?} does not show {missed:?}"
+                    ));
+                }
             }
         }
+    }
+
+    /// Returns the versions of a register that were acknowledged before all later ones, with the
+    /// time. The first entry above any version is thus the earliest acknowledgement above it.
+    fn earliest_acknowledged(&self, register: usize) -> BTreeMap<i32, (Duration, Held)> {
+        let (mut found, mut earliest) = (BTreeMap::new(), Duration::MAX);
+        for held in self.registers[register].values().rev() {
+            let write = self.writes.get(&held.id);
+            if let Some(write) = write.filter(|it| it.is_acknowledged() && it.answered < earliest) {
+                earliest = write.answered;
+                found.insert(held.version, (earliest, *held));
+            }
+        }
+        found
     }
 
     fn summary(&self) -> Summary {
