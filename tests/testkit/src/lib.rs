@@ -43,6 +43,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The polling interval for conditions that have no notification.
 const POLL: Duration = Duration::from_millis(5);
 
+/// The polling interval for the most expensive conditions, such as those that start processes.
+const SLOW_POLL: Duration = Duration::from_millis(100);
+
 /// Awaits `future` with a timeout. `what` describes it in the panic message.
 pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let outcome = tokio::time::timeout(PATIENCE, future).await;
@@ -130,11 +133,13 @@ pub fn eventually_within<T>(
 ) -> T {
     let deadline = Instant::now() + patience;
     loop {
+        let started = Instant::now();
         if let Some(value) = seen() {
             return value;
         }
         assert!(Instant::now() < deadline, "not within {patience:?}: {what}");
-        thread::sleep(POLL);
+        // Leave most of the CPU time to the servers that the caller waits for.
+        thread::sleep((started.elapsed() * 9).clamp(POLL, SLOW_POLL));
     }
 }
 

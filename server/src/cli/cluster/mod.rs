@@ -416,7 +416,8 @@ fn wait_until_serving(
     deadline: Instant,
     out: &mut dyn Write,
 ) -> io::Result<Option<ServerId>> {
-    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    // A query of a server that is still starting scans all TCP sockets of the host.
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
     loop {
         let states = concurrently(members, ManagedServer::query);
         let leaders = members.iter().zip(&states);
