@@ -74,8 +74,20 @@ pub fn shell(programs: &Path, home: &Path, script: &str) -> Command {
     }
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
     shell.env("HOME", home).env("PATH", path).current_dir(home);
+    // Bash cannot restore a signal that it inherits as ignored. Older versions of `env` lack this option.
+    if ignores_sigint() {
+        shell.arg("--default-signal=INT");
+    }
     shell.args(["bash", "-c", script]).stdin(Stdio::null());
     shell
+}
+
+/// Returns whether this process ignores SIGINT, as a background job of a script does.
+fn ignores_sigint() -> bool {
+    const SIGINT_BIT: u64 = 1 << 1;
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    u64::from_str_radix(mask.unwrap().trim(), 16).unwrap() & SIGINT_BIT != 0
 }
 
 /// Opens two sessions, which create a persistent and an ephemeral znode and watch three paths.
