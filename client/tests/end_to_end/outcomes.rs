@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::CreateMode::{Persistent, PersistentSequential};
 use quorate_client::{Client, Error, Outcome, RetryPolicy};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::{assert_matches, scaled, soon};
 
 use super::{address, start_server};
 
@@ -53,7 +53,7 @@ async fn write_over_breaking_connections(settle: bool) -> [i32; 3] {
     relay.interrupt();
 
     let mut seen = [0; 3];
-    for round in 0..150 {
+    for round in 0..scaled(50, 150) {
         let parent = format!("/round-{round}");
         direct.create(&parent, "", Persistent).await.unwrap();
         soon("a connection", client.connected()).await.unwrap();

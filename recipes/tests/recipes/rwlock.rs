@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::{Access, Client, Error, Guard, Layout, RwLock};
-use quorate_testkit::{PATIENCE, assert_matches, beside, soon};
+use quorate_testkit::{PATIENCE, assert_matches, beside, scaled, soon};
 use tokio::time::sleep;
 
 use crate::support::{
@@ -170,13 +170,13 @@ async fn rwlock_survives_lost_requests_and_replies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rwlock_writer_is_exclusive_despite_connection_loss() {
     const WRITING: i32 = 1000;
-    const EACH: usize = 100;
+    let each = scaled(33, 100);
     let server = server().await;
     let inside = Arc::new(AtomicI32::new(0));
     on_breaking_connections(&server, 8, |_, client| {
         let inside = Arc::clone(&inside);
         async move {
-            for n in 0..EACH {
+            for n in 0..each {
                 let (weight, most, guard) = match n % 3 {
                     0 => (
                         WRITING,

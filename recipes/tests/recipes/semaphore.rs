@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Error, Layout, Semaphore};
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, beside, scaled, soon, until};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
@@ -212,7 +212,7 @@ async fn semaphore_reclaims_permits_of_expired_sessions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn semaphore_limit_holds_despite_connection_loss() {
     const PERMITS: usize = 3;
-    const EACH: usize = 60;
+    let each = scaled(15, 60);
     let server = server().await;
     let inside = Arc::new(AtomicUsize::new(0));
     on_breaking_connections(&server, 8, |_, client| {
@@ -220,7 +220,7 @@ async fn semaphore_limit_holds_despite_connection_loss() {
         async move {
             let semaphore = semaphore(&client, PERMITS);
             let mut entered = 0;
-            while entered < EACH {
+            while entered < each {
                 let number = fastrand::usize(1..=2);
                 // Timeouts range from immediate to long enough for a busy machine.
                 let limit = Duration::from_millis(1 << fastrand::u32(..13));

@@ -130,7 +130,7 @@ fn named(cluster: &Cluster, id: usize, address: SocketAddr) -> usize {
 fn non_members_are_rejected_and_logged_once() {
     let cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
     let leader = cluster.leader();
-    let load = Load::start(&cluster.addresses(), 3);
+    let load = Load::start_paced(&cluster.addresses(), 3, Duration::from_millis(50));
     let (mut strangers, mut refused) = (Vec::new(), Vec::new());
     for id in cluster.ids() {
         for (what, bytes) in on_the_election_port() {

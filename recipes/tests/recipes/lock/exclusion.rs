@@ -8,7 +8,7 @@ use fastrand::Rng;
 use futures::future::{join_all, poll_fn};
 use quorate_recipes::{Client, Error, FencingToken, Guard};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{PATIENCE, soon, spawn};
+use quorate_testkit::{PATIENCE, scaled, soon, spawn};
 use tokio::sync::Barrier;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,8 +16,6 @@ use crate::history::History;
 use crate::support::{LONG, Servers, connect, lock, no_orphans};
 
 const CONTENDERS: usize = 8;
-/// The minimum duration of the faults.
-const STORM: Duration = Duration::from_secs(8);
 const TICK: Duration = Duration::from_millis(50);
 const SESSION: Duration = Duration::from_millis(500);
 
@@ -48,7 +46,7 @@ async fn lock_is_exclusive_under_random_faults() {
             })
         })
         .collect();
-    let end = Instant::now() + STORM;
+    let end = Instant::now() + Duration::from_secs(scaled(3, 8));
     let storm = Box::pin(async {
         while Instant::now() < end || history.len() <= CONTENDERS {
             sleep(Duration::from_millis(rng.u64(500..2500))).await;
