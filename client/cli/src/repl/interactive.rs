@@ -12,7 +12,8 @@ use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::{Hint, Hinter};
-use rustyline::{CompletionType, Config, Context, Editor, Helper, Validator};
+use rustyline::validate::Validator;
+use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use tokio::runtime::{Handle, Runtime};
 use tokio::time::timeout;
 
@@ -140,12 +141,15 @@ fn keep(
 }
 
 /// Completes commands, flags and paths.
-#[derive(Helper, Validator)]
 struct LineHelper {
     link: SharedClient,
     cwd: Cwd,
     runtime: Handle,
 }
+
+impl Helper for LineHelper {}
+
+impl Validator for LineHelper {}
 
 impl Completer for LineHelper {
     type Candidate = Pair;
