@@ -241,6 +241,9 @@ impl Ensemble {
     /// Waits until all running servers follow the leader, then transfers leadership to `to`, or to
     /// a follower of the leader's choice if `to` is `None`. Returns the new leader's id.
     ///
+    /// Clients stay connected, unless the transfer takes longer than a
+    /// [tick](EnsembleBuilder::tick_time).
+    ///
     /// # Errors
     ///
     /// Returns [`ServerError::NoLeader`] if there is no leader within 30 seconds.

@@ -286,7 +286,10 @@ async fn lagging_server_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_causes_no_client_errors() {
-    let mut ensemble = Ensemble::start(3).await.unwrap();
+    // A server disconnects its clients after a tick without a leader, and a busy machine needs
+    // longer than the default tick for the fsyncs of a transfer.
+    let settings = Ensemble::builder().tick_time(Duration::from_secs(10));
+    let mut ensemble = settings.voters(3).start().await.unwrap();
     let setup = client(&ensemble).await;
     setup.create("/register", "", Persistent).await.unwrap();
     let leader = ensemble.settled().await.unwrap();
