@@ -421,18 +421,19 @@ fn check_large(server: &mut ServerProcess, count: i32) -> RawClient {
 fn fill(server: &mut ServerProcess, directory: &Path) -> i32 {
     let mut client = RawClient::connect(server.address(), SESSION);
     let mut acknowledged = 0;
-    loop {
+    // Snapshots run at low CPU priority, so a busy machine accepts many writes before one fails.
+    eventually_within(5 * PATIENCE, "the disk is full", || {
         let path = format!("/{acknowledged}");
         let create = request(acknowledged + 1, OpCode::Create, &znode(&path, &LARGE, 0));
         // If the send fails, the next read sees the closed connection.
         let _ = client.send(&create);
         match client.message() {
             Message::Reply(header, _) if header.err == ErrorCode::OK => acknowledged += 1,
-            Message::Closed => break,
+            Message::Closed => return Some(()),
             other => panic!("{other:?}: neither an acknowledgement nor the end"),
         }
-        assert!(acknowledged < 1000, "the disk is never full");
-    }
+        None
+    });
     assert!(acknowledged > 10, "{acknowledged}");
     let status = server.wait();
     assert!(!status.success(), "{status}");

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -16,6 +17,9 @@ use super::*;
 struct Terminal {
     child: std::process::Child,
     keyboard: File,
+    /// Once every descriptor of this end is closed, a read of the other end can fail before it has
+    /// returned the script's last output.
+    _slave: OwnedFd,
     output: Receiver<Vec<u8>>,
     /// The output after the last match.
     unread: String,
@@ -46,7 +50,7 @@ impl Terminal {
             .env_remove("QUORATE_SASL_PASSWORD")
             .stdin(slave.try_clone().unwrap())
             .stdout(slave.try_clone().unwrap())
-            .stderr(slave);
+            .stderr(slave.try_clone().unwrap());
         #[allow(unsafe_code, reason = "only the child itself can acquire a terminal")]
         // SAFETY: the closure only makes async-signal-safe calls.
         unsafe {
@@ -71,6 +75,7 @@ impl Terminal {
         Terminal {
             child,
             keyboard,
+            _slave: slave,
             output,
             unread: String::new(),
             home,
@@ -167,6 +172,7 @@ async fn lock_command_reads_the_terminal_and_obeys_job_control() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_ends_a_loop_on_ctrl_c() {
+    use std::os::fd::OwnedFd;
     use std::os::unix::process::ExitStatusExt;
 
     let cli = Cli::start().await;

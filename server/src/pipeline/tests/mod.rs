@@ -246,6 +246,7 @@ fn learner_does_not_forward_invalid_requests() {
     let err = client.ask(OpCode::Sync, &Nothing);
     assert_eq!(err, ErrorCode::MARSHALLING_ERROR);
     assert_eq!(client.create("/n", b"", 99), ErrorCode::BAD_ARGUMENTS);
+    ensemble.settle();
     assert_eq!(ensemble.last_zxid(0), before, "no transaction was made");
     client.post(9, OpCode::Check, &path);
     assert_eq!(client.message().outcome(), (9, ErrorCode::UNIMPLEMENTED));

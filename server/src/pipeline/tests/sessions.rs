@@ -239,6 +239,7 @@ fn local_session_needs_no_txn_and_cannot_move() {
         assert_eq!(back.message(), Message::Closed);
         assert!(ensemble.has_expired(server, client.session()));
     }
+    ensemble.settle();
     assert_eq!(ensemble.last_zxid(0).0 - before.0, (1 << 32) + 2);
     assert_eq!(ensemble.services[0].tree().sessions().len(), 0);
 }
