@@ -172,7 +172,6 @@ async fn lock_command_reads_the_terminal_and_obeys_job_control() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_ends_a_loop_on_ctrl_c() {
-    use std::os::fd::OwnedFd;
     use std::os::unix::process::ExitStatusExt;
 
     let cli = Cli::start().await;
