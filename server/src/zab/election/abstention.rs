@@ -221,6 +221,7 @@ impl Search {
         let report = &mut view.voters.entry(from).report;
         report.history = match notification.state {
             Role::Looking if is_eligible => History::AtMost(vote),
+            Role::Looking if shows_history => History::Weightless,
             Role::Looking if !is_hidden => History::Ineligible,
             // Other versions resend their last vote on a new connection, however old it is. The
             // voter's history may have grown since.

@@ -96,7 +96,13 @@ impl Search {
     /// Returns whether a voter has reported its current history: it is LOOKING, or has just elected
     /// the member's own proposal.
     fn has_reported(&self, view: &View, sid: ServerId) -> bool {
-        view.voters[sid].report.history != History::Unknown || view.supports(sid, self.proposal)
+        let is_known = match view.voters[sid].report.history {
+            History::Unknown => false,
+            // No vote can carry that history, and an empty candidate would found a new ensemble.
+            History::Weightless => self.proposal.epoch > 0,
+            History::Ineligible | History::AtMost(_) => true,
+        };
+        is_known || view.supports(sid, self.proposal)
     }
 
     /// Returns the voters that may have a newer history than the proposal, if this member's own

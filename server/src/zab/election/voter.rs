@@ -51,6 +51,8 @@ pub(super) enum History {
     Unknown,
     /// It is LOOKING, but names no eligible candidate.
     Ineligible,
+    /// It is LOOKING, and names a candidate that has a history but weight 0.
+    Weightless,
     /// It is LOOKING, and has no more than the candidate of this vote.
     AtMost(Vote),
 }
@@ -99,7 +101,7 @@ impl History {
     pub(super) fn vote(self) -> Option<Vote> {
         match self {
             History::AtMost(vote) => Some(vote),
-            History::Unknown | History::Ineligible => None,
+            History::Unknown | History::Ineligible | History::Weightless => None,
         }
     }
 }

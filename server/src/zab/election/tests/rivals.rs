@@ -70,19 +70,37 @@ fn lost_members_stop_until_the_survivor_readmits_them() {
     assert_eq!(net.leaders(), all(1..=3, 3));
 }
 
+fn third_of_weight_0() -> Membership {
+    let lines: String = (1..=3).map(|sid| format!("server.{sid}=h:1:2\n")).collect();
+    membership(&format!("{lines}group.1=1:2:3\nweight.3=0\n"))
+}
+
 #[test]
 fn empty_members_found_no_ensemble_beside_a_survivor_of_weight_0() {
-    let lines: String = (1..=3).map(|sid| format!("server.{sid}=h:1:2\n")).collect();
-    let config = membership(&format!("{lines}group.1=1:2:3\nweight.3=0\n"));
-    let mut net = Net::of(&config, [1, 2]);
-    let survivor = with(&only(&[3]), vote(Role::Leading, 3, LAGGING, 1, RECOVERED));
+    for role in [Role::Leading, Role::Looking] {
+        let mut net = Net::of(&third_of_weight_0(), [1, 2]);
+        let survivor = with(&only(&[3]), vote(role, 3, LAGGING, 1, RECOVERED));
+        for sid in [1, 2] {
+            net.start(sid, having(0, 0));
+            net.give(sid, 3, &survivor);
+        }
+        net.pass(60_000);
+        assert_eq!(net.leaders(), [(1, None), (2, None)], "{role:?}");
+        assert_eq!(net.vote_of(1).awaited, [ServerId(3)]);
+    }
+}
+
+#[test]
+fn newer_history_of_weight_0_does_not_block_a_candidate_with_data() {
+    let mut net = Net::of(&third_of_weight_0(), [1, 2]);
+    net.start(1, having(0, 0));
+    net.start(2, having(LAGGING, 1));
     for sid in [1, 2] {
-        net.start(sid, having(0, 0));
-        net.give(sid, 3, &survivor);
+        let ahead = vote(Role::Looking, 3, LAGGING + 1, 1, 1);
+        net.give(sid, 3, &with(&third_of_weight_0(), ahead));
     }
     net.pass(60_000);
-    assert_eq!(net.leaders(), [(1, None), (2, None)]);
-    assert_eq!(net.vote_of(1).awaited, [ServerId(3)]);
+    assert_eq!(net.leaders(), all(1..=2, 2));
 }
 
 #[test]
