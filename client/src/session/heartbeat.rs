@@ -72,15 +72,18 @@ impl Heartbeats {
                  two ticks (tickTime); check whether the servers' minSessionTimeout allows less"
             );
         }
-        // The lease needs two consecutive syncs, so after a gap the second is sent immediately.
-        let is_regular = sent < self.lease.last_relayed() + self.timing.sync * 2;
-        self.next_sync = if is_regular {
-            sent + self.timing.sync
-        } else {
-            self.last_received
-        };
-        if let Some(known) = self.lease.relayed(sent, self.last_received) {
+        let now = self.last_received;
+        if let Some(known) = self.lease.relayed(sent, now) {
             status.confirm(known);
+        }
+        self.next_sync = sent + self.timing.sync;
+        // After a gap, such as a stall, the deadline could pass before regular syncs extend it.
+        if status
+            .deadline()
+            .is_none_or(|deadline| self.lease.is_behind(deadline, now))
+            && let Some(proof) = self.lease.next_proof()
+        {
+            self.next_sync = self.next_sync.min(proof);
         }
         self.check_at(self.next_sync);
     }

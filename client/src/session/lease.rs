@@ -75,6 +75,8 @@ pub(crate) struct SessionLease {
     heard: VecDeque<Exchange>,
     /// The send time of the last request that passed through the leader.
     relayed: Instant,
+    /// The reports up to this time are known to have arrived.
+    proven: Instant,
     /// When the handshake was sent; `None` once the leader has responded to a later `sync`.
     handshake_sent: Option<Instant>,
     suspension: Suspension,
@@ -95,6 +97,7 @@ impl SessionLease {
             timeout,
             heard: VecDeque::from([Exchange { sent, answered }]),
             relayed: sent,
+            proven: sent,
             handshake_sent: Some(sent),
             suspension: Suspension::now(),
             awake: sent,
@@ -133,11 +136,14 @@ impl SessionLease {
             self.suspension = Suspension::now();
             self.wake(answered);
         }
-        let before = std::mem::replace(&mut self.relayed, sent);
-        debug_assert!(before <= sent, "syncs complete in the order of sending");
+        self.proven = std::mem::replace(&mut self.relayed, sent);
+        debug_assert!(
+            self.proven <= sent,
+            "syncs complete in the order of sending"
+        );
         let handshake_sent = self.handshake_sent.take();
         let report = self.report();
-        let reported = |exchange: &&Exchange| exchange.answered + report <= before;
+        let reported = |exchange: &&Exchange| exchange.answered + report <= self.proven;
         let reported = self.heard.iter().take_while(reported).count();
         // Only the latest of them still matters.
         self.heard.drain(..reported.saturating_sub(1));
@@ -154,9 +160,15 @@ impl SessionLease {
         self.handshake_sent = None;
     }
 
-    /// Returns the send time of the last request that passed through the leader.
-    pub(crate) fn last_relayed(&self) -> Instant {
-        self.relayed
+    /// Returns whether `deadline` is closer than regular `sync`s keep it.
+    pub(crate) fn is_behind(&self, deadline: Instant, now: Instant) -> bool {
+        deadline < now + self.timeout / 2
+    }
+
+    /// Returns the earliest time at which a `sync` helps to extend the lease.
+    pub(crate) fn next_proof(&self) -> Option<Instant> {
+        let mut reported_at = self.heard.iter().map(|it| it.answered + self.report());
+        reported_at.find(|at| *at > self.proven)
     }
 }
 

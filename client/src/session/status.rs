@@ -366,9 +366,10 @@ impl Status {
         });
     }
 
-    /// Returns whether the session is guaranteed to live for another quarter of its timeout.
+    /// Returns whether the deadline is far enough away to be extended in time. After a gap in the
+    /// heartbeats, that takes a little over a quarter of the timeout.
     pub(crate) fn is_confirmed(&self) -> bool {
-        let soon = Instant::now() + self.timeout() / 4;
+        let soon = Instant::now() + self.timeout() * 3 / 10;
         self.deadline().is_some_and(|deadline| soon <= deadline)
     }
 

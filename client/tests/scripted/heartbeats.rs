@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use quorate_client::Client;
 use quorate_proto::jute::Encode;
 use quorate_proto::{ErrorCode, GetDataResponse, OpCode, ReplyHeader, Stat, xid};
 use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::soon;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 
 use super::network::client_builder;
-use super::server::{SESSION, Server, connect_with, connected, connected_to_one_of_two, stat};
+use super::server::{
+    Peer, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
+};
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_sent_when_idle_and_update_last_heartbeat() {
@@ -92,6 +95,44 @@ async fn hold_is_confirmed_by_the_leader() {
     next.ok(&sync, &"/").await;
     soon("the confirmation", hold.confirmed()).await.unwrap();
     assert!(client.session_deadline() > known);
+}
+
+/// Responds to heartbeats until `end`, and returns the least time that was left of the deadline.
+async fn least_left_until(end: Instant, client: &Client, peer: &mut Peer) -> Duration {
+    let mut least = Duration::MAX;
+    while Instant::now() < end {
+        let sync = peer.expect(OpCode::Sync).await;
+        least = least.min(client.session_deadline().unwrap() - Instant::now());
+        peer.ok(&sync, &"/").await;
+    }
+    least
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_that_is_confirmed_after_a_stall_does_not_pass() {
+    let timeout = Duration::from_secs(10);
+    // The client reconnects after two thirds of the timeout, unless a reply is waiting.
+    let stalls = (1..66).map(|percent| (percent, false));
+    for (percent, has_reply) in stalls.chain((1..90).map(|percent| (percent, true))) {
+        let server = Server::start();
+        let (client, mut peer) = connect_with(client_builder(), &server, "", timeout).await;
+        let hold = client.hold_session();
+        least_left_until(Instant::now() + timeout, &client, &mut peer).await;
+        if !has_reply {
+            // The clock advances only after the client has handled the last reply.
+            sleep(Duration::from_millis(1)).await;
+        }
+        advance(timeout * percent / 100).await;
+        tokio::select! {
+            biased;
+            confirmed = hold.confirmed() => confirmed.unwrap(),
+            _ = least_left_until(Instant::now() + timeout, &client, &mut peer) => {
+                panic!("not confirmed after a stall of {percent} %");
+            },
+        }
+        let left = least_left_until(Instant::now() + timeout, &client, &mut peer).await;
+        assert!(left > timeout / 50, "{left:?} after a stall of {percent} %");
+    }
 }
 
 #[tokio::test(start_paused = true)]
