@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt, StreamExt};
 use quorate_client::Error as ClientError;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::model::STOP;
 use super::tenure::{Membership, Tenure};
@@ -48,7 +47,7 @@ impl Assignments {
     }
 
     /// Runs until an error occurs, and keeps the number of assignments in `count`.
-    pub(super) async fn run(mut self, count: &AtomicUsize) -> Result<Infallible, Error> {
+    pub(super) async fn run(mut self, count: &watch::Sender<usize>) -> Result<Infallible, Error> {
         let cluster = &self.membership.cluster;
         let path = cluster.assignments_path(self.membership.name());
         let prefix = join(&path, "");
@@ -67,7 +66,7 @@ impl Assignments {
                     }
                 }
             }
-            count.store(self.running.len(), Ordering::Relaxed);
+            count.send_replace(self.running.len());
         }
     }
 

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_client::CreateMode;
@@ -49,7 +48,7 @@ pub(super) struct Controls {
     pub(super) delivery: watch::Sender<Delivery>,
     pub(super) leave: Notify,
     /// The number of tasks that the worker has not returned.
-    pub(super) assigned: AtomicUsize,
+    pub(super) assigned: watch::Sender<usize>,
 }
 
 /// The znode of a worker.
@@ -90,7 +89,7 @@ impl Member {
     /// Deletes the znode, so that the master reassigns this worker's tasks.
     fn end_membership(&self, outcome: Result<Served, Error>) {
         self.joined.borrow().guard.lose(LostReason::Released);
-        self.controls.assigned.store(0, Ordering::Relaxed);
+        self.controls.assigned.send_replace(0);
         drop(self.served.send_replace(outcome));
     }
 

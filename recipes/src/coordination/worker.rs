@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -218,7 +217,7 @@ impl Worker {
     pub fn drain(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         self.info.send_modify(|info| info.capacity = 0);
         let (cluster, mut joined) = (self.cluster.clone(), self.joined.clone());
-        let current = self.current.clone();
+        let (current, mut assigned) = (self.current.clone(), self.controls.assigned.subscribe());
         async move {
             loop {
                 // Once capacity 0 is published, no master assigns this worker a task.
@@ -231,7 +230,12 @@ impl Worker {
                 tokio::select! {
                     biased;
                     joined_again = joined.changed() => if joined_again.is_err() { break },
-                    emptied = emptied(cluster.client(), path) => return emptied,
+                    emptied = emptied(cluster.client(), path) => {
+                        emptied?;
+                        // The listing can overtake the reply to the last task's delete.
+                        drop(assigned.wait_for(|count| *count == 0).await);
+                        return Ok(());
+                    }
                 }
             }
             // The worker has stopped or was dropped, and has no tasks.
@@ -241,7 +245,7 @@ impl Worker {
 
     /// Returns the number of tasks that the worker has, including those that are opening or closing.
     pub fn assigned(&self) -> usize {
-        self.controls.assigned.load(Ordering::Relaxed)
+        *self.controls.assigned.borrow()
     }
 
     /// Returns a task if this worker is serving it. Hold it during a request, so that a recall waits

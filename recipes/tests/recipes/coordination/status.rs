@@ -59,6 +59,7 @@ async fn task_token_increases_when_it_moves_to_an_older_worker() {
     serves(&mut younger, 1).await;
     let first = younger.tasks()["task"].fencing_token();
     soon("the move", younger.drain()).await.unwrap();
+    assert_eq!(younger.assigned(), 0);
     serves(&mut older, 1).await;
     let second = older.tasks()["task"].fencing_token();
     assert!(second > first, "{second} after {first}");
