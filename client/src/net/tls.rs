@@ -277,7 +277,7 @@ fn advice_on(error: &CertificateError) -> &'static str {
         CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
             "sign the server's certificate with SHA-256, SHA-384 or SHA-512"
         }
-        _ => "replace the server's certificate",
+        _ => "reissue the server's certificate or its CA",
     }
 }
 

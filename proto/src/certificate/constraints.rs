@@ -27,6 +27,8 @@ pub(super) enum Violation {
     KeyUsageLacksDigitalSignature,
     #[error("the key usage of an intermediate CA lacks keyCertSign")]
     IssuerLacksKeyCertSign,
+    #[error("its CA is in the trust store, but lacks CA:TRUE or keyCertSign; reissue that CA")]
+    TrustedIssuerIsNoCa,
     #[error("its Netscape certificate type is for another purpose")]
     WrongNetscapeType,
     #[error("a subject in its chain violates the name constraints of an intermediate CA")]

@@ -7,15 +7,17 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, DistinguishedName, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use super::constraints::{self, Violation};
 use super::fields::Fields;
 use super::rewritten::is_version_1;
-use super::{Authorities, Shown, constraints, readable, to_rustls_error};
+use super::{Authorities, Shown, readable, to_rustls_error};
 
 /// The trusted certificates. Only the CAs among them can vouch for other certificates.
 #[derive(Debug)]
 pub struct TrustStore {
     certificates: Vec<CertificateDer<'static>>,
-    /// `webpki` treats every root as a CA, so these are only for certificates in the store.
+    /// `webpki` treats every root as a CA, so a path to these admits only a certificate in the
+    /// store.
     all: Authorities,
     issuers: Authorities,
 }
@@ -70,11 +72,24 @@ impl TrustStore {
                 _ => check_expiry(end_entity, now).map_err(to_rustls_error),
             };
         }
-        self.issuers
-            .find_path(end_entity, shown, intermediates, now, |path, fields| {
-                constraints::check(fields, shown)?;
-                check_revocation(path)
-            })
+        let check = |path: &VerifiedPath<'_>, fields: &[Fields<'_>]| {
+            constraints::check(fields, shown)?;
+            check_revocation(path)
+        };
+        let is_signed_by_any = || {
+            let all = &self.all;
+            all.find_path(end_entity, shown, intermediates, now, |_, _| Ok(()))
+                .is_ok()
+        };
+        match self
+            .issuers
+            .find_path(end_entity, shown, intermediates, now, check)
+        {
+            Err(CertificateError::UnknownIssuer) if is_signed_by_any() => {
+                Err(Violation::TrustedIssuerIsNoCa.into())
+            }
+            verified => verified,
+        }
     }
 
     /// Returns all certificates.

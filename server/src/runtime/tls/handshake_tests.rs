@@ -170,7 +170,9 @@ async fn trusted_end_entity_cannot_issue_certificates() {
         let pinned = trusting(&user, &user.certificate());
         assert_eq!(rejection(&pinned, &pinned).await, None);
         let forged = trusting(&user, &user.issue("admin"));
-        assert_rejects(&pinned, &forged, "not in the trust store").await;
+        assert_rejects(&pinned, &forged, "lacks CA:TRUE").await;
+        let own = own_certificate(&forged, "ssl.").unwrap().rejection;
+        assert!(own.as_ref().unwrap().contains("lacks CA:TRUE"), "{own:?}");
     }
 }
 
