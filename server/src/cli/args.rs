@@ -17,8 +17,8 @@ use quorate_proto::Zxid;
 /// the path of a configuration file, a directory that contains zoo.cfg, or a file name in the
 /// configuration directory (--config, ZOOCFGDIR, conf next to the binary's directory or in the
 /// current directory, or /etc/zookeeper/conf). It defaults to ZOOCFG or zoo.cfg in that directory;
-/// with --data-dir, no file is read by default. Flags override the file, and the file overrides JVM
-/// options.
+/// with --data-dir, no file is read by default. Flags override the file. The file overrides JVM
+/// options, except those that Apache ZooKeeper reads only from the JVM, such as -Djute.maxbuffer.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate-server",
