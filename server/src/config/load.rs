@@ -6,28 +6,19 @@ mod entries;
 mod jvm_options;
 mod jvm_security;
 mod passwords;
+mod reader;
 mod realm;
 
-use std::{
-    collections::HashMap,
-    fs::File,
-    io::{self, ErrorKind, Read},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use quorate_proto::Zxid;
 
 pub use entries::similar_key;
 pub(super) use jvm_options::{Audience, JvmOptions};
 
-use super::{
-    Config, ConfigError, DigestAlgorithm, Members, Notice, Problem, ProblemKind, SettingOrigin,
-};
-
-/// The key that names the JAAS file.
-const JAAS_KEY: &str = "java.security.auth.login.config";
+use self::reader::{JAAS_KEY, Reader};
+use super::{Config, ConfigError, DigestAlgorithm, Notice, Problem, SettingOrigin};
 
 /// The sources of a server's configuration.
 ///
@@ -151,89 +142,7 @@ impl Source {
     }
 }
 
-/// The size limit for a configuration file.
-const MAX_FILE_BYTES: u64 = 4 << 20;
-
-struct Reader {
-    config: Config,
-    members: Members,
-    /// The membership version, from the key `version` or the dynamic file's name.
-    version: Zxid,
-    /// Where each key was set.
-    origins: HashMap<String, SettingOrigin>,
-    /// Keys that were set as JVM options, which is the only place Apache ZooKeeper reads them.
-    jvm_options: HashMap<String, SettingOrigin>,
-    /// All Java system properties, which a JAAS file may refer to, with their origins.
-    properties: HashMap<String, (String, SettingOrigin)>,
-    /// The names of the JVM options that are no settings.
-    ignored_options: Vec<(SettingOrigin, Vec<String>)>,
-    /// The `authProvider.*` key that enables SASL, and its origin.
-    sasl_provider: Option<(String, SettingOrigin)>,
-    /// The origin of problems that have no line.
-    whole: SettingOrigin,
-    problems: Vec<Problem>,
-    notices: Vec<Notice>,
-}
-
 impl Reader {
-    fn new(file: Option<&Path>) -> Reader {
-        let mut config = Config::blank();
-        config.file = file.map(Path::to_owned);
-        Reader {
-            config,
-            members: Members::default(),
-            version: Zxid(0),
-            origins: HashMap::new(),
-            jvm_options: HashMap::new(),
-            properties: HashMap::new(),
-            ignored_options: Vec::new(),
-            sasl_provider: None,
-            whole: file.map_or(SettingOrigin::Code, SettingOrigin::whole),
-            problems: Vec::new(),
-            notices: Vec::new(),
-        }
-    }
-
-    fn problem(
-        &mut self,
-        origin: &SettingOrigin,
-        key: &str,
-        kind: ProblemKind,
-        what: impl Into<String>,
-        advice: &str,
-    ) {
-        self.problems.push(Problem {
-            origin: origin.clone(),
-            key: key.to_owned(),
-            kind,
-            what: what.into(),
-            advice: advice.to_owned(),
-        });
-    }
-
-    fn notice(&mut self, origin: &SettingOrigin, key: &str, text: impl Into<String>) {
-        self.notices.push(Notice {
-            origin: origin.clone(),
-            key: key.to_owned(),
-            text: text.into(),
-        });
-    }
-
-    /// Adds a problem at the origin of `key`. An empty key refers to the whole configuration.
-    fn problem_with(&mut self, key: &str, kind: ProblemKind, what: String, advice: &str) {
-        self.problem(&self.origin(key), key, kind, what, advice);
-    }
-
-    /// Adds a warning at the origin of `key`.
-    fn notice_on(&mut self, key: &str, text: impl Into<String>) {
-        self.notice(&self.origin(key), key, text);
-    }
-
-    /// Returns where `key` was set, or else the file as a whole.
-    fn origin(&self, key: &str) -> SettingOrigin {
-        self.origins.get(key).unwrap_or(&self.whole).clone()
-    }
-
     fn finish(mut self) -> PartialConfig {
         self.raise_minima();
         self.choose_metrics_ports();
@@ -357,18 +266,6 @@ fn is_digest(text: &str, algorithm: DigestAlgorithm) -> bool {
         .split_once(':')
         .map(|(_, digest)| STANDARD.decode(digest));
     digest.is_some_and(|digest| digest.is_ok_and(|digest| digest.len() == length))
-}
-
-pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let read = File::open(path)?
-        .take(MAX_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)?;
-    if read as u64 > MAX_FILE_BYTES {
-        let what = format!("file is larger than {MAX_FILE_BYTES} bytes");
-        return Err(io::Error::new(ErrorKind::InvalidData, what));
-    }
-    Ok(bytes)
 }
 
 /// Returns the line number to sort by. Origins without a line sort last.

@@ -10,8 +10,10 @@ mod auth_to_local;
 mod digest_algorithm;
 mod dynamic;
 mod error;
+mod file;
 pub(crate) mod file_url;
 mod kerberos;
+mod kerberos_logins;
 mod load;
 #[cfg(test)]
 mod reconfig_tests;
@@ -40,12 +42,14 @@ pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
 pub use dynamic::DynamicFiles;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
-#[cfg(feature = "program")]
-pub(crate) use kerberos::ServiceKeys;
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
+#[cfg(feature = "program")]
+pub(crate) use kerberos_logins::ServiceKeys;
 pub use load::{LoadedConfig, PartialConfig, Source, similar_key};
 pub use settings::{Config, Scope, Setting};
 pub use tls::TlsSettings;
+#[cfg(feature = "program")]
+pub(crate) use types::is_secret;
 pub use types::{ClientAuth, FourLetterWords, Secret};
 pub use users::{SaslUsers, ServerLogins};
 
@@ -253,13 +257,6 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         ConfigError::check(self.problems())
     }
-}
-
-/// Returns true if the value of `key` may be a password, and must not appear in a message.
-pub(crate) fn is_secret(key: &str) -> bool {
-    let key = key.to_ascii_lowercase();
-    let signs = ["pass", "secret", "superdigest"];
-    signs.iter().any(|sign| key.contains(sign)) && !key.ends_with("path")
 }
 
 /// Returns the bind address if a port is set. The host defaults to the wildcard.

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use super::{
     DigestAlgorithm,
     auth_to_local::AuthToLocal,
-    kerberos::KerberosLogins,
-    tls::{self, TlsSettings},
+    kerberos_logins::KerberosLogins,
+    tls::TlsSettings,
     types::{FourLetterWords, Secret},
     users::{SaslUsers, ServerLogins},
     values,
@@ -44,7 +44,7 @@ pub struct Setting {
     /// The unit of a bare number, or the allowed values. Empty if neither applies.
     pub unit: &'static str,
     /// The lines of the description.
-    pub(super) lines: &'static [&'static str],
+    lines: &'static [&'static str],
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
     pub(super) show: fn(&Config) -> String,
 }
@@ -52,9 +52,8 @@ pub struct Setting {
 impl Setting {
     /// Returns all settings, grouped by topic.
     pub fn all() -> &'static [Setting] {
-        static ALL: LazyLock<Vec<Setting>> = LazyLock::new(|| {
-            [SETTINGS, tls::METRICS_TLS, tls::CLIENT_TLS, tls::QUORUM_TLS].concat()
-        });
+        static ALL: LazyLock<Vec<Setting>> =
+            LazyLock::new(|| [SETTINGS, METRICS_TLS, CLIENT_TLS, QUORUM_TLS].concat());
         &ALL
     }
 
@@ -454,4 +453,88 @@ settings! {
     /// HTTPS port for `/metrics`. Requires `metricsProvider.ssl.keyStore.location`. If it equals
     /// the HTTP port, that port accepts both.
     "metricsProvider.httpsPort" File PORT => secure_metrics_port: Option<u16> = None;
+}
+
+macro_rules! tls_rows {
+    ($name:ident, $scope:ident, $prefix:literal, $family:ident: $(
+        $(#[doc = $line:literal])+
+        $key:literal $format:ident => $field:ident;
+    )+) => {
+        static $name: &[Setting] = &[$(
+            Setting {
+                key: concat!($prefix, $key),
+                scope: Scope::$scope,
+                unit: values::$format.unit,
+                lines: &[$($line),+],
+                set: |config: &mut Config, text| {
+                    config.$family.$field = (values::$format.parse)(text)?;
+                    Ok(())
+                },
+                show: |config| (values::$format.show)(&config.$family.$field),
+            },
+        )+];
+    };
+}
+
+macro_rules! tls_family {
+    ($name:ident, $prefix:literal, $family:ident) => {
+        tls_rows! { $name, Property, $prefix, $family:
+            /// File with this server's certificate and key: PEM, PKCS12 or JKS, detected from the
+            /// content.
+            "keyStore.location" OPTIONAL_PATH => key_store;
+            /// PEM file with the private key, if `keyStore.location` has only the certificates.
+            "keyStore.keyPath" OPTIONAL_PATH => key_file;
+            /// Password of the key store and its key.
+            "keyStore.password" SECRET => key_store_password;
+            /// File with that password; overrides `keyStore.password`.
+            "keyStore.passwordPath" OPTIONAL_PATH => key_store_password_file;
+            /// File with the trusted CAs: PEM, PKCS12 or JKS.
+            "trustStore.location" OPTIONAL_PATH => trust_store;
+            /// Password of the trust store.
+            "trustStore.password" SECRET => trust_store_password;
+            /// File with that password; overrides `trustStore.password`.
+            "trustStore.passwordPath" OPTIONAL_PATH => trust_store_password_file;
+            /// The only enabled TLS version; TLSv1.2 and TLSv1.3 if unset.
+            "protocol" OPTIONAL_NAME => protocol;
+            /// Enabled TLS versions; overrides `protocol`.
+            "enabledProtocols" NAMES => enabled_protocols;
+            /// Enabled cipher suites, by IANA name, in order of preference; all if unset.
+            "ciphersuites" NAMES => cipher_suites;
+            /// Whether a client certificate is required.
+            "clientAuth" CLIENT_AUTH => client_auth;
+            /// Verifies the server's host name on outgoing connections.
+            "hostnameVerification" SWITCH => verify_host_name;
+            /// Verifies the client's host name on incoming connections.
+            "clientHostnameVerification" SWITCH => verify_client_host_name;
+            /// Lets an IP address match the host name that it has in reverse DNS.
+            "allowReverseDnsLookup" SWITCH => allow_reverse_dns;
+            /// File with certificate revocation lists (CRLs): PEM, or one in DER.
+            "crl.location" OPTIONAL_PATH => crl_file;
+            /// Rejects a certificate unless each of its CAs has an unexpired CRL.
+            "crl" SWITCH => require_crl;
+        }
+    };
+}
+
+tls_family!(CLIENT_TLS, "ssl.", client_tls);
+tls_family!(QUORUM_TLS, "ssl.quorum.", quorum_tls);
+
+tls_rows! { METRICS_TLS, File, "metricsProvider.ssl.", metrics_tls:
+    /// File with the certificate and key for `metricsProvider.httpsPort`: PEM, PKCS12 or JKS,
+    /// detected from the content.
+    "keyStore.location" OPTIONAL_PATH => key_store;
+    /// PEM file with the private key, if `keyStore.location` has only the certificates.
+    "keyStore.keyPath" OPTIONAL_PATH => key_file;
+    /// Password of the key store and its key.
+    "keyStore.password" SECRET => key_store_password;
+    /// File with the CAs that sign scrapers' certificates: PEM, PKCS12 or JKS.
+    "trustStore.location" OPTIONAL_PATH => trust_store;
+    /// Password of the trust store.
+    "trustStore.password" SECRET => trust_store_password;
+    /// Requires a client certificate for HTTPS scrapes.
+    "need.client.auth" CLIENT_AUTH_NEEDED => client_auth;
+    /// Enabled TLS versions; TLSv1.2 and TLSv1.3 if unset.
+    "enabledProtocols" NAMES => enabled_protocols;
+    /// Enabled cipher suites, by IANA name, in order of preference; all if unset.
+    "ciphersuites" NAMES => cipher_suites;
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use quorate_proto::java::options;
 
-use super::{SettingOrigin, load::read_bounded, text};
+use super::{SettingOrigin, file::read_bounded, text};
 
 /// The placeholder for text that needs a real shell. No variable can contain a NUL.
 pub(super) const UNKNOWN: char = '\0';

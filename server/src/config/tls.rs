@@ -3,9 +3,7 @@
 
 use std::path::PathBuf;
 
-use super::settings::{Config, Scope, Setting};
 use super::types::{ClientAuth, Secret};
-use super::values;
 
 /// The TLS settings of one kind of port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,88 +75,4 @@ impl TlsSettings {
             require_crl: false,
         }
     }
-}
-
-macro_rules! rows {
-    ($name:ident, $scope:ident, $prefix:literal, $family:ident: $(
-        $(#[doc = $line:literal])+
-        $key:literal $format:ident => $field:ident;
-    )+) => {
-        pub(super) static $name: &[Setting] = &[$(
-            Setting {
-                key: concat!($prefix, $key),
-                scope: Scope::$scope,
-                unit: values::$format.unit,
-                lines: &[$($line),+],
-                set: |config: &mut Config, text| {
-                    config.$family.$field = (values::$format.parse)(text)?;
-                    Ok(())
-                },
-                show: |config| (values::$format.show)(&config.$family.$field),
-            },
-        )+];
-    };
-}
-
-macro_rules! family {
-    ($name:ident, $prefix:literal, $family:ident) => {
-        rows! { $name, Property, $prefix, $family:
-            /// File with this server's certificate and key: PEM, PKCS12 or JKS, detected from the
-            /// content.
-            "keyStore.location" OPTIONAL_PATH => key_store;
-            /// PEM file with the private key, if `keyStore.location` has only the certificates.
-            "keyStore.keyPath" OPTIONAL_PATH => key_file;
-            /// Password of the key store and its key.
-            "keyStore.password" SECRET => key_store_password;
-            /// File with that password; overrides `keyStore.password`.
-            "keyStore.passwordPath" OPTIONAL_PATH => key_store_password_file;
-            /// File with the trusted CAs: PEM, PKCS12 or JKS.
-            "trustStore.location" OPTIONAL_PATH => trust_store;
-            /// Password of the trust store.
-            "trustStore.password" SECRET => trust_store_password;
-            /// File with that password; overrides `trustStore.password`.
-            "trustStore.passwordPath" OPTIONAL_PATH => trust_store_password_file;
-            /// The only enabled TLS version; TLSv1.2 and TLSv1.3 if unset.
-            "protocol" OPTIONAL_NAME => protocol;
-            /// Enabled TLS versions; overrides `protocol`.
-            "enabledProtocols" NAMES => enabled_protocols;
-            /// Enabled cipher suites, by IANA name, in order of preference; all if unset.
-            "ciphersuites" NAMES => cipher_suites;
-            /// Whether a client certificate is required.
-            "clientAuth" CLIENT_AUTH => client_auth;
-            /// Verifies the server's host name on outgoing connections.
-            "hostnameVerification" SWITCH => verify_host_name;
-            /// Verifies the client's host name on incoming connections.
-            "clientHostnameVerification" SWITCH => verify_client_host_name;
-            /// Lets an IP address match the host name that it has in reverse DNS.
-            "allowReverseDnsLookup" SWITCH => allow_reverse_dns;
-            /// File with certificate revocation lists (CRLs): PEM, or one in DER.
-            "crl.location" OPTIONAL_PATH => crl_file;
-            /// Rejects a certificate unless each of its CAs has an unexpired CRL.
-            "crl" SWITCH => require_crl;
-        }
-    };
-}
-
-family!(CLIENT_TLS, "ssl.", client_tls);
-family!(QUORUM_TLS, "ssl.quorum.", quorum_tls);
-
-rows! { METRICS_TLS, File, "metricsProvider.ssl.", metrics_tls:
-    /// File with the certificate and key for `metricsProvider.httpsPort`: PEM, PKCS12 or JKS,
-    /// detected from the content.
-    "keyStore.location" OPTIONAL_PATH => key_store;
-    /// PEM file with the private key, if `keyStore.location` has only the certificates.
-    "keyStore.keyPath" OPTIONAL_PATH => key_file;
-    /// Password of the key store and its key.
-    "keyStore.password" SECRET => key_store_password;
-    /// File with the CAs that sign scrapers' certificates: PEM, PKCS12 or JKS.
-    "trustStore.location" OPTIONAL_PATH => trust_store;
-    /// Password of the trust store.
-    "trustStore.password" SECRET => trust_store_password;
-    /// Requires a client certificate for HTTPS scrapes.
-    "need.client.auth" CLIENT_AUTH_NEEDED => client_auth;
-    /// Enabled TLS versions; TLSv1.2 and TLSv1.3 if unset.
-    "enabledProtocols" NAMES => enabled_protocols;
-    /// Enabled cipher suites, by IANA name, in order of preference; all if unset.
-    "ciphersuites" NAMES => cipher_suites;
 }

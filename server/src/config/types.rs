@@ -116,3 +116,10 @@ impl fmt::Debug for Secret {
         f.write_str("Secret(hidden)")
     }
 }
+
+/// Returns true if the value of `key` may be a password, and must not appear in a message.
+pub(crate) fn is_secret(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let signs = ["pass", "secret", "superdigest"];
+    signs.iter().any(|sign| key.contains(sign)) && !key.ends_with("path")
+}

@@ -6,10 +6,10 @@ use quorate_proto::Zxid;
 use thiserror::Error;
 
 use super::link::SendPause;
-use super::{LinkEnd, MemberDriver, MemberEnv, Socket, codec};
+use super::{LinkEnd, Socket, codec};
 use crate::pipeline::Service;
 use crate::storage::snapshot::TreeDump;
-use crate::zab::{Input, Packet};
+use crate::zab::Packet;
 
 /// Streams the member's tree to a learner in chunks while transactions are still applied to it.
 /// Other packets on the link are held back until this is dropped.
@@ -17,7 +17,8 @@ use crate::zab::{Input, Packet};
 pub struct SnapshotSender<S: Socket> {
     /// The learner's link.
     pub link: Arc<LinkEnd<S>>,
-    /// The bytes to send before the next call to [`MemberDriver::go_on_with`].
+    /// The bytes to send before the next call to
+    /// [`MemberDriver::go_on_with`](super::MemberDriver::go_on_with).
     pub chunk: Vec<u8>,
     /// The transaction that the snapshot must include.
     zxid: Zxid,
@@ -64,6 +65,35 @@ impl<S: Socket> SnapshotSender<S> {
             _pause: pause,
         }
     }
+
+    /// Serializes about `bytes` more into the chunk. Before the first znode, it calls `on_begin`
+    /// with the snapshot's zxid, without holding the tree's lock.
+    pub(super) fn fill_chunk(
+        &mut self,
+        service: &Service,
+        bytes: usize,
+        on_begin: impl FnOnce(Zxid),
+    ) -> Result<SnapshotProgress, TreeReplaced> {
+        let dump = match &mut self.dump {
+            Some(dump) => dump,
+            None => {
+                let Some(dump) = Dump::begin(service, self.zxid, &mut self.chunk) else {
+                    return Ok(SnapshotProgress::Await(self.zxid));
+                };
+                on_begin(dump.nodes.zxid());
+                self.dump.insert(dump)
+            }
+        };
+        if dump.is_complete {
+            return Ok(SnapshotProgress::Done);
+        }
+        let tree = service.tree();
+        if dump.generation != service.database.generation() {
+            return Err(TreeReplaced);
+        }
+        dump.is_complete = !dump.nodes.next(&tree, bytes, &mut self.chunk);
+        Ok(SnapshotProgress::Send)
+    }
 }
 
 impl Dump {
@@ -81,41 +111,5 @@ impl Dump {
             generation: service.database.generation(),
             is_complete: false,
         })
-    }
-}
-
-impl<S: Socket> MemberDriver<S> {
-    /// Continues a transfer whose chunk was sent, by serializing about `bytes` more.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the member's tree was replaced. The caller must close the link.
-    pub fn go_on_with(
-        &self,
-        env: &impl MemberEnv<Socket = S>,
-        tree: &mut SnapshotSender<S>,
-        bytes: usize,
-    ) -> Result<SnapshotProgress, TreeReplaced> {
-        let link = tree.link.id;
-        if self.links.get(link).is_none() {
-            return Ok(SnapshotProgress::Done);
-        }
-        if tree.dump.is_none() {
-            let Some(dump) = Dump::begin(&self.service, tree.zxid, &mut tree.chunk) else {
-                return Ok(SnapshotProgress::Await(tree.zxid));
-            };
-            let zxid = dump.nodes.zxid();
-            tree.dump = Some(dump);
-            self.process(env, [Input::SnapshotBegun { link, zxid }]);
-        }
-        let Some(dump) = tree.dump.as_mut().filter(|dump| !dump.is_complete) else {
-            return Ok(SnapshotProgress::Done);
-        };
-        let shown = self.service.tree();
-        if dump.generation != self.service.database.generation() {
-            return Err(TreeReplaced);
-        }
-        dump.is_complete = !dump.nodes.next(&shown, bytes, &mut tree.chunk);
-        Ok(SnapshotProgress::Send)
     }
 }

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+use super::direct_send::or_send_directly;
 use super::tls::{Certificate, Session, Tls};
-use crate::platform;
 
 /// The TLS mode of a port.
 #[derive(Debug, Clone, Default)]
@@ -188,19 +188,6 @@ impl Stream {
             return tls.lock().write(&self.tcp, bytes);
         }
         or_send_directly(self.tcp.try_write(bytes), &self.tcp, bytes)
-    }
-}
-
-/// Retries a write that would block, bypassing Tokio. Once a socket was full, Tokio skips the
-/// system call until a worker has polled for readiness, which blocked workers do not do.
-pub(super) fn or_send_directly(
-    written: io::Result<usize>,
-    tcp: &TcpStream,
-    bytes: &[u8],
-) -> io::Result<usize> {
-    match written {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => platform::send(tcp, bytes),
-        written => written,
     }
 }
 

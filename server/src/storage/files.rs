@@ -5,13 +5,24 @@ use std::path::{Path, PathBuf};
 
 use quorate_proto::Zxid;
 
-use super::Dirs;
 use super::disk::{LatchedDisk, directory};
 use super::error::StorageError;
 use super::snapshot::Compression;
 
 /// The subdirectory of `dataDir` and `dataLogDir`, named after the format version.
 pub const VERSION_DIR: &str = "version-2";
+
+/// The directory under `dataDir` for copies of replaced data.
+pub const REPLACED_DIR: &str = "replaced";
+
+/// The file under `dataDir` that holds the backup during an ensemble-wide restore. A server does
+/// not start while it exists: it could form a quorum with members that still have the old data,
+/// although others already have the new.
+pub const RESTORING: &str = "restoring";
+
+/// A marker file under `dataLogDir` that allows a server to create a new database where that is
+/// otherwise forbidden.
+pub const INITIALIZE: &str = "initialize";
 
 /// The prefix of a snapshot that is being written. A suffix would not work, because Apache
 /// ZooKeeper reads every file that starts with `snapshot.`.
@@ -73,6 +84,15 @@ pub fn parse(kind: FileKind, name: &str) -> Option<Zxid> {
     // `from_str_radix` would accept a sign.
     hex.bytes().all(|b| b.is_ascii_hexdigit()).then_some(())?;
     i64::from_str_radix(hex, 16).ok().map(Zxid)
+}
+
+/// The directories that contain the files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dirs {
+    /// The directory of snapshots and epochs.
+    pub data: PathBuf,
+    /// The directory of logs; may be the same.
+    pub log: PathBuf,
 }
 
 /// A server's disk and data directories.

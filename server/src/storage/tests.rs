@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quorate_proto::Zxid;
 
-use super::disk::{Access, DirEntry, DiskFile};
+use super::disk::{Access, DirEntry, Disk, DiskFile};
 use super::mem_disk::MemDisk;
 use super::replica::Replica;
 use super::*;

@@ -3,7 +3,7 @@
 use quorate_proto::jute::Encode;
 use quorate_proto::{Stat, path};
 
-use super::node::NodeId;
+use super::node_id::NodeId;
 
 /// Above this number of children, their encoded names are cached.
 const NAME_CACHE_THRESHOLD: usize = 4096;

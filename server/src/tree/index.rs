@@ -6,7 +6,7 @@ use std::hint::black_box;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-use super::node::NodeId;
+use super::node_id::NodeId;
 
 /// The index is sharded so that resizing one table never blocks the service for long.
 const SHARDS: usize = 256;

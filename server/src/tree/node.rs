@@ -4,8 +4,9 @@ use quorate_proto::{PersistedStat, SessionId, Stat, Zxid, path};
 
 use super::acl::AclId;
 use super::children::{Children, SubtreeSize};
-use super::data_length;
 use super::index::PathIndex;
+use super::node_id::NodeId;
+use super::quota::data_length;
 
 /// The `ephemeralOwner` of a container, as stored and digested.
 const CONTAINER_OWNER: u64 = 0x8000_0000_0000_0000;
@@ -133,10 +134,6 @@ fn digested_stat(stat: &PersistedStat) -> [u8; 60] {
     bytes[52..].copy_from_slice(&stat.ephemeral_owner.to_be_bytes());
     bytes
 }
-
-/// The index of a znode in the arena. Freed indices are reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct NodeId(u32);
 
 /// The path and data of a znode in a single allocation, because znodes are numerous and mostly
 /// small.

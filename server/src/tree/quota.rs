@@ -54,6 +54,11 @@ pub(crate) fn is_orphan_limits_node(path: &str) -> bool {
     })
 }
 
+/// Returns the data length as quotas count it.
+pub(crate) fn data_length(data: Option<&[u8]>) -> i64 {
+    data.map_or(0, |data| data.len() as i64)
+}
+
 /// The limits or the usage of a quota. -1 means unset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaNumbers {

@@ -138,19 +138,6 @@ pub enum Input {
     },
 }
 
-/// The role of a member in its ensemble.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// LOOKING: takes part in leader election.
-    Looking,
-    /// FOLLOWING: replicates from the leader, and votes.
-    Following,
-    /// LEADING: proposes and commits transactions.
-    Leading,
-    /// OBSERVING: replicates from the leader without voting.
-    Observing,
-}
-
 /// The sender of a packet. It accompanies every packet, because the link may have closed and the
 /// role may have changed by the time the packet is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

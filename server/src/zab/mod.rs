@@ -18,22 +18,17 @@ mod learner;
 mod packet;
 mod peer;
 mod peer_state;
+mod settings;
 #[cfg(test)]
 mod tests;
+mod types;
 
-pub use io::{BUSY_INTERVAL, Input, Output, PacketSource, Role};
+pub use io::{BUSY_INTERVAL, Input, Output, PacketSource};
 pub use packet::{Features, MORE_FOLLOWS, NEXT_PING_SOON, Packet, Request};
-pub use peer::{QuorumPeer, Recovered, Settings};
+pub use peer::QuorumPeer;
+pub use peer_state::Recovered;
+pub use settings::Settings;
+pub use types::{Millis, Position, Role};
 
 pub use crate::membership::{Link, Membership, ServerId};
 pub use crate::storage::log::{Entry, LogRead};
-
-/// Milliseconds on a monotonic clock. Only differences are meaningful.
-pub type Millis = u64;
-
-/// A position in this process's log: the number of entries appended, including those truncated
-/// since.
-///
-/// A message that depends on durability carries the position that it waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Position(pub u64);

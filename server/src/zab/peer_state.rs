@@ -13,6 +13,28 @@ use super::{
 use crate::membership::PeerType;
 use crate::storage::epoch::{EpochFile, Epochs, LAST_EPOCH, is_across_recovery};
 
+/// The state recovered from disk at startup.
+#[derive(Debug, Clone)]
+pub struct Recovered {
+    /// The epoch files.
+    pub epochs: Epochs,
+    /// The last transaction in the log; -1 for a missing database, which must not vote.
+    pub last_zxid: Zxid,
+    /// The last transactions of the log, without a gap up to `last_zxid`: as many as are to be kept
+    /// in memory, or none.
+    pub recent: Vec<Entry>,
+    /// The last configuration that this member knows to be committed.
+    pub committed: Membership,
+    /// A newer one that is in the history, but not known to be committed.
+    pub proposed: Option<Membership>,
+    /// Whether the operator has told a member without data to initialize a new database.
+    pub declared_new: bool,
+    /// Whether the data is that of a standalone server.
+    pub was_standalone: bool,
+    /// The version of the newest configuration in the history at startup.
+    pub logged_config: Zxid,
+}
+
 /// The state that outlives a role (history, epochs, configurations), and the outputs of the current
 /// step.
 #[derive(Debug)]
@@ -103,7 +125,7 @@ impl RoleEnded {
 pub(super) type StepResult = Result<(), RoleEnded>;
 
 impl PeerState {
-    pub(super) fn new(settings: Settings, recovered: super::Recovered, now: Millis) -> Self {
+    pub(super) fn new(settings: Settings, recovered: Recovered, now: Millis) -> Self {
         let proposed = recovered.proposed.as_ref();
         assert!(
             proposed.is_none_or(|proposed| proposed.version > recovered.committed.version),

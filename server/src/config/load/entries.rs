@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, io::ErrorKind, path::Path};
 
-use super::{Reader, read_bounded};
+use super::Reader;
+use crate::config::file::read_bounded;
 use crate::config::{Members, Problem, ProblemKind, Scope, Setting, SettingOrigin};
 use crate::config::{unsupported, values};
 use crate::properties::{self, Property, hexadecimal};

@@ -4,9 +4,10 @@ use std::{io, path::Path};
 
 use quorate_proto::java::options;
 
-use super::{Reader, passwords::read_text};
+use super::Reader;
+use crate::config::file::read_text;
 use crate::config::{Members, Notice, ProblemKind, Scope, Setting, SettingOrigin};
-use crate::config::{is_secret, shell::UNKNOWN};
+use crate::config::{shell::UNKNOWN, types::is_secret};
 
 /// The JVM options in one variable.
 #[derive(Debug, Clone)]

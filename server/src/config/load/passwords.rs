@@ -4,8 +4,9 @@ use std::path::Path;
 
 use quorate_proto::java::jaas::{JaasFile, predefined_property};
 
-use super::{JAAS_KEY, Reader, read_bounded};
-use crate::config::kerberos::{credentials, service_keys};
+use super::{JAAS_KEY, Reader};
+use crate::config::file::read_text;
+use crate::config::kerberos_logins::{credentials, service_keys};
 use crate::config::{ProblemKind, Secret, ServerLogins, shell::UNKNOWN, text};
 use crate::platform;
 
@@ -112,11 +113,6 @@ impl Reader {
         }
         Ok(())
     }
-}
-
-pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    let bytes = read_bounded(path).map_err(|error| error.to_string())?;
-    text::decode(&bytes)
 }
 
 /// Reads a password file. Its group may read it, because Kubernetes mounts secrets that way.

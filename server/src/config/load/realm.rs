@@ -4,8 +4,9 @@ use std::{env, path::PathBuf};
 
 use quorate_kerberos::Credentials;
 
-use super::{Reader, read_bounded};
+use super::Reader;
 use crate::config::SettingOrigin;
+use crate::config::file::read_bounded;
 
 impl Reader {
     /// Appends that realm to the configured principals that have none.

@@ -24,7 +24,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 use windows_sys::Win32::System::IO::OVERLAPPED;
 use windows_sys::Win32::System::Threading::CreateMutexW;
 
-use super::{check, join};
+use super::results::{check, join};
 use crate::platform::{DiskSpace, FileId, LockMode};
 
 fn is(error: &io::Error, code: WIN32_ERROR) -> bool {

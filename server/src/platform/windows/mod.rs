@@ -6,6 +6,7 @@ mod files;
 mod net;
 mod process_control;
 pub(crate) mod processes;
+mod results;
 
 use std::{env, io};
 
@@ -17,21 +18,13 @@ use windows_sys::Win32::System::Threading::{
     GetCurrentProcess, GetCurrentThread, GetProcessHandleCount, GetProcessTimes, SetThreadPriority,
     THREAD_PRIORITY_BELOW_NORMAL,
 };
-use windows_sys::core::BOOL;
 
 pub(crate) use files::*;
 pub(crate) use net::*;
 pub(crate) use process_control::*;
 
+use self::results::{check, join};
 use super::{Host, Memory};
-
-/// Converts the result of a function that returns zero and sets the last error when it fails.
-fn check(result: BOOL) -> io::Result<()> {
-    match result {
-        0 => Err(io::Error::last_os_error()),
-        _ => Ok(()),
-    }
-}
 
 /// There is no configurable limit of handles.
 pub(crate) fn file_limit() -> Option<u64> {
@@ -58,10 +51,6 @@ pub(crate) fn cpu_seconds() -> f64 {
     unsafe { GetProcessTimes(GetCurrentProcess(), created, exited, kernel, user) };
     let ticks = |time: &FILETIME| join(time.dwHighDateTime, time.dwLowDateTime);
     (ticks(kernel) + ticks(user)) as f64 / TICKS_PER_SECOND
-}
-
-fn join(high: u32, low: u32) -> u64 {
-    u64::from(high) << 32 | u64::from(low)
 }
 
 pub(crate) fn lower_thread_priority() -> io::Result<()> {

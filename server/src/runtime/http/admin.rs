@@ -9,22 +9,19 @@ use hyper::header::{ALLOW, AUTHORIZATION, HOST, LOCATION, X_FRAME_OPTIONS};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
-use percent_encoding::percent_decode_str;
 use quorate_proto::Id;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::body::{Body, page, text, with_header};
+use super::body::{Answer, Body, json, page, refusal, run_blocking, text, with_header};
 use super::close_session;
 use super::console;
 use super::metric_samples::History;
 use super::origin;
-use super::ports::Caller;
+use super::request::Caller;
 use super::shedding;
 use super::snapshots::Snapshots;
 use super::znode_writes;
 use crate::admin::commands::{self, COMMANDS};
-use crate::admin::json::Json;
 use crate::admin::{has_full_access, identify};
 use crate::pipeline::{Service, admin_requests};
 use crate::runtime::standalone::LoggerWaker;
@@ -38,9 +35,6 @@ pub(super) struct Admin {
     /// For the console.
     pub(super) history: Arc<History>,
 }
-
-/// A success or error response.
-pub(super) type Answer = Result<Response<Body>, Response<Body>>;
 
 impl Admin {
     pub(super) fn new(
@@ -284,37 +278,6 @@ const CHANGES: [Method; 3] = [Method::POST, Method::PUT, Method::DELETE];
 /// The response to a request with a foreign `Host` header.
 const OTHER_HOST: &str = "host name not allowed on a loopback admin port: use localhost or an IP address, or add the \
      name to admin.allowedHosts\n";
-
-/// Runs slow or blocking work on the blocking thread pool.
-pub(super) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Response<Body>> {
-    let done = spawn_blocking(work).await;
-    done.map_err(|_| {
-        let what = "internal server error; this is a bug, see the server log\n";
-        text(StatusCode::INTERNAL_SERVER_ERROR, what)
-    })
-}
-
-/// Returns a parameter of the request's query, decoded.
-pub(super) fn parameter(head: &Parts, name: &str) -> Option<String> {
-    let value = commands::parameter(head.uri.query(), name)?;
-    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
-}
-
-/// Returns the response to a successful command.
-pub(super) fn success(command: &str, answer: Json) -> Response<Body> {
-    json(StatusCode::OK, &commands::finish(command, Ok(answer)))
-}
-
-pub(super) fn json(status: StatusCode, json: &Json) -> Response<Body> {
-    page(status, "application/json", json.to_string())
-}
-
-/// Returns the error response to a command.
-pub(super) fn refusal(command: &str, status: StatusCode, why: &str) -> Response<Body> {
-    json(status, &commands::finish(command, Err(why.to_owned())))
-}
 
 /// Rejects all methods except `method`. GET also allows HEAD.
 fn allow(head: &Parts, method: &Method) -> Result<(), Response<Body>> {

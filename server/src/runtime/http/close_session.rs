@@ -5,8 +5,8 @@ use hyper::http::request::Parts;
 use quorate_proto::SessionId;
 use tokio::time::timeout;
 
-use super::admin::{Answer, parameter, refusal, success};
-use super::ports::Caller;
+use super::body::{Answer, refusal, success};
+use super::request::{Caller, parameter};
 use crate::admin::json::object;
 use crate::pipeline::{Service, admin_requests};
 

@@ -7,10 +7,10 @@ use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use quorate_proto::{Id, SessionId};
 
-use super::admin::{Answer, json, parameter, run_blocking};
-use super::body::{self, Body, text, with_header};
+use super::body::{self, Answer, Body, json, run_blocking, text, with_header};
 use super::members;
 use super::metric_samples::History;
+use super::request::parameter;
 use crate::admin::console::sessions::{self, Clients};
 use crate::admin::json::{Json, object};
 use crate::admin::{console, load, recipes, session_watches};

@@ -19,6 +19,8 @@ mod origin;
 #[cfg(feature = "http")]
 mod ports;
 #[cfg(feature = "http")]
+mod request;
+#[cfg(feature = "http")]
 mod shedding;
 #[cfg(feature = "http")]
 mod snapshots;

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::admin::Admin;
 use super::body::{Body, page, text, with_header};
+use super::request::Caller;
 use crate::admin::exposition;
 use crate::config::{ClientAuth, Config};
 use crate::pipeline::Service;
@@ -222,16 +223,6 @@ fn security(config: &Config) -> Result<Security, TlsError> {
 enum Site {
     Admin(Arc<Admin>),
     Metrics(Arc<Service>),
-}
-
-/// The sender of a request.
-#[derive(Debug)]
-pub(super) struct Caller {
-    pub(super) address: SocketAddr,
-    /// The subject of the certificate, if there is one.
-    pub(super) subject: Option<String>,
-    /// Set after authentication, which protects the connection from eviction.
-    pub(super) is_authenticated: Arc<AtomicBool>,
 }
 
 impl Site {

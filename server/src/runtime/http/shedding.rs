@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::admin::{Answer, refusal, success};
+use super::body::{Answer, refusal, success};
 use crate::admin::four_letter_words::NOT_SERVING;
 use crate::admin::json::object;
 use crate::pipeline::{Connection, Service};

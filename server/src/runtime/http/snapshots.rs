@@ -15,8 +15,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::admin::{Answer, refusal, run_blocking, success};
-use super::body::{Body, with_head};
+use super::body::{Answer, Body, refusal, run_blocking, success, with_head};
 use crate::admin::commands;
 use crate::admin::four_letter_words::NOT_SERVING;
 use crate::admin::json::object;

@@ -12,9 +12,8 @@ use quorate_proto::{
 };
 use tokio::time::timeout;
 
-use super::admin::{Answer, json, parameter};
-use super::body::text;
-use super::ports::Caller;
+use super::body::{Answer, json, text};
+use super::request::{Caller, parameter};
 use crate::admin::json::object;
 use crate::pipeline::{Service, admin_requests};
 

@@ -8,10 +8,12 @@ mod context;
 mod crl;
 #[cfg(not(feature = "tls"))]
 mod disabled;
+mod error;
 #[cfg(feature = "tls")]
 #[cfg(test)]
 mod handshake_tests;
 mod host_name;
+mod identity;
 #[cfg(feature = "tls")]
 mod jks;
 #[cfg(feature = "tls")]
@@ -21,55 +23,21 @@ mod revocation;
 #[cfg(feature = "tls")]
 mod session;
 #[cfg(feature = "tls")]
+mod store_contents;
+#[cfg(feature = "tls")]
 mod stores;
 #[cfg(feature = "tls")]
 mod verifier;
-
-use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
-
-use jiff::Timestamp;
-use parking_lot::Mutex;
-use thiserror::Error;
 
 use crate::config::TlsSettings;
 
 #[cfg(not(feature = "tls"))]
 pub(crate) use self::disabled::{Session, Tls};
+pub use self::error::TlsError;
+pub use self::identity::{Certificate, ValidityProblem};
+pub(crate) use self::identity::{CertificateEnds, ClientCertPolicy};
 #[cfg(feature = "tls")]
 pub(crate) use self::{context::Tls, session::Session};
-
-/// An error in the TLS settings, or in the files that they name.
-#[derive(Debug, Error)]
-#[error("cannot enable TLS: {at}: {reason}")]
-pub struct TlsError {
-    /// The setting's key, with its value if that names a file.
-    pub at: String,
-    /// The problem and its remedy.
-    pub reason: String,
-}
-
-impl TlsError {
-    fn new(at: impl Into<String>, reason: impl Into<String>) -> Self {
-        TlsError {
-            at: at.into(),
-            reason: reason.into(),
-        }
-    }
-}
-
-/// The expiry times of the certificates in use, by settings prefix.
-pub(crate) type CertificateEnds = Mutex<BTreeMap<&'static str, SystemTime>>;
-
-/// The kind of certificate required on incoming connections.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientCertPolicy {
-    /// Any client certificate.
-    Clients,
-    /// Only a certificate that is also valid for servers, so that a client of the same CA cannot
-    /// impersonate a member.
-    Servers,
-}
 
 /// Loads the files named by the settings with this prefix, and returns this server's certificate.
 ///
@@ -81,94 +49,4 @@ pub fn own_certificate(
     prefix: &'static str,
 ) -> Result<Certificate, TlsError> {
     Tls::load(settings, prefix, ClientCertPolicy::Clients).map(|tls| tls.certificate())
-}
-
-/// A current or upcoming problem with a certificate's validity period.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum ValidityProblem {
-    /// The certificate has expired.
-    #[error("it has expired on {0}")]
-    Expired(Timestamp),
-    /// The certificate is not valid yet.
-    #[error("it is not valid before {0}; check the system clock")]
-    TooEarly(Timestamp),
-    /// The certificate expires soon.
-    #[error("it expires on {0}")]
-    EndsSoon(Timestamp),
-}
-
-/// The identity, validity period and key usages of a certificate.
-#[derive(Debug, Clone)]
-pub struct Certificate {
-    /// The subject, which is the ID in the `x509` ACL scheme. It is in RFC 2253 format, as in Java,
-    /// with the last component first: `CN=alice,OU=Dev,O=Example`.
-    pub subject: String,
-    /// The hosts and addresses that it is valid for.
-    pub hosts: Vec<String>,
-    /// The start of the validity period.
-    pub valid_from: SystemTime,
-    /// The end of the validity period.
-    pub valid_until: SystemTime,
-    /// Whether its extended key usage allows server authentication.
-    pub for_servers: bool,
-    /// Whether its extended key usage allows client authentication.
-    pub for_clients: bool,
-    /// Whether its issuer is in the matching trust store; true if that was not checked.
-    pub is_trusted_here: bool,
-    /// Whether that trust store contains a CA, and not only end-entity certificates.
-    pub is_beside_authority: bool,
-    /// Why a peer with the same trust store rejects it, unless the other fields explain that.
-    pub rejection: Option<String>,
-}
-
-/// A certificate that expires within this time should be renewed.
-const RENEWAL_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-
-impl Certificate {
-    /// Returns the problem if, at this time, the certificate is invalid or due for renewal.
-    pub fn untimely(&self, now: SystemTime) -> Option<ValidityProblem> {
-        let date = |time| Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
-        let (from, until) = (self.valid_from, self.valid_until);
-        if until <= now {
-            Some(ValidityProblem::Expired(date(until)))
-        } else if now < from {
-            Some(ValidityProblem::TooEarly(date(from)))
-        } else {
-            (until < now + RENEWAL_TIME).then(|| ValidityProblem::EndsSoon(date(until)))
-        }
-    }
-
-    /// Returns true if the certificate is valid for the host. A `*` matches one DNS label.
-    pub fn covers(&self, host: &str) -> bool {
-        self.hosts.iter().any(|name| match name.strip_prefix("*.") {
-            Some(domain) => host
-                .split_once('.')
-                .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
-            None => name.eq_ignore_ascii_case(host),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wildcard_matches_exactly_one_label() {
-        let names = Certificate {
-            subject: String::new(),
-            hosts: vec!["*.Example.org".to_owned(), "10.0.0.7".to_owned()],
-            valid_from: SystemTime::UNIX_EPOCH,
-            valid_until: SystemTime::UNIX_EPOCH,
-            for_servers: true,
-            for_clients: true,
-            is_trusted_here: true,
-            is_beside_authority: true,
-            rejection: None,
-        };
-        assert!(names.covers("zk1.example.org"));
-        assert!(names.covers("10.0.0.7"));
-        assert!(!names.covers("example.org"));
-        assert!(!names.covers("a.zk1.example.org"));
-    }
 }

@@ -9,7 +9,7 @@ use quorate_proto::der::{INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, con
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use super::stores::Store;
+use super::store_contents::Store;
 
 /// Removes what editors and `cat` add: byte order marks, indentation, and a missing line break
 /// between two files.

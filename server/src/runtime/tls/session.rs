@@ -7,7 +7,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::{Certificate, certificate, verifier};
-use crate::runtime::stream::or_send_directly;
+use crate::runtime::direct_send::or_send_directly;
 
 /// One end of a TLS connection. Methods fail with [`ErrorKind::WouldBlock`] instead of waiting for
 /// the socket.

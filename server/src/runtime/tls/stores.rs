@@ -7,18 +7,10 @@ use std::path::Path;
 use p12_keystore::{KeyStore, Pkcs12Archive, Pkcs12ImportPolicy};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use super::store_contents::Store;
 use super::{TlsError, jks, pem};
 use crate::config::Secret;
 use crate::properties;
-
-/// The contents of a key store or trust store.
-#[derive(Debug, Default)]
-pub(super) struct Store {
-    /// Private keys, each with its certificate chain.
-    pub(super) keys: Vec<(PrivateKeyDer<'static>, Vec<CertificateDer<'static>>)>,
-    /// All certificates, including those of the keys.
-    pub(super) certificates: Vec<CertificateDer<'static>>,
-}
 
 /// A store's file and password.
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate_proto::Zxid;
 
 use super::corruption::InvalidRecord;
-use super::{HEAD_SIZE, HEADER_SIZE, MAGIC, Record, RecordHead, is_valid, zxid_of};
+use super::format::{HEAD_SIZE, HEADER_SIZE, MAGIC, Record, RecordHead, is_valid, zxid_of};
 use crate::storage::cases::{Case, Finding};
 use crate::storage::disk::{LatchedDisk, LatchedFile, SECTOR_BYTES};
 use crate::storage::error::StorageError;

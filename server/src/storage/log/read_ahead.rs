@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::{mem, panic, thread};
 
-use super::{LogReader, Record, zxid_of};
+use super::format::zxid_of;
+use super::{LogReader, Record};
 use crate::storage::error::StorageError;
 
 /// The minimum log size at which a second thread pays off.

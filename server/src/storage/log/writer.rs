@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_proto::Zxid;
 use quorate_proto::jute::Encode;
 
+use super::format::{DBID, HEADER_SIZE, MAGIC, VERSION};
 use super::index::{LogIndex, Mark};
-use super::{DBID, HEADER_SIZE, MAGIC, VERSION};
 use crate::storage::disk::{LatchedDisk, LatchedFile};
 use crate::storage::error::StorageError;
 use crate::storage::files::{self, FileKind};

@@ -128,7 +128,7 @@ mod tests {
     use quorate_proto::{Perms, Zxid};
     use simd_adler32::adler32;
 
-    use super::super::{DBID, MAGIC, TERMINATOR, VERSION};
+    use super::super::format::{DBID, MAGIC, TERMINATOR, VERSION};
     use super::*;
 
     /// Enough to use two threads and to fill the queue.

@@ -9,8 +9,8 @@ use quorate_proto::jute::{Decode, DecodeError, Reader};
 use quorate_proto::{Acl, PersistedStat, SessionId, TxnDigest, Zxid};
 use simd_adler32::Adler32;
 
+use super::format::{MAGIC, SnapshotTail, TERMINATOR};
 use super::snappy::SnappyReader;
-use super::{MAGIC, SnapshotTail, TERMINATOR};
 use crate::storage::disk::{LatchedDisk, LatchedFile};
 use crate::storage::error::StorageError;
 use crate::tree::SnapshotVisitor;

@@ -5,8 +5,8 @@ use bytes::{Buf, BytesMut};
 use quorate_proto::Zxid;
 use quorate_proto::jute::{DecodeError, Encode, Reader};
 
+use super::format::{SnapshotHead, TERMINATOR};
 use super::reader::{BodyReader, MAX_NODE_BYTES};
-use super::{SnapshotHead, TERMINATOR};
 use crate::storage::error::StorageError;
 use crate::tree::{Loader, NodeWalk, Tree};
 

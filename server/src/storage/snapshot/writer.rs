@@ -9,8 +9,8 @@ use quorate_proto::Zxid;
 use quorate_proto::jute::Encode;
 use simd_adler32::Adler32;
 
+use super::format::{Compression, DBID, MAGIC, SnapshotHead, SnapshotTail, TERMINATOR, VERSION};
 use super::snappy::SnappyWriter;
-use super::{Compression, DBID, MAGIC, SnapshotHead, SnapshotTail, TERMINATOR, VERSION};
 use crate::storage::disk::{LatchedDisk, LatchedFile, directory};
 use crate::storage::error::StorageError;
 use crate::storage::files::{self, FileKind};

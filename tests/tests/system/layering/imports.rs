@@ -96,6 +96,10 @@ impl<'a> Names<'a> {
             tokens = match tokens {
                 [] => return,
                 ["#", "[", "cfg", "(", rest @ ..] => skip_test_module(rest).unwrap_or(rest),
+                ["pub", "(", "in", rest @ ..] => {
+                    let end = rest.iter().position(|token| *token == ")");
+                    &rest[end.unwrap()..]
+                }
                 ["mod", name, "{", rest @ ..] => {
                     let (body, rest) = split_block(rest);
                     self.scan(file, &[&module[..], &[*name]].concat(), body);
@@ -281,12 +285,13 @@ fn cycle_is_found_through_every_form_of_import() {
 }
 
 #[test]
-fn cycle_ignores_comments_strings_tests_and_other_crates() {
+fn cycle_ignores_comments_strings_visibility_tests_and_other_crates() {
     for two in [
         "/// See [`crate::Renamed`].",
         "const TEXT: &str = \"\\\" crate::Renamed\";",
         "#[cfg(test)] mod tests { use crate::Renamed; }",
         "#[cfg(all(test, unix))] mod tests { use crate::Renamed; }",
+        "pub(in crate::a::one) struct Two;",
         "use a::one::One; use other::other;",
     ] {
         assert_eq!(cycle_with(two), None, "{two}");

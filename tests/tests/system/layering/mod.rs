@@ -11,10 +11,9 @@ use imports::ImportGraph;
 /// The crates whose files must be free of import cycles.
 const ACYCLIC: [&str; 3] = ["client/src", "client/cli/src", "recipes/src"];
 
-/// The folders of the server whose files may import each other in a cycle.
-const CYCLIC_SERVER_FOLDERS: [&str; 7] = [
-    "config", "member", "platform", "runtime", "storage", "tree", "zab",
-];
+/// The folders of the server that implement one type, with a file per topic. Those files call each
+/// other's methods, so moving the definitions would only hide the cycles.
+const SPLIT_TYPES: [&str; 3] = ["runtime/quorum/", "zab/election/", "zab/leader/"];
 
 fn import_graph(sources: &str) -> ImportGraph {
     let sources = root().join(sources);
@@ -47,18 +46,17 @@ fn files_of_client_shell_and_recipes_have_no_import_cycle() {
 }
 
 #[test]
-fn files_of_the_server_have_no_import_cycle_outside_the_listed_folders() {
+fn files_of_the_server_have_no_import_cycle_outside_split_types() {
     let graph = import_graph("server/src");
-    let is_exempt =
-        |file: &str| folder(file).is_some_and(|name| CYCLIC_SERVER_FOLDERS.contains(&name));
+    let is_exempt = |file: &str| SPLIT_TYPES.iter().any(|name| file.starts_with(name));
     if let Some(cycle) = graph.cycle(|file| !is_exempt(file)) {
         panic!("import cycle in server/src: {}", cycle.join(" -> "));
     }
-    for name in CYCLIC_SERVER_FOLDERS {
-        let cycle = graph.cycle(|file| folder(file) == Some(name));
+    for name in SPLIT_TYPES {
+        let cycle = graph.cycle(|file| file.starts_with(name));
         assert!(
             cycle.is_some(),
-            "{name} has no import cycle; remove it from CYCLIC_SERVER_FOLDERS"
+            "{name} has no import cycle; remove it from SPLIT_TYPES"
         );
     }
 }

@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 
 use super::*;
 use crate::config::{Config, Ensemble};
+use crate::member::{Backlog, codec, settings};
 use crate::pipeline::{Clock, QuorumHandle};
 use crate::storage::epoch::{EpochFile, Epochs};
 use crate::storage::snapshot::TreeDump;

@@ -3,6 +3,7 @@ use quorate_proto::{
 };
 
 use super::*;
+use crate::tree::{BodyDigest, Loader, NodeWalk, SnapshotVisitor};
 
 fn header(zxid: i64) -> TxnHeader {
     TxnHeader {
