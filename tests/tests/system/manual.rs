@@ -29,6 +29,8 @@ quorate-server() {
         set -- "$@" --client-port 2181 --quorum-port "$QUORUM_PORT" --election-port "$ELECTION_PORT"
         # A busy machine must not cause an election.
         set -- "$@" --set leaderSilenceLimit=0
+        # Nor must a busy disk make `doctor` warn.
+        [[ $PWD != */quick-start ]] || set -- "$@" --set forceSync=no
     elif [[ "$*" == start\ --* ]]; then
         set -- "$@" --set admin.serverPort=8080
     fi
