@@ -30,7 +30,7 @@ impl SessionHold {
     /// Waits until the session is guaranteed to live for another quarter of its timeout.
     ///
     /// This returns immediately in a new session or if another hold exists. Otherwise it takes one
-    /// or two round trips to the leader. After a long stall, it can take a third of the timeout.
+    /// or two round trips to the leader. After a long stall, it can take up to half the timeout.
     ///
     /// # Errors
     ///

@@ -150,7 +150,17 @@ impl SessionLease {
         let known = self.heard.front().filter(|_| reported > 0);
         let known = known.map(|exchange| exchange.sent);
         self.heard(sent, answered);
-        known.max(handshake_sent)
+        known
+            .max(handshake_sent)
+            .filter(|known| self.can_extend(*known))
+    }
+
+    /// Returns whether the next proof can arrive before a lease from `known` ends. A guard that is
+    /// granted on a lease without that prospect would be lost although the session is healthy.
+    fn can_extend(&self, known: Instant) -> bool {
+        let two_syncs = self.timeout / 20;
+        self.next_proof()
+            .is_none_or(|proof| proof + two_syncs <= known + self.timeout)
     }
 
     /// Records that the machine was suspended until `now` at the latest.

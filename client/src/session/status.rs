@@ -366,10 +366,9 @@ impl Status {
         });
     }
 
-    /// Returns whether the deadline is far enough away to be extended in time. After a gap in the
-    /// heartbeats, that takes a little over a quarter of the timeout.
+    /// Returns whether the session is guaranteed to live for another quarter of its timeout.
     pub(crate) fn is_confirmed(&self) -> bool {
-        let soon = Instant::now() + self.timeout() * 3 / 10;
+        let soon = Instant::now() + self.timeout() / 4;
         self.deadline().is_some_and(|deadline| soon <= deadline)
     }
 
