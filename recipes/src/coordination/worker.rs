@@ -226,16 +226,16 @@ impl Worker {
                 else {
                     break;
                 };
-                let path = cluster.assignments_path(&worker);
+                let drained = async {
+                    emptied(cluster.client(), cluster.assignments_path(&worker)).await?;
+                    // The listing can overtake the reply to the last task's delete.
+                    drop(assigned.wait_for(|count| *count == 0).await);
+                    Ok(())
+                };
                 tokio::select! {
                     biased;
                     joined_again = joined.changed() => if joined_again.is_err() { break },
-                    emptied = emptied(cluster.client(), path) => {
-                        emptied?;
-                        // The listing can overtake the reply to the last task's delete.
-                        drop(assigned.wait_for(|count| *count == 0).await);
-                        return Ok(());
-                    }
+                    drained = drained => return drained,
                 }
             }
             // The worker has stopped or was dropped, and has no tasks.
