@@ -27,7 +27,10 @@ pub(super) enum Violation {
     KeyUsageLacksDigitalSignature,
     #[error("the key usage of an intermediate CA lacks keyCertSign")]
     IssuerLacksKeyCertSign,
-    #[error("its CA is in the trust store, but lacks CA:TRUE or keyCertSign; reissue that CA")]
+    #[error(
+        "its issuer is in the trust store, but lacks CA:TRUE or keyCertSign; if that issuer is \
+         meant to be a CA, reissue it"
+    )]
     TrustedIssuerIsNoCa,
     #[error("its Netscape certificate type is for another purpose")]
     WrongNetscapeType,
