@@ -96,6 +96,7 @@ fn simulation_checks_an_application() {
                 }
                 Ok(())
             });
-            sim.eventually(|tree| tree.children("/job").is_empty());
+            sim.eventually(|tree| tree.children("/job").len() == 2);
+            sim.finally(|tree| assert!(tree.children("/job").is_empty()));
         });
 }
