@@ -18,7 +18,8 @@ use quorate_proto::Zxid;
 /// configuration directory (--config, ZOOCFGDIR, conf next to the binary's directory or in the
 /// current directory, or /etc/zookeeper/conf). It defaults to ZOOCFG or zoo.cfg in that directory;
 /// with --data-dir, no file is read by default. Flags override the file. The file overrides JVM
-/// options, except those that Apache ZooKeeper reads only from the JVM, such as -Djute.maxbuffer.
+/// options, except those in variables such as JVMFLAGS that Apache ZooKeeper reads only from the
+/// JVM, like -Djute.maxbuffer.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate-server",
