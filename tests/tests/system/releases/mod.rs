@@ -10,8 +10,10 @@
 
 mod release_70cb0dc;
 mod release_a799ab18;
+mod release_c2c809db;
 mod release_f4f83f3;
 mod stored_a799ab18;
+mod stored_c2c809db;
 
 use quorate_server::Ensemble;
 
