@@ -6,7 +6,7 @@ use crate::config::{Config, PeerType};
 use crate::pipeline::millis;
 use crate::zab::Settings;
 
-/// A leader steps down if a log write takes longer than this.
+/// A leader with a large backlog steps down if a log write takes longer than this.
 const MAX_LOG_WRITE_TIME: Duration = Duration::from_secs(1);
 /// How long an election waits for a better vote.
 const FINALIZE_WAIT: Duration = Duration::from_millis(200);

@@ -72,7 +72,6 @@ impl Members {
     }
 
     /// Checks that writes submitted to all members during a stall succeed on the same connections.
-    /// A member that loses its leader closes connections with a write in flight.
     fn assert_writes_survive_stall_of(&self, stalled: &[ServerId]) {
         let epoch = || self.server(self.leader).member_status().unwrap().epoch;
         let connect = |id| RawClient::connect(self.ensemble.client_addr(id).unwrap(), 30_000);
@@ -131,6 +130,26 @@ fn leader_with_a_full_apply_queue_keeps_its_followers() {
     leader.service.apply_queue.fill(|| thread::sleep(STALL));
     assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
     assert_eq!(leader.member_status().unwrap().epoch, epoch);
+}
+
+#[test]
+fn leader_with_a_stalled_disk_keeps_committing() {
+    let members = Members::start(|config| config.sync_limit = 1000);
+    let epoch = || {
+        members
+            .server(members.leader)
+            .member_status()
+            .unwrap()
+            .epoch
+    };
+    let before = epoch();
+    members.ensemble.hang_disk(members.leader, true);
+    for id in members.ensemble.ids() {
+        let mut client = RawClient::connect(members.ensemble.client_addr(id).unwrap(), 30_000);
+        assert_eq!(client.create(&format!("/{id}"), b"", 0), ErrorCode::OK);
+    }
+    assert_eq!(epoch(), before);
+    members.ensemble.hang_disk(members.leader, false);
 }
 
 #[test]

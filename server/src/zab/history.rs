@@ -9,7 +9,7 @@ pub(super) use crate::storage::log::follows;
 
 /// The tail of a member's history, with its durable and applied positions.
 ///
-/// Unapplied entries stay in memory even if they exceed the limits.
+/// Entries stay in memory until they are applied and durable, even if they exceed the limits.
 #[derive(Debug)]
 pub(super) struct History {
     /// The transaction immediately before the first entry. Older transactions may exist on disk.
@@ -22,6 +22,8 @@ pub(super) struct History {
     applied: Zxid,
     appended: Position,
     durable: Position,
+    /// The size of the entries that are not durable.
+    backlog_bytes: usize,
     /// The time since which committed entries have waited for the disk without progress; `None` if
     /// none are waiting.
     disk_lags_since: Option<Millis>,
@@ -36,13 +38,14 @@ impl History {
         let last = last.max(Zxid(0));
         History {
             floor: oldest.map_or(last, |entry| entry.zxid),
-            bytes: entries.iter().map(|entry| entry.bytes.len()).sum(),
+            bytes: size(&entries),
             entries,
             count_limit,
             bytes_limit: bytes,
             applied: last,
             appended: Position(0),
             durable: Position(0),
+            backlog_bytes: 0,
             disk_lags_since: None,
         }
     }
@@ -79,7 +82,9 @@ impl History {
 
     /// Appends entries and returns the position after them.
     pub(super) fn append(&mut self, entries: &[Entry]) -> Position {
-        self.bytes += entries.iter().map(|entry| entry.bytes.len()).sum::<usize>();
+        let bytes = size(entries);
+        self.bytes += bytes;
+        self.backlog_bytes += bytes;
         self.entries.extend(entries.iter().cloned());
         self.appended.0 += entries.len() as u64;
         self.trim();
@@ -88,14 +93,27 @@ impl History {
 
     /// Marks everything up to `position` as durable.
     pub(super) fn mark_durable(&mut self, position: Position, now: Millis) {
+        let from = self.durable_count();
         self.durable = self.durable.max(position.min(self.appended));
+        self.backlog_bytes -= size(self.entries.range(from..self.durable_count()));
         self.disk_lags_since = self.is_disk_lagging().then_some(now);
+        self.trim();
     }
 
     /// Returns the last durable transaction.
     pub(super) fn durable_zxid(&self) -> Zxid {
+        self.zxid_before(self.durable_count())
+    }
+
+    /// Returns the number of durable entries in memory.
+    fn durable_count(&self) -> usize {
         let waiting = usize::try_from(self.appended.0 - self.durable.0).unwrap_or(usize::MAX);
-        self.zxid_before(self.entries.len().saturating_sub(waiting))
+        self.entries.len().saturating_sub(waiting)
+    }
+
+    /// Returns whether the entries that wait for the disk take more than half of the memory limit.
+    pub(super) fn has_large_backlog(&self) -> bool {
+        self.backlog_bytes > self.bytes_limit / 2
     }
 
     /// Returns whether a committed transaction is not durable here yet.
@@ -163,18 +181,19 @@ impl History {
         Some(self.entries.get(self.index_after(zxid))?.zxid)
     }
 
-    /// Returns whether the entries exceed the memory limits.
+    /// Returns whether the entries exceed the memory limit.
     pub(super) fn is_full(&self) -> bool {
-        self.entries.len() > self.count_limit || self.bytes > self.bytes_limit
+        self.bytes > self.bytes_limit
     }
 
     /// Removes all entries after `last`. The remaining entries are durable.
     pub(super) fn truncate(&mut self, last: Zxid) {
         self.entries.truncate(self.index_after(last));
-        self.bytes = self.entries.iter().map(|entry| entry.bytes.len()).sum();
+        self.bytes = size(&self.entries);
         self.floor = self.floor.min(last);
         self.applied = self.applied.min(last);
         self.durable = self.appended;
+        self.backlog_bytes = 0;
         self.disk_lags_since = None;
     }
 
@@ -185,6 +204,7 @@ impl History {
         self.floor = zxid;
         self.applied = zxid;
         self.durable = self.appended;
+        self.backlog_bytes = 0;
         self.disk_lags_since = None;
     }
 
@@ -193,13 +213,18 @@ impl History {
     }
 
     fn trim(&mut self) {
-        while self.is_full() {
+        let upto = self.applied.min(self.durable_zxid());
+        while self.entries.len() > self.count_limit || self.is_full() {
             match self.entries.front() {
-                Some(entry) if entry.zxid <= self.applied => self.floor = entry.zxid,
+                Some(entry) if entry.zxid <= upto => self.floor = entry.zxid,
                 _ => return,
             }
             let gone = self.entries.pop_front();
             self.bytes -= gone.map_or(0, |entry| entry.bytes.len());
         }
     }
+}
+
+fn size<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> usize {
+    entries.into_iter().map(|entry| entry.bytes.len()).sum()
 }

@@ -34,7 +34,8 @@ enum State {
         next_leader: Option<ServerId>,
         until: Millis,
         /// The member lost its quorum as a leader, and lets the others elect first. The backoff
-        /// ends early if they are about to elect a server that lacks committed transactions.
+        /// ends early once they have, or are about to elect a server that lacks committed
+        /// transactions.
         is_unfollowed: bool,
     },
     /// Takes part in an election.
@@ -264,20 +265,25 @@ impl QuorumPeer {
         if decision.is_some() {
             return self.apply_decision(decision);
         }
+        if !self.member.is_voter(from) {
+            return Ok(());
+        }
         let is_deserted = self.election.is_deserted();
-        if (notification.state == Role::Looking || is_deserted) && self.member.is_voter(from) {
-            match &mut self.state {
-                State::Leading(leader) => {
-                    leader.handle_vote(&self.member, notification.round, is_deserted)?;
-                }
-                // Otherwise the other voters may elect an outdated server before this member votes.
-                State::Pausing {
-                    until,
-                    is_unfollowed: true,
-                    ..
-                } if self.member.is_indispensable() => *until = now,
-                _ => {}
+        match &mut self.state {
+            State::Leading(leader) if leader.is_active() && self.member.is_replaced() => {
+                return Err(RoleEnded::because(
+                    "lost quorum: followers have joined a newer epoch",
+                ));
             }
+            State::Leading(leader) if notification.state == Role::Looking || is_deserted => {
+                leader.handle_vote(&self.member, notification.round, is_deserted)?;
+            }
+            State::Pausing {
+                until,
+                is_unfollowed: true,
+                ..
+            } if !self.member.lets_others_elect() => *until = now,
+            _ => {}
         }
         Ok(())
     }
@@ -429,10 +435,11 @@ impl QuorumPeer {
         }
         let is_planned = ended.handed_over || next_leader.is_some();
         let lost_leader = self.leader().filter(|_| was_serving && !is_planned);
-        // The member may be able to send but not receive, and would be re-elected. It lets the
-        // others elect first, provided that they have all committed transactions.
-        let without_quorum = matches!(&self.state, State::Leading(leader)
-            if leader.is_without_quorum(&self.member) && !self.member.is_indispensable());
+        // Unless a pause explains the loss of its quorum, the member may be able to send but not
+        // receive, and would be re-elected.
+        let without_quorum = self.member.lets_others_elect()
+            && matches!(&self.state, State::Leading(leader)
+            if leader.is_without_quorum(&self.member) && !leader.was_paused(&self.member));
         // Retrying is pointless until an operator intervenes.
         let refusing = matches!(&self.state, State::Learning(learner) if learner.is_refusing());
         let until = match next_leader {
@@ -480,7 +487,11 @@ impl QuorumPeer {
         // livelock in which two members take turns at that.
         if self.leaders_lost <= ALWAYS_AVOIDED || self.random(2) == 0 {
             // By then, its other followers have timed out as well.
-            let silence_limit = self.member.failures.silence_limit(now);
+            let silence_limit = self
+                .member
+                .settings
+                .silence_limit
+                .min(self.member.settings.sync_limit);
             let tried = began_at.map_or(silence_limit, |began_at| now - began_at);
             self.election.avoid(leader, now + 2 * tried);
         }

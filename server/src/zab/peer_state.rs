@@ -83,6 +83,8 @@ pub(super) struct PeerState {
     known_committed: Zxid,
     /// The LOOKING voters that vote for another server, and their candidate's last zxid.
     pub(super) searching: BTreeMap<ServerId, Zxid>,
+    /// The epoch that each member last reported while it had another leader than this member.
+    pub(super) joined_epochs: BTreeMap<ServerId, u32>,
     /// The features that the other members announced in their votes.
     voter_features: BTreeMap<ServerId, Features>,
     /// Whether a log truncation is in progress.
@@ -163,6 +165,7 @@ impl PeerState {
             disconnected: BTreeSet::new(),
             known_committed: Zxid(0),
             searching: BTreeMap::new(),
+            joined_epochs: BTreeMap::new(),
             voter_features: BTreeMap::new(),
             truncating: false,
             installing: None,
@@ -353,12 +356,27 @@ impl PeerState {
         self.committed.is_quorum(is_available)
     }
 
+    /// Returns whether a former leader may leave the next election to the other voters.
+    pub(super) fn lets_others_elect(&self) -> bool {
+        !self.is_indispensable() && !self.is_replaced()
+    }
+
     /// Returns whether the voters that vote for another leader are a quorum, and their candidates
     /// lack transactions known to be committed.
-    pub(super) fn is_indispensable(&self) -> bool {
+    fn is_indispensable(&self) -> bool {
         self.is_quorum(|sid| {
             let found = self.searching.get(&sid);
             found.is_some_and(|last| *last < self.known_committed)
+        })
+    }
+
+    /// Returns whether so many voters have joined a newer epoch that this member's has no quorum.
+    pub(super) fn is_replaced(&self) -> bool {
+        let own = self.durable_epochs.current;
+        !self.is_quorum(|sid| {
+            self.joined_epochs
+                .get(&sid)
+                .is_none_or(|epoch| *epoch <= own)
         })
     }
 
@@ -375,6 +393,9 @@ impl PeerState {
         }
         self.voter_features.insert(from, notification.features);
         let epoch = u32::try_from(notification.epoch).unwrap_or(0);
+        if notification.state != Role::Looking && notification.leader != self.id() {
+            self.joined_epochs.insert(from, epoch);
+        }
         // Overtaking a recovered ensemble's epoch would let this member's stale history outvote it.
         if epoch < LAST_EPOCH && !is_across_recovery(self.requested_epochs.accepted, epoch) {
             self.newest_heard_epoch = self.newest_heard_epoch.max(epoch);

@@ -18,7 +18,8 @@ pub struct Settings {
     pub silence_limit: Millis,
     /// How long a learner tries to reach its leader (`connectToLearnerMasterLimit` ticks).
     pub connect_limit: Millis,
-    /// How long committed entries may wait for this leader's disk before it steps down.
+    /// How long a large backlog of committed entries may wait for this leader's disk before it steps
+    /// down. A small one may wait for `sync_limit`.
     pub disk_limit: Millis,
     /// The minimum and maximum interval for resending votes.
     pub notification_interval: (Millis, Millis),

@@ -1,7 +1,7 @@
 //! The work queue of a member's log thread. All queued entries are appended with one write and one
 //! fsync (group commit).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
@@ -12,6 +12,9 @@ use crate::member::{Backlog, DiskWork};
 /// leader.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
+/// The thread counts as stalled once a batch has taken this long.
+const STALL: Duration = Duration::from_millis(50);
+
 #[derive(Debug, Default)]
 struct Inner {
     work: Backlog,
@@ -21,9 +24,15 @@ struct Inner {
     stopping: bool,
     /// Whether the thread is waiting for work.
     idle: bool,
+    /// When the thread took its last batch.
+    taken_at: Option<Instant>,
 }
 
 impl Inner {
+    fn is_stalled(&self) -> bool {
+        !self.idle && self.taken_at.is_some_and(|at| at.elapsed() >= STALL)
+    }
+
     fn is_empty(&self) -> bool {
         self.work.is_empty() && !self.proposals && !self.stopping
     }
@@ -61,10 +70,14 @@ impl DiskQueue {
         self.filled.notify_one();
     }
 
-    /// Notifies the thread that the service has transactions to propose.
-    pub(super) fn wake(&self) {
-        self.inner.lock().proposals = true;
-        self.filled.notify_one();
+    /// Asks the thread to propose the service's transactions with its next batch. Returns false if
+    /// the caller must propose them: an idle thread would need a wake-up, and a stalled one would
+    /// keep them from the followers.
+    pub(super) fn delegate_proposals(&self) -> bool {
+        let mut inner = self.inner.lock();
+        let accepts = !inner.idle && !inner.is_stalled();
+        inner.proposals |= accepts;
+        accepts
     }
 
     /// Stops the thread, and drops the queued work.
@@ -100,14 +113,16 @@ impl DiskQueue {
         inner.is_empty()
     }
 
-    /// Returns true if the thread waits for work.
-    pub(super) fn is_idle(&self) -> bool {
-        self.inner.lock().idle
+    /// Returns true if the thread is blocked on the disk.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.inner.lock().is_stalled()
     }
 
     /// Takes all queued work.
     pub(super) fn take(&self) -> TakenWork {
-        self.take_from(&mut self.inner.lock())
+        let mut inner = self.inner.lock();
+        inner.taken_at = Some(Instant::now());
+        self.take_from(&mut inner)
     }
 
     fn take_from(&self, inner: &mut Inner) -> TakenWork {

@@ -8,6 +8,7 @@
 //! - It wakes the peer at its deadlines, so a leader keeps sending PINGs.
 //! - It reports links with unread input as [`Input::Busy`]. The peer then does not mistake its own
 //!   stall for the other member's silence, and a follower sends PINGs of its own.
+//! - It relieves a stalled log thread of its proposals, so the followers keep committing.
 //!
 //! A link that stays unread for several times `syncLimit` is no longer reported, so a leader that
 //! is stuck for good is still replaced.
@@ -70,6 +71,7 @@ impl MemberRuntime {
             let now = self.now();
             if now >= next_scan {
                 unread = self.report_unread_links(&unread, now);
+                self.relieve_stalled_logger();
                 next_scan = now + BUSY_INTERVAL;
             }
             if now >= self.deadline.load(Relaxed) {
@@ -77,6 +79,15 @@ impl MemberRuntime {
             }
             let due = next_scan.min(self.deadline.load(Relaxed));
             thread::park_timeout(Duration::from_millis(due.saturating_sub(self.now()).max(1)));
+        }
+    }
+
+    /// Proposes the transactions that were delegated to the log thread before it stalled.
+    fn relieve_stalled_logger(self: &Arc<Self>) {
+        if self.io.disk.is_stalled() {
+            let this = Arc::clone(self);
+            // On a worker, because proposing locks the request queue.
+            self.spawn(async move { while this.member.propose(&this) {} });
         }
     }
 

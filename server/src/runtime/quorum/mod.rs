@@ -15,7 +15,7 @@ mod logger;
 mod port;
 mod ports;
 mod refusal_log;
-mod resolver;
+pub(super) mod resolver;
 mod sasl;
 mod security;
 mod snapshot_transfer;
@@ -146,12 +146,10 @@ impl QuorumHandle for MemberIo {
     }
 
     fn proposals(&self) {
-        // A busy logger picks up all new proposals with its next batch. An idle one would need a
-        // wake-up, so this thread proposes them itself.
-        let idle = self.disk.is_idle().then(|| self.quorum());
-        match idle.flatten() {
-            Some(quorum) => while quorum.member.propose(&quorum) {},
-            None => self.disk.wake(),
+        if !self.disk.delegate_proposals()
+            && let Some(quorum) = self.quorum()
+        {
+            while quorum.member.propose(&quorum) {}
         }
     }
 

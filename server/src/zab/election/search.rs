@@ -93,7 +93,12 @@ impl Search {
             if self.abstains(view) && !self.resend.has_apache_voter {
                 longest = longest.min(POLL_INTERVAL);
             }
-            self.resend.at = now + self.resend.pause;
+            // The responses that name an avoided leader are ignored, and must be requested again.
+            let avoided = view
+                .avoided
+                .map(|(_, until)| until)
+                .filter(|until| *until > now);
+            self.resend.at = (now + self.resend.pause).min(avoided.unwrap_or(Millis::MAX));
             self.resend.pause = (self.resend.pause * 2).min(longest);
             self.broadcast(view, out);
             self.log_abstentions(view, now);

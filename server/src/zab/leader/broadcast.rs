@@ -4,6 +4,7 @@
 use quorate_proto::Zxid;
 
 use super::Leader;
+use super::handover::Resignation;
 use super::learner_progress::{JoinStage, LearnerProgress, UNSENT};
 use crate::zab::history::follows;
 use crate::zab::peer_state::{PeerState, RoleEnded, StepResult};
@@ -43,7 +44,10 @@ impl Leader {
         member.append(entries.clone())?;
         self.broadcast(member, entries, newest);
         if newest.counter() >= LAST_COUNTER {
-            self.resign(member, "zxid counter is about to roll over");
+            self.resign(
+                member,
+                Resignation::NewEpoch("zxid counter is about to roll over"),
+            );
         }
         Ok(())
     }

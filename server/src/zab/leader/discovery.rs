@@ -18,6 +18,7 @@
 
 use quorate_proto::Zxid;
 
+use super::handover::Resignation;
 use super::learner_progress::{JoinStage, UNSENT};
 use super::{Leader, LeaderPhase};
 use crate::storage::epoch::{EpochFile, LAST_EPOCH};
@@ -117,7 +118,7 @@ impl Leader {
             return Ok(());
         }
         if self.is_active() {
-            self.resign(member, OUTDATED);
+            self.resign(member, Resignation::NewEpoch(OUTDATED));
             return Ok(());
         }
         Err(RoleEnded::turning_to(Some(member.id()), OUTDATED))

@@ -9,9 +9,8 @@
 //! REQUEST b -> 3
 //! ```
 //!
-//! HANDOVER guarantees that every proposal is committed and that the receiver has seen all commits.
-//! Follower 2 therefore knows that b was not executed, and can resend it. Had the leader crashed, b
-//! might have been proposed, and its client would get a connection loss.
+//! HANDOVER guarantees that every proposal is committed and that the receiver has seen all commits,
+//! so the successor needs no election.
 
 use super::Leader;
 use super::learner_progress::{JoinStage, LearnerProgress};
@@ -23,17 +22,28 @@ use crate::zab::{Millis, Output, Packet, ServerId};
 pub(super) struct PendingHandover {
     pub(super) to: Option<ServerId>,
     pub(super) until: Millis,
-    /// The reason, for the log.
-    reason: &'static str,
+}
+
+/// Why a leader transfers leadership on its own initiative.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Resignation {
+    /// It needs a new epoch for this reason, and can succeed itself.
+    NewEpoch(&'static str),
+    /// Its followers commit, but its own disk makes no progress.
+    StalledDisk,
 }
 
 impl Leader {
     /// Requests that the service stop proposing, so that a new epoch can start.
-    pub(super) fn resign(&mut self, member: &mut PeerState, reason: &'static str) {
-        if self.has_resigned || self.handover.is_some() {
+    pub(super) fn resign(&mut self, member: &mut PeerState, resignation: Resignation) {
+        if self.resignation.is_some() || self.handover.is_some() {
             return;
         }
-        self.has_resigned = true;
+        self.resignation = Some(resignation);
+        let reason = match resignation {
+            Resignation::NewEpoch(reason) => reason,
+            Resignation::StalledDisk => "fsync is too slow",
+        };
         member.out.push(Output::Resign { reason });
     }
 
@@ -46,26 +56,15 @@ impl Leader {
         if !self.is_active() {
             return Err(RoleEnded::because("leadership transfer requested"));
         }
-        // A leader that only needs a new epoch can succeed itself.
-        let to = to.or_else(|| self.has_resigned.then_some(member.id()));
-        let until = member.now + member.settings.sync_limit;
-        self.handover.get_or_insert(PendingHandover {
-            to,
-            until,
-            reason: "transferring leadership",
-        });
-        self.try_hand_over(member)
-    }
-
-    /// Steps down because of a slow disk. The service may be blocked on the same disk, so the
-    /// leader does not wait for it, and drops any further proposals.
-    pub(super) fn hand_over_for_slow_disk(&mut self, member: &mut PeerState) -> StepResult {
-        let until = member.now + member.settings.disk_limit;
-        self.handover = Some(PendingHandover {
-            to: None,
-            until,
-            reason: "transferring leadership because fsync is too slow",
-        });
+        let settings = &member.settings;
+        let (to, limit) = match self.resignation {
+            None => (to, settings.sync_limit),
+            Some(Resignation::NewEpoch(_)) => (to.or(Some(member.id())), settings.sync_limit),
+            // Backpressure from the disk may keep the last ACKs unread.
+            Some(Resignation::StalledDisk) => (to, settings.disk_limit),
+        };
+        let until = member.now + limit;
+        self.handover.get_or_insert(PendingHandover { to, until });
         self.try_hand_over(member)
     }
 
@@ -108,14 +107,15 @@ impl Leader {
         if member.history.applied() < last {
             return Ok(());
         }
+        let reason = "transferring leadership";
         if handover.to == Some(member.id()) {
-            return self.end_in_favour_of(member, member.id(), handover.reason);
+            return self.end_in_favour_of(member, member.id(), reason);
         }
         let ready = self.learners.values().filter(|r| {
             can_take_over(member, handover.to, r) && r.acked >= last && r.has_sent_commit(last)
         });
         match ready.map(|learner| learner.sid).max() {
-            Some(to) => self.end_in_favour_of(member, to, handover.reason),
+            Some(to) => self.end_in_favour_of(member, to, reason),
             None => Ok(()),
         }
     }

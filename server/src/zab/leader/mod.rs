@@ -9,7 +9,7 @@ mod sync_plan;
 
 use std::collections::BTreeMap;
 
-use self::handover::PendingHandover;
+use self::handover::{PendingHandover, Resignation};
 use self::learner_progress::{JoinStage, LeaderStatus, LearnerProgress};
 use self::read_index::HeartbeatRounds;
 use quorate_proto::Zxid;
@@ -39,8 +39,8 @@ pub(super) struct Leader {
     /// The number of consecutive beats without a quorum of followers.
     beats_without_quorum: u32,
     rounds: HeartbeatRounds,
-    /// Whether it has requested a leadership transfer in order to start a new epoch.
-    has_resigned: bool,
+    /// Why it has requested a leadership transfer, if it has.
+    resignation: Option<Resignation>,
     handover: Option<PendingHandover>,
     /// The election round that it won; `None` if its predecessor appointed it.
     round: Option<i64>,
@@ -88,13 +88,14 @@ impl Leader {
             grace_until: 0,
             beats_without_quorum: 0,
             rounds: HeartbeatRounds::default(),
-            has_resigned: false,
+            resignation: None,
             handover: None,
             round,
             step_down_at: None,
         };
         member.activated.clear();
         member.searching.clear();
+        member.joined_epochs.clear();
         leader.try_choose_epoch(member);
         leader
     }
@@ -148,9 +149,16 @@ impl Leader {
     /// durable on a quorum of other members count: if all disks are slow, another leader would be
     /// no faster.
     fn disk_deadline(&self, member: &PeerState) -> Option<Millis> {
+        let is_leaving = self.resignation.is_some() || self.handover.is_some();
         let since = member.history.disk_lags_since();
-        let since = since.filter(|_| self.is_active() && self.handover.is_none());
-        Some(since? + member.settings.disk_limit)
+        let since = since.filter(|_| self.is_active() && !is_leaving)?;
+        // A backlog that reaches the memory limit stops all commits.
+        let limit = if member.history.has_large_backlog() {
+            member.settings.disk_limit
+        } else {
+            member.settings.disk_limit.max(member.settings.sync_limit)
+        };
+        Some(since + limit)
     }
 
     pub(super) fn wake(&mut self, member: &mut PeerState) -> StepResult {
@@ -173,7 +181,7 @@ impl Leader {
             ));
         }
         if is_due(self.disk_deadline(member)) {
-            self.hand_over_for_slow_disk(member)?;
+            self.resign(member, Resignation::StalledDisk);
         }
         if now >= self.next_ping_at {
             self.ping_frequently(member)?;
@@ -188,9 +196,7 @@ impl Leader {
     /// Pings the learners that expect frequent PINGs. Steps down if a quorum of them has timed out,
     /// since they may have elected another leader.
     fn ping_frequently(&mut self, member: &mut PeerState) -> StepResult {
-        let late = member.now - self.next_ping_at;
-        let grace = member.failures.grace(member.now, late, false);
-        self.grace_until = self.grace_until.max(grace);
+        self.grace_until = self.end_of_grace(member);
         self.next_ping_at = member.now + member.failures.ping_interval(member.settings.tick);
         let mut learners = self.learners.values();
         member.failures.is_mixed =
@@ -207,6 +213,18 @@ impl Leader {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the end of the grace period, including that for a pause that has only just ended.
+    fn end_of_grace(&self, member: &PeerState) -> Millis {
+        let late = member.now.saturating_sub(self.next_ping_at);
+        self.grace_until
+            .max(member.failures.grace(member.now, late, false))
+    }
+
+    /// Returns whether this process has just resumed after a pause.
+    pub(super) fn was_paused(&self, member: &PeerState) -> bool {
+        member.now < self.end_of_grace(member)
     }
 
     /// Returns whether so many followers have exceeded the silence limit that they could elect

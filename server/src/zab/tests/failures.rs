@@ -3,11 +3,15 @@
 use super::*;
 
 #[test]
-fn leader_with_a_stalled_disk_steps_down() {
+fn leader_with_a_stalled_disk_commits_until_the_sync_limit() {
     let (mut cluster, leader) = Cluster::of_three();
     cluster.hold_disks([leader]);
     cluster.propose(3);
     let votes = cluster.votes;
+    cluster.advance(9_000);
+    cluster.propose(1);
+    assert_eq!(cluster.leader(), leader);
+    assert_eq!(cluster.nodes[&leader].tree.len(), 4);
     cluster.advance(1100);
     assert_eq!(cluster.nodes[&leader].role(), Role::Looking);
     assert_ne!(cluster.leader(), leader);
@@ -15,6 +19,34 @@ fn leader_with_a_stalled_disk_steps_down() {
     cluster.release(leader);
     cluster.advance(300);
     cluster.assert_same();
+}
+
+#[test]
+fn leader_with_a_stalled_disk_hands_over_before_its_memory_is_full() {
+    let (mut cluster, leader) = Cluster::of_three();
+    cluster.hold_disks([leader]);
+    cluster.propose(10_000);
+    cluster.advance(1100);
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn replaced_leader_joins_the_newer_epoch_immediately() {
+    let (mut cluster, old) = Cluster::of_three();
+    cluster.deaf.insert(old);
+    for end in cluster.links_of(old) {
+        cluster.cut(end);
+    }
+    cluster.advance(400);
+    assert!(cluster.nodes[&old].is_active_leader(), "it has not noticed");
+    cluster.deaf.clear();
+    for voter in others(old) {
+        // The voter responds with its current vote.
+        let (sid, reachable) = (ServerId(old), true);
+        cluster.give(voter, Input::Reachable { sid, reachable });
+    }
+    assert_eq!(cluster.nodes[&old].role(), Role::Following);
+    assert!(cluster.nodes[&old].is_serving());
 }
 
 #[test]
