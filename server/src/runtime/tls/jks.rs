@@ -71,7 +71,11 @@ fn read_entry(
             let key = PrivatePkcs8KeyDer::from(key).into();
             store.keys.push((key, chain));
         }
-        CERTIFICATE => store.certificates.push(certificate(input)?),
+        CERTIFICATE => {
+            let certificate = certificate(input)?;
+            store.trusted.push(certificate.clone());
+            store.certificates.push(certificate);
+        }
         _ => {
             return Some(Err(
                 "the file has an entry that is neither a key nor a certificate",

@@ -43,6 +43,7 @@ pub(super) fn read(data: &[u8], password: &str) -> Result<Store, String> {
     let chain = certificates.clone();
     Ok(Store {
         keys: key.map(|key| (key, chain)).into_iter().collect(),
+        trusted: certificates.clone(),
         certificates,
     })
 }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use p12_keystore::{KeyStore, Pkcs12Archive, Pkcs12ImportPolicy};
+use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::store_contents::Store;
@@ -34,6 +34,7 @@ impl StoreFile<'_> {
         let Store {
             mut keys,
             certificates,
+            ..
         } = self.read()?;
         if let Some(file) = key_file {
             return Ok((self.read_key(file)?, certificates));
@@ -60,9 +61,9 @@ impl StoreFile<'_> {
         key.ok_or_else(|| TlsError::new(at, "the file has no private key"))
     }
 
-    /// Reads the CA certificates.
+    /// Reads the trusted certificates.
     pub(super) fn read_authorities(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let certificates = self.read()?.certificates;
+        let certificates = self.read()?.into_authorities();
         if certificates.is_empty() {
             return Err(self.unusable("the file has no CA certificate"));
         }
@@ -122,37 +123,37 @@ fn read_pkcs12(data: &[u8], password: &str) -> Result<Store, String> {
     }
     let unreadable = |error: p12_keystore::error::Error| format!("{NO_PKCS12}: {error}");
     let archive = Pkcs12Archive::from_pkcs12(data, password).map_err(unreadable)?;
-    let certificates = archive.certs.iter().map(|bag| bag.cert.as_der().to_vec());
-    let certificates = certificates.map(CertificateDer::from).collect();
+    let der = |certificate: &Certificate| CertificateDer::from(certificate.as_der().to_vec());
+    // Java marks its certificate entries. `openssl pkcs12 -nokeys` writes a list without marks.
+    let is_plain_list = archive.keys.is_empty() && !archive.certs.iter().any(|bag| bag.trusted);
+    let trusted = archive
+        .certs
+        .iter()
+        .filter(|bag| bag.trusted || is_plain_list);
+    let mut store = Store {
+        keys: Vec::new(),
+        certificates: archive.certs.iter().map(|bag| der(&bag.cert)).collect(),
+        trusted: trusted.map(|bag| der(&bag.cert)).collect(),
+    };
     if archive.keys.is_empty() {
-        return Ok(Store {
-            keys: Vec::new(),
-            certificates,
-        });
+        return Ok(store);
     }
-    let store = KeyStore::from_pkcs12(data, password, Pkcs12ImportPolicy::Strict);
-    let store = store.map_err(unreadable)?;
-    let chains = store.entries().filter_map(|(_, entry)| match entry {
-        p12_keystore::KeyStoreEntry::PrivateKeyChain(chain) => Some(chain),
-        _ => None,
-    });
-    let keys = chains.map(|chain| {
-        let key = PrivatePkcs8KeyDer::from(chain.key().as_der().to_vec());
-        let certificates = chain.certs().iter();
-        let certificates = certificates.map(|certificate| certificate.as_der().to_vec().into());
-        (key.into(), certificates.collect())
-    });
-    Ok(Store {
-        keys: keys.collect(),
-        certificates,
-    })
+    let linked = KeyStore::from_pkcs12(data, password, Pkcs12ImportPolicy::Strict);
+    for (_, entry) in linked.map_err(unreadable)?.entries() {
+        if let KeyStoreEntry::PrivateKeyChain(entry) = entry {
+            let key = PrivatePkcs8KeyDer::from(entry.key().as_der().to_vec());
+            let chain = Vec::from_iter(entry.certs().iter().map(der));
+            store.keys.push((key.into(), chain));
+        }
+    }
+    Ok(store)
 }
 
 #[cfg(test)]
 mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
-    use p12_keystore::{Certificate, KeyStoreEntry, PrivateKey, PrivateKeyChain};
+    use p12_keystore::{PrivateKey, PrivateKeyChain};
     use pkcs8::der::asn1::{AnyRef, OctetString};
     use pkcs8::der::{Decode, Encode, Reader, SecretDocument, SliceReader};
     use pkcs8::pkcs5::{pbes2, scrypt};

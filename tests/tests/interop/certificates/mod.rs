@@ -5,6 +5,7 @@
 mod cases;
 mod evasions;
 mod handshakes;
+mod layouts;
 mod template;
 mod variations;
 

@@ -1,0 +1,132 @@
+//! Compares which entries of a trust store our server and Apache ZooKeeper trust.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_testkit::program::Said;
+use quorate_tests::foreign;
+
+use super::cases::{Case, pem};
+use super::handshakes::{Stores, server_verdicts};
+use super::template::Template;
+
+/// Each CA with its issuer.
+const AUTHORITIES: [(&str, &str); 3] = [
+    ("company", "company"),
+    ("team", "company"),
+    ("clients", "clients"),
+];
+
+/// Each peer with its issuer.
+const PEERS: [(&str, &str); 5] = [
+    ("server", "team"),
+    ("colleague", "team"),
+    ("stranger", "company"),
+    ("app", "clients"),
+    ("selfsigned", "selfsigned"),
+];
+
+/// The stores that Apache ZooKeeper can use. The oracle creates missing files from their names.
+const USABLE: [&str; 9] = [
+    "identity.pem",
+    "team+clients.jks",
+    "team+clients.p12",
+    "key-server+clients.jks",
+    "key-server+clients.p12",
+    "key-server+company.jks",
+    "key-server+company.p12",
+    "key-team+key-selfsigned+app.jks",
+    "key-team+key-selfsigned+app.p12",
+];
+
+/// The stores without certificate entries, which only we can use, and the peers that we accept.
+const ONLY_OURS: [(&str, &str); 4] = [
+    ("key-server+key-selfsigned.jks", "server selfsigned"),
+    ("key-server+key-selfsigned.p12", "server selfsigned"),
+    ("openssl.p12", "server"),
+    ("bundle.p12", "app"),
+];
+
+#[test]
+fn server_trusts_the_same_store_entries_as_java() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let peers = issue(directory);
+    let stores = Stores::write(directory, &peers);
+    let ours = |file: &str| {
+        let path = directory.join(file);
+        let settings = [
+            ("ssl.trustStore.location", path.to_str().unwrap()),
+            ("ssl.trustStore.password", "secret"),
+        ];
+        let verdicts = PEERS
+            .iter()
+            .zip(server_verdicts(&stores, &settings, &peers));
+        let accepted = verdicts.filter_map(|(peer, is_accepted)| is_accepted.then_some(peer.0));
+        format!("{file}: {}", Vec::from_iter(accepted).join(" "))
+    };
+
+    export(
+        directory,
+        "-in identity.pem -certfile clients.crt -out openssl.p12",
+    );
+    export(directory, "-nokeys -in clients.crt -out bundle.p12");
+    let files = [&USABLE[..], &ONLY_OURS.map(|store| store.0)].concat();
+    let mut java = foreign::java(&["zookeeper", "slf4j-api", "slf4j-nop"]);
+    java.current_dir(directory)
+        .arg(foreign::script("StoreOracle.java"));
+    let said = Said::by(java.args([files.join(","), PEERS.map(|peer| peer.0).join(",")]));
+    let lines = Vec::from_iter(said.ends_with(0).out.lines());
+    let (usable, unusable) = lines.split_at(USABLE.len());
+    assert!(
+        usable.contains(&"key-server+clients.p12: app"),
+        "{lines:#?}"
+    );
+    assert_eq!(USABLE.map(ours), usable);
+    assert_eq!(
+        ONLY_OURS.map(|(file, _)| format!("{file}: unusable")),
+        unusable
+    );
+    for (file, accepted) in ONLY_OURS {
+        assert_eq!(ours(file), format!("{file}: {accepted}"));
+    }
+}
+
+/// Writes all chains and keys, and returns the peers.
+fn issue(directory: &Path) -> Vec<Case> {
+    let url = || "file:///unused".to_owned();
+    let authorities =
+        AUTHORITIES.map(|(name, _)| (name, Template::authority(name.to_owned(), url())));
+    let mut templates = BTreeMap::from(authorities);
+    templates.extend(PEERS.map(|(name, _)| (name, Template::end_entity(name.to_owned(), url()))));
+    let file = |name| directory.join(format!("{name}.crt"));
+    let key = |name| templates[name].key.serialize_der();
+    for (name, issuer) in AUTHORITIES.into_iter().chain(PEERS) {
+        let mut chain = pem(
+            "CERTIFICATE",
+            &templates[name].signed_by(&templates[issuer]),
+        );
+        if name != issuer {
+            chain += &fs::read_to_string(file(issuer)).unwrap();
+        }
+        fs::write(file(name), chain).unwrap();
+        fs::write(file(name).with_extension("der"), key(name)).unwrap();
+    }
+    let peers = PEERS.map(|(name, issuer)| Case {
+        label: name.to_owned(),
+        file: file(name),
+        key: key(name),
+        trusted: fs::read_to_string(file(issuer)).unwrap(),
+        crls: String::new(),
+    });
+    peers.into()
+}
+
+/// Writes a PKCS12 file with OpenSSL, which marks no certificate as trusted.
+fn export(directory: &Path, arguments: &str) {
+    let mut openssl = Command::new("openssl");
+    openssl.args(["pkcs12", "-export", "-passout", "pass:secret"]);
+    Said::succeed(openssl.args(arguments.split(' ')).current_dir(directory));
+}
