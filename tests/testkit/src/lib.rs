@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 pub mod apache;
 pub mod cluster;
 pub mod damage;
+pub mod file_limit;
 pub mod files;
 pub mod manual;
 pub mod network;

@@ -43,6 +43,7 @@ pub fn free_ports(count: u16) -> u16 {
 
 /// Reserves `port`, or any port if it is 0, until the returned socket is dropped.
 pub(crate) fn reserve(port: u16) -> io::Result<(u16, Socket)> {
+    crate::file_limit::raise();
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
     // Set this only after binding, or two sockets could reserve the same port.

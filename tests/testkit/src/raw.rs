@@ -102,6 +102,7 @@ pub struct RawClient {
 impl RawClient {
     /// Opens a connection and sends nothing.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
+        crate::file_limit::raise();
         let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
         stream.set_nodelay(true)?;
         Ok(RawClient {

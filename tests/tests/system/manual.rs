@@ -10,10 +10,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
+use std::process::Command;
 
 use quorate_testkit::ports::free_ports;
 use quorate_testkit::process::Home;
-use quorate_testkit::{manual, ours};
+use quorate_testkit::{manual, or_skip, ours};
 
 /// Sets up the shell: default ports are remapped like those in the pages, and all started processes
 /// are stopped at the end.
@@ -144,6 +145,12 @@ fn missing<'a>(expected: &'a str, printed: &str) -> Option<&'a str> {
 
 #[test]
 fn manual_commands_work_in_sequence() {
+    // The quick start lists these as prerequisites.
+    for (program, argument) in [("openssl", "version"), ("curl", "--version")] {
+        if or_skip(program, Command::new(program).arg(argument).output()).is_none() {
+            return;
+        }
+    }
     let programs = ours::programs();
     let mut taken = BTreeSet::new();
     let ports = PORTS.map(|ten| (ten, free_ten(&mut taken)));
