@@ -195,13 +195,18 @@ async fn partitioned_leader_commits_nothing() {
     let other = client_of(&ensemble, rest[0]).await;
     other.create("/after", "", Persistent).await.unwrap();
     ensemble.heal();
-    assert!(
-        soon("lost", lost).await.is_err(),
-        "a minority has committed"
-    );
+    let is_acknowledged = soon("lost", lost).await.is_ok();
     ensemble.settled().await.unwrap();
     let names = children(&ensemble, old, "/").await;
-    assert!(names.contains("before") && names.contains("after") && !names.contains("lost"));
+    assert!(names.contains("before") && names.contains("after"));
+    assert_eq!(names.contains("lost"), is_acknowledged);
+    // If the connection has survived, the old leader has submitted the write to the new one.
+    if is_acknowledged {
+        let reader = client_of(&ensemble, old).await;
+        let czxid = async |path| reader.get_data(path).await.unwrap().1.czxid;
+        let is_later = czxid("/lost").await > czxid("/after").await;
+        assert!(is_later, "a minority has committed");
+    }
     ensemble.shutdown().await.unwrap();
 }
 
