@@ -194,6 +194,8 @@ pub use error::{Error, Outcome};
 pub use handle_key::HandleKey;
 pub use membership::Membership;
 pub use net::kerberos::KerberosOptions;
+#[doc(hidden)]
+pub use net::resolver::HostName;
 #[cfg(feature = "tls")]
 pub use net::tls::TlsOptions;
 pub use quorate_proto::jute::DecodeError;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{OpCode, ReconfigRequest};
-use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -15,6 +14,7 @@ use crate::client::{ANY_VERSION, Client};
 use crate::connect_string::{ConnectString, Server};
 use crate::ensemble::EnsembleConfig;
 use crate::error::Error;
+use crate::net::resolver::HostName;
 use crate::reply::{Reply, RequestContext};
 use crate::session::command::Control;
 use crate::session::request::{self, Response};
@@ -195,9 +195,9 @@ impl Client {
 /// Returns the index of the server with this address.
 async fn position(list: &[Server], address: SocketAddr) -> Option<usize> {
     let names = list.iter().map(|server| async move {
-        let found = lookup_host((server.host.as_str(), server.port));
-        match timeout(RESOLVE_TIMEOUT, found).await {
-            Ok(Ok(mut found)) => found.any(|found| found == address),
+        let name = HostName::new(&server.host);
+        match timeout(RESOLVE_TIMEOUT, name.resolve(server.port)).await {
+            Ok(Ok(found)) => found.contains(&address),
             _ => false,
         }
     });

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{ConnectRequest, ConnectResponse, SessionId, frame};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::connect_string::Server;
 use crate::net::error::ConnectError;
 use crate::net::reconnect::Limit;
+use crate::net::resolver::ServerNames;
 #[cfg(feature = "tls")]
 use crate::net::tls;
-use crate::net::transport::{Address, Security, Transport};
+use crate::net::transport::{Address, Security, Transport, shuffled};
 use crate::net::wire::{Wire, invalid};
 
 /// The session parameters that the client sends in the handshake.
@@ -45,14 +46,27 @@ pub(crate) struct Handshake {
 /// tried after the others.
 pub(crate) async fn dial(
     server: &Server,
+    names: &ServerNames,
     security: &Security,
     params: &HandshakeParams,
     limit: Limit,
     last: &[SocketAddr],
 ) -> Result<Handshake, ConnectError> {
-    let resolved = timeout(limit.within, security.resolve(server)).await;
-    let mut addresses = resolved.map_err(|_| timed_out(limit.within))??;
-    addresses.sort_by_key(|address| address.is_some_and(|address| last.contains(&address)));
+    let mut addresses = tokio::select! {
+        biased;
+        addresses = security.resolve(server) => addresses?,
+        () = names.time_to_skip() => return Err(slow_lookup(server).into()),
+        () = sleep(limit.within) => return Err(slow_lookup(server).into()),
+    };
+    let is_last = |address: &Address| address.is_some_and(|address| last.contains(&address));
+    addresses.sort_by_key(is_last);
+    // The addresses may be from an earlier lookup, and a host that is gone never responds.
+    let mut addresses = tokio::select! {
+        biased;
+        outcome = dial_each(server, &addresses, security, params, limit) => return outcome,
+        moved = names.moved(server, &addresses) => shuffled(moved),
+    };
+    addresses.sort_by_key(is_last);
     dial_each(server, &addresses, security, params, limit).await
 }
 
@@ -92,6 +106,15 @@ fn hosts(addresses: &[Address]) -> usize {
     let is_old = |address: &&Address| address.is_none_or(|address| address.is_ipv4());
     let old = addresses.iter().filter(is_old).count();
     old.max(addresses.len() - old)
+}
+
+/// Returns the error for an attempt that ended before the lookup did.
+fn slow_lookup(server: &Server) -> io::Error {
+    let reason = format!(
+        "lookup of {} has not finished: the name server is slow or down",
+        server.host
+    );
+    io::Error::new(io::ErrorKind::TimedOut, reason)
 }
 
 /// Returns the error for an attempt that took too long.

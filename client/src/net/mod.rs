@@ -1,4 +1,4 @@
-//! Reaching a server: host selection, backoff, TCP, TLS, the handshake, SASL and framing.
+//! Reaching a server: host selection, backoff, DNS, TCP, TLS, the handshake, SASL and framing.
 
 pub(crate) mod dial;
 pub(crate) mod error;
@@ -6,6 +6,7 @@ pub(crate) mod host_provider;
 pub(crate) mod kerberos;
 pub(crate) mod probe;
 pub(crate) mod reconnect;
+pub(crate) mod resolver;
 pub(crate) mod sasl;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

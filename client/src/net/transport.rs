@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 #[cfg(feature = "tls")]
 use tokio_rustls::client::TlsStream;
 #[cfg(feature = "tls")]
@@ -15,6 +15,7 @@ use tracing::trace;
 
 use crate::connect_string::Server;
 use crate::net::kerberos::Kerberos;
+use crate::net::resolver::{HostName, ServerNames};
 use crate::net::sasl::DigestMd5;
 #[cfg(feature = "tls")]
 use crate::net::tls::Tls;
@@ -44,11 +45,16 @@ impl Security {
         uses_tls
     }
 
-    /// Prepares the credentials for connecting to any of these servers.
-    pub(crate) fn prepare_for(&self, servers: &[Server]) {
+    /// Prepares the credentials and the addresses for connecting to any of these servers.
+    pub(crate) fn prepare_for(&self, servers: &[Server]) -> ServerNames {
         if let Some(kerberos) = &self.kerberos {
             kerberos.keep_tickets(servers);
         }
+        #[cfg(feature = "simulation")]
+        if self.world.is_some() {
+            return ServerNames::default();
+        }
+        ServerNames::look_up(servers)
     }
 
     /// Resolves a server's name, and returns the addresses in random order. They may belong to
@@ -58,12 +64,8 @@ impl Security {
         if self.world.is_some() {
             return Ok(vec![None]);
         }
-        let found = lookup_host((server.host.as_str(), server.port)).await;
-        // The standard library has no `ErrorKind` for resolver failures.
-        let found = found.map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?;
-        let mut addresses: Vec<_> = found.map(Some).collect();
-        fastrand::shuffle(&mut addresses);
-        Ok(addresses)
+        let found = HostName::new(&server.host).resolve(server.port).await?;
+        Ok(shuffled(found))
     }
 
     /// Connects to the first address of a server that accepts the connection.
@@ -96,6 +98,12 @@ impl Security {
         }
         Ok(Transport::Plain(stream))
     }
+}
+
+/// Returns the addresses in random order, which spreads clients over the hosts behind one name.
+pub(crate) fn shuffled(mut addresses: Vec<SocketAddr>) -> Vec<Address> {
+    fastrand::shuffle(&mut addresses);
+    addresses.into_iter().map(Some).collect()
 }
 
 /// The stream of a connection.

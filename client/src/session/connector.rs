@@ -18,6 +18,7 @@ use crate::net::error::{ConnectError, is_permanent};
 use crate::net::host_provider::HostProvider;
 use crate::net::probe::{self, Found};
 use crate::net::reconnect::{Attempt, History, Timing, plan};
+use crate::net::resolver::ServerNames;
 use crate::net::transport::Security;
 use crate::session::closing::SessionEnd;
 use crate::session::connection::Connection;
@@ -29,6 +30,7 @@ const SLOW_ATTEMPT: Duration = Duration::from_secs(2);
 /// The server selection of one session.
 pub(super) struct Connector {
     servers: HostProvider,
+    names: ServerNames,
     security: Security,
     status: Arc<Status>,
     /// The number of attempts since the last connection that served a request.
@@ -55,8 +57,8 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(servers: Vec<Server>, security: Security, status: Arc<Status>) -> Self {
-        security.prepare_for(&servers);
         Connector {
+            names: security.prepare_for(&servers),
             servers: HostProvider::new(servers),
             security,
             status,
@@ -127,11 +129,12 @@ impl Connector {
         let server = self.servers.next(fastrand::f64());
         let (target, security) = (server.clone(), self.security.clone());
         let (is_first, try_last) = (self.failures == 0, self.try_last.clone());
+        let names = self.names.clone();
         let attempt = async move {
             sleep(after).await;
             tokio::select! {
                 biased;
-                outcome = dial(&target, &security, &params, limit, &try_last) => outcome,
+                outcome = dial(&target, &names, &security, &params, limit, &try_last) => outcome,
                 never = warn_when_slow(&target, limit.within), if is_first => match never {},
             }
         };
@@ -262,7 +265,7 @@ impl Connector {
         if keep_current && current_index.is_none() {
             self.servers.add_current(&mut list);
         }
-        self.security.prepare_for(&list);
+        self.names = self.security.prepare_for(&list);
         let moves = self.servers.update(list, current_index, fastrand::f64());
         let session = self.status.session_id();
         info!(%session, servers = self.servers.list().len(), moves, "server list updated");

@@ -4,9 +4,10 @@ use std::io;
 
 use futures::future::{join_all, select_ok};
 use quorate_client::EnsembleMember;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::connect::lookup::lookup;
 use crate::connect::probe::{Prober, TIMEOUT, WordResponse, addresses};
 use crate::output::result::Failure;
 use crate::shell::Shell;
@@ -77,8 +78,8 @@ pub(crate) async fn servers(shell: &Shell, prober: &Prober) -> Result<Known, Fai
         }
     }
     let addresses = join_all(servers.iter().map(|server| resolve(&server.address))).await;
-    for member in members {
-        let address = resolve(&member.address).await;
+    let resolved = join_all(members.iter().map(|member| resolve(&member.address))).await;
+    for (member, address) in members.into_iter().zip(resolved) {
         let known = addresses.iter().position(|known| {
             let mut known = known.iter();
             known.any(|known| address.contains(known))
@@ -146,10 +147,13 @@ pub(crate) async fn check_running(member: &EnsembleMember) -> io::Result<()> {
         let Some((Some((host, _)), port)) = ports else {
             continue;
         };
-        match timeout(TIMEOUT, TcpStream::connect(format!("{host}:{port}"))).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => failure = error,
-            Err(late) => failure = late.into(),
+        let connect = async {
+            let found = lookup(&format!("{host}:{port}")).await?;
+            timeout(TIMEOUT, TcpStream::connect(&*found)).await?
+        };
+        match connect.await {
+            Ok(_) => return Ok(()),
+            Err(error) => failure = error,
         }
     }
     Err(failure)
@@ -157,9 +161,5 @@ pub(crate) async fn check_running(member: &EnsembleMember) -> io::Result<()> {
 
 /// Returns the socket addresses of `address`, or none if the lookup fails.
 pub(crate) async fn resolve(address: &str) -> Vec<std::net::SocketAddr> {
-    let found = timeout(TIMEOUT, lookup_host(address)).await;
-    found.map_or_else(
-        |_| Vec::new(),
-        |found| found.into_iter().flatten().collect(),
-    )
+    lookup(address).await.unwrap_or_default()
 }

@@ -3,6 +3,7 @@
 mod jaas;
 mod java_settings;
 pub(crate) mod load;
+pub(crate) mod lookup;
 pub(crate) mod probe;
 pub(crate) mod profile;
 pub(crate) mod sample;

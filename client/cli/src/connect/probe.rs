@@ -12,7 +12,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// The timeout for one probe.
+use crate::connect::lookup::lookup;
+
+/// The timeout for one probe, after the name is resolved.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of response bytes to read. `cons` needs about 250 per connection.
 const MAX_RESPONSE_BYTES: u64 = 1 << 26;
@@ -76,8 +78,9 @@ impl Prober {
 
     /// Sends bytes on a new connection, and returns what the server sends until it closes it.
     pub(crate) async fn exchange(&self, address: &str, request: &[u8]) -> io::Result<Vec<u8>> {
+        let found = lookup(address).await?;
         let exchange = async {
-            let stream = TcpStream::connect(address).await?;
+            let stream = TcpStream::connect(&*found).await?;
             match &self.tls {
                 None => send(stream, request).await,
                 Some(tls) => send(secure(tls, address, stream).await?, request).await,
@@ -98,8 +101,9 @@ impl Prober {
         let Some(tls) = &self.tls else {
             return Ok(None);
         };
+        let found = lookup(address).await?;
         let exchange = async {
-            let stream = secure(tls, address, TcpStream::connect(address).await?).await?;
+            let stream = secure(tls, address, TcpStream::connect(&*found).await?).await?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             Ok(chain.first().cloned())
         };

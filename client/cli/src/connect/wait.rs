@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::connect::lookup::lookup;
 use crate::connect::probe::{self, Prober, WordResponse};
 use crate::output::console::note;
 use crate::output::result::Failure;
@@ -29,6 +31,8 @@ enum ProbeResult {
     Refused,
     /// The name does not resolve, or the network is unreachable.
     Unreachable(io::Error),
+    /// The lookup of the name has not finished.
+    SlowLookup,
     /// The connection attempt timed out.
     TimedOut,
     /// The port accepts connections, but does not respond.
@@ -59,6 +63,9 @@ impl ProbeResult {
             ProbeResult::Unreachable(_) => {
                 "Is the host name correct? --server HOST:PORT selects another"
             }
+            ProbeResult::SlowLookup => {
+                "A name server may be slow or down; check this host's DNS settings"
+            }
             ProbeResult::TimedOut => {
                 "A firewall may be dropping the connection, or the host may be down"
             }
@@ -86,6 +93,7 @@ impl fmt::Display for ProbeResult {
         match self {
             ProbeResult::Refused => f.write_str("nothing is listening (connection refused)"),
             ProbeResult::Unreachable(error) => write!(f, "{error}"),
+            ProbeResult::SlowLookup => f.write_str("the name lookup has not finished"),
             ProbeResult::TimedOut => f.write_str("no response"),
             ProbeResult::Stalled => f.write_str("accepts connections, but does not respond"),
             ProbeResult::NoLeader(reason) if reason.is_empty() => {
@@ -102,7 +110,12 @@ impl fmt::Display for ProbeResult {
 
 /// Probes an address.
 async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
-    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+    let found = match timeout(PROBE_TIMEOUT, lookup(address)).await {
+        Err(_) => return ProbeResult::SlowLookup,
+        Ok(Err(error)) => return ProbeResult::Unreachable(error),
+        Ok(Ok(found)) => found,
+    };
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(&*found)).await {
         Err(_) => return ProbeResult::TimedOut,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             return ProbeResult::Refused;
@@ -114,7 +127,7 @@ async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
         Ok(Ok(WordResponse::NotServing(reason))) => ProbeResult::NoLeader(reason),
         Ok(Ok(WordResponse::NotAllowed)) => ProbeResult::Serving,
         Ok(Ok(WordResponse::Text(text))) if !text.is_empty() => ProbeResult::Serving,
-        Err(_) if prober.has_tls() || !closes_without_response(address).await => {
+        Err(_) if prober.has_tls() || !closes_without_response(&found).await => {
             ProbeResult::Stalled
         }
         _ => ProbeResult::WrongProtocol,
@@ -123,10 +136,10 @@ async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
 
 /// Distinguishes a stalled server from another protocol's port, which is only waiting for a longer
 /// request, and so closes the connection at the end of the input.
-async fn closes_without_response(address: &str) -> bool {
+async fn closes_without_response(addresses: &[SocketAddr]) -> bool {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let response = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = TcpStream::connect(addresses).await?;
         stream.write_all(b"srvr").await?;
         stream.shutdown().await?;
         let mut start = [0; 4];
