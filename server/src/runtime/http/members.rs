@@ -14,6 +14,7 @@ use crate::admin::json::{Json, object};
 use crate::admin::srvr;
 use crate::membership::{Member, ServerId};
 use crate::pipeline::Service;
+use crate::runtime::quorum::resolver;
 use crate::runtime::word_client::WordQuery;
 
 /// The timeout for `srvr`, and for words whose response grows with the load.
@@ -125,7 +126,7 @@ async fn query_srvr(peer: &Peer) -> io::Result<String> {
     }
     let address = peer.member.addresses.first();
     let address = address.ok_or(io::ErrorKind::NotFound)?;
-    TcpStream::connect((address.host.as_str(), address.election_port)).await?;
+    connect(&address.host, address.election_port).await?;
     Ok(String::new())
 }
 
@@ -141,7 +142,7 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
         "" | "0.0.0.0" | "::" => &address.host,
         host => host,
     };
-    let stream = TcpStream::connect((host, client.port)).await?;
+    let stream = connect(host, client.port).await?;
     // If every member binds its client port to loopback, the entry leads back to this server.
     if Some(stream.peer_addr()?) == *own {
         return Ok(None);
@@ -151,4 +152,10 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
         ..WordQuery::new(request)
     };
     query.send(stream.into()).await.map(Some)
+}
+
+/// Connects to a member, at its last known address if the name server is slow or fails.
+async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    let addresses = resolver::SYSTEM.resolve(host, port, QUERY_TIMEOUT).await?;
+    TcpStream::connect(&*addresses).await
 }

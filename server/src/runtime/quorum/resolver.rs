@@ -22,13 +22,13 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resolver of this process, which uses the system's name service.
-pub(super) static SYSTEM: LazyLock<Resolver> =
+pub(crate) static SYSTEM: LazyLock<Resolver> =
     LazyLock::new(|| Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect())));
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// Runs at most one lookup per name at a time, and remembers the last successful result.
-pub(super) struct Resolver {
+pub(crate) struct Resolver {
     lookup: Arc<Lookup>,
     names: Mutex<HashMap<String, watch::Sender<Name>>>,
 }
@@ -54,7 +54,7 @@ impl Resolver {
 
     /// Returns the addresses of `host`, at least one. The name is looked up on every call, because
     /// the member may have moved. Waits up to `limit` if no earlier result is known. Cancel safe.
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         &self,
         host: &str,
         port: u16,
