@@ -214,7 +214,8 @@ impl<S: Socket> MemberDriver<S> {
         {
             // Only ZooKeeper 3.4 sends votes without a configuration.
             let is_3_4 = notification.config.is_empty();
-            self.service.note_version(*from, is_3_4);
+            self.service
+                .note_version(*from, notification.features, is_3_4);
         }
         self.process(env, [input]);
     }
@@ -468,6 +469,9 @@ impl<S: Socket> MemberDriver<S> {
         }
         for output in outputs.drain(..) {
             env.before_output(&output);
+            if matches!(output, Output::Apply { .. }) && !peer.is_serving() {
+                self.service.fail_writes_in_doubt();
+            }
             role_timer.count(&output, now, &self.service);
             self.carry_out(env, output, role_state, &mut after);
         }
@@ -582,8 +586,8 @@ impl<S: Socket> MemberDriver<S> {
             }
             Output::Looking {
                 reason,
-                handed_over,
                 lost_leader,
+                ..
             } => {
                 tracing::info!(reason, "LOOKING: looking for a leader");
                 if let Some(leader) = lost_leader {
@@ -591,11 +595,7 @@ impl<S: Socket> MemberDriver<S> {
                     role_state.lost_leader = Some(LostLeader { leader, reason, at });
                 }
                 role_state.serve_by = None;
-                if handed_over {
-                    self.service.await_successor();
-                } else {
-                    self.service.pause();
-                }
+                self.service.pause();
             }
             Output::Resign { reason } => {
                 tracing::info!(reason, "transferring leadership");

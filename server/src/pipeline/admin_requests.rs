@@ -27,7 +27,8 @@ const WRITE: i32 = 1;
 const CLOSE: i32 = 2;
 
 /// Executes a write with the given identities. Returns its result code, or `None` if the
-/// outcome is unknown because the leader was lost.
+/// outcome is unknown because the leader was lost. Waits for the next leader without a timeout.
+/// Cancel safe.
 pub(crate) async fn write(
     service: &Service,
     address: SocketAddr,

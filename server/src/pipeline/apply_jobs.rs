@@ -8,20 +8,21 @@ use quorate_proto::jute::Decode;
 use quorate_proto::{ErrorCode, OpCode, SessionId, Txn, TxnEntry, Zxid};
 
 use super::applier::{Applier, REQUESTS_PER_TREE_LOCK};
-use super::apply_queue::{Job, JobRunner};
+use super::apply_queue::{Job, JobRunner, LearnerRole};
 use super::batch::Batch;
 use super::commit_queue::{CommitQueue, PendingRequest};
 use super::connection::{Connection, Flag};
 use super::database::LazyTree;
 use super::learner_packets;
 use super::request::RequestKind;
-use super::request_queue::{QueueRole, RequestQueue, Upstream};
+use super::request_queue::{QueueRole, RequestQueue, Upstream, sync_packet};
+use super::resubmission::resubmit;
 use super::service::Service;
 use super::status::Mode;
 use crate::error::ServerError;
 use crate::tree::Tree;
 use crate::txn::Preparer;
-use crate::zab::{Entry, Link};
+use crate::zab::Entry;
 
 /// Runs [`Job`]s: applies committed transactions and responds to the requests waiting for them.
 #[derive(Debug)]
@@ -29,12 +30,32 @@ pub(super) struct MemberApplier {
     service: Arc<Service>,
     applier: Applier,
     commit_queue: CommitQueue,
-    leading: bool,
-    /// Whether a role has started since the last one ended. If not, no request has left this
-    /// server.
-    has_role: bool,
+    role: Role,
+    /// The epoch of the current or last role, in which the pending requests were submitted.
+    epoch: u32,
     /// Batches taken from the request queue. A field only to reuse the allocation.
     batches: Vec<(Batch, Option<Zxid>)>,
+}
+
+/// The server's role, as of the current job.
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    /// No role. Pending writes are [in doubt](super::resubmission).
+    Paused,
+    /// Like `Paused`, until the leader responds to the fence.
+    Rejoining(LearnerRole),
+    Following(LearnerRole),
+    Leading,
+}
+
+impl Role {
+    fn is_leading(self) -> bool {
+        matches!(self, Role::Leading)
+    }
+
+    fn is_paused(self) -> bool {
+        matches!(self, Role::Paused | Role::Rejoining(_))
+    }
 }
 
 impl JobRunner for MemberApplier {
@@ -46,22 +67,17 @@ impl JobRunner for MemberApplier {
                     return ControlFlow::Break(Some(error));
                 }
             }
-            Job::Synced => self.synced(),
+            Job::Synced => match self.role {
+                Role::Rejoining(role) => self.follow(role),
+                _ => self.synced(),
+            },
             Job::Lead { term, epoch } => self.lead(term, epoch),
-            Job::Follow {
-                term,
-                epoch,
-                link,
-                observer,
-            } => {
-                let mode = if observer {
-                    Mode::Observing
-                } else {
-                    Mode::Following
-                };
-                self.follow(term, epoch, link, mode);
+            Job::Follow(role) if role.epoch == self.epoch && self.commit_queue.has_writes() => {
+                self.send_fence(role)
             }
-            Job::Pause { handed_over } => self.pause(handed_over),
+            Job::Follow(role) => self.follow(role),
+            Job::Pause => self.pause(),
+            Job::FailWritesInDoubt => self.fail_writes_in_doubt(),
             Job::ShowConfig => self.service.show_config(),
             Job::Barrier(done) => drop(done),
             Job::Stop => return ControlFlow::Break(None),
@@ -77,8 +93,8 @@ impl MemberApplier {
             applier: Applier::new(Arc::clone(&service)),
             service,
             commit_queue: CommitQueue::default(),
-            leading: false,
-            has_role: false,
+            role: Role::Paused,
+            epoch: 0,
             batches: Vec::new(),
         }
     }
@@ -134,7 +150,7 @@ impl MemberApplier {
             self.applier.finish();
         }
         service.database.notify_applied();
-        if let Some(last) = entries.last().filter(|_| self.leading) {
+        if let Some(last) = entries.last().filter(|_| self.role.is_leading()) {
             service.writes.lock().applied(last.zxid);
         }
         Ok(())
@@ -155,6 +171,13 @@ impl MemberApplier {
         self.applier.apply_record(tree, &entry, || {
             let claim = self.commit_queue.pop_write(header);
             claimed = claim.is_some();
+            if let Some(origin) = &claim
+                && self.role.is_paused()
+                && origin.connection.has(Flag::Abandoned)
+            {
+                // The client may have reused the xid on its new connection.
+                origin.connection.close();
+            }
             claim
         });
         if header.op == OpCode::CloseSession.number() {
@@ -175,7 +198,7 @@ impl MemberApplier {
     fn leads_client(&self, session: SessionId) -> bool {
         let sessions = self.service.sessions.table.global();
         let here = self.service.config.server_id();
-        self.leading
+        self.role.is_leading()
             && sessions
                 .get(session)
                 .is_some_and(|session| session.is_known_at(here))
@@ -224,12 +247,11 @@ impl MemberApplier {
         let Some(early) = queue.begin(term, QueueRole::Leading { epoch, preparer }) else {
             return;
         };
-        self.leading = true;
-        self.has_role = true;
+        self.role = Role::Leading;
         self.applier.compare_digests();
         let sessions = &service.sessions;
         sessions.start_leading(&mut queue, &tree, &service.connections, epoch);
-        self.requeue_pending(&mut queue, &tree);
+        self.requeue_pending(&mut queue, &tree, epoch);
         for (link, packet) in early {
             learner_packets::serve(&service, &mut queue, &tree, link, packet);
         }
@@ -238,21 +260,43 @@ impl MemberApplier {
         self.serve_as(mode, epoch);
     }
 
-    fn follow(&mut self, term: u64, epoch: u32, link: Link, mode: Mode) {
+    /// Delays a role until its leader has committed or discarded the writes of the previous link.
+    fn send_fence(&mut self, role: LearnerRole) {
+        let mut queue = self.service.writes.lock();
+        if queue
+            .begin(role.term, QueueRole::Rejoining(role.link))
+            .is_some()
+        {
+            self.role = Role::Rejoining(role);
+            self.service
+                .quorum
+                .send(role.link, &[sync_packet(SessionId(0), 0)]);
+        }
+    }
+
+    fn follow(&mut self, role: LearnerRole) {
         let service = Arc::clone(&self.service);
         let mut queue = service.writes.lock();
-        let upstream = Upstream::new(link);
-        if queue.begin(term, QueueRole::Following(upstream)).is_none() {
+        let upstream = Upstream::new(role.link);
+        if queue
+            .begin(role.term, QueueRole::Following(upstream))
+            .is_none()
+        {
             return;
         }
-        self.has_role = true;
+        self.role = Role::Following(role);
         self.applier.compare_digests();
         service.sessions.start_following(&service.connections);
         let tree = service.database.read_lazily();
-        self.requeue_pending(&mut queue, &tree);
+        self.requeue_pending(&mut queue, &tree, role.epoch);
         drop(tree);
         service.writes.wake(queue);
-        self.serve_as(mode, epoch);
+        let mode = if role.observer {
+            Mode::Observing
+        } else {
+            Mode::Following
+        };
+        self.serve_as(mode, role.epoch);
     }
 
     /// Starts serving clients in `mode`. Everything committed before `epoch` has been applied.
@@ -280,60 +324,30 @@ impl MemberApplier {
         }
     }
 
-    /// Requeues, for the new role, the requests left pending by the previous one.
-    ///
-    /// Requests from closed connections are dropped: the client may have reconnected to another
-    /// server, seen that its write was not applied, and retried it. The leader that knew the
-    /// session's owner is gone, and the new one accepts the first server that claims it. However,
-    /// every commit from before this role has been applied here, including any write that the
-    /// client made elsewhere.
-    fn requeue_pending(&mut self, queue: &mut RequestQueue, tree: &LazyTree<'_>) {
-        let service = Arc::clone(&self.service);
-        let sessions = &service.sessions;
-        service.connections.close_if(|c| c.has(Flag::Superseded));
-        let mut pending: Vec<PendingRequest> = self.commit_queue.drain().collect();
-        // Restore arrival order, to the resolution of the clock.
-        pending.sort_by_key(|request| (request.origin.received, request.origin.session));
-        // An upgrade precedes even the session's earlier requests, which are no longer local.
-        for origin in pending.iter().map(|request| &request.origin) {
-            if origin.upgraded && !origin.connection.is_over() {
-                sessions.repeat_upgrade(queue, tree, &origin.connection);
-            }
-        }
-        for request in pending {
-            if request.origin.connection.is_over() {
-                request.origin.connection.close();
-                continue;
-            }
-            if queue.is_leading() {
-                sessions.claim(&request);
-            }
-            let local = sessions.table.is_local(request.origin.session);
-            queue.requeue(tree, request, service.clock.time_of_day(), local);
-        }
-        let mut resuming: Vec<_> = queue.take_revalidating().into_values().collect();
-        resuming.sort_by_key(|(_, origin)| (origin.received, origin.session));
-        for (timeout, origin) in resuming {
-            if !origin.connection.is_over() {
-                sessions.resume(queue, timeout, origin);
-            }
-        }
+    fn requeue_pending(&mut self, queue: &mut RequestQueue, tree: &LazyTree<'_>, epoch: u32) {
+        let epochs = (std::mem::replace(&mut self.epoch, epoch), epoch);
+        resubmit(&self.service, &mut self.commit_queue, queue, tree, epochs);
     }
 
-    fn pause(&mut self, handed_over: bool) {
-        self.leading = false;
+    fn pause(&mut self) {
+        let ended = std::mem::replace(&mut self.role, Role::Paused);
         self.take_requests();
-        if !std::mem::take(&mut self.has_role) {
-            return;
-        }
-        let unknown = |request: &PendingRequest| match &request.kind {
-            RequestKind::Write { sent, .. } => !handed_over || sent.is_none(),
-            // The closeSession that preceded it is not resent.
-            RequestKind::Read { op, .. } => *op == OpCode::RecallEnded,
-            _ => false,
-        };
+        self.commit_queue.end_role();
+        let followed_apache = matches!(ended, Role::Following(role) if !role.features.extended());
         self.commit_queue
-            .end_role(unknown, |request| request.origin.connection.close());
+            .close_sessions_with(|request| match &request.kind {
+                RequestKind::Write { body, .. } => followed_apache || body.is_none(),
+                // The closeSession that preceded it is not resent.
+                RequestKind::Read { op, .. } => *op == OpCode::RecallEnded,
+                _ => false,
+            });
+    }
+
+    fn fail_writes_in_doubt(&mut self) {
+        if self.role.is_paused() {
+            self.commit_queue
+                .close_sessions_with(PendingRequest::is_write);
+        }
     }
 }
 

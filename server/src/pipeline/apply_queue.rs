@@ -15,7 +15,7 @@ use scopeguard::defer_on_unwind;
 use tokio::sync::Notify;
 
 use crate::error::ServerError;
-use crate::zab::{Entry, Link};
+use crate::zab::{Entry, Features, Link};
 
 /// A caller applies about this many transactions inline. Larger backlogs go to the applier thread.
 const MAX_TXNS_ON_CALLER: usize = 64;
@@ -53,17 +53,11 @@ pub(super) enum Job {
     /// Start leading.
     Lead { term: u64, epoch: u32 },
     /// Start following or observing.
-    Follow {
-        term: u64,
-        epoch: u32,
-        link: Link,
-        observer: bool,
-    },
+    Follow(LearnerRole),
     /// End the role.
-    Pause {
-        /// Whether the old leader has promised to make no further proposals.
-        handed_over: bool,
-    },
+    Pause,
+    /// Close the connections that have a write in doubt, because its outcome cannot be proven.
+    FailWritesInDoubt,
     /// Write the changed ensemble configuration to the tree.
     ShowConfig,
     /// Drop the sender, which signals that all earlier jobs are done.
@@ -72,10 +66,22 @@ pub(super) enum Job {
     Stop,
 }
 
+/// The role of a follower or an observer.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LearnerRole {
+    pub(super) term: u64,
+    pub(super) epoch: u32,
+    /// The link to the leader.
+    pub(super) link: Link,
+    /// The leader's features.
+    pub(super) features: Features,
+    pub(super) observer: bool,
+}
+
 impl Job {
     /// Returns whether the job ends a role.
     fn ends_role(&self) -> bool {
-        matches!(self, Job::Pause { .. })
+        matches!(self, Job::Pause)
     }
 }
 

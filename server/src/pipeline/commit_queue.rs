@@ -101,8 +101,7 @@ impl CommitQueue {
         let Some(queue) = self.sessions.get_mut(&header.session_id) else {
             return false;
         };
-        let is_write = |request: &PendingRequest| matches!(request.kind, RequestKind::Write { .. });
-        let Some(write) = queue.iter().position(is_write) else {
+        let Some(write) = queue.iter().position(PendingRequest::is_write) else {
             return false;
         };
         if !queue[write].is_for(header) {
@@ -172,30 +171,41 @@ impl CommitQueue {
         self.sessions.remove(&session).into_iter().flatten()
     }
 
-    /// Ends the role. If the outcome of any of a session's requests is `unknown`, all of that
-    /// session's requests are passed to `lost`. Other sessions keep waiting.
-    pub(super) fn end_role(
-        &mut self,
-        unknown: impl Fn(&PendingRequest) -> bool,
-        mut lost: impl FnMut(PendingRequest),
-    ) {
-        self.syncs.clear();
+    /// Ends the role. From now on, only a session's own transaction unblocks its requests.
+    pub(super) fn end_role(&mut self) {
+        // The next epoch passes these zxids even if their transactions are lost.
         self.resumed.clear();
-        self.sessions.retain(|_, queue| {
-            if queue.iter().any(&unknown) {
-                queue.drain(..).for_each(&mut lost);
-            }
-            !queue.is_empty()
-        });
+    }
+
+    /// Returns whether any write is pending.
+    pub(super) fn has_writes(&self) -> bool {
+        self.sessions
+            .values()
+            .flatten()
+            .any(PendingRequest::is_write)
+    }
+
+    /// Drops all requests of each session that has a matching one, and closes their connections.
+    pub(super) fn close_sessions_with(&mut self, matches: impl Fn(&PendingRequest) -> bool) {
+        let lost = self
+            .sessions
+            .extract_if(|_, queue| queue.iter().any(&matches));
+        for request in lost.flat_map(|(_, queue)| queue) {
+            request.origin.connection.close();
+        }
     }
 
     /// Removes and returns all requests, each session's in order.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = PendingRequest> {
-        std::mem::take(&mut self.sessions).into_values().flatten()
+        std::mem::take(self).sessions.into_values().flatten()
     }
 }
 
 impl PendingRequest {
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self.kind, RequestKind::Write { .. })
+    }
+
     /// Returns whether this write produced the transaction.
     fn is_for(&self, header: &TxnHeader) -> bool {
         let RequestKind::Write { op, .. } = self.kind else {

@@ -86,8 +86,8 @@ pub(crate) enum Flag {
     Secured = 1 << 2,
     /// The client has queried whether `sync` makes its next read linearizable, and may rely on it.
     ReliesOnSync = 1 << 3,
-    /// The log shows that the client has since moved to another server.
-    Superseded = 1 << 4,
+    /// The client has closed its side, or the log shows that it has moved to another server.
+    Abandoned = 1 << 4,
     /// The connection's task has ended. Set, and only reliable, under the watches lock.
     Gone = 1 << 5,
     /// The client has too much unread output, so the connection is aborted.
@@ -101,6 +101,8 @@ pub(crate) enum Flag {
     HasBareCredential = 1 << 9,
     /// The session was opened on another connection.
     Resumed = 1 << 10,
+    /// The client would accept a read-only connection.
+    AcceptsReadOnly = 1 << 11,
 }
 
 /// A client's connection.

@@ -142,14 +142,14 @@ impl Connections {
         Some(open.by_id.get(open.by_session.get(&session)?)?.address())
     }
 
-    /// Marks a session's connection as superseded because the log shows its client at another
+    /// Marks a session's connection as abandoned because the log shows its client at another
     /// server. A connection that is still in its handshake is exempt: the transaction predates it.
     pub(crate) fn supersede(&self, session: SessionId) {
         let open = self.open.lock();
         let connection = open.by_session.get(&session);
         let connection = connection.and_then(|id| open.by_id.get(id));
         if let Some(connection) = connection.filter(|connection| connection.has(Flag::Admitted)) {
-            connection.set(Flag::Superseded);
+            connection.set(Flag::Abandoned);
         }
     }
 

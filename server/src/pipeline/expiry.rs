@@ -36,7 +36,7 @@ impl Service {
         }
     }
 
-    /// Closes an expired or orphaned session.
+    /// Closes a session as if it had expired.
     pub(crate) fn expire_session(&self, session: SessionId) {
         self.writes
             .enqueue(|queue, tree| self.sessions.close(queue, tree, session));
@@ -67,11 +67,18 @@ pub(super) fn expire(service: &Service, now: u64, lost: u64) {
         }
     }
     if service.status.decides_expiry() {
-        let expired = expire(service.sessions.table.global());
-        for session in expired {
-            report_expiry(service, &session);
-            service.expire_session(session.id());
-        }
+        // Decide and propose under one lock, so that a `sync` either renews its session or follows
+        // the close (spec: extensions, section 6).
+        service.writes.enqueue(|queue, tree| {
+            let expired = expire(service.sessions.table.global());
+            // Report first: this locks the tree, which `tree` keeps locked from its first use.
+            for session in &expired {
+                report_expiry(service, session);
+            }
+            for session in &expired {
+                service.sessions.close(queue, tree, session.id());
+            }
+        });
     }
 }
 

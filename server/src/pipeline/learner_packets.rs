@@ -90,9 +90,10 @@ fn serve_request(
     };
     let is_over = session.is_none();
     let moved = session.as_ref().is_some_and(|session| !session.is_at(sid));
-    if let Some(session) = session.filter(|_| !moved) {
+    if let Some(session) = session {
         // Do not wait for the learner's next report: a client that holds a lock sends `sync` to
-        // renew its session on the leader.
+        // renew its session on the leader. Even a session that has moved counts, because a
+        // handshake that its client abandoned can arrive late.
         session.touch(service.now());
     }
     match op {

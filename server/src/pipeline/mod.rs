@@ -26,8 +26,7 @@
 //!
 //! The server's own writes come from `expiry`, `reaping` and `admin_requests`.
 //!
-//! During a leader change, requests stay queued and connections stay open for one tick. Only
-//! connections with a write in flight are closed immediately, because its outcome is unknown.
+//! During a leader change, connections stay open and their requests stay queued; see `resubmission`.
 //!
 //! Lock order: queue, tree, watches, a connection's outbox.
 
@@ -64,6 +63,7 @@ pub mod replay;
 mod request;
 mod request_queue;
 mod response;
+mod resubmission;
 mod service;
 mod session_list;
 mod sessions;

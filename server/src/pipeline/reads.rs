@@ -201,10 +201,7 @@ impl<'a> ReadHandler<'a> {
             OpCode::WhoAmI => self.who_am_i(out),
             OpCode::AddWatch => self.add_watch(out),
             OpCode::CheckWatches | OpCode::RemoveWatches => self.check_or_remove_watches(),
-            OpCode::Sync => {
-                self.request.decode::<PathRecord<'_>>()?.encode(out);
-                Ok(())
-            }
+            OpCode::Sync => self.sync(out),
             OpCode::Ping => {
                 // A ping means that the client is idle, so free its buffer.
                 self.request.connection.release_outbox();
@@ -271,6 +268,20 @@ impl<'a> ReadHandler<'a> {
         }
         encode(out);
         Ok(None)
+    }
+
+    /// Echoes the path. The response to a heartbeat also states whether the leader has renewed the
+    /// session (spec: extensions, section 6).
+    fn sync(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        let record: PathRecord<'_> = self.request.decode()?;
+        record.encode(out);
+        if record.path == Extensions::PATH {
+            // The tree has neither local sessions nor those that expired before the `sync`.
+            let session = self.request.connection.session_id();
+            let is_open = session.is_some_and(|id| self.tree.session_timeout(id).is_some());
+            (is_open && self.service.status.renews_on_sync()).encode(out);
+        }
+        Ok(())
     }
 
     /// Returns the protocol extensions that this server supports, if any.

@@ -1,6 +1,6 @@
 //! Finds and deletes empty containers and expired TTL nodes.
 
-use quorate_proto::SessionId;
+use quorate_proto::{SessionId, Zxid};
 
 use super::request::requester_now;
 use super::service::Service;
@@ -25,13 +25,14 @@ pub(crate) fn reapable(service: &Service, now: i64) -> Vec<String> {
 }
 
 /// Proposes to delete a [`reapable`] znode, unless it has been renewed, used or replaced in the
-/// meantime. Returns whether it did.
-pub(crate) fn reap(service: &Service, path: &str) -> bool {
+/// meantime. Returns the zxid of the proposal.
+pub(crate) fn reap(service: &Service, path: &str) -> Option<Zxid> {
     let requester = requester_now(&service.clock, SessionId(0), 0, &[]);
     service.writes.enqueue(|queue, tree| {
         let node = tree.get().get(path);
-        node.is_some_and(|node| is_due(service, node, requester.time))
-            && queue.push_server_write(tree, requester, ServerWrite::DeleteContainer(path))
+        let is_proposed = node.is_some_and(|node| is_due(service, node, requester.time))
+            && queue.push_server_write(tree, requester, ServerWrite::DeleteContainer(path));
+        queue.last_zxid().filter(|_| is_proposed)
     })
 }
 

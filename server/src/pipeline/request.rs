@@ -84,9 +84,9 @@ impl Drop for RequestOrigin {
 /// The kind of a queued request, which determines its response.
 #[derive(Debug)]
 pub(crate) enum RequestKind {
-    /// A write, completed by its transaction. `sent` holds the body if it was forwarded to a
-    /// leader.
-    Write { op: OpCode, sent: Option<Bytes> },
+    /// A write, completed by its transaction. A member keeps the `body` for
+    /// [resubmission](super::resubmission).
+    Write { op: OpCode, body: Option<Bytes> },
     /// A read or a `sync`, served from the tree.
     Read { op: OpCode, body: Bytes },
     /// A handshake that resumes a session, after all of the session's requests on earlier

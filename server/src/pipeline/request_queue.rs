@@ -29,6 +29,10 @@ pub(crate) struct RequestQueue {
     /// Members that run ZooKeeper 3.4. A single transaction that they cannot parse breaks them
     /// permanently.
     members_on_3_4: BTreeSet<ServerId>,
+    /// Members that run any version of Apache ZooKeeper.
+    apache_members: BTreeSet<ServerId>,
+    /// Whether the server belongs to an ensemble.
+    is_member: bool,
     role: QueueRole,
     batch: Batch,
     bodies: Bodies,
@@ -53,10 +57,12 @@ pub(crate) struct RequestQueue {
 
 impl RequestQueue {
     /// Creates the queue of a server without a role.
-    pub(super) fn new(rules: Rules) -> Self {
+    pub(super) fn new(rules: Rules, is_member: bool) -> Self {
         RequestQueue {
             rules,
             members_on_3_4: BTreeSet::new(),
+            apache_members: BTreeSet::new(),
+            is_member,
             role: QueueRole::Paused,
             batch: Batch::default(),
             bodies: Bodies::default(),
@@ -74,12 +80,16 @@ impl RequestQueue {
 
     /// Returns whether requests can be queued.
     pub(crate) fn is_open(&self) -> bool {
-        !self.resigned && !matches!(self.role, QueueRole::Paused)
+        !self.resigned && !matches!(self.role, QueueRole::Paused | QueueRole::Rejoining(_))
     }
 
     /// Returns whether the server follows a leader on this link.
     pub(super) fn follows(&self, link: Link) -> bool {
-        matches!(&self.role, QueueRole::Following(upstream) if upstream.link == link)
+        match &self.role {
+            QueueRole::Following(upstream) => upstream.link == link,
+            QueueRole::Rejoining(own) => *own == link,
+            QueueRole::Paused | QueueRole::Leading { .. } => false,
+        }
     }
 
     pub(super) fn is_leading(&self) -> bool {
@@ -99,11 +109,17 @@ impl RequestQueue {
         }
         let (op, batch) = (write.op(), &mut self.batch);
         match &mut self.role {
-            QueueRole::Paused => not_open(&origin),
+            QueueRole::Paused | QueueRole::Rejoining(_) => not_open(&origin),
             QueueRole::Leading { preparer, .. } => {
                 let requester = origin.requester();
                 match preparer.prepare_write(tree.get(), requester, &write, &mut batch.records) {
-                    Some(zxid) => self.push_txn(zxid, op, Some(origin)),
+                    Some(zxid) => {
+                        batch.end_record(zxid);
+                        let body = self.is_member.then(|| self.bodies.copy(write.body()));
+                        batch
+                            .requests
+                            .push((origin, RequestKind::Write { op, body }));
+                    }
                     None => self.reject(ErrorCode::MARSHALLING_ERROR, origin),
                 }
             }
@@ -119,10 +135,10 @@ impl RequestQueue {
                     let body = plain.map_or_else(copy, Bytes::from);
                     let request_id = (origin.session, origin.xid);
                     upstream.forward(request_id, op, body.clone(), Arc::clone(&origin.ids));
-                    let sent = Some(body);
+                    let body = Some(body);
                     batch
                         .requests
-                        .push((origin, RequestKind::Write { op, sent }));
+                        .push((origin, RequestKind::Write { op, body }));
                 }
                 Err(err) => self.reject(err, origin),
             },
@@ -136,6 +152,19 @@ impl RequestQueue {
         } else {
             self.members_on_3_4.remove(&member)
         }
+    }
+
+    /// Records whether a member runs Apache ZooKeeper.
+    pub(super) fn note_implementation(&mut self, member: ServerId, is_apache: bool) {
+        if is_apache {
+            self.apache_members.insert(member);
+        } else {
+            self.apache_members.remove(&member);
+        }
+    }
+
+    pub(super) fn has_apache_members(&self) -> bool {
+        !self.apache_members.is_empty()
     }
 
     /// Returns whether some member could not parse the write's transaction.
@@ -182,7 +211,7 @@ impl RequestQueue {
         };
         let zxid = prepared
             .unwrap_or_else(|| preparer.refuse(requester, ErrorCode::MARSHALLING_ERROR, records));
-        self.push_txn(zxid, write.op(), None);
+        self.batch.end_record(zxid);
     }
 
     /// Queues a no-op transaction that records, for all servers and later leaders, that a session
@@ -198,7 +227,7 @@ impl RequestQueue {
             return false;
         }
         let zxid = preparer.refuse(requester, ErrorCode::OK, &mut self.batch.records);
-        self.push_txn(zxid, OpCode::Error, None);
+        self.batch.end_record(zxid);
         true
     }
 
@@ -243,29 +272,27 @@ impl RequestQueue {
         if self.stopping || self.resigned || needs_newer_members {
             return false;
         }
-        match (&mut self.role, origin) {
-            (QueueRole::Leading { preparer, .. }, origin) => {
+        let body = Bytes::from(match write {
+            ServerWrite::CreateSession(timeout) => timeout.to_vec(),
+            _ => Vec::new(),
+        });
+        match &mut self.role {
+            QueueRole::Leading { preparer, .. } => {
                 let records = &mut self.batch.records;
                 let zxid = preparer.prepare_internal(tree.get(), requester, write, records);
-                self.push_txn(zxid, op, origin);
-                true
+                self.batch.end_record(zxid);
             }
-            // Only the leader initiates these writes.
-            (QueueRole::Following(_), None) if op != OpCode::CreateSession => false,
-            (QueueRole::Following(upstream), origin) => {
-                let body = Bytes::from(match write {
-                    ServerWrite::CreateSession(timeout) => timeout.to_vec(),
-                    _ => Vec::new(),
-                });
+            // Only the leader initiates other writes.
+            QueueRole::Following(upstream) if origin.is_some() || op == OpCode::CreateSession => {
                 let request_id = (requester.session, requester.cxid);
                 upstream.forward(request_id, op, body.clone(), Arc::default());
-                let sent = Some(body);
-                let asked = origin.map(|origin| (origin, RequestKind::Write { op, sent }));
-                self.batch.requests.extend(asked);
-                true
             }
-            _ => false,
+            _ => return false,
         }
+        let body = self.is_member.then_some(body);
+        let request = origin.map(|origin| (origin, RequestKind::Write { op, body }));
+        self.batch.requests.extend(request);
+        true
     }
 
     /// Requeues a request that was left pending by the previous role.
@@ -281,9 +308,9 @@ impl RequestQueue {
         } = request;
         (origin.time, origin.local) = (time, local);
         match kind {
-            RequestKind::Write { op, sent } => {
-                // Writes that this server proposed as leader did not survive the end of its role.
-                let Some(body) = sent else {
+            RequestKind::Write { op, body } => {
+                // The writes of a standalone server do not survive the end of its role.
+                let Some(body) = body else {
                     return not_open(&origin);
                 };
                 let internal = match op {
@@ -332,12 +359,6 @@ impl RequestQueue {
             };
             self.respond_in_order(origin, kind);
         }
-    }
-
-    fn push_txn(&mut self, zxid: Zxid, op: OpCode, origin: Option<RequestOrigin>) {
-        self.batch.end_record(zxid);
-        let asked = origin.map(|origin| (origin, RequestKind::Write { op, sent: None }));
-        self.batch.requests.extend(asked);
     }
 
     /// Queues a request behind earlier ones. `has_in_flight` means that the connection has requests
@@ -433,7 +454,7 @@ impl RequestQueue {
     pub(crate) fn push_record(&mut self, record: &[u8]) {
         self.batch.records.extend_from_slice(record);
         let zxid = self.last_zxid().unwrap_or_default().next().unwrap();
-        self.push_txn(zxid, OpCode::SetData, None);
+        self.batch.end_record(zxid);
     }
 
     pub(super) fn stop(&mut self) {
@@ -548,6 +569,11 @@ impl RequestQueue {
 
     /// Ends the role. Queued requests are left to the applier.
     pub(super) fn pause(&mut self) {
+        if self.is_leading() {
+            // The batch's transactions are lost, so a handshake must not complete without its move.
+            let batch = self.take_batch();
+            self.proposed.push((batch, Zxid::MAX));
+        }
         self.term += 1;
         self.role = QueueRole::Paused;
         self.deferred = None;
@@ -563,6 +589,9 @@ impl RequestQueue {
 pub(super) enum QueueRole {
     /// Accepts no requests.
     Paused,
+    /// Accepts no requests until the leader on this link has responded to the
+    /// [fence](super::resubmission).
+    Rejoining(Link),
     /// Validates writes and assigns their zxids.
     Leading { epoch: u32, preparer: Box<Preparer> },
     /// Forwards writes to the leader.
@@ -603,10 +632,20 @@ impl Upstream {
     }
 
     /// Requests a `sync`.
-    fn sync(&mut self, request_id: (SessionId, i32)) {
-        let body = Bytes::from_static(ROOT);
-        self.forward(request_id, OpCode::Sync, body, Arc::default());
+    fn sync(&mut self, (session, cxid): (SessionId, i32)) {
+        self.packets.push(sync_packet(session, cxid));
     }
+}
+
+/// Returns a learner's `sync` request.
+pub(super) fn sync_packet(session: SessionId, cxid: i32) -> Packet {
+    Packet::Request(Request {
+        session,
+        cxid,
+        op: OpCode::Sync.number(),
+        body: Bytes::from_static(ROOT),
+        ids: Arc::default(),
+    })
 }
 
 /// The jute-encoded path `/`, sent as the body of a `sync`. The leader ignores the path.

@@ -179,11 +179,11 @@ impl SessionManager {
     /// first write from a learner would. This fences stale requests that the client left at another
     /// server.
     pub(super) fn claim(&self, request: &PendingRequest) {
-        let RequestKind::Write { op, sent } = &request.kind else {
+        let RequestKind::Write { op, body } = &request.kind else {
             return;
         };
         let (id, here) = (request.origin.session, self.me);
-        if let (OpCode::CreateSession, Some(body)) = (op, sent) {
+        if let (OpCode::CreateSession, Some(body)) = (op, body) {
             // A new leader tracks only the sessions in its tree.
             self.table
                 .open(id, timeout_in(body), here, self.clock.now());
@@ -219,15 +219,20 @@ impl SessionManager {
     pub(super) fn disconnected(&self, queue: &RequestQueue, session: SessionId) {
         // The leader keeps tracking the session until it expires.
         if !queue.is_leading() {
-            let last_report = self.last_report.load(Relaxed);
+            let last_report = self.last_report();
             self.table.disconnected(session, last_report);
         }
+    }
+
+    /// On a learner: returns when session activity was last reported to the leader.
+    pub(super) fn last_report(&self) -> u64 {
+        self.last_report.load(Relaxed)
     }
 
     /// On a learner: returns the sessions active since the last report, with their timeouts.
     /// Returns `None` if that report was very recent.
     pub(super) fn report(&self, connections: &Connections) -> Option<Vec<(SessionId, u32)>> {
-        let (now, since) = (self.clock.now(), self.last_report.load(Relaxed));
+        let (now, since) = (self.clock.now(), self.last_report());
         if now < since + MIN_REPORT_INTERVAL_MILLIS {
             return None;
         }
@@ -258,7 +263,7 @@ impl SessionManager {
 
     /// On a new learner: tracks only the sessions that are connected here or not yet reported.
     pub(super) fn start_following(&self, connections: &Connections) {
-        let last_report = self.last_report.load(Relaxed);
+        let last_report = self.last_report();
         self.track_connected(connections);
         let here = |session| connections.has_session(session);
         self.table.global().hand_over(last_report, here);

@@ -13,6 +13,7 @@ use super::metrics::Metrics;
 use crate::clock::{Clock, millis};
 use crate::config::Config;
 use crate::error::ServerError;
+use crate::zab::Features;
 
 /// A server's role and lifecycle phase.
 #[derive(Debug)]
@@ -21,10 +22,14 @@ pub(crate) struct Status {
     mode: watch::Sender<Mode>,
     /// When the current mode started, on the service's clock.
     mode_since: AtomicU64,
+    /// When the server last started a role, or stopped leading.
+    last_quorum: AtomicU64,
     /// Whether the current mode serves clients. Cached so that connections need not lock `mode`.
     open: AtomicBool,
     /// On a learner: whether the leader confirms its leadership before it responds to a `sync`.
     leader_confirms: AtomicBool,
+    /// On a learner: whether the leader renews the session of each `sync`.
+    leader_renews: AtomicBool,
     clock: Clock,
     /// In milliseconds.
     tick: u64,
@@ -43,6 +48,11 @@ impl Status {
     pub(crate) fn mode_age(&self) -> u64 {
         let since = self.mode_since.load(Relaxed);
         self.clock.now().saturating_sub(since)
+    }
+
+    /// Returns when the server last started a role, or stopped leading.
+    pub(super) fn last_quorum(&self) -> u64 {
+        self.last_quorum.load(Relaxed)
     }
 
     /// Subscribes to changes of the server's role.
@@ -125,6 +135,18 @@ impl Status {
         }
     }
 
+    /// On the applier: returns whether the leader that has just completed a `sync` renewed its
+    /// session.
+    pub(super) fn renews_on_sync(&self) -> bool {
+        // Read this first: if it already describes the next leader, the mode is still `Paused`.
+        let leader_renews = self.leader_renews.load(SeqCst);
+        match self.mode() {
+            Mode::Paused(_) => false,
+            Mode::Standalone | Mode::Leading => true,
+            Mode::Following | Mode::Observing => leader_renews,
+        }
+    }
+
     /// Returns whether this server is responsible for expiring global sessions.
     pub(crate) fn decides_expiry(&self) -> bool {
         matches!(self.mode(), Mode::Standalone | Mode::Leading)
@@ -169,8 +191,10 @@ impl Status {
             phase: watch::Sender::new(Phase::Serving),
             mode: watch::Sender::new(Mode::Paused(clock.now())),
             mode_since: AtomicU64::new(clock.now()),
+            last_quorum: AtomicU64::new(0),
             open: AtomicBool::new(false),
             leader_confirms: AtomicBool::new(false),
+            leader_renews: AtomicBool::new(false),
             clock,
             tick: millis(config.tick_time),
             leader_serves: config.leader_serves,
@@ -202,14 +226,18 @@ impl Status {
     }
 
     fn set_mode(&self, mode: Mode) {
+        if self.mode() == Mode::Leading || !matches!(mode, Mode::Paused(_)) {
+            self.last_quorum.store(self.clock.now(), Relaxed);
+        }
         self.mode_since.store(self.clock.now(), Relaxed);
         self.open.store(self.serves_clients(mode), Relaxed);
         self.mode.send_replace(mode);
     }
 
-    /// Records whether this learner's leader confirms its leadership for each `sync`.
-    pub(super) fn set_leader_confirms(&self, confirms: bool) {
-        self.leader_confirms.store(confirms, SeqCst);
+    /// Records what this learner's leader guarantees for each `sync`.
+    pub(super) fn set_leader_features(&self, features: Features) {
+        self.leader_confirms.store(features.extended(), SeqCst);
+        self.leader_renews.store(features.renews_sessions(), SeqCst);
     }
 
     /// Enters [`Phase::Draining`], unless the server has stopped.

@@ -34,7 +34,7 @@ impl WritePath {
         apply_queue: Arc<ApplyQueue>,
     ) -> Self {
         WritePath {
-            queue: Mutex::new(RequestQueue::new(rules(config))),
+            queue: Mutex::new(RequestQueue::new(rules(config), config.ensemble.is_some())),
             forwarding: Mutex::default(),
             database,
             quorum,

@@ -10,8 +10,8 @@
 
 use parking_lot::MutexGuard;
 
-use super::apply_queue::Job;
-use super::connection::Flag;
+use super::apply_queue::{Job, LearnerRole};
+use super::connection::{Connection, Flag};
 use super::request_queue::RequestQueue;
 use super::service::Service;
 use super::session_list::sessions_in;
@@ -77,7 +77,7 @@ impl Service {
     /// Starts serving as a learner in `epoch`, once all earlier commits are applied. Requests are
     /// forwarded on `link` to a leader with these features.
     pub fn follow(&self, epoch: u32, link: Link, features: Features, observer: bool) {
-        self.status.set_leader_confirms(features.extended());
+        self.status.set_leader_features(features);
         if !features.extended() {
             self.connections.close_if(|c| c.has(Flag::ReliesOnSync));
         }
@@ -85,33 +85,28 @@ impl Service {
         self.apply_queue.submit(Job::ShowConfig);
         let mut queue = self.writes.lock();
         let term = queue.announce(false);
-        self.apply_queue.submit(Job::Follow {
+        self.apply_queue.submit(Job::Follow(LearnerRole {
             term,
             epoch,
             link,
+            features,
             observer,
-        });
+        }));
     }
 
-    /// Stops serving. Connections stay open for [one tick](Service::disconnect_waiting_clients),
-    /// except those with a write in flight.
+    /// Stops serving. Connections stay open [for a while](Service::disconnect_waiting_clients), and
+    /// their requests wait for the next role.
     pub fn pause(&self) {
-        self.end_role(false);
-    }
-
-    /// Stops serving during a leadership transfer. The old leader has promised to make no further
-    /// proposals, so all connections stay open. Their requests wait for the next role, unless they
-    /// turn out to have been proposed already.
-    pub fn await_successor(&self) {
-        self.end_role(true);
-    }
-
-    fn end_role(&self, handed_over: bool) {
         let mut queue = self.writes.lock();
         queue.pause();
         self.status.pause();
         self.roster.clear();
-        self.apply_queue.submit(Job::Pause { handed_over });
+        self.apply_queue.submit(Job::Pause);
+    }
+
+    /// Closes the connections with a write that the previous role left in doubt.
+    pub(crate) fn fail_writes_in_doubt(&self) {
+        self.apply_queue.submit(Job::FailWritesInDoubt);
     }
 
     /// Stops accepting requests before a leadership transfer: once [`Service::take_proposals`] has
@@ -126,23 +121,45 @@ impl Service {
         resigns
     }
 
-    /// Closes connections that have waited one tick for a leader, so that their clients try another
-    /// server, and discards pending session revalidations. Read-only clients stay connected.
+    /// Closes connections that have waited too long for a leader, so that their clients try another
+    /// server, and discards pending session revalidations. Every connection waits for at least one
+    /// tick. Call this periodically.
     pub fn disconnect_waiting_clients(&self) {
-        let mut queue = self.writes.lock();
-        let grace_period = millis(self.config.tick_time);
-        if !matches!(self.mode(), Mode::Paused(since) if self.now() >= since + grace_period) {
+        let tick = millis(self.config.tick_time);
+        let is_due = || matches!(self.mode(), Mode::Paused(since) if self.now() >= since + tick);
+        // The second check excludes a role that started before the queue was locked.
+        let Some(mut queue) = is_due().then(|| self.writes.lock()).filter(|_| is_due()) else {
             return;
-        }
+        };
         queue.take_revalidating();
+        let last_contact = self.sessions.last_report().max(self.status.last_quorum());
+        let waited = self.now().saturating_sub(last_contact);
         self.connections
-            .close_if(|c| c.attached().is_some() && !c.has(Flag::ReadOnly));
+            .close_if(|c| c.attached().is_some() && !self.may_wait(c, waited));
     }
 
-    /// Records whether a member runs ZooKeeper 3.4. While one does, writes that it cannot parse are
-    /// rejected.
-    pub(crate) fn note_version(&self, member: ServerId, is_3_4: bool) {
-        let changed = self.writes.lock().note_version(member, is_3_4);
+    /// Returns whether a connection stays open `waited` milliseconds after the server's last contact
+    /// with a leader.
+    fn may_wait(&self, connection: &Connection, waited: u64) -> bool {
+        if self.config.read_only_mode_enabled && connection.has(Flag::AcceptsReadOnly) {
+            // The client must reconnect to enter read-only mode.
+            return connection.has(Flag::ReadOnly);
+        }
+        // The last ping that the leader knows of may be another third of the timeout older. That
+        // leaves one third for the failover.
+        let timeout = connection.session().map_or(0, |session| session.timeout());
+        waited < u64::from(timeout) / 3
+            && !connection.has(Flag::Abandoned)
+            && self.status.is_running()
+    }
+
+    /// Records a member's features, and whether it runs ZooKeeper 3.4. While one does, writes that it
+    /// cannot parse are rejected.
+    pub(crate) fn note_version(&self, member: ServerId, features: Features, is_3_4: bool) {
+        let mut queue = self.writes.lock();
+        queue.note_implementation(member, !features.extended());
+        let changed = queue.note_version(member, is_3_4);
+        drop(queue);
         if changed && is_3_4 {
             tracing::warn!(
                 server = %member,
@@ -205,6 +222,7 @@ impl Service {
     /// Replaces the tree after a snapshot transfer or a log truncation. The service must be paused.
     /// Clients are disconnected, because their watches may have missed changes.
     pub fn replace_tree(&self, tree: Tree) {
+        self.fail_writes_in_doubt();
         self.database.replace(tree);
         self.show_config();
         self.connections.close_if(|c| c.session().is_some());

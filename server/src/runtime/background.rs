@@ -4,13 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::trim::trim_heap;
 use super::{snapshots, stop_on_panic};
-use crate::pipeline::{Mode, Service, millis, reap, reapable};
+use crate::pipeline::{Service, reap, reapable};
 use crate::storage::Storage;
+
+/// The maximum number of the reaper's deletions in flight, and so ahead of a client's write.
+const REAP_BATCH: usize = 1000;
+/// The longest delay that the reaper makes up for under a rate limit.
+const MAX_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The running tasks. Dropping this aborts them.
 #[derive(Debug)]
@@ -36,10 +42,6 @@ impl BackgroundTasks {
         tasks.spawn(stop_on_panic(service(), expire_sessions(service())));
         tasks.spawn(stop_on_panic(service(), reap_containers(service())));
         tasks.spawn(stop_on_panic(service(), trim_heap(service())));
-        tasks.spawn(stop_on_panic(
-            service(),
-            disconnect_waiting_clients(service()),
-        ));
         BackgroundTasks { tasks }
     }
 }
@@ -49,36 +51,17 @@ async fn expire_sessions(service: Arc<Service>) {
         let due = service.next_session_check();
         sleep(Duration::from_millis(due.saturating_sub(service.now()))).await;
         service.check_sessions(due);
-    }
-}
-
-/// Disconnects waiting clients whenever the server has had no leader for a tick. A leader change is
-/// faster than that, so this server may be partitioned while others can serve.
-async fn disconnect_waiting_clients(service: Arc<Service>) {
-    let mut mode = service.status.subscribe_mode();
-    loop {
-        let now = *mode.borrow_and_update();
-        if let Mode::Paused(since) = now {
-            let until = since + millis(service.config.tick_time);
-            let time_limit = Duration::from_millis(until.saturating_sub(service.now()));
-            if timeout(time_limit, mode.changed()).await.is_ok() {
-                continue;
-            }
-            service.disconnect_waiting_clients();
-        }
-        if mode.changed().await.is_err() {
-            return;
-        }
+        service.disconnect_waiting_clients();
     }
 }
 
 async fn reap_containers(service: Arc<Service>) {
     let config = &service.config;
-    let pause = Duration::from_secs(60) / config.container_max_per_minute.max(1);
     let mut next = Instant::now() + config.container_check_interval;
     loop {
         sleep_until(next).await;
         next = Instant::now() + config.container_check_interval;
+        let mut mode = service.status.subscribe_mode();
         if !service.status.decides_expiry() {
             continue;
         }
@@ -88,13 +71,55 @@ async fn reap_containers(service: Arc<Service>) {
             let znodes = due.len();
             tracing::info!(znodes, "deleting empty containers and expired TTL znodes");
         }
-        for path in due {
-            if reap(&service, &path) {
+        tokio::select! {
+            biased;
+            // The proposals of a role that has ended may never commit.
+            _ = mode.changed() => {}
+            () = reap_all(&service, &due) => {}
+        }
+    }
+}
+
+/// Deletes znodes as fast as the ensemble commits and the rate limit allows.
+async fn reap_all(service: &Service, paths: &[String]) {
+    let mut pace = Pace::new(service.config.container_max_per_minute);
+    for batch in paths.chunks(REAP_BATCH) {
+        let mut last = None;
+        for path in batch {
+            if let Some(zxid) = reap(service, path) {
                 tracing::debug!(%path, "deleting an empty container or an expired TTL znode");
-                sleep(pause).await;
-            } else {
-                yield_now().await;
+                last = Some(zxid);
+                pace.wait().await;
             }
+            consume_budget().await;
+        }
+        if let Some(zxid) = last {
+            service.database.wait_for_zxid(zxid).await;
+        }
+    }
+}
+
+/// Spaces operations on a fixed schedule, so that timer resolution and commit latency do not lower
+/// their rate.
+struct Pace {
+    period: Duration,
+    next: Instant,
+}
+
+impl Pace {
+    fn new(per_minute: u32) -> Self {
+        Pace {
+            period: Duration::from_secs(60) / per_minute.max(1),
+            next: Instant::now(),
+        }
+    }
+
+    /// Waits until the next operation is due.
+    async fn wait(&mut self) {
+        let forfeited = self.next.elapsed().saturating_sub(MAX_CATCH_UP);
+        self.next += forfeited + self.period;
+        if self.next > Instant::now() {
+            sleep_until(self.next).await;
         }
     }
 }
@@ -108,5 +133,28 @@ async fn purge(service: Arc<Service>, storage: Storage, interval: Duration) {
             return;
         }
         sleep(interval).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn seconds_for(operations: u32, pace: &mut Pace) -> f64 {
+        let begun = Instant::now();
+        for _ in 0..operations {
+            pace.wait().await;
+        }
+        begun.elapsed().as_secs_f64().round()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pace_achieves_its_rate_and_makes_up_for_only_a_second_of_a_stall() {
+        for per_second in [1, 160, 5000] {
+            let mut pace = Pace::new(60 * per_second);
+            assert_eq!(seconds_for(5 * per_second, &mut pace).await, 5.0);
+            sleep(Duration::from_secs(60)).await;
+            assert_eq!(seconds_for(5 * per_second, &mut pace).await, 4.0);
+        }
     }
 }

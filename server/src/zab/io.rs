@@ -245,8 +245,7 @@ pub enum Output {
     Looking {
         /// The reason, for the log.
         reason: &'static str,
-        /// Whether all proposals were committed and the former leader will propose no more. If so,
-        /// pending requests can be resent to the next leader.
+        /// Whether all proposals were committed and the former leader will propose no more.
         handed_over: bool,
         /// The leader under which the member was serving, unless its end was planned.
         lost_leader: Option<ServerId>,

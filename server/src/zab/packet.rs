@@ -14,7 +14,7 @@ pub struct Features(pub u32);
 
 impl Features {
     /// All features of this version.
-    pub const ALL: Features = Features(3);
+    pub const ALL: Features = Features(7);
 
     /// Returns whether COMMIT and ACK are cumulative, HANDOVER is supported, and REVALIDATE may
     /// carry several sessions.
@@ -25,6 +25,12 @@ impl Features {
     /// Returns whether [`NEXT_PING_SOON`] is supported.
     pub fn frequent_pings(self) -> bool {
         self.0 & 2 != 0
+    }
+
+    /// Returns whether the leader renews the session of every `sync`, unless it has already
+    /// proposed to close that session.
+    pub(crate) fn renews_sessions(self) -> bool {
+        self.0 & 4 != 0
     }
 }
 

@@ -10,6 +10,9 @@ use super::members::{Role, sid};
 use super::{Ensemble, Event, Millis};
 use crate::messages::Committed;
 
+/// The features of a leader that does not renew the session of a `sync`.
+const WITHOUT_RENEWAL: Features = Features(Features::ALL.0 & !4);
+
 /// A message between a learner and its leader.
 #[derive(Debug)]
 pub enum Message {
@@ -219,7 +222,7 @@ impl Ensemble {
         self.links.clear();
         for server in 0..self.members.len() {
             if self.members[server].is_healthy() {
-                self.end_role(server, graceful);
+                self.end_role(server);
             }
         }
         self.elect_later();
@@ -232,17 +235,13 @@ impl Ensemble {
     }
 
     /// Makes a server notice that it has no leader. Apache servers then close all connections.
-    fn end_role(&mut self, server: usize, graceful: bool) {
+    fn end_role(&mut self, server: usize) {
         let member = &mut self.members[server];
         if member.role == Role::Looking {
             return;
         }
         member.role = Role::Looking;
-        if graceful {
-            member.service.await_successor();
-        } else {
-            member.service.pause();
-        }
+        member.service.pause();
         if !self.profile.keeps_connections {
             self.close_all(server, "because its server lost its leader");
         }
@@ -258,6 +257,7 @@ impl Ensemble {
         }
         let leader = able[self.rng.usize(..able.len())];
         self.leader = Some(leader);
+        self.profile.counts_syncs ^= self.profile.alternates_leaders;
         // Later epochs are incremented when a leader is deposed.
         self.epoch = self.epoch.max(1);
         let epoch = self.epoch;
@@ -290,9 +290,14 @@ impl Ensemble {
             .learner_joined(link, sid(learner), false);
         self.give(learner, self.committed.len(), self.profile.lag);
         self.members[learner].role = Role::Following(link);
+        let features = if self.profile.counts_syncs || self.profile.claims_renewals {
+            Features::ALL
+        } else {
+            WITHOUT_RENEWAL
+        };
         self.members[learner]
             .service
-            .follow(self.epoch, link, Features::ALL, false);
+            .follow(self.epoch, link, features, false);
         self.ask_again(learner, link);
         self.settle(learner);
     }
@@ -317,7 +322,7 @@ impl Ensemble {
         self.members[server].cut = true;
         self.leaves(server);
         if !lingers {
-            self.end_role(server, false);
+            self.end_role(server);
         }
     }
 
@@ -350,7 +355,7 @@ impl Ensemble {
         }
         if self.members[server].up && !self.members[server].usurps {
             self.members[server].cut = false;
-            self.end_role(server, false);
+            self.end_role(server);
         } else {
             self.close_all(server, "because its server restarts");
             self.restart(server);

@@ -151,6 +151,9 @@ impl ConnectionDriver {
         if handshake.accepts_read_only.is_some() {
             self.connection.set(Flag::KnowsReadOnly);
         }
+        if handshake.accepts_read_only == Some(true) {
+            self.connection.set(Flag::AcceptsReadOnly);
+        }
         if read_only {
             self.connection.set(Flag::ReadOnly);
         }

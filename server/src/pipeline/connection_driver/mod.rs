@@ -63,7 +63,7 @@ impl ConnectionDriver {
     /// Processes bytes received from the client.
     pub fn receive(&mut self, bytes: &[u8]) {
         self.touch_session();
-        if self.has_session() && self.input.is_empty() {
+        if self.has_session() && self.input.is_empty() && !self.awaits_leader() {
             let taken = self.take(bytes);
             self.input.extend_from_slice(&bytes[taken..]);
         } else {
@@ -108,6 +108,7 @@ impl ConnectionDriver {
     pub fn end_input(&mut self) {
         self.service.telemetry.metrics.connection_drop_count.add(1);
         self.ended = true;
+        self.connection.set(Flag::Abandoned);
         self.take_waiting_input();
     }
 
@@ -183,6 +184,8 @@ impl ConnectionDriver {
                 Stage::AwaitingFirstFrame => true,
                 Stage::AwaitingAdmission(_) => self.input.len() < MAX_EARLY_BYTES,
                 Stage::AwaitingSession(_) => false,
+                // Only a read detects a client that has abandoned its requests.
+                Stage::Serving if self.awaits_leader() => self.input.len() < MAX_EARLY_BYTES,
                 Stage::Serving => self.may_take_requests() && self.has_room_for_input(),
             }
     }
@@ -191,10 +194,14 @@ impl ConnectionDriver {
     /// responses, and not while the server has no leader. Even pings get no response then, so that
     /// clients time out and try another server.
     fn may_take_requests(&self) -> bool {
-        (self.service.is_open() || self.connection.has(Flag::ReadOnly))
+        !self.awaits_leader()
             && self.unverified.is_none()
             && self.has_room_for_responses()
             && self.may_enqueue()
+    }
+
+    fn awaits_leader(&self) -> bool {
+        !self.service.is_open() && !self.connection.has(Flag::ReadOnly)
     }
 
     /// Returns false once enough input is buffered behind a request that is waiting for a permit or

@@ -97,7 +97,7 @@ fn leadership_transfer_forwards_requests_exactly_once_in_order() {
 }
 
 #[test]
-fn writes_for_a_lost_leader_are_not_applied_by_the_next() {
+fn writes_for_a_lost_leader_are_applied_by_the_next() {
     for successors in SUCCESSORS {
         let ensemble = Ensemble::led(3);
         let mut syncer = ensemble.client(FOLLOWER);
@@ -108,15 +108,11 @@ fn writes_for_a_lost_leader_are_not_applied_by_the_next() {
             ensemble.elect(*leader);
         }
         ensemble.unstall(FOLLOWER);
-        // A client without writes in flight is unaffected.
         assert_eq!(syncer.message().outcome(), (1, ErrorCode::OK));
         assert_eq!(syncer.message().outcome(), (2, ErrorCode::NO_NODE));
         for sender in &mut senders {
-            assert_eq!(sender.client.message(), Message::Closed);
-            assert!(!sender.is_done(&ensemble, FOLLOWER));
-            sender.client = ensemble.resume(FOLLOWER, sender.client.session());
-            sender.ask();
             sender.is_answered();
+            assert!(sender.is_done(&ensemble, FOLLOWER));
         }
     }
 }

@@ -224,11 +224,7 @@ impl Driver {
         }
         self.progress.term.fetch_add(1, SeqCst);
         for service in &self.services {
-            if graceful {
-                service.await_successor();
-            } else {
-                service.pause();
-            }
+            service.pause();
         }
         self.syncs.clear();
         if !committed {
@@ -442,6 +438,14 @@ impl Ensemble {
             graceful,
         });
         wait_until("all pause", || self.services.iter().all(is_paused));
+    }
+
+    /// Makes a learner lose and rejoin the first leader, which now announces `features`.
+    pub(super) fn rejoin(&self, learner: usize, features: Features) {
+        let service = &self.services[learner];
+        service.pause();
+        service.follow(1, link(0, learner, 0), features, false);
+        service.apply_queue.wait_until_applied();
     }
 
     /// Holds all commits.

@@ -10,6 +10,8 @@ mod hub;
 mod isolation;
 mod older_members;
 mod reconfig;
+mod renewal;
+mod resubmission;
 mod roles;
 mod sessions;
 
@@ -31,7 +33,7 @@ use crate::config::Config;
 use crate::pipeline::connection_driver::ConnectionDriver;
 use crate::pipeline::{ClientPort, Clock, QuorumHandle, Service};
 use crate::tree::Tree;
-use crate::zab::{Link, Packet};
+use crate::zab::{Features, Link, Packet};
 use hub::{Ensemble, TICK};
 
 /// How long to wait when asserting that something does not happen.

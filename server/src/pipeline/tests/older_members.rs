@@ -92,7 +92,7 @@ fn newer_txn_types_are_rejected_while_a_3_4_member_is_present() {
     let outcomes = |is_3_4: bool| {
         let mut outcomes = Vec::new();
         for server in 0..2 {
-            ensemble.services[server].note_version(old, is_3_4);
+            ensemble.services[server].note_version(old, Features::default(), is_3_4);
             let mut client = ensemble.client(server);
             let path = |kind: &str| format!("/{kind}-{server}");
             let (plain, holder) = (path("plain"), path("container"));

@@ -11,7 +11,7 @@ use crate::runtime::BackgroundTasks;
 use crate::zab::{Entry, Features, Link};
 
 #[test]
-fn leader_change_closes_only_connections_with_writes_in_flight() {
+fn leader_change_delays_requests_and_closes_no_connection() {
     for (server, committed) in [(0, true), (0, false), (1, true), (1, false)] {
         let ensemble = Ensemble::led(3);
         let [mut idle, mut writer, mut syncer] = [server; 3].map(|server| ensemble.client(server));
@@ -21,27 +21,14 @@ fn leader_change_closes_only_connections_with_writes_in_flight() {
         sync_then_exists(&mut syncer, "/n");
         assert_no_response(&mut syncer);
         ensemble.depose(committed);
-        assert_eq!(writer.message(), Message::Closed);
         idle.post(xid::PING, OpCode::Ping, &Nothing);
         assert_no_response(&mut idle);
         ensemble.elect(2);
         assert_eq!(idle.message().outcome(), (xid::PING, ErrorCode::OK));
-        assert_eq!(idle.exists("/n"), committed);
-        assert_eq!(idle.create("/after", b"", 0), ErrorCode::OK);
+        assert_eq!(writer.message().outcome(), (1, ErrorCode::OK));
+        assert!(idle.exists("/n"));
         assert_eq!(syncer.message().outcome(), (1, ErrorCode::OK));
-        let expected = if committed {
-            ErrorCode::OK
-        } else {
-            ErrorCode::NO_NODE
-        };
-        assert_eq!(syncer.message().outcome(), (2, expected));
-        ensemble.settle();
-        let back = ensemble.resume(1, writer.session());
-        assert_eq!(
-            back.session().id,
-            writer.session().id,
-            "the session survives"
-        );
+        assert_eq!(syncer.message().outcome(), (2, ErrorCode::OK));
     }
 }
 
@@ -139,6 +126,35 @@ fn partitioned_server_disconnects_existing_clients() {
     assert!(asked.is_empty(), "the next leader would be asked");
     ensemble.unstall(1);
     assert_eq!(answer.join().unwrap(), None);
+}
+
+#[test]
+fn leaderless_server_keeps_a_connection_for_a_third_of_its_timeout() {
+    for server in [0, 1] {
+        let ensemble = Ensemble::led(3);
+        let connect = |ticks| RawClient::connect(ensemble.address(server), (ticks * TICK) as i32);
+        let (mut short, mut long) = (connect(2), connect(18));
+        assert!(short.exists("/") && long.exists("/"));
+        ensemble.depose(true);
+        ensemble.advance(TICK - 1);
+        assert_no_response(&mut short);
+        ensemble.advance(1);
+        assert_eq!(short.message(), Message::Closed);
+        ensemble.advance(5 * TICK - 1);
+        assert_no_response(&mut long);
+        ensemble.advance(1);
+        assert_eq!(long.message(), Message::Closed);
+    }
+}
+
+#[test]
+fn time_to_detect_the_leaders_loss_counts_as_waiting() {
+    let ensemble = Ensemble::led(3);
+    let mut client = ensemble.creator(1, "/n");
+    ensemble.advance(6 * TICK);
+    ensemble.depose(true);
+    ensemble.advance(TICK);
+    assert_eq!(client.message(), Message::Closed);
 }
 
 #[test]

@@ -66,7 +66,8 @@ pub(super) async fn change(
             (OpCode::Delete, VersionRequest { path, version }.to_vec())
         }
     };
-    let outcome = admin_requests::write(service, caller.address, ids, op, &request).await;
+    let write = admin_requests::write(service, caller.address, ids, op, &request);
+    let outcome = timeout(time_limit, write).await.ok().flatten();
     answer(outcome, op, path)
 }
 
@@ -80,7 +81,7 @@ fn answer(outcome: Option<ErrorCode>, op: OpCode, path: &str) -> Answer {
         }
         None => Err(text(
             StatusCode::SERVICE_UNAVAILABLE,
-            "the server has no leader; the write may or may not have been applied\n",
+            "no leader has confirmed the write; it may or may not have been applied\n",
         )),
     }
 }

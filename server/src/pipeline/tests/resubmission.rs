@@ -1,0 +1,111 @@
+//! Writes that are in flight when their member's role ends.
+
+use super::*;
+use crate::pipeline::Flag;
+use crate::zab::ServerId;
+
+/// Sends requests whose results show whether each write is executed once and in order, and holds
+/// their commits.
+fn hold_writes(ensemble: &Ensemble, server: usize) -> RawClient {
+    let mut client = ensemble.client(server);
+    ensemble.hold();
+    client.post(1, OpCode::Create, &znode("/n", b"", 0));
+    client.post(2, OpCode::Sync, &PathRecord { path: "/" });
+    client.post(3, OpCode::Exists, &unwatched("/n/child"));
+    client.post(4, OpCode::Create2, &znode("/n/child", b"", 0));
+    wait_until("both are proposed", || ensemble.held() == 2);
+    client
+}
+
+#[track_caller]
+fn assert_executed_once(ensemble: &Ensemble, client: &mut RawClient) {
+    let results = [
+        ErrorCode::OK,
+        ErrorCode::OK,
+        ErrorCode::NO_NODE,
+        ErrorCode::OK,
+    ];
+    for expected in (1..).zip(results) {
+        assert_eq!(client.message().outcome(), expected);
+    }
+    client.sync();
+    assert_eq!(ensemble.committed().len(), 3, "a session and two writes");
+}
+
+#[track_caller]
+fn assert_not_resubmitted(ensemble: &Ensemble, client: &mut RawClient) {
+    assert_eq!(client.message(), Message::Closed);
+    assert!(!ensemble.client(1).exists("/n"));
+}
+
+#[test]
+fn writes_survive_every_change_of_role() {
+    for (server, successor) in [(0, 0), (0, 1), (1, 1), (1, 2)] {
+        for committed in [true, false] {
+            let ensemble = Ensemble::led(3);
+            let mut client = hold_writes(&ensemble, server);
+            ensemble.depose(committed);
+            ensemble.elect(successor);
+            assert_executed_once(&ensemble, &mut client);
+        }
+    }
+}
+
+#[test]
+fn learner_that_rejoins_its_leader_waits_for_uncommitted_writes() {
+    let ensemble = Ensemble::led(3);
+    let mut client = ensemble.client(1);
+    ensemble.hold();
+    client.post(1, OpCode::Create, &znode("/n", b"", 0));
+    wait_until("proposed", || ensemble.held() == 1);
+    ensemble.rejoin(1, Features::ALL);
+    ensemble.release();
+    assert_eq!(client.message().outcome(), (1, ErrorCode::OK));
+    client.sync();
+    assert_eq!(ensemble.committed().len(), 2, "a session and one write");
+}
+
+#[test]
+fn writes_of_a_client_that_has_disconnected_are_dropped() {
+    let ensemble = Ensemble::led(3);
+    let mut client = hold_writes(&ensemble, 1);
+    ensemble.depose(false);
+    let connection = ensemble.services[1].connections.all().remove(0);
+    client.finish();
+    wait_until("the end of its input", || connection.has(Flag::Abandoned));
+    ensemble.elect(2);
+    assert_not_resubmitted(&ensemble, &mut client);
+}
+
+#[test]
+fn writes_sent_to_an_apache_leader_close_their_connection() {
+    let ensemble = Ensemble::led(3);
+    ensemble.rejoin(1, Features::default());
+    let mut client = hold_writes(&ensemble, 1);
+    ensemble.depose(false);
+    ensemble.elect(2);
+    assert_not_resubmitted(&ensemble, &mut client);
+}
+
+#[test]
+fn writes_close_their_connection_if_an_apache_server_may_have_led_since() {
+    let ensemble = Ensemble::led(3);
+    let service = &ensemble.services[1];
+    service.note_version(ServerId(3), Features::default(), false);
+    let mut client = hold_writes(&ensemble, 1);
+    ensemble.depose(false);
+    service.follow(3, Link(0), Features::ALL, false);
+    assert_eq!(client.message(), Message::Closed);
+}
+
+#[test]
+fn handshake_in_doubt_fails_if_the_tree_is_replaced() {
+    let ensemble = Ensemble::led(3);
+    ensemble.hold();
+    let mut client = ensemble.open(1);
+    client.send(&Session::new(5000).request(0, false)).unwrap();
+    wait_until("proposed", || ensemble.held() == 1);
+    ensemble.depose(false);
+    ensemble.services[1].replace_tree(Tree::new());
+    assert_eq!(client.message(), Message::Closed);
+}
