@@ -1,4 +1,4 @@
-//! Session expiry in buckets of one tick, so that touching a session costs one atomic store.
+//! Session expiry in buckets of one tick, so that touching a session costs one atomic update.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,8 +55,9 @@ impl Session {
 
     /// Records activity at `now`, which extends the deadline.
     pub fn touch(&self, now: u64) {
+        // A thread that read the clock earlier must not undo a renewal that a client relies on.
         self.deadline
-            .store(now + u64::from(self.timeout()), Ordering::Relaxed);
+            .fetch_max(now + u64::from(self.timeout()), Ordering::Relaxed);
     }
 
     /// Returns whether this is a local session, which exists only on this server.
@@ -196,7 +197,10 @@ impl Tracker {
         let new = || Arc::new(Session::new(id));
         let session = Arc::clone(self.sessions.entry(id).or_insert_with(new));
         let timeout = timeout.max(0).cast_unsigned();
-        session.timeout.store(timeout, Ordering::Relaxed);
+        if session.timeout.swap(timeout, Ordering::Relaxed) > timeout {
+            let earlier = now + u64::from(timeout);
+            session.deadline.store(earlier, Ordering::Relaxed);
+        }
         session.touch(now);
         // A later deadline needs no action: the session moves when its current bucket is due.
         if self.bucket(&session) < session.bucket.load(Ordering::Relaxed) {
