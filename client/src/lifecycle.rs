@@ -179,9 +179,10 @@ impl Client {
     /// first connection.
     ///
     /// The deadline keeps advancing while a [`SessionHold`] exists, or while this method is called
-    /// at least once every three session timeouts. It then stays about half a timeout ahead. After
-    /// a longer gap, the first result relies on responses from the connected server alone, which
-    /// may be partitioned from its leader.
+    /// at least once every three session timeouts. It then stays about nine tenths of a timeout
+    /// ahead, or half a timeout with Apache ZooKeeper and Quorate before 0.4. After a longer gap,
+    /// the first result relies on responses from the connected server alone, which may be
+    /// partitioned from its leader.
     ///
     /// After an expiry, this returns the deadline of the next session, unless the handle is [bound
     /// to a session](Client::this_session). On Linux, macOS and Windows, time during which the
@@ -202,8 +203,9 @@ impl Client {
     ///
     /// While a hold exists, the client sends ten heartbeats per timeout through the ensemble's
     /// leader, which advances [`session_deadline`](Client::session_deadline). If the leader does
-    /// not respond through the connected server for a quarter of the timeout, the client fails over
-    /// to another server.
+    /// not respond through the connected server, the client fails over to another server after a
+    /// quarter of the timeout, or after up to five seconds if the deadline allows. Replies arrive
+    /// in order, so a read that follows a heartbeat waits for the leader too.
     ///
     /// # Examples
     ///

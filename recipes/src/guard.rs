@@ -71,8 +71,9 @@ impl Guard {
     /// The guard becomes lost before the ensemble can expire the session and grant the resource to
     /// another client, even if this client receives nothing. Only heartbeats confirmed by the
     /// leader count, because the connected server may itself be partitioned. Without confirmation,
-    /// the guard is lost after about half the session timeout; see
-    /// [`valid_until`](Guard::valid_until).
+    /// the guard is lost after about nine tenths of the session timeout, or half of it with Apache
+    /// ZooKeeper and Quorate before 0.4; see [`valid_until`](Guard::valid_until) and the
+    /// [timeline](crate::guide#timeline-of-a-guard).
     ///
     /// # Apache ZooKeeper
     ///

@@ -13,6 +13,9 @@ const MAX_ROUND_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SESSION_PAUSE: Duration = Duration::from_secs(10);
 /// The minimum timeout of an attempt, regardless of the number of servers.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(1);
+/// The longest stall that a holder waits out although it could fail over, unless a quarter of its
+/// session timeout is longer.
+const MAX_STALL: Duration = Duration::from_secs(5);
 
 /// The inputs for planning the next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,23 +127,30 @@ pub(crate) struct Timing {
     pub(crate) read_timeout: Duration,
     /// While the session is held, send a heartbeat through the leader this often.
     pub(crate) sync: Duration,
-    /// While the session is held, disconnect if such a heartbeat gets no response for this long.
-    pub(crate) sync_timeout: Duration,
+    /// Wait at least this long for the response to such a heartbeat before failing over.
+    pub(crate) min_sync_timeout: Duration,
+    /// Wait up to this long for it, if the lease allows.
+    pub(crate) max_sync_timeout: Duration,
+    /// The last part of the lease, which is reserved for reaching another server.
+    pub(crate) failover: Duration,
 }
 
 impl Timing {
     /// Allots one third of the timeout to idling before a ping, one third to waiting for its reply,
     /// and one third to reaching another server.
     ///
-    /// A reply from the leader proves that the session lives for another six tenths of its timeout
-    /// (see `SessionLease`). One tenth passes until the next heartbeat and one quarter while
-    /// waiting for its reply, which leaves one quarter to reach another server.
+    /// A reply from the leader proves that the session lives for its whole timeout or, if the
+    /// leader reports no renewal, for six tenths of it (see `SessionLease`). One tenth passes until
+    /// the next heartbeat and one quarter is reserved for failover, which leaves 65 % or 25 % to
+    /// wait for the reply.
     pub(crate) fn new(timeout: Duration) -> Self {
         Timing {
             heartbeat: (timeout / 3).min(Duration::from_secs(10)),
             read_timeout: timeout * 2 / 3,
             sync: timeout / 10,
-            sync_timeout: timeout / 4,
+            min_sync_timeout: timeout / 4,
+            max_sync_timeout: (timeout / 4).max(MAX_STALL),
+            failover: timeout / 4,
         }
     }
 }

@@ -211,7 +211,7 @@ impl Connection {
     /// Sends a barrier that makes the following reads linearizable.
     pub(crate) fn send_barrier(&mut self) {
         if self.barrier == Barrier::Sync {
-            return self.pipeline.sync(Role::Barrier);
+            return self.pipeline.sync("/", Role::Barrier);
         }
         if self.barrier == Barrier::Unknown {
             self.query_extensions();
@@ -438,13 +438,12 @@ impl Connection {
             Role::Extensions => self.extensions(features(code, &frame.body), registry, status),
             Role::Fence if code == ErrorCode::OK => {}
             Role::Fence => self.in_doubt.abandon(&status.metrics),
-            // An error response does not prove that the request reached the leader.
             Role::Heartbeat if code == ErrorCode::OK => {
                 let leader_confirms = self.barrier == Barrier::Sync;
                 self.heartbeats
-                    .relayed(expected.sent_at, leader_confirms, status);
+                    .relayed(expected.sent_at, &frame.body, leader_confirms, status);
             }
-            Role::Heartbeat => {}
+            Role::Heartbeat => self.heartbeats.rejected(expected.sent_at),
             Role::Removal(removal) => removed(&mut self.pipeline, removal, code, registry),
             // If the zxid is unchanged, nothing happened while the server lacked the watch.
             Role::Renewal(path) if zxid != previous_zxid => registry.miss(&path),
@@ -494,12 +493,27 @@ impl Connection {
     pub(crate) fn poll_timer(
         &mut self,
         cx: &mut Context<'_>,
-        held: bool,
+        status: &Status,
         has_others: bool,
     ) -> Poll<io::Error> {
-        let held = held && !self.read_only;
+        let held = self.is_held(status).then_some(status);
         self.heartbeats
             .poll_timer(cx, &mut self.pipeline, held, has_others)
+    }
+
+    /// Starts the heartbeats for a new hold. The first one precedes the holder's requests, so that
+    /// their replies arrive with a fresh lease.
+    pub(crate) fn start_hold(&mut self, status: &Status) {
+        if self.is_held(status) {
+            let now = Instant::now();
+            self.heartbeats.sync_if_due(&mut self.pipeline, now);
+            self.heartbeats.check_at(now);
+        }
+    }
+
+    /// Returns whether heartbeats must pass through the leader. A read-only server has none.
+    fn is_held(&self, status: &Status) -> bool {
+        !self.read_only && status.is_held()
     }
 
     /// Sends the checks of one-shot watches that are due.

@@ -381,8 +381,8 @@ impl Driver {
                 }
                 progressed = true;
             } else {
-                let (is_held, has_others) = (self.status.is_held(), self.connector.hosts() > 1);
-                if let Poll::Ready(error) = connection.poll_timer(cx, is_held, has_others) {
+                let has_others = self.connector.hosts() > 1;
+                if let Poll::Ready(error) = connection.poll_timer(cx, &self.status, has_others) {
                     return Poll::Ready(Err(error));
                 }
             }
@@ -464,7 +464,7 @@ impl Driver {
     /// Handles a control message while connected.
     fn control_connected(&mut self, control: Control, connection: &mut Connection) {
         if matches!(control, Control::Hold) {
-            connection.heartbeats.check_at(Instant::now());
+            connection.start_hold(&self.status);
         } else if let Some(removal) = self.control(control) {
             connection.pipeline.send_removal(removal);
         }

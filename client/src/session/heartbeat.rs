@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate_proto::{OpCode, xid};
+use quorate_proto::jute::Reader;
+use quorate_proto::{Extensions, OpCode, PathRecord, xid};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::warn;
@@ -30,6 +31,8 @@ pub(super) struct Heartbeats {
     pub(super) pings: VecDeque<Instant>,
     /// When the `sync` heartbeat in flight was sent.
     sync_sent: Option<Instant>,
+    /// When the first of the consecutive `sync` heartbeats that the server rejected was sent.
+    rejected_since: Option<Instant>,
     /// When the last bytes of a reply arrived. Pings and events do not count once complete.
     pub(super) progress: Instant,
     /// When the next `sync` heartbeat is due, if the session is held then.
@@ -50,6 +53,7 @@ impl Heartbeats {
             lease: SessionLease::new(timeout, handshake_sent, now),
             pings: VecDeque::new(),
             sync_sent: None,
+            rejected_since: None,
             progress: now,
             next_sync: now,
             last_sent: now,
@@ -61,9 +65,18 @@ impl Heartbeats {
 
     /// Handles the reply to a `sync` heartbeat that was sent at `sent`. `leader_confirms` is
     /// whether the leader checks its quorum before it responds.
-    pub(super) fn relayed(&mut self, sent: Instant, leader_confirms: bool, status: &Status) {
+    pub(super) fn relayed(
+        &mut self,
+        sent: Instant,
+        reply: &[u8],
+        leader_confirms: bool,
+        status: &Status,
+    ) {
         self.sync_sent = None;
+        self.rejected_since = None;
+        let is_renewed = is_renewed(reply);
         if !leader_confirms
+            && !is_renewed
             && self.lease.is_timeout_unsafe()
             && !status.has_warned.swap(true, Ordering::Relaxed)
         {
@@ -73,7 +86,12 @@ impl Heartbeats {
             );
         }
         let now = self.last_received;
-        if let Some(known) = self.lease.relayed(sent, now) {
+        let known = if is_renewed {
+            self.lease.renewed(sent, now)
+        } else {
+            self.lease.relayed(sent, now)
+        };
+        if let Some(known) = known {
             status.confirm(known);
         }
         self.next_sync = sent + self.timing.sync;
@@ -88,6 +106,22 @@ impl Heartbeats {
         self.check_at(self.next_sync);
     }
 
+    /// Handles an error reply to a `sync` heartbeat, which may not have reached the leader.
+    pub(super) fn rejected(&mut self, sent: Instant) {
+        self.sync_sent = None;
+        self.rejected_since.get_or_insert(sent);
+        self.next_sync = sent + self.timing.sync;
+        self.check_at(self.next_sync);
+    }
+
+    /// Sends a `sync` heartbeat if one is due and none is in flight.
+    pub(super) fn sync_if_due(&mut self, pipeline: &mut Pipeline, now: Instant) {
+        if self.sync_sent.is_none() && now >= self.next_sync {
+            pipeline.sync(Extensions::PATH, Role::Heartbeat);
+            self.sync_sent = Some(now);
+        }
+    }
+
     /// Schedules a check for due heartbeats no later than `when`.
     pub(super) fn check_at(&mut self, when: Instant) {
         self.overdue |= when <= Instant::now();
@@ -98,13 +132,13 @@ impl Heartbeats {
 
     /// Sends the heartbeats that are due. Ready with an error if the server has timed out.
     ///
-    /// `held` is whether the session is held. `has_others` is whether there is another server to
-    /// fail over to if this one has lost its leader.
+    /// `held` is the session's status if it is held. `has_others` is whether there is another
+    /// server to fail over to if this one has lost its leader.
     pub(super) fn poll_timer(
         &mut self,
         cx: &mut Context<'_>,
         pipeline: &mut Pipeline,
-        held: bool,
+        held: Option<&Status>,
         has_others: bool,
     ) -> Poll<io::Error> {
         // A task that has read a lot may have exhausted its cooperative scheduling budget.
@@ -124,10 +158,14 @@ impl Heartbeats {
         &mut self,
         pipeline: &mut Pipeline,
         now: Instant,
-        held: bool,
+        held: Option<&Status>,
         has_others: bool,
     ) -> io::Result<Instant> {
-        let read_deadline = self.last_received + self.timing.read_timeout;
+        // Until then, a holder can wait for this server and still fail over within its lease.
+        let wait_until = held
+            .and_then(|status| status.deadline()?.checked_sub(self.timing.failover))
+            .unwrap_or(now);
+        let read_deadline = wait_until.max(self.last_received + self.timing.read_timeout);
         if now >= read_deadline {
             return Err(timed_out(
                 "no response from the server",
@@ -135,22 +173,24 @@ impl Heartbeats {
             ));
         }
         let mut next = read_deadline;
-        if held {
-            if self.sync_sent.is_none() && now >= self.next_sync {
-                pipeline.sync(Role::Heartbeat);
-                self.sync_sent = Some(now);
+        if held.is_some() {
+            self.sync_if_due(pipeline, now);
+            if self.sync_sent.is_none() {
+                next = next.min(self.next_sync);
             }
-            // Replies arrive in order, so a large reply ahead of the sync extends its timeout.
-            let waited = self.sync_sent.map(|sent| sent.max(self.progress));
-            next = next.min(match waited {
-                None => self.next_sync,
-                Some(_) if !has_others => read_deadline,
-                Some(since) if now >= since + self.timing.sync_timeout => {
+            if let Some(since) = self.unconfirmed_since().filter(|_| has_others) {
+                let sync_deadline = wait_until.clamp(
+                    since + self.timing.min_sync_timeout,
+                    since + self.timing.max_sync_timeout,
+                );
+                if now >= sync_deadline {
                     let what = "no heartbeat response from the leader through this server";
                     return Err(timed_out(what, now - since));
                 }
-                Some(since) => since + self.timing.sync_timeout,
-            });
+                next = next.min(sync_deadline);
+            }
+        } else {
+            self.rejected_since = None;
         }
         let mut due = self.last_sent + self.timing.heartbeat;
         if now >= due {
@@ -158,6 +198,13 @@ impl Heartbeats {
             due = now + self.timing.heartbeat;
         }
         Ok(next.min(due))
+    }
+
+    /// Returns since when the client has been waiting for a `sync` heartbeat to succeed.
+    fn unconfirmed_since(&self) -> Option<Instant> {
+        // Replies arrive in order, so a large reply ahead of the sync extends its timeout.
+        let in_flight = self.sync_sent.map(|sent| sent.max(self.progress));
+        self.rejected_since.or(in_flight)
     }
 
     /// Returns how late the timer is, if the runtime has not polled the connection for longer than
@@ -175,6 +222,13 @@ impl Heartbeats {
             self.pings.push_back(now);
         }
     }
+}
+
+/// Returns whether the reply to a `sync` heartbeat states that the leader has renewed the session
+/// (spec: extensions, section 6).
+fn is_renewed(reply: &[u8]) -> bool {
+    let mut reader = Reader::new(reply);
+    reader.read::<PathRecord<'_>>().is_ok() && reader.read().unwrap_or(false)
 }
 
 fn timed_out(what: &str, lasted: Duration) -> io::Error {

@@ -3,8 +3,33 @@
 //!
 //! Only the leader expires sessions, one timeout after it last received a heartbeat for them. A
 //! reply from the connected server does not prove that the leader received anything: a follower
-//! serves pings and reads locally, even for some time after it has been partitioned. Activity
-//! reaches the leader in two ways:
+//! serves pings and reads locally, even for some time after it has been partitioned. A holder's
+//! heartbeat is therefore a `sync`, which passes through the leader.
+//!
+//! # Replies that report a renewal
+//!
+//! If the reply to a `sync` that was sent at `s` reports a renewal (spec: extensions, section 6),
+//! the session lives for at least one timeout after `s`:
+//!
+//! 1. The leader decides to expire a session and proposes its close in one step. So either it
+//!    renewed the session on receiving the `sync`, after `s`, or the close precedes the `sync`. In
+//!    that case the connected server, whether leader, follower or observer, has applied the close
+//!    before it responds, and it reports no renewal for a session that is not in its tree.
+//! 2. The leader completed the `sync` only after a quorum had confirmed it, after `s`. Every later
+//!    leader therefore starts after `s`, and gives the session its full timeout then. Apache
+//!    ZooKeeper and all releases of Quorate do that.
+//!
+//! Each reply speaks only for the leader that completed its `sync`, so the leader may change to any
+//! other while the connection stays open. A local session is not in the tree, and gets no such
+//! reply until its upgrade. The client sends no `sync` heartbeats to a read-only server.
+//!
+//! The feature `CONFIRMS` implies only step 2. Leaders before Quorate 0.4 complete a `sync` without
+//! renewing the session if a late handshake has moved it to another server, or if they have decided
+//! to expire it but not yet proposed that. The first release of 0.1.0 never renews on a `sync`.
+//!
+//! # Other replies
+//!
+//! With any other server or leader, activity is known to reach the leader in two ways:
 //!
 //! * A handshake reaches it immediately: the leader creates or revalidates the session before the
 //!   follower replies. Creation needs a quorum. Revalidation does not, so a deposed leader keeps
@@ -13,8 +38,7 @@
 //!   handshake.
 //! * Everything else reaches it in a report. The leader sends its followers a PING every half tick,
 //!   and each replies with the sessions that were active since the last one. A `sync` passes
-//!   through the leader, but does not renew the session on Apache ZooKeeper. (It does on Quorate,
-//!   but a client cannot detect which implementation the leader runs.)
+//!   through the leader, but does not renew the session on Apache ZooKeeper.
 //!
 //! Leader and follower share one connection, which is FIFO in each direction. Two consecutive
 //! `sync`s therefore prove that a report has arrived. In the worst case:
@@ -36,7 +60,6 @@
 //! but servers grant no timeout below two ticks unless `minSessionTimeout` is lowered, so half a
 //! tick is at most a quarter of the timeout. Apache ZooKeeper does not expose that setting to
 //! clients, so the client logs a warning if a held session has a timeout below two default ticks.
-//! (On a Quorate leader, the `sync` itself renews the session.)
 //!
 //! A new leader gives every session its full timeout again, which is harmless unless the old leader
 //! still responds. A Quorate leader that has lost its quorum responds to no `sync`. An Apache
@@ -155,6 +178,13 @@ impl SessionLease {
             .filter(|known| self.can_extend(*known))
     }
 
+    /// Like [`relayed`](Self::relayed), for a response that reports a renewal.
+    pub(crate) fn renewed(&mut self, sent: Instant, answered: Instant) -> Option<Instant> {
+        // The next leader may report none, and then needs this history.
+        self.relayed(sent, answered);
+        (sent >= self.awake).then_some(sent)
+    }
+
     /// Returns whether the next proof can arrive before a lease from `known` ends. A guard that is
     /// granted on a lease without that prospect would be lost although the session is healthy.
     fn can_extend(&self, known: Instant) -> bool {
@@ -219,6 +249,16 @@ mod tests {
         assert_eq!(lease.relayed(at(20), at(21)), None);
         assert_eq!(lease.relayed(at(50), at(51)), None);
         assert_eq!(lease.relayed(at(51), at(52)), Some(at(20)));
+    }
+
+    #[test]
+    fn lease_ignores_a_renewal_in_flight_during_a_suspension() {
+        let begin = Instant::now();
+        let at = |seconds| at(begin, seconds);
+        let mut lease = SessionLease::new(TIMEOUT, at(0), at(1));
+        lease.wake(at(10));
+        assert_eq!(lease.renewed(at(9), at(10)), None);
+        assert_eq!(lease.renewed(at(20), at(21)), Some(at(20)));
     }
 
     #[test]

@@ -100,9 +100,9 @@ impl Pipeline {
         self.wait_for(xid, role);
     }
 
-    pub(super) fn sync(&mut self, role: Role) {
+    pub(super) fn sync(&mut self, path: &str, role: Role) {
         let xid = self.write(OpCode::Sync, |out| {
-            PathRecord { path: "/" }.encode(out);
+            PathRecord { path }.encode(out);
         });
         self.wait_for(xid, role);
     }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_proto::jute::Encode;
-use quorate_proto::{ErrorCode, GetDataResponse, OpCode, ReplyHeader, Stat, xid};
+use quorate_proto::{ErrorCode, Extensions, GetDataResponse, OpCode, ReplyHeader, Stat, xid};
 use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::soon;
 use tokio::time::{Instant, advance, sleep};
 
 use super::network::client_builder;
 use super::server::{
-    Peer, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
+    Peer, Request, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
 };
 
 #[tokio::test(start_paused = true)]
@@ -80,12 +80,11 @@ async fn hold_is_confirmed_by_the_leader() {
 
     // The client leaves a server that has lost its leader in time.
     peer.expect(OpCode::Sync).await;
-    let sent = Instant::now();
     peer.gone().await;
-    assert_eq!(sent.elapsed(), timeout / 4);
+    let left = Instant::now();
     let mut next = server.accept().await;
     let known = client.session_deadline();
-    assert!(known.unwrap() > Instant::now());
+    assert_eq!(known, Some(left + timeout / 4));
     assert_eq!(next.hello().await.session, SESSION);
     next.welcome(timeout).await;
 
@@ -194,4 +193,91 @@ async fn heartbeat_counts_from_its_send_time() {
     peer.ok(&request, &stat()).await;
     soon("the reply", reply).await.unwrap();
     assert_eq!(client.last_heartbeat(), Some(sent));
+}
+
+/// Responds to a heartbeat as a Quorate server does, and lets the client handle the reply.
+async fn report_renewal(peer: &mut Peer, sync: &Request, is_renewed: bool) {
+    assert_eq!(sync.path(), Extensions::PATH);
+    let (xid, err) = (sync.xid, ErrorCode::OK);
+    let mut reply = ReplyHeader { xid, zxid: 7, err }.to_vec();
+    sync.path().encode(&mut reply);
+    is_renewed.encode(&mut reply);
+    peer.send_raw(&framed(&reply)).await;
+    sleep(Duration::from_millis(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_counts_from_a_heartbeat_only_if_its_reply_reports_a_renewal() {
+    let timeout = Duration::from_secs(6);
+    let (client, mut peer, _servers) = connected_to_one_of_two(timeout).await;
+    let query = peer.query().await;
+    peer.offer(&query, Extensions::CONFIRMS, 7).await;
+    let _hold = client.hold_session();
+    // The leader changes while the connection stays open.
+    for renewal in [Some(true), Some(false), Some(true), None] {
+        for _ in 0..12 {
+            let sync = peer.expect(OpCode::Sync).await;
+            let sent = Instant::now();
+            match renewal {
+                Some(is_renewed) => report_renewal(&mut peer, &sync, is_renewed).await,
+                None => peer.ok(&sync, &sync.path()).await,
+            }
+            sleep(Duration::from_millis(1)).await;
+            let lease = client.session_deadline().unwrap() - sent;
+            assert_eq!(lease == timeout, renewal == Some(true), "{lease:?}");
+            assert!((timeout / 2..=timeout).contains(&lease), "{lease:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_waits_out_a_short_stall_but_leaves_time_for_failover() {
+    for (seconds, waited_millis) in [(2, 1_300), (6, 3_900), (10, 5_000), (30, 7_500)] {
+        let timeout = Duration::from_secs(seconds);
+        let (client, mut peer, _servers) = connected_to_one_of_two(timeout).await;
+        let _hold = client.hold_session();
+        for _ in 0..3 {
+            let sync = peer.expect(OpCode::Sync).await;
+            report_renewal(&mut peer, &sync, true).await;
+        }
+        peer.expect(OpCode::Sync).await;
+        let sent = Instant::now();
+        peer.gone().await;
+        assert_eq!(sent.elapsed(), Duration::from_millis(waited_millis));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_sends_its_first_heartbeat_before_the_next_request() {
+    let (_server, client, mut peer) = connected().await;
+    let _hold = client.hold_session();
+    let _write = client.set_data("/a", "", None);
+    peer.expect(OpCode::Sync).await;
+    peer.expect(OpCode::SetData).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_continue_after_an_error_reply() {
+    let (_server, client, mut peer) = connected().await;
+    let _hold = client.hold_session();
+    let granted = client.session_deadline();
+    for _ in 0..8 {
+        let rejected = peer.deny(OpCode::Sync, ErrorCode::THROTTLED_OP);
+        soon("the next heartbeat", rejected).await;
+    }
+    let sync = peer.expect(OpCode::Sync).await;
+    assert_eq!(client.session_deadline(), granted);
+    report_renewal(&mut peer, &sync, true).await;
+    assert!(client.session_deadline() > granted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_leaves_a_server_that_rejects_every_heartbeat() {
+    let timeout = Duration::from_secs(6);
+    let (client, mut peer, _servers) = connected_to_one_of_two(timeout).await;
+    let _hold = client.hold_session();
+    while let Some(request) = peer.any_request().await {
+        assert!(client.session_deadline() > Some(Instant::now() + timeout / 4));
+        peer.refuse(&request, ErrorCode::THROTTLED_OP).await;
+    }
 }

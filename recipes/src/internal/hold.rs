@@ -204,15 +204,21 @@ fn next_recheck(client: &Client, valid_until: Instant) -> Instant {
 /// Waits until no server has responded for two thirds of the session timeout. The last third is
 /// reserved for closing the session.
 async fn servers_unreachable(client: &Client) {
-    let deadline = || Some(client.last_heartbeat()? + client.session()?.timeout() * 2 / 3);
+    let started = Instant::now();
+    let deadline = || {
+        let (last, timeout) = (client.last_heartbeat()?, client.session()?.timeout());
+        // No response was due between two heartbeats. Counting that time would fail a release
+        // during a stall that the guard and the connection survive.
+        Some(started.clamp(last, last + timeout / 12) + timeout * 2 / 3)
+    };
     while let Some(until) = deadline().filter(|until| Instant::now() < *until) {
         sleep_until(until).await;
     }
 }
 
 /// Awaits `ending`, which releases a resource. If the servers stay unreachable, returns `None` and
-/// lets `ending` continue in the background, so that shutdown never takes longer than one session
-/// timeout.
+/// lets `ending` continue in the background, so that shutdown takes about one session timeout
+/// at most.
 pub(crate) async fn unless_unreachable<T: Send + 'static>(
     client: &Client,
     ending: impl Future<Output = T> + Send + 'static,
