@@ -36,6 +36,10 @@ pub struct FaultProfile {
     /// Whether the leader counts a `sync` as a session heartbeat. Quorate does; Apache ZooKeeper
     /// does not.
     pub counts_syncs: bool,
+    /// Whether `counts_syncs` changes with every leader, as it can in a mixed ensemble.
+    pub alternates_leaders: bool,
+    /// Whether followers report a renewal even if the leader does not count a `sync`.
+    pub claims_renewals: bool,
     /// Whether servers replay lost replies and events. Quorate does; Apache ZooKeeper does not.
     /// Implies `numbers_events`.
     pub repeats_replies: bool,
@@ -130,6 +134,21 @@ pub enum Fault {
     Advance(Millis),
     /// The servers reject one kind of operation on some znodes.
     Reject(Rejection),
+    /// A component stalls, and then continues without any loss. Stalls must not overlap.
+    Stall(Component),
+}
+
+/// A part of the ensemble or the network that can stall.
+#[derive(Debug, Clone, Copy)]
+pub enum Component {
+    /// The links between the process in a slot and all servers.
+    ClientLinks(usize),
+    /// The links between the servers.
+    PeerLinks,
+    /// A server. If it is the leader, it is not replaced.
+    Server(usize),
+    /// The disks of all servers.
+    Disks,
 }
 
 /// The operations that servers reject after an operator has changed an ACL or a quota.
@@ -205,6 +224,7 @@ impl fmt::Display for Fault {
             Fault::Deny(server) => write!(f, "server {server} rejects credentials"),
             Fault::Advance(millis) => write!(f, "all clocks are ahead by {} s", millis / 1_000),
             Fault::Reject(rejection) => write!(f, "the servers reject operations ({rejection:?})"),
+            Fault::Stall(component) => write!(f, "a component stalls ({component:?})"),
         }
     }
 }
@@ -218,7 +238,7 @@ impl Fault {
         }
     }
 
-    /// Returns the kind, or `None` for manual operator actions that tests cannot select.
+    /// Returns the kind, or `None` for the faults that tests cannot select.
     pub fn kind(&self) -> Option<FaultKind> {
         Some(match self {
             Fault::Pause(_) => FaultKind::Pause,
@@ -226,7 +246,9 @@ impl Fault {
             Fault::Block(..) => FaultKind::Block,
             Fault::Cut(_) => FaultKind::Cut,
             Fault::Expire(_) => FaultKind::Expire,
-            Fault::EndSession(_) | Fault::Evict(_) | Fault::Reject(_) => return None,
+            Fault::EndSession(_) | Fault::Evict(_) | Fault::Reject(_) | Fault::Stall(_) => {
+                return None;
+            }
             Fault::Depose => FaultKind::Depose,
             Fault::Crash(_) => FaultKind::Crash,
             Fault::Isolate(..) => FaultKind::Isolate,
@@ -291,6 +313,8 @@ impl Plan {
             replaces_watches: false,
             report: session / [4, 16][rng.usize(..2)],
             counts_syncs: rng.bool(),
+            alternates_leaders: false,
+            claims_renewals: false,
             repeats_replies: rng.bool(),
             recall_bug: None,
             stalls: false,

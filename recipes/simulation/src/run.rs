@@ -51,6 +51,11 @@ pub trait Scenario {
         4
     }
 
+    /// Draws the plan of a scenario that has its own.
+    fn plan(&self, _: &mut fastrand::Rng) -> Option<Plan> {
+        None
+    }
+
     /// Returns whether the invariants hold even if operators delete ephemeral znodes.
     fn bears_operators(&self) -> bool {
         true
@@ -450,6 +455,7 @@ impl Run {
             Fault::Reject(rejection) => ensemble.reject(at, rejection),
             Fault::Deny(server) => ensemble.deny(server, true),
             Fault::Advance(ahead) => ensemble.advance_clocks(ahead),
+            Fault::Stall(component) => ensemble.start_stall(component),
         }
     }
 
@@ -474,6 +480,7 @@ impl Run {
             }
             Fault::Deny(server) => lock(&self.world.ensemble).deny(server, false),
             Fault::Advance(_) => lock(&self.world.ensemble).advance_clocks(0),
+            Fault::Stall(_) => lock(&self.world.ensemble).end_stall(),
             _ => {}
         }
     }

@@ -14,6 +14,9 @@ use scenarios::{Bypass, Recipe};
 /// The bypass in which servers confirm a session without contacting the leader.
 pub const SYNCS_ALONE: &str = "syncs-without-leader";
 
+/// The bypass in which servers report a renewal that their leader has not made.
+pub const CLAIMS_RENEWALS: &str = "claims-renewals";
+
 /// The bypass in which clients do not notice that a long message is arriving.
 pub const IN_ONE_PIECE: &str = "hears-whole-messages";
 
@@ -31,6 +34,9 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
     fastrand::seed(!seed);
     let mut rng = fastrand::Rng::with_seed(seed);
     let scenario = (recipe.make)(bypass);
+    if let Some(plan) = scenario.plan(&mut rng) {
+        return carry_out(plan, rng, scenario, traced);
+    }
     let mut plan = Plan::draw(&mut rng, scenario.slots());
     if scenario.meets_readers() {
         plan = plan.with_readers(&mut rng, scenario.slots());
@@ -50,6 +56,8 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
     plan.profile.speed = scenario.speed();
     plan.profile.in_one_piece = bypass == Some(IN_ONE_PIECE);
     plan.profile.syncs_alone = bypass == Some(SYNCS_ALONE);
+    plan.profile.claims_renewals = bypass == Some(CLAIMS_RENEWALS);
+    plan.profile.alternates_leaders = seed % 2 == 1;
     let bug = RecallBug::ALL
         .iter()
         .find(|(name, _)| bypass == Some(*name));

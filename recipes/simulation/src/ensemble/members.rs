@@ -228,7 +228,7 @@ impl Ensemble {
         let next = self.members[0].service.next_session_check();
         self.at(next, Event::Check);
         for server in 0..self.members.len() {
-            if self.members[server].up {
+            if self.members[server].up && !self.is_stalled(server) {
                 self.members[server].service.check_sessions(self.now);
                 self.members[server].service.disconnect_waiting_clients();
                 self.settle(server);

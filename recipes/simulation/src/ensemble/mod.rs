@@ -16,6 +16,7 @@ mod old_watches;
 mod operators;
 mod quorum;
 pub mod recall_bug;
+mod stall;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use self::mistakes::Mistake;
 use self::quorum::{LinkEnds, Message, Proposal};
 use self::recall_bug::{Begins, Numbers};
 use super::executor::ProcessId;
-use super::faults::FaultProfile;
+use super::faults::{Component, FaultProfile};
 use crate::Trace;
 use crate::messages::Replies;
 
@@ -131,6 +132,9 @@ pub struct Ensemble {
     clock: Arc<AtomicU64>,
     queue: BTreeMap<(Millis, u64), Event>,
     events: u64,
+    stalled: Option<Component>,
+    /// The events that wait for the stalled component, with their keys in `queue`.
+    postponed: BTreeMap<(Millis, u64), Event>,
     members: Vec<Member>,
     /// The connections, by id.
     pub conns: BTreeMap<ConnId, Conn>,
@@ -177,6 +181,8 @@ impl Ensemble {
             clock,
             queue: BTreeMap::new(),
             events: 0,
+            stalled: None,
+            postponed: BTreeMap::new(),
             conns: BTreeMap::new(),
             next_conn: 1,
             leader: None,
@@ -240,7 +246,11 @@ impl Ensemble {
         if first.key().0 > self.now {
             return None;
         }
-        let event = first.remove();
+        let (key, event) = first.remove_entry();
+        if self.is_postponed(&event) {
+            self.postponed.insert(key, event);
+            return Some(None);
+        }
         Some(self.happen(event))
     }
 

@@ -4,6 +4,7 @@ mod barriers;
 mod calls;
 mod configs;
 mod copies;
+mod deadlines;
 mod double_barriers;
 mod elections;
 mod followed;
@@ -17,6 +18,7 @@ mod leases;
 mod lives;
 mod lock_requests;
 mod locks;
+mod mild;
 mod neighbours;
 mod numbers;
 mod outages;
@@ -102,6 +104,9 @@ pub const RECIPES: &[Recipe] = &[
     idlers::IDLERS,
     neighbours::NEIGHBOURS,
     slow::SLOW_NETWORK,
+    mild::MILD,
+    mild::LONG_STALLS,
+    deadlines::DEADLINE,
     outcomes::OUTCOMES,
     watches::WATCHES,
 ];
