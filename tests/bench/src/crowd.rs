@@ -6,7 +6,7 @@ use std::thread;
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::process::{ServerProcess, resident_memory};
 use quorate_testkit::raw::{RawClient, read, watched};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// The sessions send no pings, so they need a timeout of an hour.
 pub(crate) const SESSION_MILLIS: i32 = 3_600_000;
@@ -20,13 +20,6 @@ const OPENERS: usize = 20;
 const WATCHERS: usize = 10;
 /// Requests that a connection sends per batch.
 const BATCH: usize = 100;
-
-/// Raises the file descriptor limit of this process and its servers to the hard limit.
-pub(crate) fn allow_all_files() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).unwrap();
-}
 
 /// Returns how many sessions can be measured on this machine.
 pub(crate) fn most_sessions() -> usize {

@@ -19,6 +19,8 @@ mod load;
 mod plot;
 #[cfg(feature = "experiments")]
 mod recipes;
+#[cfg(feature = "experiments")]
+mod stalls;
 mod table;
 mod zookeeper;
 
@@ -63,6 +65,10 @@ enum Instead {
         #[arg(long, value_name = "FILE")]
         plot: Option<PathBuf>,
     },
+    /// Measures what clients notice when the leader, its disk or the network stalls, in one round.
+    /// Needs root.
+    #[cfg(feature = "experiments")]
+    Stalls,
     /// Runs one experiment on failover, recipes or overload.
     #[cfg(feature = "experiments")]
     #[command(subcommand)]
@@ -135,7 +141,7 @@ fn main() -> ExitCode {
         eprintln!("{missing} not found; `cargo build --release` builds it in target/release");
         return ExitCode::from(2);
     }
-    crowd::allow_all_files();
+    quorate_testkit::file_limit::raise();
     let programs = path::absolute(programs).unwrap();
     let ours = ZooKeeper::quorate(&programs, cli.effort);
     match cli.instead {
@@ -148,6 +154,15 @@ fn main() -> ExitCode {
             );
         }
         Some(Instead::Growth { plot }) => growth::report(&ours, plot.as_deref()),
+        #[cfg(feature = "experiments")]
+        Some(Instead::Stalls) => {
+            if let Err(error) = stalls::report(&ours) {
+                eprintln!(
+                    "cannot inject faults: {error}; this needs root, cc, ip, iptables and nft"
+                );
+                return ExitCode::from(2);
+            }
+        }
         #[cfg(feature = "experiments")]
         Some(Instead::Experiment(experiment)) => experiment.run(&programs),
     }

@@ -23,7 +23,7 @@ use crate::{Contender, Effort, Scenario, isolation};
 /// The warm-up time for the JIT compiler.
 pub(crate) const JAVA_WARM_UP_SECONDS: u16 = 20;
 /// The period after an election in which the leader has a longer timeout.
-const NEW_LEADER: Duration = Duration::from_secs(2);
+pub(crate) const NEW_LEADER: Duration = Duration::from_secs(2);
 /// More transactions than a workload's session setup produces.
 const MANY_WRITES: u32 = 100;
 /// The data size of each znode in the large tree.
@@ -33,7 +33,7 @@ const SMALL_VALUE_BYTES: usize = 100;
 #[derive(Clone)]
 pub(crate) struct ZooKeeper {
     name: String,
-    program: Arc<dyn Program>,
+    pub(crate) program: Arc<dyn Program>,
     is_java: bool,
     /// `quorate-cli`.
     cli: PathBuf,

@@ -11,7 +11,10 @@ use std::time::Duration;
 use super::plan::Point;
 
 /// Compiles the library and returns its contents.
-pub(super) fn compile() -> io::Result<Vec<u8>> {
+///
+/// # Errors
+/// `cc` is missing or fails.
+pub fn compile() -> io::Result<Vec<u8>> {
     let dir = tempfile::tempdir()?;
     fs::write(dir.path().join("interpose.c"), include_str!("interpose.c"))?;
     let status = Command::new("cc")
@@ -54,20 +57,21 @@ pub(super) enum Action {
 
 /// The file that one member's library maps. Its state outlives restarts of the member.
 #[derive(Debug)]
-pub(super) struct Control {
+pub struct Control {
     path: PathBuf,
     file: File,
 }
 
 impl Control {
-    pub(super) fn create(path: PathBuf) -> Self {
+    /// Creates the file, with no fault set.
+    pub fn create(path: PathBuf) -> Self {
         let file = File::create_new(&path).unwrap();
         file.set_len(4 * (Field::Call as u64 + 1)).unwrap();
         Control { path, file }
     }
 
     /// Returns a command that runs `program` with the library preloaded.
-    pub(super) fn command(&self, library: &Path, program: &Path) -> Command {
+    pub fn command(&self, library: &Path, program: &Path) -> Command {
         let mut env = Command::new("env");
         env.arg(format!("LD_PRELOAD={}", library.display()))
             .arg(format!("ROBUSTNESS_CONTROL={}", self.path.display()))
@@ -75,7 +79,8 @@ impl Control {
         env
     }
 
-    pub(super) fn set_sync_latency(&self, latency: Duration) {
+    /// Sets the delay of every fsync, including those in flight.
+    pub fn set_sync_latency(&self, latency: Duration) {
         self.set(Field::SyncMillis, latency.as_millis().try_into().unwrap());
     }
 

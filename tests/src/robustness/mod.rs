@@ -23,7 +23,7 @@ mod draw;
 mod ensemble;
 mod generate;
 mod inject;
-mod interpose;
+pub mod interpose;
 mod operator;
 mod plan;
 mod run;
