@@ -286,8 +286,8 @@ settings! {
     "enforceQuota" Property PROPERTY_SWITCH => enforce_quota: bool = false;
     /// Interval between scans for container and TTL znodes to delete.
     "znode.container.checkIntervalMs" Jvm MILLIS => container_check_interval: Duration = Duration::from_millis(60_000);
-    /// Maximum container and TTL znodes deleted per minute.
-    "znode.container.maxPerMinute" Jvm COUNT => container_max_per_minute: u32 = 10_000;
+    /// Maximum container and TTL znodes deleted per minute. The default is effectively unlimited.
+    "znode.container.maxPerMinute" Jvm COUNT => container_max_per_minute: u32 = 2_147_483_647;
     /// Age at which a container that never had a child is also deleted.
     "znode.container.maxNeverUsedIntervalMs" Jvm MILLIS_OR_OFF => container_max_never_used_interval: Option<Duration> = None;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_proto::{CreateMode, ErrorCode, OpCode};
 use quorate_server::Server;
 use quorate_testkit::raw::{Message, RawClient, mortal, watched, znode};
+use quorate_testkit::wait_until;
 
 use super::{OK, deleted, server_and_client};
 
@@ -13,7 +14,6 @@ fn reaper() -> (Server, RawClient) {
     server_and_client(|config| {
         config.extended_types_enabled = true;
         config.container_check_interval = Duration::from_millis(20);
-        config.container_max_per_minute = 60_000;
     })
 }
 
@@ -50,4 +50,22 @@ fn ttl_znode_is_reaped_after_its_ttl() {
         let counted = server.metrics().contains(&format!("\n{counter} 1.0\n"));
         assert!(counted, "{counter}");
     }
+}
+
+/// At Apache ZooKeeper's default rate, this backlog would outlast the deadline.
+#[test]
+fn large_backlog_is_reaped_by_default() {
+    let (_server, mut client) = reaper();
+    assert_eq!(client.create("/keys", b"", 0), OK);
+    let create = mortal(
+        "/keys/k",
+        b"",
+        CreateMode::PersistentSequentialWithTtl.number(),
+        1,
+    );
+    for _ in 0..24 {
+        (1..=500).for_each(|xid| client.post(xid, OpCode::CreateTtl, &create));
+        (1..=500).for_each(|xid| assert_eq!(client.message().outcome(), (xid, OK)));
+    }
+    wait_until("all znodes are reaped", || client.delete("/keys") == OK);
 }
