@@ -278,6 +278,11 @@ impl QuorumPeer {
             State::Leading(leader) if notification.state == Role::Looking || is_deserted => {
                 leader.handle_vote(&self.member, notification.round, is_deserted)?;
             }
+            State::Learning(_) if self.election.has_leader_withdrawn(from, notification) => {
+                return Err(RoleEnded::because(
+                    "the elected server is not going to lead",
+                ));
+            }
             State::Pausing {
                 until,
                 is_unfollowed: true,
@@ -486,14 +491,12 @@ impl QuorumPeer {
         // The leader may only have waited for a member that avoids it. Randomness prevents a
         // livelock in which two members take turns at that.
         if self.leaders_lost <= ALWAYS_AVOIDED || self.random(2) == 0 {
-            // By then, its other followers have timed out as well.
-            let silence_limit = self
-                .member
-                .settings
-                .silence_limit
-                .min(self.member.settings.sync_limit);
-            let tried = began_at.map_or(silence_limit, |began_at| now - began_at);
-            self.election.avoid(leader, now + 2 * tried);
+            // By then, its other followers have timed out as well. If they have not, the leader is
+            // probably healthy, and this member's clients are waiting.
+            let settings = &self.member.settings;
+            let silence_limit = settings.silence_limit.min(settings.sync_limit);
+            let backoff = began_at.map_or(silence_limit, |began_at| 2 * (now - began_at));
+            self.election.avoid(leader, now + backoff);
         }
     }
 

@@ -178,6 +178,16 @@ impl Election {
         matches!(self.state, State::Decided(Role::Leading, _)) && !self.view.is_quorum(may_follow)
     }
 
+    /// Returns whether a vote shows that the server that this member is joining will not lead.
+    pub fn has_leader_withdrawn(&self, from: ServerId, theirs: &Notification) -> bool {
+        let State::Decided(_, won) = &self.state else {
+            return false;
+        };
+        let is_later =
+            theirs.round > won.round || theirs.round == won.round && theirs.leader != from;
+        !self.view.is_serving && won.leader == from && theirs.state == Role::Looking && is_later
+    }
+
     /// Returns the abstentions in the current election: this member's own, and those of the voters
     /// that it is connected to.
     pub fn abstentions(&self) -> Vec<Abstention> {
