@@ -17,7 +17,8 @@
 //!    before it responds, and it reports no renewal for a session that is not in its tree.
 //! 2. The leader completed the `sync` only after a quorum had confirmed it, after `s`. Every later
 //!    leader therefore starts after `s`, and gives the session its full timeout then. Apache
-//!    ZooKeeper and all releases of Quorate do that.
+//!    ZooKeeper and all releases of Quorate do that. (They use the timeout that the session was
+//!    created with, so no lease is safe for a session that was resumed with a longer one.)
 //!
 //! Each reply speaks only for the leader that completed its `sync`, so the leader may change to any
 //! other while the connection stays open. A local session is not in the tree, and gets no such
