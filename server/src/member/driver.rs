@@ -586,8 +586,8 @@ impl<S: Socket> MemberDriver<S> {
             }
             Output::Looking {
                 reason,
+                handed_over,
                 lost_leader,
-                ..
             } => {
                 tracing::info!(reason, "LOOKING: looking for a leader");
                 if let Some(leader) = lost_leader {
@@ -595,7 +595,7 @@ impl<S: Socket> MemberDriver<S> {
                     role_state.lost_leader = Some(LostLeader { leader, reason, at });
                 }
                 role_state.serve_by = None;
-                self.service.pause();
+                self.service.end_role(handed_over);
             }
             Output::Resign { reason } => {
                 tracing::info!(reason, "transferring leadership");

@@ -10,7 +10,7 @@ use quorate_proto::{ErrorCode, OpCode, SessionId, Txn, TxnEntry, Zxid};
 use super::applier::{Applier, REQUESTS_PER_TREE_LOCK};
 use super::apply_queue::{Job, JobRunner, LearnerRole};
 use super::batch::Batch;
-use super::commit_queue::{CommitQueue, PendingRequest};
+use super::commit_queue::CommitQueue;
 use super::connection::{Connection, Flag};
 use super::database::LazyTree;
 use super::learner_packets;
@@ -73,11 +73,14 @@ impl JobRunner for MemberApplier {
             },
             Job::Lead { term, epoch } => self.lead(term, epoch),
             Job::Follow(role) if role.epoch == self.epoch && self.commit_queue.has_writes() => {
-                self.send_fence(role)
+                self.send_fence(role);
             }
             Job::Follow(role) => self.follow(role),
-            Job::Pause => self.pause(),
-            Job::FailWritesInDoubt => self.fail_writes_in_doubt(),
+            Job::Pause { handed_over } => self.pause(handed_over),
+            Job::FailPending(matches) if self.role.is_paused() => {
+                self.commit_queue.close_sessions_with(matches);
+            }
+            Job::FailPending(_) => {}
             Job::ShowConfig => self.service.show_config(),
             Job::Barrier(done) => drop(done),
             Job::Stop => return ControlFlow::Break(None),
@@ -329,25 +332,21 @@ impl MemberApplier {
         resubmit(&self.service, &mut self.commit_queue, queue, tree, epochs);
     }
 
-    fn pause(&mut self) {
+    fn pause(&mut self, handed_over: bool) {
         let ended = std::mem::replace(&mut self.role, Role::Paused);
         self.take_requests();
         self.commit_queue.end_role();
         let followed_apache = matches!(ended, Role::Following(role) if !role.features.extended());
         self.commit_queue
             .close_sessions_with(|request| match &request.kind {
-                RequestKind::Write { body, .. } => followed_apache || body.is_none(),
+                RequestKind::Write { body, .. } => {
+                    let is_local = request.origin.local || request.origin.upgraded;
+                    followed_apache || is_local && !handed_over || body.is_none()
+                }
                 // The closeSession that preceded it is not resent.
                 RequestKind::Read { op, .. } => *op == OpCode::RecallEnded,
                 _ => false,
             });
-    }
-
-    fn fail_writes_in_doubt(&mut self) {
-        if self.role.is_paused() {
-            self.commit_queue
-                .close_sessions_with(PendingRequest::is_write);
-        }
     }
 }
 

@@ -14,6 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use scopeguard::defer_on_unwind;
 use tokio::sync::Notify;
 
+use super::commit_queue::PendingRequest;
 use crate::error::ServerError;
 use crate::zab::{Entry, Features, Link};
 
@@ -55,9 +56,12 @@ pub(super) enum Job {
     /// Start following or observing.
     Follow(LearnerRole),
     /// End the role.
-    Pause,
-    /// Close the connections that have a write in doubt, because its outcome cannot be proven.
-    FailWritesInDoubt,
+    Pause {
+        /// Whether it ends with a leadership transfer.
+        handed_over: bool,
+    },
+    /// Between two roles: close the connections of the sessions with such a pending request.
+    FailPending(fn(&PendingRequest) -> bool),
     /// Write the changed ensemble configuration to the tree.
     ShowConfig,
     /// Drop the sender, which signals that all earlier jobs are done.
@@ -81,7 +85,7 @@ pub(super) struct LearnerRole {
 impl Job {
     /// Returns whether the job ends a role.
     fn ends_role(&self) -> bool {
-        matches!(self, Job::Pause)
+        matches!(self, Job::Pause { .. })
     }
 }
 

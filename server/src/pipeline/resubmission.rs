@@ -28,6 +28,7 @@
 //! | Case | Reason |
 //! |---|---|
 //! | The write went to an Apache ZooKeeper leader, or one may have led since | It does not log moves |
+//! | The session is local, and the role did not end with a leadership transfer | No log shows that its client has given up |
 //! | The tree is replaced, for example by a snapshot | The write's transaction may be skipped |
 //! | Transactions are applied before they are known to be committed | A response cannot be revoked |
 

@@ -11,6 +11,7 @@
 use parking_lot::MutexGuard;
 
 use super::apply_queue::{Job, LearnerRole};
+use super::commit_queue::PendingRequest;
 use super::connection::{Connection, Flag};
 use super::request_queue::RequestQueue;
 use super::service::Service;
@@ -97,16 +98,22 @@ impl Service {
     /// Stops serving. Connections stay open [for a while](Service::disconnect_waiting_clients), and
     /// their requests wait for the next role.
     pub fn pause(&self) {
+        self.end_role(false);
+    }
+
+    /// Like [`Service::pause`], for a role that may have ended with a leadership transfer.
+    pub(crate) fn end_role(&self, handed_over: bool) {
         let mut queue = self.writes.lock();
         queue.pause();
         self.status.pause();
         self.roster.clear();
-        self.apply_queue.submit(Job::Pause);
+        self.apply_queue.submit(Job::Pause { handed_over });
     }
 
     /// Closes the connections with a write that the previous role left in doubt.
     pub(crate) fn fail_writes_in_doubt(&self) {
-        self.apply_queue.submit(Job::FailWritesInDoubt);
+        self.apply_queue
+            .submit(Job::FailPending(PendingRequest::is_write));
     }
 
     /// Stops accepting requests before a leadership transfer: once [`Service::take_proposals`] has
@@ -123,10 +130,13 @@ impl Service {
 
     /// Closes connections that have waited too long for a leader, so that their clients try another
     /// server, and discards pending session revalidations. Every connection waits for at least one
-    /// tick. Call this periodically.
+    /// tick, unless the server is stopping. Call this periodically.
     pub fn disconnect_waiting_clients(&self) {
         let tick = millis(self.config.tick_time);
-        let is_due = || matches!(self.mode(), Mode::Paused(since) if self.now() >= since + tick);
+        let is_due = || {
+            matches!(self.mode(), Mode::Paused(since)
+            if self.now() >= since + tick || !self.status.is_running())
+        };
         // The second check excludes a role that started before the queue was locked.
         let Some(mut queue) = is_due().then(|| self.writes.lock()).filter(|_| is_due()) else {
             return;
@@ -136,6 +146,9 @@ impl Service {
         let waited = self.now().saturating_sub(last_contact);
         self.connections
             .close_if(|c| c.attached().is_some() && !self.may_wait(c, waited));
+        self.apply_queue.submit(Job::FailPending(|request| {
+            request.origin.connection.is_over()
+        }));
     }
 
     /// Returns whether a connection stays open `waited` milliseconds after the server's last contact

@@ -224,7 +224,7 @@ impl Driver {
         }
         self.progress.term.fetch_add(1, SeqCst);
         for service in &self.services {
-            service.pause();
+            service.end_role(graceful);
         }
         self.syncs.clear();
         if !committed {

@@ -78,6 +78,26 @@ fn writes_of_a_client_that_has_disconnected_are_dropped() {
 }
 
 #[test]
+fn writes_of_a_local_session_close_their_connection() {
+    let ensemble = Ensemble::led_with(3, |config| config.local_sessions_enabled = true);
+    let mut client = hold_writes(&ensemble, 1);
+    ensemble.depose(false);
+    ensemble.elect(2);
+    assert_not_resubmitted(&ensemble, &mut client);
+}
+
+#[test]
+fn requests_of_a_closed_connection_are_released_without_a_leader() {
+    let ensemble = Ensemble::led(3);
+    let mut client = hold_writes(&ensemble, 1);
+    ensemble.depose(false);
+    ensemble.advance(10 * TICK);
+    assert_eq!(client.message(), Message::Closed);
+    let outstanding = &ensemble.services[1].telemetry.stats.outstanding;
+    wait_until("nothing is outstanding", || outstanding.load(Relaxed) == 0);
+}
+
+#[test]
 fn writes_sent_to_an_apache_leader_close_their_connection() {
     let ensemble = Ensemble::led(3);
     ensemble.rejoin(1, Features::default());
