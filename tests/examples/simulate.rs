@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_tests::simulation::{Counts, Mutant, Outcome, run, run_steady};
+use quorate_tests::simulation::plan::Severity;
+use quorate_tests::simulation::{Counts, Mutant, Outcome, run};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -35,6 +36,9 @@ struct Options {
     /// Run each seed for 1,000 seconds without any fault that should cause a leader change.
     #[arg(long, conflicts_with_all = ["mutant", "mutants"])]
     steady: bool,
+    /// Inject only latency and short stalls, which must cost no request, connection or session.
+    #[arg(long, conflicts_with_all = ["steady", "mutants"])]
+    mild: bool,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -74,11 +78,12 @@ fn main() -> io::Result<ExitCode> {
 }
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
-    if options.steady {
-        run_steady(seed, traced)
-    } else {
-        run(seed, mutant, traced)
-    }
+    let severity = match (options.steady, options.mild) {
+        (true, _) => Severity::Steady,
+        (_, true) => Severity::Mild,
+        _ => Severity::Severe,
+    };
+    run(seed, severity, mutant, traced)
 }
 
 /// Runs seeds until all are done or one fails. Calls `tick` for each seed.
@@ -153,9 +158,10 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}",
+        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}",
         mutant.unwrap_or_default(),
-        if options.steady { " --steady" } else { "" }
+        if options.steady { " --steady" } else { "" },
+        if options.mild { " --mild" } else { "" }
     )?;
     Ok(false)
 }

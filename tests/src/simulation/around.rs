@@ -17,6 +17,7 @@ use quorate_server::zab::{
 use quorate_simulation::executor::lock;
 
 use super::checker::{index, sid};
+use super::forwarding_bug::{BuggedForwarder, ForwardingBug};
 use super::member_bug::MemberBug;
 use super::network::{WINDOW, WireEnd};
 
@@ -130,11 +131,20 @@ pub struct Handle {
     pub links: Arc<Links<WireSocket>>,
     /// The recorded actions.
     pub deeds: Arc<Deeds>,
+    bugged: Mutex<Option<BuggedForwarder>>,
+}
+
+impl Handle {
+    /// Injects a bug into the packets that the service sends.
+    pub(super) fn plant(&self, bug: ForwardingBug) {
+        *lock(&self.bugged) = Some(BuggedForwarder::new(bug));
+    }
 }
 
 impl QuorumHandle for Handle {
     fn send(&self, link: Link, packets: &[Packet]) {
-        self.links.send(link, packets);
+        let altered = lock(&self.bugged).as_mut().map(|it| it.alter(packets));
+        self.links.send(link, altered.as_deref().unwrap_or(packets));
     }
 
     fn proposals(&self) {

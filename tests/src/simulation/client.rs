@@ -3,22 +3,23 @@
 use std::ops::Range;
 
 use fastrand::Rng;
-use quorate_proto::{CreateMode, SessionId, Zxid};
+use quorate_proto::{CreateMode, ErrorCode, SessionId, Zxid};
 use quorate_simulation::Checked;
 
 use super::Micros;
-use super::model::Op;
+use super::checker::demand;
+use super::model::{Answer, Op};
 use super::network::Lane;
 use super::plan::{MILLI, SECOND};
 use super::service::{Ask, ConnId, Tell};
 use super::world::{Conn, Event, World};
 
-/// How long a client waits for a response before it tries another member.
-pub const PATIENCE: Micros = 1_200_000;
 /// The maximum number of requests in flight per client.
 const WINDOW: usize = 3;
 /// The request kinds that are reads.
-const READS: Range<u8> = 58..99;
+const READS: Range<u8> = 58..CLOSE;
+/// The last request kind, which closes the session.
+const CLOSE: u8 = 99;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -33,6 +34,8 @@ pub struct Client {
     pub seen: Zxid,
     /// The number of its last request.
     pub cxid: i32,
+    /// The number of the last request that got a response.
+    pub answered: i32,
     /// Requests in flight.
     pub waiting: Vec<i32>,
     /// The time of the last response, or when it started waiting.
@@ -52,14 +55,13 @@ pub struct Client {
 
 impl Client {
     /// Returns its next request, unless it should wait.
-    pub fn next(&mut self, unique: u64, healed: bool, rng: &mut Rng) -> Option<(i32, Op)> {
+    pub fn next(&mut self, unique: u64, kinds: Range<u8>, rng: &mut Rng) -> Option<(i32, Op)> {
         if !self.connected || self.waiting.len() >= WINDOW || self.content {
             return None;
         }
         if self.waiting.is_empty() || rng.u8(..) < 100 {
             self.cxid += 1;
             self.waiting.push(self.cxid);
-            let kinds = if self.reads && !healed { READS } else { 0..100 };
             return Some((self.cxid, draw(unique, rng.u8(kinds), rng)));
         }
         None
@@ -108,69 +110,114 @@ fn draw(data: u64, kind: u8, rng: &mut Rng) -> Op {
             watch: rng.bool(),
         },
         80..90 => Op::Children { path: top(rng) },
-        90..99 => Op::Sync,
+        90..CLOSE => Op::Sync,
         _ => Op::Close,
     }
 }
 
+/// Returns whether a message reports a failure that the state of the tree cannot explain.
+fn is_harm(tell: &Tell) -> bool {
+    match tell {
+        Tell::Closed | Tell::Expired => true,
+        Tell::Reply(_, _, Answer::Failed(err)) => ![
+            ErrorCode::NO_NODE,
+            ErrorCode::NODE_EXISTS,
+            ErrorCode::NOT_EMPTY,
+            ErrorCode::BAD_VERSION,
+            ErrorCode::NO_CHILDREN_FOR_EPHEMERALS,
+        ]
+        .contains(err),
+        Tell::Connected(..) | Tell::Event(..) | Tell::Reply(..) => false,
+    }
+}
+
 impl World {
-    pub(super) fn client_acts(&mut self, at: usize) {
+    pub(super) fn client_acts(&mut self, at: usize) -> Checked {
         let delay = self.rng.u64(MILLI..=self.plan.thinks.max(2 * MILLI));
         self.after(delay, Event::Client(at));
-        let patience = self.clients[at].heard + PATIENCE < self.now;
-        let client = &mut self.clients[at];
+        let (client, is_mild) = (&self.clients[at], self.plan.is_mild());
         let waits = !client.connected || !client.waiting.is_empty();
         if !waits && self.now < client.rests_until {
-            return;
+            return Ok(());
         }
-        let moves_on = (patience && waits) || self.rng.u16(..) < 200;
+        let read_timeout = Micros::from(self.plan.session_timeout().unsigned_abs()) * MILLI * 3 / 5;
+        let times_out = waits && client.heard + read_timeout < self.now;
+        let moves_on = times_out || (!is_mild && self.rng.u16(..) < 200);
         match client.conn {
             Some(conn) if moves_on => {
-                client.left |= !client.waiting.is_empty();
-                client.disconnect();
-                // Its member may detect the disconnect long after the client has reached another
-                // one.
-                let delay = if self.rng.bool() {
-                    0
-                } else {
-                    self.rng.u64(..8 * SECOND)
-                };
-                self.ask_later(conn, Ask::Leave, delay);
+                demand!("harm", !is_mild, "client {at} times out");
+                self.client_leaves(at, conn);
             }
-            Some(conn) => {
-                self.next_data += 1;
-                let session = client.session.unwrap_or_default();
-                let healed = self.healed.is_some();
-                let Some((cxid, op)) = client.next(self.next_data, healed, &mut self.rng) else {
-                    return;
-                };
-                if client.waiting.len() == 1 {
-                    client.heard = self.now;
-                }
-                let change = self.changes.pop_front();
-                let reconfig =
-                    change.and_then(|change| self.draw_reconfig(change, (session, cxid)));
-                let op = reconfig.unwrap_or(op);
-                self.note(|| format!("client {at} asks {session:x}/{cxid} {op:?}"));
-                self.history.asked(conn, session, cxid, op.clone());
-                self.ask(conn, Ask::Request(cxid, op));
-            }
+            Some(conn) if is_mild => (0..WINDOW).for_each(|_| self.client_sends(at, conn)),
+            Some(conn) => self.client_sends(at, conn),
             None if client.content && client.session.is_some() => {}
             None => self.client_connects(at),
         }
+        Ok(())
+    }
+
+    /// Has a client abandon its connection and its requests in flight.
+    fn client_leaves(&mut self, at: usize, conn: ConnId) {
+        let client = &mut self.clients[at];
+        client.left |= !client.waiting.is_empty();
+        client.disconnect();
+        // Its member may detect the disconnect long after the client has reached another one.
+        let delay = if self.rng.bool() {
+            0
+        } else {
+            self.rng.u64(..8 * SECOND)
+        };
+        self.ask_later(conn, Ask::Leave, delay);
+    }
+
+    /// Has a client send its next request, unless it should wait.
+    fn client_sends(&mut self, at: usize, conn: ConnId) {
+        self.next_data += 1;
+        let client = &mut self.clients[at];
+        let session = client.session.unwrap_or_default();
+        let kinds = if client.reads && self.healed.is_none() {
+            READS
+        } else {
+            0..CLOSE + u8::from(!self.plan.is_mild())
+        };
+        let Some((cxid, op)) = client.next(self.next_data, kinds, &mut self.rng) else {
+            return;
+        };
+        if client.waiting.len() == 1 {
+            client.heard = self.now;
+        }
+        let change = self.changes.pop_front();
+        let reconfig = change.and_then(|change| self.draw_reconfig(change, (conn, cxid)));
+        let op = reconfig.unwrap_or(op);
+        self.note(|| format!("client {at} asks {session:x}/{cxid} {op:?}"));
+        self.history.asked(conn, session, cxid, op.clone());
+        self.ask(conn, Ask::Request(cxid, op));
     }
 
     pub(super) fn client_connects(&mut self, at: usize) {
-        let member = self.rng.usize(..self.members.len());
+        let member = if self.plan.is_mild() {
+            at
+        } else {
+            self.rng.usize(..self.members.len())
+        };
         if !self.members[member].is_up() {
             return;
         }
         let id = self.next_conn;
         self.next_conn += 1;
         let client = &mut self.clients[at];
+        // Some client libraries restart their xids on each connection. In the worst case, the new
+        // requests get the xids of the abandoned ones.
+        if at.is_multiple_of(2) {
+            client.cxid = if id.is_multiple_of(2) {
+                0
+            } else {
+                client.answered
+            };
+        }
         client.conn = Some(id);
         client.heard = self.now;
-        let connect = Ask::Connect(client.session, client.seen);
+        let connect = Ask::Connect(client.session, client.seen, self.plan.session_timeout());
         let conn = Conn {
             client: at,
             member,
@@ -255,10 +302,13 @@ impl World {
         self.note(|| format!("client {at} hears {tell:?}"));
         let healed = self.healed.is_some();
         let client = &mut self.clients[at];
+        // A member rejects handshakes until the first leader is elected.
+        let is_harmed = self.plan.is_mild() && client.connected && is_harm(&tell);
+        demand!("harm", !is_harmed, "client {at} receives {tell:?}");
         client.heard = self.now;
         match tell {
             Tell::Connected(session, zxid) => {
-                self.history.connected(session, zxid)?;
+                self.history.connected(id, session, zxid)?;
                 client.session = Some(session);
                 client.seen = client.seen.max(zxid);
                 client.connected = true;
@@ -276,10 +326,10 @@ impl World {
             Tell::Reply(cxid, zxid, answer) => {
                 client.waiting.retain(|waiting| *waiting != cxid);
                 client.seen = client.seen.max(zxid);
-                let session = client.session.unwrap_or_default();
-                self.requested.remove(&(session, cxid));
+                client.answered = cxid;
+                self.requested.remove(&(id, cxid));
                 let chain = &self.checker.chain;
-                let wrote = self.history.answered(session, cxid, zxid, answer, chain)?;
+                let wrote = self.history.answered(id, cxid, zxid, answer, chain)?;
                 if healed && wrote {
                     client.writes += 1;
                     client.content = client.writes >= 3;

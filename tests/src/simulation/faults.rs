@@ -65,6 +65,10 @@ impl World {
                 let cuts = self.directions(shape);
                 self.cut(ports, cuts, length);
             }
+            Fault::Outage(shape, length) => {
+                let cuts = self.directions(shape);
+                self.block(Ports::All, cuts, length);
+            }
             Fault::Desert(whom, length) => {
                 let victim = self.find(whom);
                 self.isolate(victim, length);
@@ -292,6 +296,7 @@ impl World {
     fn find(&mut self, whom: Whom) -> usize {
         let any = self.rng.usize(..self.members.len());
         match (whom, self.leader()) {
+            (Whom::Member(member), _) => member,
             (Whom::Leader, Some(leader)) => leader,
             (Whom::Other, Some(leader)) if leader == any => (any + 1) % self.members.len(),
             _ => any,
@@ -374,12 +379,17 @@ impl World {
     }
 
     fn cut(&mut self, ports: Ports, cuts: Vec<(usize, usize)>, length: Micros) {
-        for (from, to) in &cuts {
-            self.net.cut(*from, *to, ports, true);
-        }
+        self.block(ports, cuts.clone(), length);
         // Some connections break immediately, and others stall until the partition heals.
         if self.rng.bool() {
             self.break_connections(|a, b| cuts.contains(&(a, b)));
+        }
+    }
+
+    /// Holds back the traffic in some directions for `length`.
+    fn block(&mut self, ports: Ports, cuts: Vec<(usize, usize)>, length: Micros) {
+        for (from, to) in &cuts {
+            self.net.cut(*from, *to, ports, true);
         }
         self.last(length, Active::Cut(ports, cuts));
     }

@@ -3,18 +3,19 @@
 //! Writes take effect one at a time in zxid order, between the request and its response. A read
 //! returns the tree as of some transaction, never older than the session has already seen. After a
 //! `sync`, it is no older than any response that preceded the `sync`. A write without a response
-//! may or may not have taken effect, but not twice, and not after a write that its client has since
-//! sent to another member.
+//! may or may not have taken effect, but not twice, not before an earlier write on its connection,
+//! and not after its client has resumed the session on another connection.
+//!
+//! Clients reuse xids on later connections, so a transaction is matched to its request by content.
 //!
 //! A client that sets a watch is notified of the next change exactly once, before any response that
 //! reflects the change, unless the connection closes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_proto::jute::Decode as _;
 use quorate_proto::{ErrorCode, SessionId, Txn, TxnEntry, Zxid};
-use quorate_server::zab::Entry;
 use quorate_simulation::Checked;
+use quorate_simulation::world::broken;
 
 use super::checker::{Chain, Z, demand};
 use super::model::{Answer, Model, Op};
@@ -25,31 +26,49 @@ use super::service::ConnId;
 struct Call {
     conn: ConnId,
     session: SessionId,
+    cxid: i32,
     op: Op,
     /// The highest zxid that any client had seen when the request was sent.
     known: Zxid,
     /// The lowest zxid that the session was allowed to see at that time.
     floor: Zxid,
+    /// The zxid at which the client resumed the session on a later connection.
+    abandoned: Option<Zxid>,
     /// The response, and the zxid of the tree that produced it.
     answer: Option<(Zxid, Answer)>,
 }
 
 impl Call {
-    /// Checks the response that this write, request `cxid`, was committed as `zxid`.
-    fn became(&self, cxid: i32, zxid: Zxid, chain: &Chain) -> Checked {
+    /// Checks the response that this write was committed as `zxid`.
+    fn became(&self, zxid: Zxid, chain: &Chain) -> Checked {
         let (session, op, txn, known) = (self.session, &self.op, Z(zxid), Z(self.known));
         demand!(
             "linearizability",
             zxid > self.known,
             "{op:?} of session {session:x} became {txn}, and {known} was acknowledged before it was asked"
         );
-        let header = chain.header(zxid).map(|it| (it.session_id, it.cxid));
+        let entry = chain.txn(zxid);
         demand!(
             "C6",
-            header == Some((session, cxid)),
-            "session {session:x} is told that {txn} is its request {cxid}, and it is {header:x?}"
+            entry.as_ref().is_some_and(|entry| self.can_become(entry)),
+            "session {session:x} is told that {txn} is its request {op:?}, and it is {entry:?}"
         );
         Ok(())
+    }
+
+    /// Returns whether a transaction has the session, the xid and the content of this request.
+    fn can_become(&self, entry: &TxnEntry<'_>) -> bool {
+        (entry.header.session_id, entry.header.cxid) == (self.session, self.cxid)
+            && self.op.can_become(&entry.txn)
+    }
+
+    /// Returns whether this write, executed on `model`, succeeds or fails as `txn` does.
+    fn has_outcome(&self, txn: &Txn<'_>, model: &Model) -> bool {
+        match (model.clone().apply(self.session, &self.op), txn) {
+            (Answer::Failed(expected), Txn::Error(err)) => expected == *err,
+            (Answer::Failed(_), _) | (_, Txn::Error(_)) => matches!(self.op, Op::Reconfig { .. }),
+            _ => true,
+        }
     }
 
     /// Applies this write to the model as the transaction `at`, and compares the results.
@@ -87,7 +106,9 @@ struct Watch {
 #[derive(Debug, Default)]
 pub struct History {
     calls: Vec<Call>,
-    by_cxid: BTreeMap<(SessionId, i32), usize>,
+    by_cxid: BTreeMap<(ConnId, i32), usize>,
+    /// The writes that were acknowledged, by their zxids.
+    by_zxid: BTreeMap<Zxid, usize>,
     /// The highest zxid that any client has seen.
     known: Zxid,
     /// The last write that was acknowledged on a connection.
@@ -108,7 +129,7 @@ pub struct History {
 
 impl History {
     /// Records that a session was opened by `zxid`, or resumed on a server at that zxid.
-    pub fn connected(&mut self, session: SessionId, zxid: Zxid) -> Checked {
+    pub fn connected(&mut self, conn: ConnId, session: SessionId, zxid: Zxid) -> Checked {
         let floor = self.floors.entry(session).or_insert(Zxid(0));
         let (txn, seen) = (Z(zxid), Z(*floor));
         demand!(
@@ -117,19 +138,26 @@ impl History {
             "session {session:x} goes on at {txn}, and has seen {seen}"
         );
         *floor = zxid;
+        for call in &mut self.calls {
+            if call.session == session && call.conn < conn {
+                call.abandoned.get_or_insert(zxid);
+            }
+        }
         Ok(())
     }
 
     /// Records a request.
     pub fn asked(&mut self, conn: ConnId, session: SessionId, cxid: i32, op: Op) {
         let floor = self.floors.get(&session).copied().unwrap_or(Zxid(0));
-        self.by_cxid.insert((session, cxid), self.calls.len());
+        self.by_cxid.insert((conn, cxid), self.calls.len());
         self.calls.push(Call {
             conn,
             session,
+            cxid,
             op,
             known: self.known,
             floor,
+            abandoned: None,
             answer: None,
         });
     }
@@ -137,16 +165,17 @@ impl History {
     /// Records a response. Returns whether it acknowledges a write.
     pub fn answered(
         &mut self,
-        session: SessionId,
+        conn: ConnId,
         cxid: i32,
         zxid: Zxid,
         answer: Answer,
         chain: &Chain,
     ) -> Checked<bool> {
-        let Some(at) = self.by_cxid.get(&(session, cxid)) else {
+        let Some(at) = self.by_cxid.get(&(conn, cxid)) else {
             return Ok(false);
         };
         let call = &mut self.calls[*at];
+        let session = call.session;
         let floor = self.floors.entry(session).or_insert(Zxid(0));
         let (txn, seen, known) = (Z(zxid), Z(*floor), Z(call.known));
         demand!(
@@ -169,7 +198,8 @@ impl History {
                 Z(*last)
             );
             *last = zxid;
-            call.became(cxid, zxid, chain)?;
+            call.became(zxid, chain)?;
+            self.by_zxid.insert(zxid, *at);
             self.writes += 1;
         } else {
             self.reads += 1;
@@ -237,44 +267,11 @@ impl History {
                 reads.entry(zxid).or_default().push(call);
             }
         }
-        let mut done = vec![false; self.calls.len()];
-        // For each session, the last connection on which a write took effect.
-        let mut newest: BTreeMap<SessionId, ConnId> = BTreeMap::new();
+        let mut executed = Executed::default();
         check_reads(reads.remove(&Zxid(0)), &mut model, Zxid(0))?;
         for entry in chain.history(committed) {
-            let Some(header) = chain.header(entry.zxid) else {
-                continue;
-            };
-            let asked = self.by_cxid.get(&(header.session_id, header.cxid));
-            if refusal(entry) == Some(ErrorCode::SESSION_MOVED) {
-                // Its client has moved to another member, so it changed nothing.
-            } else if refusal(entry) == Some(ErrorCode::OK) {
-                // It only records that a client has moved to another member.
-            } else if refusal(entry) == Some(ErrorCode::SESSION_EXPIRED) {
-                // Its client may have closed the session on another member.
-                if let Some(at) = asked {
-                    done[*at] = true;
-                }
-            } else if let Some(at) = asked.filter(|_| header.cxid != 0) {
-                let call = &self.calls[*at];
-                let (op, session, txn) = (&call.op, call.session, Z(entry.zxid));
-                demand!(
-                    "C7",
-                    !std::mem::replace(&mut done[*at], true),
-                    "{op:?} took effect a second time as {txn}"
-                );
-                let newest = newest.entry(session).or_insert(call.conn);
-                demand!(
-                    "C9",
-                    call.conn >= *newest,
-                    "{op:?} of session {session:x} took effect as {txn}, and its client had left it behind"
-                );
-                *newest = call.conn;
-                call.takes_effect(entry.zxid, &mut model)?;
-            } else {
-                let opens = header.op == Op::Open.code().number();
-                let op = if opens { Op::Open } else { Op::Close };
-                model.apply(header.session_id, &op);
+            if let Some(txn) = chain.txn(entry.zxid) {
+                self.execute(&txn, &mut model, &mut executed)?;
             }
             check_reads(reads.remove(&entry.zxid), &mut model, entry.zxid)?;
             while let Some(watch) = watches.pop_front_if(|watch| watch.since < entry.zxid) {
@@ -282,13 +279,93 @@ impl History {
             }
             check_watches(&mut watching, &model, entry.zxid)?;
         }
-        let mut lost = self.calls.iter().zip(&done);
-        let lost = lost.find(|(call, done)| call.op.is_write() && call.answer.is_some() && !**done);
+        let mut acknowledged = self.by_zxid.iter();
+        let lost = acknowledged.find(|(zxid, _)| !chain.contains(committed, **zxid));
+        let lost = lost.map(|(_, at)| &self.calls[*at]);
         demand!("C6", lost.is_none(), "acknowledged and lost: {lost:?}");
         demand!(
             "C6",
             reads.is_empty(),
             "read what was never committed: {reads:?}"
+        );
+        Ok(())
+    }
+
+    /// Applies a committed transaction to the model, as the request that it stands for.
+    fn execute(&self, entry: &TxnEntry<'_>, model: &mut Model, executed: &mut Executed) -> Checked {
+        let (session, zxid) = (entry.header.session_id, entry.header.zxid);
+        match entry.txn {
+            // These only record that a client has moved to another member, or closed its session there.
+            Txn::Error(ErrorCode::OK | ErrorCode::SESSION_MOVED | ErrorCode::SESSION_EXPIRED) => {}
+            Txn::CreateSession(_) => drop(model.apply(session, &Op::Open)),
+            Txn::CloseSession(_) if entry.header.cxid == 0 => {
+                drop(model.apply(session, &Op::Close))
+            }
+            _ => {
+                let Some(at) = self.request_of(entry, model, executed) else {
+                    return broken("linearizability", format!("no request explains {entry:?}"));
+                };
+                executed.admits(at, &self.calls[at], zxid)?;
+                executed.calls.insert(at);
+                executed.last.insert(session, at);
+                self.calls[at].takes_effect(zxid, model)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the request that became a transaction. If several could have, prefers the oldest that
+    /// violates no invariant.
+    fn request_of(
+        &self,
+        entry: &TxnEntry<'_>,
+        model: &Model,
+        executed: &Executed,
+    ) -> Option<usize> {
+        let zxid = entry.header.zxid;
+        if let Some(at) = self.by_zxid.get(&zxid) {
+            return Some(*at);
+        }
+        let calls = self.calls.iter().enumerate();
+        let possible = calls.filter(|(_, call)| {
+            call.can_become(entry) && call.known < zxid && call.has_outcome(&entry.txn, model)
+        });
+        let best = possible.min_by_key(|(at, call)| {
+            (
+                executed.admits(*at, call, zxid).is_err(),
+                call.answer.is_some(),
+            )
+        });
+        best.map(|(at, _)| at)
+    }
+}
+
+/// The writes that have taken effect, by their positions in the history.
+#[derive(Debug, Default)]
+struct Executed {
+    calls: BTreeSet<usize>,
+    /// The last one of each session.
+    last: BTreeMap<SessionId, usize>,
+}
+
+impl Executed {
+    /// Checks that the write at position `at` may take effect next, as `zxid`.
+    fn admits(&self, at: usize, call: &Call, zxid: Zxid) -> Checked {
+        let (op, session, txn) = (&call.op, call.session, Z(zxid));
+        demand!(
+            "C7",
+            !self.calls.contains(&at),
+            "{op:?} took effect a second time as {txn}"
+        );
+        demand!(
+            "C9",
+            call.abandoned.is_none_or(|resumed| zxid <= resumed),
+            "{op:?} of session {session:x} took effect as {txn}, and its client had left it behind"
+        );
+        demand!(
+            "C1",
+            self.last.get(&session).is_none_or(|last| *last < at),
+            "{op:?} of session {session:x} took effect as {txn}, after a later write"
         );
         Ok(())
     }
@@ -327,12 +404,4 @@ fn check_watches(watching: &mut Vec<Watch>, model: &Model, zxid: Zxid) -> Checke
         );
     }
     Ok(())
-}
-
-/// Returns the error that a transaction stands for.
-fn refusal(entry: &Entry) -> Option<ErrorCode> {
-    match TxnEntry::from_slice(&entry.bytes).ok()?.txn {
-        Txn::Error(err) => Some(err),
-        _ => None,
-    }
 }

@@ -11,7 +11,7 @@ use super::around::WireSocket;
 use super::checker::{Name, demand, sid};
 use super::member::TREE_BYTES;
 use super::network::{BUSY_MICROS, Load, MAX_SHORT_BYTES, WireEnd, WireId};
-use super::plan::{MILLI, SECOND};
+use super::plan::{MILLI, SECOND, Severity};
 use super::process::{Call, NEVER};
 use super::world::{Event, World};
 use super::{Micros, Mutant};
@@ -362,7 +362,10 @@ impl World {
 
     /// Returns a member's timeout for the other end of a connection.
     fn patience(&self) -> Micros {
-        SECOND * if self.plan.steady { 20 } else { 1 }
+        match self.plan.severity {
+            Severity::Steady | Severity::Mild => 20 * SECOND,
+            Severity::Severe => SECOND,
+        }
     }
 
     /// Starts an end's timeout for the other end.

@@ -363,6 +363,8 @@ pub struct Found {
 pub struct Boot {
     /// The timeouts and limits of Zab.
     pub settings: Settings,
+    /// The `tickTime` of the service.
+    pub service_tick: Duration,
     /// The time on the member's clock.
     pub now: Millis,
     /// Seeds the peer's random number generator.
@@ -380,7 +382,7 @@ impl Member {
         let storage = Storage::on(disk.clone(), options(self.blank));
         let (handle, clock) = (Arc::<Handle>::default(), Arc::new(AtomicU64::new(boot.now)));
         let startup = Startup {
-            config: service::config(id, &self.configured),
+            config: service::config(id, &self.configured, boot.service_tick),
             settings: boot.settings,
             storage: storage.clone(),
             files: DynamicFiles::within(disk, id, Path::new(DATA)),

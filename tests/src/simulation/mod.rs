@@ -15,6 +15,7 @@ pub mod client;
 pub mod clock;
 pub mod faults;
 pub mod flaw;
+pub mod forwarding_bug;
 pub mod history;
 mod links;
 pub mod member;
@@ -34,9 +35,10 @@ pub mod world;
 use clap::ValueEnum;
 use fastrand::Rng;
 use flaw::Flaw;
+use forwarding_bug::ForwardingBug;
 use member_bug::MemberBug;
 use pipeline_bug::PipelineBug;
-use plan::Plan;
+use plan::{Plan, Severity};
 use quorate_simulation::{Trace, Violation, catch};
 use world::World;
 
@@ -50,6 +52,8 @@ pub enum Mutant {
     Member(MemberBug),
     /// A bug in the request pipeline.
     Pipeline(PipelineBug),
+    /// A bug in the resubmission of writes.
+    Forwarding(ForwardingBug),
     /// A bug in the disk.
     Disk(Flaw),
     /// The service resends abandoned client requests to the next leader.
@@ -66,6 +70,7 @@ impl Mutant {
         let of_members = variants().map(Mutant::Member);
         of_members
             .chain(variants().map(Mutant::Pipeline))
+            .chain(variants().map(Mutant::Forwarding))
             .chain(variants().map(Mutant::Disk))
             .chain([Mutant::LeftBehind, Mutant::EndlessPatience, Mutant::OldTree])
             .collect()
@@ -76,6 +81,7 @@ impl Mutant {
         match self {
             Mutant::Member(bug) => name_of(&bug),
             Mutant::Pipeline(bug) => name_of(&bug),
+            Mutant::Forwarding(bug) => name_of(&bug),
             Mutant::Disk(flaw) => format!("disk-{}", name_of(&flaw)),
             Mutant::LeftBehind => "left-behind".to_owned(),
             Mutant::EndlessPatience => "endless-patience".to_owned(),
@@ -137,21 +143,13 @@ impl Counts {
 }
 
 /// Runs a seed.
-pub fn run(seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
+pub fn run(seed: u64, severity: Severity, mutant: Option<Mutant>, traced: bool) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan::draw(&mut rng);
-    carry_out(plan, rng, mutant, traced)
-}
-
-/// Runs a seed without any fault that should cause a leader change. Packets and disks are sometimes
-/// slow, and members pause for less than the heartbeat timeout.
-pub fn run_steady(seed: u64, traced: bool) -> Outcome {
-    let mut rng = Rng::with_seed(seed);
-    let plan = Plan::draw_steady(&mut rng);
-    carry_out(plan, rng, None, traced)
-}
-
-fn carry_out(plan: Plan, rng: Rng, mutant: Option<Mutant>, traced: bool) -> Outcome {
+    let plan = match severity {
+        Severity::Steady => Plan::draw_steady(&mut rng),
+        Severity::Mild => Plan::draw_mild(&mut rng),
+        Severity::Severe => Plan::draw(&mut rng),
+    };
     let mut world = World::new(plan, rng, mutant, Trace::new(traced));
     let checked = catch(|| world.run());
     Outcome {

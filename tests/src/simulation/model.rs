@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
     Acl, CreateMode, CreateRequest, CreateResponse, ErrorCode, GetChildrenResponse,
-    GetDataResponse, OpCode, PathRecord, Perms, ReconfigRequest, SessionId, SetDataRequest,
+    GetDataResponse, OpCode, PathRecord, Perms, ReconfigRequest, SessionId, SetDataRequest, Txn,
     VersionRequest, WatchedRequest, path,
 };
 use quorate_server::tree::Tree;
@@ -68,9 +68,6 @@ pub enum Op {
     Sync,
 }
 
-/// The timeout of every session.
-pub const SESSION_TIMEOUT: i32 = 2_000;
-
 impl Op {
     /// Returns whether the leader assigns it a zxid.
     pub fn is_write(&self) -> bool {
@@ -92,11 +89,23 @@ impl Op {
         }
     }
 
+    /// Returns whether this operation can become `txn`, on some tree.
+    pub fn can_become(&self, txn: &Txn<'_>) -> bool {
+        let is_same =
+            |data: &u64, logged: Option<&[u8]>| logged == Some(data.to_string().as_bytes());
+        match (self, txn) {
+            (Op::Create { data, .. }, Txn::Create(txn)) => is_same(data, txn.data),
+            (Op::Set { data, .. }, Txn::SetData(txn)) => is_same(data, txn.data),
+            (Op::Delete { path, .. }, Txn::Delete(txn)) => path == txn.path,
+            (_, Txn::Error(_)) => self.is_write(),
+            _ => self.code() == txn.op(),
+        }
+    }
+
     /// The body of the request that a learner forwards.
     pub fn body(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Op::Open => SESSION_TIMEOUT.encode(&mut out),
             Op::Create { path, data, mode } => CreateRequest {
                 path,
                 data: Some(data.to_string().as_bytes()),
@@ -137,7 +146,7 @@ impl Op {
             .encode(&mut out),
             Op::Children { path } => WatchedRequest { path, watch: false }.encode(&mut out),
             Op::Sync => PathRecord { path: "/" }.encode(&mut out),
-            Op::Close => {}
+            Op::Open | Op::Close => {}
         }
         out.into()
     }
@@ -194,7 +203,7 @@ impl Answer {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Znode {
     data: u64,
     version: i32,
@@ -204,7 +213,7 @@ struct Znode {
 }
 
 /// The tree as clients see it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Model {
     znodes: BTreeMap<String, Znode>,
     sessions: BTreeSet<SessionId>,

@@ -20,6 +20,8 @@ use super::plan::{MILLI, Ports};
 pub const BUSY_MICROS: Micros = BUSY_INTERVAL * MILLI;
 /// The bytes that one end of a connection may have in flight before it blocks.
 pub const WINDOW: usize = 4 << 10;
+/// The most that an occasional latency spike adds: TCP's minimum retransmission timeout.
+const RETRANSMISSION: Micros = 200 * MILLI;
 /// The maximum size of a learner's packet.
 const MAX_PACKET_BYTES: usize = 1 << 20;
 /// The size threshold between control packets and data packets.
@@ -250,7 +252,8 @@ impl Network {
     /// Returns a random delay, biased towards the minimum.
     pub fn delay(&self, rng: &mut Rng) -> Micros {
         let (least, most) = self.latency;
-        let longest = if rng.u8(..) < 8 { most * 20 } else { most };
+        let spike = (most * 20).min(most + RETRANSMISSION);
+        let longest = if rng.u8(..) < 8 { spike } else { most };
         rng.u64(least..=longest) * self.slowness
     }
 

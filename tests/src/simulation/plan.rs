@@ -4,6 +4,7 @@
 //! with one kind of fault explores it more deeply than a run with all of them.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use fastrand::Rng;
 use quorate_server::zab::Millis;
@@ -14,6 +15,8 @@ use super::Micros;
 pub const SECOND: Micros = 1_000_000;
 /// A millisecond.
 pub const MILLI: Micros = 1_000;
+/// The `tickTime` of a typical `zoo.cfg`.
+pub const USUAL_TICK: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -45,13 +48,24 @@ pub struct Plan {
     pub lag: Micros,
     /// Members that emulate Apache ZooKeeper's protocol.
     pub foreign: BTreeSet<usize>,
-    /// Whether there are no faults that should cause a leader change. Members then use the default
-    /// settings instead of random valid ones.
-    pub steady: bool,
+    /// How much harm the faults may do.
+    pub severity: Severity,
     /// When the faults end.
     pub trouble: Micros,
     /// The faults, in order.
     pub faults: Vec<(Micros, Fault)>,
+}
+
+/// How much harm the faults of a plan may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    /// The leader must not change.
+    Steady,
+    /// The leader may change, but clients must only have to wait: no request fails, no connection
+    /// closes and no session expires.
+    Mild,
+    /// Only the invariants must hold. Members use random valid settings instead of the defaults.
+    Severe,
 }
 
 /// The target of a fault, by the members' roles at that moment.
@@ -63,6 +77,8 @@ pub enum Whom {
     Other,
     /// Any member.
     Any,
+    /// The member with this index.
+    Member(usize),
 }
 
 /// How a member dies.
@@ -117,6 +133,8 @@ pub enum Fault {
     Pause(Whom, Micros),
     /// The network is partitioned.
     Cut(Shape, Ports, Micros),
+    /// The network is partitioned, but all connections stay open.
+    Outage(Shape, Micros),
     /// A member is isolated, and the others detect it first.
     Desert(Whom, Micros),
     /// Connections of a member break.
@@ -382,7 +400,7 @@ impl Plan {
             disk: (disk, disk * rng.u64(1..10)),
             lag: one_of(rng, &[0, MILLI, 20 * MILLI, 200 * MILLI]),
             foreign,
-            steady: false,
+            severity: Severity::Severe,
             trouble,
             faults: faults(trouble, spares > 0, rng),
         }
@@ -413,10 +431,60 @@ impl Plan {
             snap_count: 1_000,
             force_snapshot: false,
             foreign: BTreeSet::new(),
-            steady: true,
+            severity: Severity::Steady,
             trouble,
             faults,
             ..Plan::draw(rng)
+        }
+    }
+
+    /// Generates a plan with a round-trip time of up to 250 ms, a client on every member, and stalls
+    /// of up to 3 s, one at a time.
+    pub fn draw_mild(rng: &mut Rng) -> Self {
+        let base = Plan::draw(rng);
+        let members = base.voters + base.observers;
+        let latency = one_of(rng, &[MILLI, 10 * MILLI, 50 * MILLI, 125 * MILLI]);
+        // Long enough for an election and a synchronization.
+        let recovery = 2 * SECOND + 40 * latency;
+        let (mut faults, mut trouble) = (Vec::new(), recovery);
+        for _ in 0..rng.usize(1..=4) {
+            let start = trouble + rng.u64(..2 * SECOND);
+            let length = rng.u64(200 * MILLI..4 * SECOND).min(3 * SECOND);
+            faults.extend(stall(members, length, rng).map(|fault| (start, fault)));
+            trouble = start + length + recovery;
+        }
+        Plan {
+            spares: 0,
+            clients: members,
+            thinks: rng.u64(100 * MILLI..SECOND),
+            latency: (rng.u64(latency / 2..=latency), latency),
+            commit_log_count: 500,
+            force_snapshot: false,
+            foreign: BTreeSet::new(),
+            severity: Severity::Mild,
+            trouble,
+            faults,
+            ..base
+        }
+    }
+
+    /// Returns whether clients must come to no harm.
+    pub fn is_mild(&self) -> bool {
+        self.severity == Severity::Mild
+    }
+
+    /// Returns the timeout of every session in milliseconds. Unless the plan is mild, it is so short
+    /// that sessions expire during a run.
+    pub fn session_timeout(&self) -> i32 {
+        if self.is_mild() { 30_000 } else { 2_000 }
+    }
+
+    /// Returns the `tickTime` of the members' services, which must permit the session timeout.
+    pub fn service_tick(&self) -> Duration {
+        if self.is_mild() {
+            USUAL_TICK
+        } else {
+            USUAL_TICK / 4
         }
     }
 
@@ -424,6 +492,21 @@ impl Plan {
     pub fn observes(&self, member: usize) -> bool {
         (self.voters..self.voters + self.observers).contains(&member)
     }
+}
+
+/// Generates a stall of the process, the disk or the links, of one member or of all.
+fn stall(members: usize, length: Micros, rng: &mut Rng) -> impl Iterator<Item = Fault> {
+    let victims = match rng.u8(..5) {
+        0 => (0..members).map(Whom::Member).collect(),
+        _ => vec![whom(rng)],
+    };
+    let (kind, is_outgoing) = (rng.u8(..7), rng.bool());
+    victims.into_iter().map(move |whom| match kind {
+        0 | 1 => Fault::Pause(whom, length),
+        2 | 3 => Fault::Hang(whom, length),
+        4 | 5 => Fault::Outage(Shape::Alone(whom), length),
+        _ => Fault::Outage(Shape::OneWay(whom, is_outgoing), length),
+    })
 }
 
 /// Generates membership changes: either arbitrary ones, or alternating between three and five

@@ -13,8 +13,8 @@ use super::checker::{Change, Name, Z, demand, index, sid};
 use super::member::{Boot, Effects, Found, Process};
 use super::member_bug::MemberBug;
 use super::network::{WireEnd, WireId};
-use super::plan::{Blow, Death, MILLI, SECOND};
-use super::service::{ConnId, HostedService, Tell};
+use super::plan::{Blow, Death, MILLI, SECOND, Severity, USUAL_TICK};
+use super::service::{self, ConnId, HostedService, Tell};
 use super::show::Show;
 use super::world::{Event, World};
 use super::{Micros, Mutant};
@@ -106,8 +106,10 @@ impl World {
             format!("{own}: starts with {last} and {epochs:?}, configuration {version:x}")
         });
         let mut service = found.service;
-        if let Some(Mutant::Pipeline(bug)) = self.mutant {
-            service.bug = Some(bug);
+        match self.mutant {
+            Some(Mutant::Pipeline(bug)) => service.bug = Some(bug),
+            Some(Mutant::Forwarding(bug)) => found.handle.plant(bug),
+            _ => {}
         }
         let (served, foreign) = (Arc::clone(&service.service), self.plan.foreign.clone());
         let around = Around::new(found.handle, served, self.member_bug(), foreign);
@@ -121,6 +123,7 @@ impl World {
     pub(super) fn boot(&mut self, at: usize, settings: Settings) -> Boot {
         Boot {
             settings,
+            service_tick: self.plan.service_tick(),
             now: self.members[at].clock.millis(self.now),
             seed: self.rng.u64(..),
             flaw: self.flaw(),
@@ -138,7 +141,7 @@ impl World {
     /// Returns new random settings for each start, because nothing may depend on their staying the
     /// same.
     pub(super) fn settings(&mut self, member: usize) -> Settings {
-        if self.plan.steady {
+        if self.plan.severity != Severity::Severe {
             return self.default_settings(member);
         }
         let tick = self.rng.u64(60..140);
@@ -160,23 +163,14 @@ impl World {
 
     /// Returns the settings of a `zoo.cfg` with the usual limits.
     pub(super) fn default_settings(&self, member: usize) -> Settings {
+        let config = service::config(sid(member), &self.members[member].configured, USUAL_TICK);
         Settings {
-            id: sid(member),
-            tick: 2_000,
-            init_limit: 20_000,
-            sync_limit: 10_000,
-            silence_limit: 700,
-            connect_limit: 20_000,
-            disk_limit: 1_000,
-            notification_interval: (200, 60_000),
-            finalize_wait: 200,
             commit_log_count: self.plan.commit_log_count,
-            commit_log_bytes: 1 << 20,
-            chunk_bytes: 256 << 10,
             force_snapshot: self.plan.force_snapshot,
             observer: self.plan.observes(member),
             reconfig: self.plan.spares > 0,
             unanimous_bootstrap: false,
+            ..member::settings(&config)
         }
     }
 
@@ -225,13 +219,25 @@ impl World {
             Call::SendRest(end) => self.send_rest(at, end),
             Call::Read(end) => self.read(end),
             Call::Lose(end) => self.lose(end),
-            Call::AskAgain(link) => {
-                let process = self.members[at].running();
-                let left_behind = std::mem::take(&mut process.left_behind);
-                process.around.handle.links.send(link, &left_behind);
-                self.settle(at)
-            }
+            Call::AskAgain(link) => self.resend_abandoned(at, link),
         }
+    }
+
+    /// Resends the requests of the clients that have moved to other members.
+    fn resend_abandoned(&mut self, at: usize, link: Link) -> Checked {
+        let mut requests = std::mem::take(&mut self.members[at].running().left_behind);
+        let has_moved = |session| {
+            self.clients.iter().any(|client| {
+                let conn = client.conn.and_then(|conn| self.conns.get(&conn));
+                client.session == Some(session)
+                    && client.connected
+                    && conn.is_some_and(|conn| conn.member != at)
+            })
+        };
+        requests.retain(|packet| matches!(packet, Packet::Request(it) if has_moved(it.session)));
+        let process = self.members[at].running();
+        process.around.handle.links.send(link, &requests);
+        self.settle(at)
     }
 
     pub(super) fn wake(&mut self, at: usize) -> Checked {

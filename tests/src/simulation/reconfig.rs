@@ -1,12 +1,12 @@
 //! Generates the reconfig requests that an administrator would send.
 
-use quorate_proto::SessionId;
 use quorate_server::config::{Member, Members, PeerType};
 use quorate_server::zab::ServerId;
 
 use super::checker::{index, sid};
 use super::model::Op;
 use super::plan::{Change, Whom};
+use super::service::ConnId;
 use super::world::World;
 
 /// Returns a member's configuration entry, with its original or its alternative address.
@@ -24,8 +24,8 @@ fn is_moved(member: &Member) -> bool {
 
 impl World {
     /// Returns a request that applies `change` to the active configuration, or `None` if the change
-    /// is impossible. The caller sends it with this session and cxid.
-    pub(super) fn draw_reconfig(&mut self, change: Change, id: (SessionId, i32)) -> Option<Op> {
+    /// is impossible. The caller sends it on this connection with this cxid.
+    pub(super) fn draw_reconfig(&mut self, change: Change, id: (ConnId, i32)) -> Option<Op> {
         let old = self.checker.config().members.clone();
         let mut new = old.clone();
         let mut voters: Vec<ServerId> = old.voters().map(|(sid, _)| sid).collect();

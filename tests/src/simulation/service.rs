@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use quorate_proto::jute::{Decode as _, Encode as _, Reader};
 use quorate_proto::{
@@ -19,7 +20,7 @@ use quorate_server::session::password;
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, Membership, Millis, ServerId};
 
-use super::model::{Answer, Op, SESSION_TIMEOUT};
+use super::model::{Answer, Op};
 use super::pipeline_bug::{Bugged, PipelineBug};
 
 /// The unique number of a client connection.
@@ -28,8 +29,8 @@ pub type ConnId = u64;
 /// A message from a client.
 #[derive(Debug, Clone)]
 pub enum Ask {
-    /// Opens or resumes a session, with the last zxid that the client has seen.
-    Connect(Option<SessionId>, Zxid),
+    /// Opens or resumes a session, with the last zxid that the client has seen and its timeout.
+    Connect(Option<SessionId>, Zxid, i32),
     /// A request with its number.
     Request(i32, Op),
     /// The client has disconnected.
@@ -85,9 +86,10 @@ pub struct HostedService {
 }
 
 /// Returns settings that disable access control.
-pub(super) fn config(id: ServerId, configured: &Membership) -> Config {
+pub(super) fn config(id: ServerId, configured: &Membership, tick: Duration) -> Config {
     let mut config = Config::new("/data");
-    config.tick_time = std::time::Duration::from_millis(SESSION_TIMEOUT as u64 / 4);
+    config.tick_time = tick;
+    (config.init_limit, config.sync_limit) = (10, 5);
     // Only an administrator may change the members.
     config.skip_acl = true;
     config.reconfig_enabled = true;
@@ -146,7 +148,7 @@ impl HostedService {
     /// Delivers a message from a client.
     pub fn ask(&mut self, id: ConnId, ask: Ask) {
         match ask {
-            Ask::Connect(session, seen) => {
+            Ask::Connect(session, seen, timeout) => {
                 let address = SocketAddr::from(([127, 0, 0, 1], 1));
                 let mut end = ClientEnd {
                     exchange: ConnectionDriver::new(&self.service, address),
@@ -160,7 +162,7 @@ impl HostedService {
                 let request = ConnectRequest {
                     protocol_version: 0,
                     last_zxid_seen: seen.0,
-                    timeout: SESSION_TIMEOUT,
+                    timeout,
                     session_id: session.0,
                     password: Some(&password(session)),
                     read_only: Some(false),

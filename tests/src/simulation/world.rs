@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::fmt::Display;
 
 use fastrand::Rng;
-use quorate_proto::{SessionId, Zxid};
+use quorate_proto::Zxid;
 use quorate_server::config::Members;
 use quorate_server::zab::Membership;
 use quorate_simulation::{Checked, Trace};
@@ -18,7 +18,7 @@ use super::flaw::Flaw;
 use super::history::History;
 use super::member::Member;
 use super::network::{Lane, Network, WireId};
-use super::plan::{Blow, Change, MILLI, Plan, Point, SECOND};
+use super::plan::{Blow, Change, MILLI, Plan, Point, SECOND, Severity};
 use super::reconfig;
 use super::service::{Ask, ConnId, Tell};
 use super::transcript::Transcript;
@@ -98,8 +98,8 @@ pub struct World {
     pub(super) ambushes: Vec<(Point, u32, Blow)>,
     /// Pending membership changes.
     pub(super) changes: VecDeque<Change>,
-    /// The results of the reconfig requests that have no response yet, by session and cxid.
-    pub(super) requested: BTreeMap<(SessionId, i32), Members>,
+    /// The results of the reconfig requests that have no response yet, by connection and cxid.
+    pub(super) requested: BTreeMap<(ConnId, i32), Members>,
     pub(super) checker: Checker,
     pub(super) history: History,
     /// The transcript, if one is being written.
@@ -176,7 +176,7 @@ impl World {
     }
 
     fn begin(&mut self) {
-        self.checker.steady = self.plan.steady;
+        self.checker.steady = self.plan.severity == Severity::Steady;
         self.checker.foreign = self.plan.foreign.clone();
         self.trace.note(0, || format!("{:?}", self.plan));
         for member in 0..self.members.len() {
@@ -184,7 +184,7 @@ impl World {
             self.after(start, Event::Start(member));
         }
         for client in 0..self.clients.len() {
-            self.clients[client].reads = client > 0 && self.rng.bool();
+            self.clients[client].reads = client > 0 && !self.plan.is_mild() && self.rng.bool();
             self.after(self.plan.thinks, Event::Client(client));
         }
         for fault in 0..self.plan.faults.len() {
@@ -277,7 +277,7 @@ impl World {
             Event::Overdue(wire, end) => self.give_up((wire, end))?,
             Event::Vote(from, to) => self.vote_arrives(from, to)?,
             Event::Meet(a, b) => self.meet(a, b)?,
-            Event::Client(client) => self.client_acts(client),
+            Event::Client(client) => self.client_acts(client)?,
             Event::Ask(conn) => self.ask_arrives(conn)?,
             Event::Tell(conn) => self.tell_arrives(conn)?,
             Event::Start(member) => self.start(member)?,

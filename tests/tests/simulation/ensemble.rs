@@ -6,12 +6,13 @@
 use quorate_tests::setup::number;
 use quorate_tests::simulation::member_bug::MemberBug;
 use quorate_tests::simulation::pipeline_bug::PipelineBug;
-use quorate_tests::simulation::{Mutant, run, run_steady};
+use quorate_tests::simulation::plan::Severity::{Mild, Severe, Steady};
+use quorate_tests::simulation::{Mutant, run};
 
 #[test]
 fn seeds_show_no_violation() {
     for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
-        let outcome = run(seed, None, false);
+        let outcome = run(seed, Severe, None, false);
         assert_eq!(
             outcome.violation, None,
             "replay: cargo run --profile simulation --example simulate -- --seed {seed}"
@@ -20,18 +21,53 @@ fn seeds_show_no_violation() {
 }
 
 #[test]
+fn mild_faults_harm_no_client() {
+    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+        let outcome = run(seed, Mild, None, false);
+        assert_eq!(
+            outcome.violation, None,
+            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --mild"
+        );
+    }
+}
+
+#[test]
+fn seeds_that_found_bugs_show_no_violation() {
+    for (seed, severity, scenario) in [
+        (
+            492,
+            Severe,
+            "a leader steps down while it resumes a session",
+        ),
+        (1310, Severe, "an elected server votes for another"),
+        (458, Mild, "one follower times out on a healthy leader"),
+        (
+            685,
+            Mild,
+            "a follower rejoins a leader that has just stepped down",
+        ),
+    ] {
+        assert_eq!(
+            run(seed, severity, None, false).violation,
+            None,
+            "{scenario}"
+        );
+    }
+}
+
+#[test]
 fn leader_is_not_replaced_unnecessarily() {
-    assert_eq!(run_steady(0, false).violation, None);
+    assert_eq!(run(0, Steady, None, false).violation, None);
 }
 
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
     for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
-        let (first, second) = (run(seed, None, true), run(seed, None, true));
+        let (first, second) = (run(seed, Severe, None, true), run(seed, Severe, None, true));
         assert!(first.trace == second.trace, "seed {seed}");
         assert_eq!(first.hash, second.hash);
         assert_eq!(first.counts, second.counts);
-        assert_eq!(first.counts, run(seed, None, false).counts);
+        assert_eq!(first.counts, run(seed, Severe, None, false).counts);
     }
 }
 
@@ -42,7 +78,7 @@ fn mutants_are_detected() {
         Mutant::Member(MemberBug::CommitByMinority),
         Mutant::Pipeline(PipelineBug::ReadOvertakes),
     ] {
-        let is_noticed = |seed| run(seed, Some(mutant), false).violation.is_some();
+        let is_noticed = |seed| run(seed, Severe, Some(mutant), false).violation.is_some();
         assert!((0..200).any(is_noticed), "{mutant:?}");
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::jute::Decode as _;
-use quorate_proto::{Txn, TxnEntry, TxnHeader, Zxid};
+use quorate_proto::{Txn, TxnEntry, Zxid};
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, Membership};
 
@@ -141,10 +141,9 @@ impl Chain {
         self.get(zxid).map(|proposed| &proposed.entry)
     }
 
-    /// The header of a transaction that was proposed.
-    pub fn header(&self, zxid: Zxid) -> Option<TxnHeader> {
-        let entry = TxnEntry::from_slice(&self.entry(zxid)?.bytes).ok()?;
-        Some(entry.header)
+    /// Decodes a transaction that was proposed.
+    pub fn txn(&self, zxid: Zxid) -> Option<TxnEntry<'_>> {
+        TxnEntry::from_slice(&self.entry(zxid)?.bytes).ok()
     }
 
     /// Returns the digest of the tree after a transaction.
