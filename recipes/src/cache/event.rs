@@ -37,8 +37,8 @@ pub enum CacheEvent {
     },
     /// All znodes of the initial state have been reported. Sent once.
     Initialized,
-    /// The cache has caught up after a connection loss, a session expiry, a change of permissions
-    /// or an [inconsistent update](crate::Cache#consistency).
+    /// The cache has caught up after a connection loss, a session expiry, a change of permissions,
+    /// a [lag](crate::Cache#lag) or an [inconsistent update](crate::Cache#consistency).
     Resynced,
 }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_client::{Client, Error as ClientError, Stat, WatchedEvent, path};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::event::CachedNode;
 use super::state::{Flaws, Shared};
 use super::update::Staged;
-use crate::internal::batch_read::BatchReader;
+use crate::internal::batch_read::{BatchReader, Sample};
 use crate::internal::paths::join;
 
 /// Collects the next update of a cache.
@@ -19,6 +20,8 @@ pub(super) struct Loader {
     client: Client,
     shared: Arc<Shared>,
     reader: BatchReader,
+    /// The sizes of the last changes, which predict those of new znodes.
+    recent: Sample,
     staged: Staged,
     /// The znodes that the session may not read, each with whether it was ever cached.
     unreadable: BTreeMap<String, bool>,
@@ -33,6 +36,7 @@ impl Loader {
             client: client.clone(),
             shared: Arc::clone(shared),
             reader: BatchReader::new(client),
+            recent: Sample::default(),
             staged: Staged::new(),
             unreadable: BTreeMap::new(),
             has_access_changed: false,
@@ -52,7 +56,12 @@ impl Loader {
     }
 
     /// Makes the znodes that were read visible. `log` holds the events that led to them.
-    pub(super) fn publish(&mut self, log: &[WatchedEvent], is_torn: bool) {
+    pub(super) fn publish(
+        &mut self,
+        log: &[WatchedEvent],
+        is_torn: bool,
+        pending_since: Option<Instant>,
+    ) {
         let is_incomplete = self.unreadable.values().any(|was_cached| *was_cached);
         let staged = std::mem::take(&mut self.staged);
         if self.has_access_changed {
@@ -61,6 +70,7 @@ impl Loader {
         let flaws = Flaws {
             is_incomplete,
             is_torn,
+            pending_since,
         };
         self.shared.publish(staged, log, flaws);
     }
@@ -101,12 +111,14 @@ impl Loader {
         let paths = paths.iter().filter(|path| !self.is_below_unreadable(path));
         let paths: Vec<_> = paths.cloned().collect();
         let before = self.reader.requests();
-        let size = |path: &String| usize::try_from(self.known(path)?.data_length).ok();
-        let largest = paths
-            .iter()
-            .try_fold(0, |most, path| Some(size(path)?.max(most)));
-        let results = self.reader.data_sized(&paths, largest).await?;
+        let mut similar = std::mem::take(&mut self.recent);
+        for stat in paths.iter().filter_map(|path| self.known(path)) {
+            similar.add(usize::try_from(stat.data_length).unwrap_or(0));
+        }
+        let results = self.reader.data_sized(&paths, similar).await?;
         for (path, result) in paths.into_iter().zip(results) {
+            self.recent
+                .add(result.as_ref().map_or(0, |(data, _)| data.len()));
             match self.outcome(&path, result)? {
                 Outcome::Found(node) => {
                     self.has_access_changed |= self.has_new_acl(&path, &node.stat);

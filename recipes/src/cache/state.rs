@@ -2,17 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{State as Connection, WatchedEvent};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::backlog::Backlog;
 use super::event::{CacheEvent, CachedNode};
 use super::update::{Staged, changes};
 use crate::error::Error;
 use crate::internal::watched_read::is_unbroken;
+
+/// How long a reported change may stay invisible in a cache that is current.
+const MAX_LAG: Duration = Duration::from_secs(1);
 
 /// Returns whether the data of a znode is valid, and logs it if it is not.
 pub(crate) type Validator = fn(&str, &Bytes) -> bool;
@@ -36,13 +41,25 @@ pub(super) struct State {
     readers: Vec<Weak<Reader>>,
 }
 
-/// How the cached znodes may differ from every state that the servers had.
+/// How the cached znodes may differ from the state of the servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Flaws {
     /// A znode that was cached has become unreadable.
     pub(super) is_incomplete: bool,
     /// The znodes may show different points in time.
     pub(super) is_torn: bool,
+    /// Since when a reported change has been waiting to become visible.
+    pub(super) pending_since: Option<Instant>,
+}
+
+impl Flaws {
+    /// Returns whether the cache fails to keep up with the writes.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_torn
+            || self
+                .pending_since
+                .is_some_and(|since| since.elapsed() > MAX_LAG)
+    }
 }
 
 /// The sync state of the cache.
@@ -124,8 +141,8 @@ impl Shared {
         let ready = Progress::Ready(connection);
         if let Progress::Ready(_) = self.progress.send_replace(ready) {
             let state = self.state.lock();
-            // Otherwise the next consistent update reports it.
-            if !state.flaws.is_torn {
+            // Otherwise the update that catches up reports it.
+            if !state.flaws.is_behind() {
                 state.notify(&[CacheEvent::Resynced]);
             }
         }
@@ -205,7 +222,7 @@ impl Shared {
         if !events.is_empty() {
             state.notify(&events);
         }
-        if is_following && before.is_torn && !flaws.is_torn {
+        if is_following && before.is_behind() && !flaws.is_behind() {
             state.notify(&[CacheEvent::Resynced]);
         }
     }

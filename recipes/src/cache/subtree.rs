@@ -40,11 +40,18 @@ use crate::internal::paths::join;
 /// This holds while [`is_current`](Cache::is_current) returns `true`, which describes only the
 /// moment of that call: another update may precede the next read.
 ///
-/// If writes overtake 16 consecutive reads, or events are lost during four consecutive
-/// loads, the cache publishes the latest state that it has of each znode rather than falling further
-/// behind. It is then not current until a consistent update, which [`CacheEvent::Resynced`] reports.
+/// If writes keep overtaking its reads (16 times, or three times and for half a second), or events
+/// are lost during four consecutive loads, the cache publishes the latest state that it has of each
+/// znode rather than falling further behind. It is then not current until a consistent update,
+/// which [`CacheEvent::Resynced`] reports.
 /// That takes a subtree that changes several times per round trip, and is much more likely with
 /// Apache ZooKeeper before 3.9, whose events have no zxid.
+///
+/// # Lag
+///
+/// A change is usually visible one or two round trips after its event, and a round trip reads up to
+/// 900 small znodes. While a change has been waiting for more than a second, the cache is not
+/// current. [`CacheEvent::Resynced`] reports that it has caught up.
 ///
 /// # Permissions
 ///
@@ -155,12 +162,12 @@ impl Cache {
     }
 
     /// Returns whether the cache is complete, [consistent](Cache#consistency) and receiving updates.
-    /// It is not while it is loading, disconnected or connected to a read-only server, or while a
-    /// znode that it once held is [unreadable](Cache#permissions).
+    /// It is not while it is loading, [lagging](Cache#lag), disconnected or connected to a read-only
+    /// server, or while a znode that it once held is [unreadable](Cache#permissions).
     pub fn is_current(&self) -> bool {
         self.shared.is_following() && {
             let state = self.shared.state.lock();
-            !state.flaws.is_incomplete && !state.flaws.is_torn && state.invalid.is_empty()
+            !state.flaws.is_incomplete && !state.flaws.is_behind() && state.invalid.is_empty()
         }
     }
 

@@ -20,6 +20,7 @@ use super::update::is_snapshot;
 use crate::error::Error;
 use crate::internal::background::RetryLoop;
 use crate::internal::backoff::session_retry;
+use crate::internal::optional::confirm_support;
 use crate::internal::watched_read::MAX_READS_IN_FLIGHT;
 
 /// The maximum jitter before a full resync, so that caches do not all reload together after a
@@ -29,6 +30,11 @@ const RESYNC_JITTER: Duration = Duration::from_millis(200);
 /// The number of reads after which an update is published even if it does not show one point in
 /// time. A subtree that changes this fast would otherwise never be updated.
 const MAX_READS_PER_UPDATE: usize = 16;
+/// The time after which the same applies.
+const MAX_UPDATE_TIME: Duration = Duration::from_millis(500);
+/// The number of reads that an update gets regardless of the time, so that a single stall does not
+/// tear a transaction.
+const MIN_READS_PER_UPDATE: usize = 3;
 
 /// The number of consecutive loads after which one is published even if events were missed during
 /// it, as when permissions keep changing.
@@ -87,6 +93,7 @@ impl CacheTask {
         // Watch first, then read, so that no change is missed.
         let watching = session_retry().run(|| client.watch_recursive(&root)).await;
         let (mut log, mut states) = (EventLog::new(&self.shared, watching?), client.states());
+        confirm_support(&client);
         // Once the pending changes are published, the cache is complete as of this connection.
         let mut connection = Some(self.load(&mut log, retries).await?);
         let (mut retry_interval, mut last_retry) = (MIN_RETRY_INTERVAL, Instant::now());
@@ -158,7 +165,7 @@ impl CacheTask {
             }
             loads += 1;
             if loads >= MAX_LOADS_PER_UPDATE {
-                self.loader.publish(&log.events, true);
+                self.loader.publish(&log.events, true, None);
                 self.shared.set_loaded();
                 retries.mark_healthy();
             }
@@ -173,8 +180,11 @@ impl CacheTask {
         let mut read = 0;
         let mut is_torn = !log.events.is_empty();
         let mut volatile = BTreeSet::new();
-        for _ in 0..MAX_READS_PER_UPDATE {
-            if !is_torn || log.missed {
+        let started = Instant::now();
+        let mut last_read = started;
+        for reads in 0..MAX_READS_PER_UPDATE {
+            let is_overdue = reads >= MIN_READS_PER_UPDATE && started.elapsed() >= MAX_UPDATE_TIME;
+            if !is_torn || log.missed || is_overdue {
                 break;
             }
             let unread = log.events[read..].iter();
@@ -182,18 +192,19 @@ impl CacheTask {
             let staged = self.loader.staged();
             let again = paths.iter().filter(|path| staged.contains_key(*path));
             volatile.extend(again.filter(|_| read > 0).cloned());
-            // Add the znodes that keep changing, if all can be read in one round trip.
+            // Add the znodes that keep changing, if they are few.
             if paths.union(&volatile).count() <= MAX_READS_IN_FLIGHT {
                 paths.extend(volatile.iter().cloned());
             }
-            read = log.events.len();
+            (read, last_read) = (log.events.len(), Instant::now());
             let is_atomic = log.drain_during(self.loader.read(&paths)).await?;
             let (read, unread) = log.events.split_at(read);
             let atomic = is_atomic.then_some(&paths);
             is_torn = !is_snapshot(self.loader.staged(), read, unread, atomic);
         }
         if !log.missed {
-            self.loader.publish(&log.events, is_torn);
+            let pending_since = (read < log.events.len()).then_some(last_read);
+            self.loader.publish(&log.events, is_torn, pending_since);
             log.events.drain(..read);
         }
         Ok(())
@@ -269,6 +280,9 @@ impl EventLog {
             self.missed = true;
             self.shared.set_stale();
         } else if self.shared.covers(&event.path) {
+            if self.events.is_empty() {
+                self.shared.state.lock().flaws.pending_since = Some(Instant::now());
+            }
             self.events.push(event);
         }
     }

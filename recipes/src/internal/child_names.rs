@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use async_stream::try_stream;
 use futures::{FutureExt, Stream, StreamExt};
 use quorate_client::{
-    Client, Error as ClientError, ErrorCode, EventKind, PersistentWatch, WatchedEvent, path,
+    Client, Error as ClientError, EventKind, PersistentWatch, WatchedEvent, path,
 };
 
 use crate::error::{Error, session_was_renewed};
 use crate::internal::backoff::session_retry;
+use crate::internal::optional::{is_suspended, try_optional};
 use crate::internal::shared_listing::list;
 use crate::internal::watched_read::watch_children;
 
@@ -20,22 +21,26 @@ pub(crate) fn follow_children(
     path: String,
 ) -> impl Stream<Item = Result<BTreeSet<String>, Error>> + Send + Unpin {
     Box::pin(try_stream! {
-        let (mut follower, mut known) = (None, None);
+        let (mut follower, mut listings, mut known) = (None, None, None);
         loop {
-            let names = match ChildNames::next(&mut follower, &client, &path).await {
-                Err(error) if session_was_renewed(&client, &error) => continue,
-                Err(ClientError::Server { code: ErrorCode::UNIMPLEMENTED, .. }) => break,
-                names => names?,
+            let names = if follower.is_none() && is_suspended(&client) {
+                let start = || watch_children(client.clone(), path.clone());
+                match listings.get_or_insert_with(start).next().await {
+                    Some(names) => names?,
+                    None => break,
+                }
+            } else {
+                listings = None;
+                match ChildNames::next(&mut follower, &client, &path).await.transpose() {
+                    None => continue,
+                    Some(Err(error)) if session_was_renewed(&client, &error) => continue,
+                    Some(names) => names?,
+                }
             };
             if known.as_ref() != Some(&names) {
                 known = Some(names.clone());
                 yield names;
             }
-        }
-        // The server has no persistent watches.
-        let mut listings = watch_children(client, path);
-        while let Some(names) = listings.next().await {
-            yield names?;
         }
     })
 }
@@ -56,14 +61,18 @@ struct ChildNames {
 
 impl ChildNames {
     /// Returns the names, after the next event unless `slot` is empty. An error empties it.
+    /// Returns `None` if the servers lack persistent watches.
     async fn next(
         slot: &mut Option<Self>,
         client: &Client,
         path: &str,
-    ) -> Result<BTreeSet<String>, ClientError> {
+    ) -> Result<Option<BTreeSet<String>>, ClientError> {
         let mut this = match slot.take() {
             Some(this) => this.after_next_event().await?,
-            None => ChildNames::watch(client, path).await?,
+            None => match ChildNames::watch(client, path).await? {
+                Some(this) => this,
+                None => return Ok(None),
+            },
         };
         this.drain()?;
         while this.is_outdated || this.balance < 0 {
@@ -72,31 +81,24 @@ impl ChildNames {
             // These events include all that the listing reflects, so no name moves backwards.
             this.drain()?;
         }
-        Ok(slot.insert(this).names.clone())
+        Ok(Some(slot.insert(this).names.clone()))
     }
 
-    async fn watch(client: &Client, path: &str) -> Result<Self, ClientError> {
-        // ZooKeeper 3.5 rejects the request ahead of earlier ones, which breaks the connection. A
-        // retry would always overtake the first request of the next connection, so it waits for a
-        // read.
-        let retry = || async {
-            client.exists(path).await?;
-            client.watch(path).await
-        };
+    async fn watch(client: &Client, path: &str) -> Result<Option<Self>, ClientError> {
+        let watch = || try_optional(client, || client.watch(path));
         // In this order, a change between the two requests cannot leave a positive balance.
-        let counted = match client.watch(path).await {
-            Err(error) if error.is_transient() => session_retry().run(retry).await?,
-            counted => counted?,
+        let Some(counted) = session_retry().run(watch).await? else {
+            return Ok(None);
         };
         let named = session_retry().run(|| client.watch_recursive(path)).await?;
-        Ok(ChildNames {
+        Ok(Some(ChildNames {
             parent: path.to_owned(),
             names: BTreeSet::new(),
             counted,
             named,
             balance: 0,
             is_outdated: true,
-        })
+        }))
     }
 
     async fn after_next_event(mut self) -> Result<Self, ClientError> {

@@ -13,6 +13,7 @@ pub(crate) mod hold;
 pub(crate) mod if_version;
 pub(crate) mod metrics;
 pub(crate) mod node_watch;
+pub(crate) mod optional;
 pub(crate) mod paths;
 pub(crate) mod poll_watchdog;
 pub(crate) mod protect;

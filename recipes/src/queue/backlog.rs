@@ -16,10 +16,10 @@ use quorate_client::{Client, Error, Stat};
 use tokio::time::timeout;
 
 use super::listing::{Drift, Entry, Listing};
-use super::optional::{if_supported, is_suspended};
 use super::view::{FOLLOWED_FROM, View};
 use super::znodes::Znodes;
 use crate::internal::backoff::session_retry;
+use crate::internal::optional::{if_supported, is_suspended};
 
 /// The maximum number of items that one request probes.
 const MAX_PROBES: usize = 128;

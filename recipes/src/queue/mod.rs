@@ -10,7 +10,6 @@ mod items;
 mod kinds;
 mod listing;
 mod moving;
-mod optional;
 mod order;
 mod view;
 mod waiting;

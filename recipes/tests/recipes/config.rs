@@ -298,6 +298,6 @@ async fn values_are_not_current_after_their_decoder_panics() {
     soon("the load", tree.ready()).await.unwrap();
     config.set(&Panicking).await.unwrap();
     until("a stale value", async || !followed.is_current()).await;
-    until("a stale tree", async || !tree.is_current()).await;
-    assert!(tree.ready().await.is_err());
+    until("a stopped tree", async || tree.ready().await.is_err()).await;
+    assert!(!tree.is_current());
 }

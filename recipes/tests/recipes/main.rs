@@ -27,6 +27,7 @@ mod lock;
 mod locks;
 mod metrics;
 mod name_service;
+mod optional_requests;
 mod overflow;
 mod partitioner;
 mod queue;
