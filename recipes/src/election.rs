@@ -16,6 +16,7 @@ use crate::error::{Error, session_was_renewed};
 use crate::guard::Guard;
 use crate::internal::background::{RetryLoop, delay_if_closed, wait_for_outcome};
 use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::CleanupOnDrop;
 use crate::internal::role::Role;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::succession::{First, Succession};
@@ -174,6 +175,7 @@ impl Election {
         let (state, current) = watch::channel(CandidateState::Waiting);
         let (resign, resigned) = oneshot::channel::<Reply>();
         let election = self.clone();
+        let (on_drop, cleanup) = CleanupOnDrop::new(&self.settings.client, self.path());
         self.settings.client.spawn(async move {
             let resigned = tokio::select! {
                 biased;
@@ -188,10 +190,15 @@ impl Election {
                 // Fails only if the caller has stopped waiting.
                 let _: Result<(), _> = reply.send(leadership.guard.end().await);
             }
+            drop(state);
+            cleanup.end_after_children().await;
         });
         Candidacy {
             state: current,
-            resign: Arc::new(Mutex::new(Some(resign))),
+            resign: Arc::new(Resignation {
+                _cleanup: on_drop,
+                request: Mutex::new(Some(resign)),
+            }),
         }
     }
 
@@ -387,7 +394,14 @@ impl Deref for Leadership {
 pub struct Candidacy {
     state: watch::Receiver<CandidateState>,
     /// Stops the task, which replies after resigning if it was the leader.
-    resign: Arc<Mutex<Option<oneshot::Sender<Reply>>>>,
+    resign: Arc<Resignation>,
+}
+
+/// Stops a candidate's task, on request or when dropped.
+#[derive(Debug)]
+struct Resignation {
+    _cleanup: CleanupOnDrop,
+    request: Mutex<Option<oneshot::Sender<Reply>>>,
 }
 
 type Reply = oneshot::Sender<Result<(), Error>>;
@@ -459,7 +473,7 @@ impl Candidacy {
     /// This method is cancel safe. If the future is dropped, the candidate resigns in the
     /// background.
     pub async fn resign(mut self) -> Result<(), Error> {
-        let Some(resign) = self.resign.lock().take() else {
+        let Some(resign) = self.resign.request.lock().take() else {
             // A clone has resigned. The channel closes when that is complete.
             while self.state.changed().await.is_ok() {}
             return Ok(());

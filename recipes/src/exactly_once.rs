@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::fencing::FencedTransaction;
 use crate::internal::backoff::{Backoff, session_retry};
 use crate::internal::if_version::ANY_VERSION;
+use crate::internal::path_creation::CreatePath;
 use crate::internal::paths::{create_parents, join};
 use crate::internal::protect::{DetachedNode, NodeSpec, Protected};
 use crate::internal::session::require_writable;
@@ -263,6 +264,7 @@ impl ExactlyOnce {
                 client: &self.client,
                 path: &parent,
                 containers: 1,
+                create_path: CreatePath::OnDemand,
                 naming: Layout::default().unique(),
                 data: b"",
                 acl: OPEN_ACL,
@@ -276,6 +278,13 @@ impl ExactlyOnce {
             }
         }
         Err(refused.unwrap_or(ClientError::Closed))
+    }
+
+    /// Returns whether a write can reuse a receipt of this session.
+    pub(crate) fn has_idle_receipt(&self) -> bool {
+        let session = self.client.session().map(|session| session.id());
+        let idle = self.receipts.idle.lock();
+        idle.iter().any(|it| Some(it.node.session) == session)
     }
 
     /// Returns a receipt to the pool, and deletes the oldest one if it has been idle for too long.

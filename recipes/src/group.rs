@@ -6,18 +6,17 @@ use std::marker::PhantomData;
 use async_stream::{stream, try_stream};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use quorate_client::{Client, Error as ClientError};
+use quorate_client::Client;
 use tracing::{instrument, warn};
 
 use crate::cache::values::decode_or_skip;
 use crate::cache::{Cache, CacheEvent};
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
 use crate::internal::child_names::follow_children;
 use crate::internal::env::unique;
 use crate::internal::paths::{child, join};
 use crate::internal::settings::{Settings, setters};
-use crate::internal::watched_read::read_children;
+use crate::internal::watched_read::{list_synced, read_children};
 use crate::layout::{Layout, is_unique};
 use crate::payload::{Payload, decode, encode};
 use crate::persistent_node::{NodeOptions, PersistentNode};
@@ -212,18 +211,7 @@ impl<T: Payload> Group<T> {
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn ids(&self) -> Result<BTreeSet<String>, Error> {
         let Settings { client, path, .. } = &self.settings;
-        let list = || {
-            let (synced, names) = (client.sync(path), client.get_children(path));
-            async {
-                synced.await?;
-                names.await
-            }
-        };
-        match session_retry().run(list).await {
-            Ok(names) => Ok(self.known(names)),
-            Err(ClientError::NoNode { .. }) => Ok(BTreeSet::new()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(self.known(list_synced(client, path).await?))
     }
 
     /// Returns all members with their payloads, by id. Syncs with the leader before reading.

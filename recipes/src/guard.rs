@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::error::{Error, LostReason};
 use crate::fencing::{FencedTransaction, FencingToken};
 use crate::internal::backoff::session_retry;
-use crate::internal::hold::{Hold, HoldState, unless_unreachable};
+use crate::internal::hold::{Hold, HoldState, servers_unreachable};
 use crate::internal::poll_watchdog::with_watchdog;
 use crate::internal::protect::Protected;
 
@@ -288,11 +288,18 @@ impl Guard {
     /// Like [`release`](Guard::release), but for a guard that may still be shared.
     pub(crate) async fn end(&self) -> Result<(), Error> {
         let node = self.take_node()?;
-        match unless_unreachable(self.client(), node.delete()).await {
-            None => Err(self.lost_as(LostReason::Unconfirmed)),
-            Some(Ok(true)) => Ok(()),
-            Some(Ok(false)) => Err(self.deleted()),
-            Some(Err(error)) => match LostReason::of(&error) {
+        let deleted = tokio::select! {
+            biased;
+            deleted = Box::pin(node.delete()) => deleted,
+            // Dropping the delete continues it in the background.
+            () = servers_unreachable(self.client()) => {
+                return Err(self.lost_as(LostReason::Unconfirmed));
+            }
+        };
+        match deleted {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.deleted()),
+            Err(error) => match LostReason::of(&error) {
                 Some(reason) => Err(self.lost_as(reason)),
                 None => Err(error.into()),
             },

@@ -15,12 +15,13 @@ use tracing::{debug, warn};
 use crate::error::Error;
 use crate::internal::background::{RetryLoop, wait_for_outcome};
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::cleanup::{CleanupOnDrop, TaskCleanup};
 use crate::internal::deletion::{delete_created, fence_earlier_requests, retry_delete};
 use crate::internal::hold::unless_unreachable;
 use crate::internal::if_version::set_data_if;
 use crate::internal::paths::{create_parents, server_path};
 use crate::internal::session::is_own;
-use crate::internal::watched_read::{Found, read_synced, read_watched};
+use crate::internal::watched_read::{Found, read_watched, synced};
 
 /// An ephemeral znode that is kept alive for the lifetime of this value.
 ///
@@ -51,6 +52,7 @@ use crate::internal::watched_read::{Found, read_synced, read_watched};
 pub struct PersistentNode {
     client: Client,
     path: String,
+    _cleanup: CleanupOnDrop,
     desired: watch::Sender<Desired>,
     state: watch::Receiver<NodeState>,
 }
@@ -195,6 +197,7 @@ impl PersistentNode {
             desired: wanted.clone(),
             state: receiver.clone(),
         };
+        let (on_drop, cleanup) = CleanupOnDrop::new(client, &path);
         match Claim::new(&path, claimed) {
             Some(claim) => {
                 let keeper = NodeTask {
@@ -203,10 +206,11 @@ impl PersistentNode {
                     acl,
                     node_options,
                     state,
+                    is_new: true,
                     written: None,
                     merged: None,
                 };
-                client.spawn(keeper.run(claim, wanted));
+                client.spawn(keeper.run(claim, wanted, cleanup));
             }
             None => {
                 let path = path.clone();
@@ -216,6 +220,7 @@ impl PersistentNode {
         PersistentNode {
             client: client.clone(),
             path,
+            _cleanup: on_drop,
             desired,
             state: receiver,
         }
@@ -328,6 +333,8 @@ struct NodeTask {
     acl: Vec<Acl<'static>>,
     node_options: NodeOptions,
     state: watch::Sender<NodeState>,
+    /// Whether the task has sent no request yet.
+    is_new: bool,
     /// The data of this task's last write, including one whose outcome is unknown.
     written: Option<Bytes>,
     /// The application's data, and the result of merging it with an external change.
@@ -335,7 +342,12 @@ struct NodeTask {
 }
 
 impl NodeTask {
-    async fn run(mut self, mut claim: Claim, mut desired: watch::Receiver<Desired>) {
+    async fn run(
+        mut self,
+        mut claim: Claim,
+        mut desired: watch::Receiver<Desired>,
+        cleanup: TaskCleanup,
+    ) {
         let mut wanted = desired.clone();
         let closed = async { drop(wanted.wait_for(|desired| desired.closed).await) };
         let kept = async {
@@ -356,6 +368,7 @@ impl NodeTask {
             // A session that never connected has no znode, and a server may never become reachable.
             None => Ok(()),
         };
+        drop(cleanup);
         let error = ended.or(deleted.clone().err().map(Error::from));
         let error = error.unwrap_or_else(|| ClientError::Closed.into());
         self.state.send_replace(NodeState::Ended(error));
@@ -381,12 +394,15 @@ impl NodeTask {
             let fence = || fence_earlier_requests(client);
             session_retry().run_idempotent(fence).await?;
         }
-        let found = read_synced(client, &self.path).await?;
-        let own = found.map(|(_, stat)| stat);
-        if let Some(own) = own.filter(|stat| is_own(client, stat)) {
-            delete_created(client, &self.path, own.czxid).await?;
+        match synced(client, &self.path, || client.get_data(&self.path)).await {
+            Ok((_, stat)) if is_own(client, &stat) => {
+                delete_created(client, &self.path, stat.czxid)
+                    .await
+                    .map(drop)
+            }
+            Ok(_) | Err(ClientError::NoNode { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 
     /// Maintains the znode across sessions until a fatal error occurs.
@@ -415,7 +431,7 @@ impl NodeTask {
         loop {
             let own = desired.borrow_and_update().data.clone();
             let step = async {
-                let (found, watch) = read_watched(session, &self.path).await?;
+                let (found, watch) = self.read(session, &own).await?;
                 let adjusted = self.adjust(session, found, own).await?;
                 Ok::<Option<OneshotWatch>, ClientError>((!adjusted).then_some(watch))
             };
@@ -438,6 +454,26 @@ impl NodeTask {
                 }
             }
         }
+    }
+
+    /// Reads and watches the znode. The task's first read follows a create, since the path is
+    /// usually free.
+    async fn read(
+        &mut self,
+        client: &Client,
+        own: &Bytes,
+    ) -> Result<(Found, OneshotWatch), ClientError> {
+        let read = read_watched(client, &self.path);
+        if !std::mem::take(&mut self.is_new) {
+            return read.await;
+        }
+        self.written = Some(own.clone());
+        // If the create was needed, the next step repeats it and reports its error.
+        let (created, found) = tokio::join!(biased; self.create(client, own), read);
+        if created.is_err() {
+            self.written = None;
+        }
+        found
     }
 
     /// Takes a step towards the intended state. Returns `false` if there is nothing to do.

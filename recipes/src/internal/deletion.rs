@@ -10,6 +10,7 @@ use tracing::warn;
 
 use crate::internal::background::RetryLoop;
 use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::Cleanup;
 
 /// How long a rejected delete of an unused znode is retried.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,6 +40,7 @@ impl InDoubt {
 pub(super) fn clean_up<F>(
     client: &Client,
     path: &str,
+    cleanup: Cleanup,
     mut attempt: impl FnMut() -> F + Send + 'static,
 ) where
     F: Future<Output = Result<(), Error>> + Send + 'static,
@@ -50,6 +52,7 @@ pub(super) fn clean_up<F>(
         // A detaching client waits until this is dropped.
         let _detaching = detaching;
         if let Err(error) = first.await {
+            cleanup.mark_rejected();
             retry_delete(&own, &path, error, attempt).await;
         }
     });

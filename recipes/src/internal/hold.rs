@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 use crate::error::{Error, LostReason};
 use crate::internal::background::detaching;
 use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::Cleanup;
 use crate::internal::metrics::GuardMeter;
 use crate::internal::node_watch::{Change, NodeWatch};
 use crate::internal::protect::Protected;
@@ -203,7 +204,7 @@ fn next_recheck(client: &Client, valid_until: Instant) -> Instant {
 
 /// Waits until no server has responded for two thirds of the session timeout. The last third is
 /// reserved for closing the session.
-async fn servers_unreachable(client: &Client) {
+pub(crate) async fn servers_unreachable(client: &Client) {
     let started = Instant::now();
     let deadline = || {
         let (last, timeout) = (client.last_heartbeat()?, client.session()?.timeout());
@@ -362,7 +363,12 @@ impl Hold {
 
     /// Marks the hold as lost, and deletes the znode in the background.
     pub(crate) fn lose(&self, reason: LostReason) {
-        self.end(reason);
+        // Begin first: the holder may react to the loss on another thread.
+        let is_held = self.ended.get().is_none();
+        let cleanup = is_held.then(|| Cleanup::begin(&self.client, &self.node));
+        if let (Some(mut node), Some(cleanup)) = (self.end(reason), cleanup) {
+            node.abandon(cleanup);
+        }
     }
 
     /// Marks the hold as lost and returns the znode; `None` if it was already lost.

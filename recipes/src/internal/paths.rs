@@ -1,8 +1,12 @@
 //! Path helpers, and the creation of parent znodes (spec: recipes, section 2.3).
 
+use std::iter::{once, successors};
+
+use futures::future::join_all;
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error, ErrorCode, path};
 
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::watched_read::synced;
 
 /// Returns the path as the servers see it, including the client's chroot.
 pub(crate) fn server_path(client: &Client, path: &str) -> String {
@@ -50,34 +54,60 @@ pub(crate) async fn create_parents(
     containers: usize,
     acl: &[Acl<'_>],
 ) -> Result<(), Error> {
-    let mut missing = vec![path];
-    let (mut parent_created, mut backoff) = (false, Backoff::default());
-    while let Some(&path) = missing.last() {
-        let created = if missing.len() <= containers {
-            create_container(client, path, acl).await
-        } else {
-            create_one(client, path, CreateMode::Persistent, acl).await
-        };
+    let ancestors = successors(path::parent(path), |path| path::parent(path));
+    let lineage = once(path).chain(ancestors.take_while(|path| *path != "/"));
+    let lineage: Vec<_> = lineage.collect();
+    // Usually only the recipe's own znodes are missing.
+    let mut levels = containers.clamp(1, lineage.len());
+    let mut backoff = Backoff::default();
+    loop {
+        let created = create_levels(client, &lineage[..levels], containers, acl).await;
         match created {
-            Ok(()) | Err(Error::NodeExists { .. }) => {
-                missing.pop();
-                parent_created = true;
-            }
-            Err(error @ Error::NoNode { .. }) => match path::parent(path) {
-                Some(parent) if parent != "/" => {
-                    missing.push(parent);
-                    // The parent was deleted right after it was created.
-                    if std::mem::take(&mut parent_created) {
-                        backoff.wait().await;
-                    }
-                }
-                // The missing parent is the chroot itself, which the client must not create.
-                _ => return Err(error),
-            },
+            Ok(0) => return Ok(()),
+            // A parent was deleted, or a retry has created it after its child's attempt.
+            Ok(_) => backoff.wait().await,
+            // With all levels, the missing parent is the chroot, which the client must not create.
+            Err(Error::NoNode { .. }) if levels < lineage.len() => levels = lineage.len(),
             Err(error) => return Err(error),
         }
     }
-    Ok(())
+}
+
+/// Sends the creates of a znode and its nearest ancestors together, parents first. Returns how many
+/// of them are still missing.
+async fn create_levels(
+    client: &Client,
+    lineage: &[&str],
+    containers: usize,
+    acl: &[Acl<'_>],
+) -> Result<usize, Error> {
+    let create = |level: usize| async move {
+        if level < containers {
+            create_container(client, lineage[level], acl).await
+        } else {
+            create_one(client, lineage[level], CreateMode::Persistent, acl).await
+        }
+    };
+    let mut outcomes = join_all((0..lineage.len()).rev().map(create)).await;
+    // Only the deepest znode that had a parent matters.
+    while let [_, .., Err(Error::NoNode { .. })] = outcomes[..] {
+        outcomes.pop();
+    }
+    let missing = lineage.len() - outcomes.len();
+    match outcomes.pop().unwrap_or(Ok(())) {
+        Ok(()) | Err(Error::NodeExists { .. }) => Ok(missing),
+        // Servers check the permission first, even if an operator has created the znode.
+        Err(Error::NoAuth { .. }) if is_present(client, lineage[missing]).await? => Ok(missing),
+        Err(error) => Err(error),
+    }
+}
+
+async fn is_present(client: &Client, path: &str) -> Result<bool, Error> {
+    match synced(client, path, || client.exists(path)).await {
+        // Only an existing znode has an ACL.
+        Err(Error::NoAuth { .. }) => Ok(true),
+        found => Ok(found?.is_some()),
+    }
 }
 
 async fn create_container(client: &Client, path: &str, acl: &[Acl<'_>]) -> Result<(), Error> {

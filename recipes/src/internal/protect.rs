@@ -1,6 +1,8 @@
 //! Protected znodes: ephemeral znodes that are found again if the reply to their create is lost,
 //! and deleted if their future is dropped (spec: recipes, sections 2.2 and 2.5).
 
+use std::future::ready;
+
 use quorate_client::{
     Acl, Client, CreateMode, CreateOptions, Error, Outcome, SessionId, Stat, Transaction,
     TransactionResult, path,
@@ -8,10 +10,12 @@ use quorate_client::{
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::Cleanup;
 use crate::internal::deletion::{clean_up, delete_created, delete_own, fence_earlier_requests};
 use crate::internal::env::unique;
 use crate::internal::node_watch::NodeWatch;
+use crate::internal::path_creation::{CreatePath, PathCreation};
 use crate::internal::paths::{create_parents, join, server_path};
 use crate::internal::session::{is_own, require_writable};
 use crate::layout::Naming;
@@ -23,6 +27,7 @@ pub(crate) struct NodeSpec<'a> {
     pub(crate) path: &'a str,
     /// How many znodes at the end of the path may be containers; see [`create_parents`].
     pub(crate) containers: usize,
+    pub(crate) create_path: CreatePath,
     pub(crate) naming: Naming,
     pub(crate) data: &'a [u8],
     pub(crate) acl: &'a [Acl<'a>],
@@ -123,13 +128,24 @@ impl Protected {
         node_spec: NodeSpec<'_>,
         prefix: String,
     ) -> Result<(Self, i64), Error> {
-        let mut planned = node_spec.plan_named(prefix, node_spec.naming.mode());
+        let (node, czxid, ()) = Protected::create_and_read(node_spec, prefix, || ready(())).await?;
+        Ok((node, czxid))
+    }
+
+    /// Like [`create_with`](Self::create_with), but runs `read` right behind each attempt, and also
+    /// returns its last result. After a reconnect, that result may precede the create.
+    pub(crate) async fn create_and_read<F: Future>(
+        node_spec: NodeSpec<'_>,
+        prefix: String,
+        mut read: impl FnMut() -> F,
+    ) -> Result<(Self, i64, F::Output), Error> {
+        let mut node = node_spec.plan_named(prefix, node_spec.naming.mode());
         loop {
-            if let Some(created) = planned.create_at(node_spec).await? {
-                return Ok(created);
+            if let Some((czxid, found)) = node.create_planned(node_spec, &mut read).await? {
+                return Ok((node, czxid, found));
             }
             // The supposedly unique name is taken: pick another.
-            planned = node_spec.plan();
+            node = node_spec.plan();
         }
     }
 
@@ -138,46 +154,48 @@ impl Protected {
         mut self,
         node_spec: NodeSpec<'_>,
     ) -> Result<Option<(Self, i64)>, Error> {
+        let created = self.create_planned(node_spec, || ready(())).await?;
+        Ok(created.map(|(czxid, ())| (self, czxid)))
+    }
+
+    /// Returns the zxid of the create and the last result of `read`; `None` if the name is taken.
+    async fn create_planned<F: Future>(
+        &mut self,
+        node_spec: NodeSpec<'_>,
+        mut read: impl FnMut() -> F,
+    ) -> Result<Option<(i64, F::Output)>, Error> {
         // Validate the caller's path, so that the error names that path.
         path::validate(node_spec.path)?;
-        let node = &mut self;
-        let options = CreateOptions::new(node.mode).acl(node_spec.acl);
-        let mut backoff = Backoff::default();
+        let pattern = self.pattern();
+        let options = CreateOptions::new(self.mode).acl(node_spec.acl);
+        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
         loop {
-            let pattern = node.pattern();
-            node.expect_creation()?;
-            let created = session_retry()
-                .run(|| node.client.create(&pattern, node_spec.data, options))
-                .await;
-            let error = match created {
-                Ok(created) => {
-                    let czxid = created.stat.czxid;
-                    node.existence = Existence::At(created.path, czxid);
-                    return Ok(Some((self, czxid)));
-                }
-                Err(error) => error,
-            };
-            if error.outcome() == Outcome::DidNotHappen {
-                node.existence = Existence::No;
-                match error {
-                    Error::NoNode { .. } => {
-                        node_spec.create_path().await?;
-                        backoff.wait().await;
+            self.expect_creation()?;
+            let create = policy.run(|| self.client.create(&pattern, node_spec.data, options));
+            let create = parents.attempt(|| node_spec.create_path(), create);
+            let (created, found) = tokio::join!(biased; create, async { read().await });
+            let (path, stat) = match created {
+                Ok(created) => (created.path, created.stat),
+                Err(error) if error.outcome() == Outcome::DidNotHappen => {
+                    self.existence = Existence::No;
+                    match error {
+                        Error::NoNode { .. } => parents.on_missing(error).await?,
+                        Error::NodeExists { .. } => return Ok(None),
+                        error => return Err(error),
                     }
-                    Error::NodeExists { .. } => return Ok(None),
-                    error => return Err(error),
+                    continue;
                 }
-                continue;
-            }
-            debug!(path = %pattern, %error, "create reply lost; searching for the znode");
-            match node.search().await? {
-                Search::Found(path, stat) => {
-                    node.existence = Existence::At(path, stat.czxid);
-                    return Ok(Some((self, stat.czxid)));
+                Err(error) => {
+                    debug!(path = %pattern, %error, "create reply lost; searching for the znode");
+                    match self.search().await? {
+                        Search::Found(path, stat) => (path, stat),
+                        Search::Absent => continue,
+                        Search::Taken => return Ok(None),
+                    }
                 }
-                Search::Absent => {}
-                Search::Taken => return Ok(None),
-            }
+            };
+            self.existence = Existence::At(path, stat.czxid);
+            return Ok(Some((stat.czxid, found)));
         }
     }
 
@@ -188,7 +206,7 @@ impl Protected {
         mut nodes: Vec<Self>,
         first: Transaction,
     ) -> Result<Option<Vec<Self>>, Error> {
-        let mut backoff = Backoff::default();
+        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
         loop {
             let mut transaction = first.clone();
             for node in &mut nodes {
@@ -196,7 +214,8 @@ impl Protected {
                 transaction = transaction.create(&node.pattern(), node_spec.data, options);
                 node.expect_creation()?;
             }
-            let error = match session_retry().run(|| transaction.clone().commit()).await {
+            let commit = policy.run(|| transaction.clone().commit());
+            let error = match parents.attempt(|| node_spec.create_path(), commit).await {
                 Ok(results) => {
                     let created = results.into_iter().skip(first.len());
                     for (node, result) in nodes.iter_mut().zip(created) {
@@ -220,8 +239,7 @@ impl Protected {
                         if index < first.len() {
                             return Ok(None);
                         }
-                        node_spec.create_path().await?;
-                        backoff.wait().await;
+                        parents.on_missing(*source).await?;
                     }
                     error => return Err(error),
                 }
@@ -253,10 +271,11 @@ impl Protected {
         let (path, own_index) = (self.pattern(), first.len());
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let transaction = first.create(&path, node_spec.data, options);
-        let mut backoff = Backoff::default();
+        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
         loop {
             self.expect_creation()?;
-            match session_retry().run(|| transaction.clone().commit()).await {
+            let commit = policy.run(|| transaction.clone().commit());
+            match parents.attempt(|| node_spec.create_path(), commit).await {
                 Ok(_) => break,
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {
                     self.existence = Existence::No;
@@ -265,8 +284,7 @@ impl Protected {
                     if !lacks_parent {
                         return Err(error);
                     }
-                    node_spec.create_path().await?;
-                    backoff.wait().await;
+                    parents.on_missing(error).await?;
                 }
                 Err(_) if matches!(self.search().await?, Search::Found(..)) => break,
                 Err(_) => {}
@@ -406,10 +424,9 @@ impl Protected {
         }
         deleted
     }
-}
 
-impl Drop for Protected {
-    fn drop(&mut self) {
+    /// Deletes the znode in the background, and then ends `cleanup`.
+    pub(super) fn abandon(&mut self, cleanup: Cleanup) {
         let existence = std::mem::replace(&mut self.existence, Existence::No);
         let (client, parent) = (self.client.clone(), self.parent.clone());
         let prefix = std::mem::take(&mut self.prefix);
@@ -419,7 +436,7 @@ impl Drop for Protected {
             (Existence::At(path, _), None) => {
                 let mut release = self.release.take().map(|release| *release);
                 let mut watch = self.watch.take();
-                clean_up(&self.client, &path.clone(), move || {
+                clean_up(&self.client, &path.clone(), cleanup, move || {
                     let deleted = delete_own(&client, &path, release.take());
                     let watch = watch.take();
                     async move {
@@ -429,13 +446,13 @@ impl Drop for Protected {
                 });
             }
             (Existence::At(path, czxid), Some(_)) => {
-                clean_up(&self.client, &path.clone(), move || {
+                clean_up(&self.client, &path.clone(), cleanup, move || {
                     let (client, path) = (client.clone(), path.clone());
                     async move { delete_created(&client, &path, czxid).await.map(drop) }
                 });
             }
             (Existence::Maybe, Some(mark)) => {
-                clean_up(&self.client, &path.clone(), move || {
+                clean_up(&self.client, &path.clone(), cleanup, move || {
                     let (client, path, mark) = (client.clone(), path.clone(), mark.clone());
                     async move {
                         match search_marked(&client, path.clone(), &mark).await? {
@@ -447,7 +464,7 @@ impl Drop for Protected {
                     }
                 });
             }
-            (Existence::Maybe, None) => clean_up(&self.client, &path, move || {
+            (Existence::Maybe, None) => clean_up(&self.client, &path, cleanup, move || {
                 let (client, parent, prefix) = (client.clone(), parent.clone(), prefix.clone());
                 async move {
                     for name in named(&client, &parent, &prefix).await? {
@@ -456,6 +473,14 @@ impl Drop for Protected {
                     Ok(())
                 }
             }),
+        }
+    }
+}
+
+impl Drop for Protected {
+    fn drop(&mut self) {
+        if !matches!(self.existence, Existence::No) {
+            self.abandon(Cleanup::begin(&self.client, &self.pattern()));
         }
     }
 }

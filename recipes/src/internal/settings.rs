@@ -2,6 +2,7 @@
 
 use quorate_client::{Acl, Client, OPEN_ACL};
 
+use crate::internal::path_creation::CreatePath;
 use crate::internal::protect::NodeSpec;
 use crate::layout::{Layout, Naming};
 
@@ -54,6 +55,7 @@ impl Settings {
             client: &self.client,
             path: &self.path,
             containers: self.containers,
+            create_path: CreatePath::OnDemand,
             naming,
             data: &self.data,
             acl: &self.acl,

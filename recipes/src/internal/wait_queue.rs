@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_client::{Client, Error as ClientError, SessionHold, State, path};
 use tokio::sync::watch;
@@ -14,6 +15,7 @@ use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::background::{detaching, in_any_session};
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::env::unique;
 use crate::internal::handover::{
     Ahead, Predecessor, announced_release, deletion, is_announced, proof,
@@ -27,7 +29,7 @@ use crate::internal::role::Role;
 use crate::internal::session::require_writable;
 use crate::internal::shared_listing::{SharedListing, list};
 use crate::internal::timeout::blocked;
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::watched_read::{is_unbroken, synced};
 use crate::layout::{Child, Sequence};
 
 /// The queue of contenders below one path, as seen by contenders in one role.
@@ -138,9 +140,15 @@ impl<'a> WaitQueue<'a> {
         // znode becomes a guard or is deleted.
         let name = Arc::new(Mutex::new(Some(prefix.clone())));
         let acquired = async {
+            let cleanups = after_cleanups(client, self.spec.path);
             let (waiter, position) = self.enter(prefix).await?;
             if !stays(&position) {
                 return Ok(None);
+            }
+            // The create need not wait, since it queues behind any leftover znode. A timeout, however,
+            // must not mistake that znode for another client's.
+            if position != Position::First {
+                cleanups.await;
             }
             let granted = waiter.wait(position).await?;
             Ok(name.lock().take().and(granted))
@@ -185,9 +193,8 @@ impl<'a> WaitQueue<'a> {
         let session = self.spec.client.hold_session();
         let connection = self.spec.client.watch_state();
         // The list is requested right after the create, so it includes the new znode.
-        let create = Protected::create_with(self.spec, prefix);
-        let (created, names) = tokio::join!(biased; create, self.shared_names());
-        let (node, czxid) = created?;
+        let create = Protected::create_and_read(self.spec, prefix, || self.shared_names());
+        let (node, czxid, names) = create.await?;
         let Some(sequence) = self.spec.naming.sequence(node.name()) else {
             let path = node.path().to_owned();
             return Err(Error::ForeignChild { path });
@@ -235,14 +242,11 @@ impl<'a> WaitQueue<'a> {
         )
     }
 
-    /// Like [`shared_names`](Self::shared_names), but syncs with the leader first.
+    /// Like [`shared_names`](Self::shared_names), but after the client's cleanups, and [`synced`].
     async fn synced_names(self) -> Result<Vec<(String, Child)>, Error> {
-        let read = || async {
-            let synced = self.spec.client.sync(self.spec.path);
-            let names = self.shared_names().await;
-            synced.await.map(|_| names)
-        };
-        session_retry().run(read).await?
+        let NodeSpec { client, path, .. } = self.spec;
+        after_cleanups(client, path).await;
+        synced(client, path, || self.shared_names().map(Ok)).await?
     }
 
     /// Returns the contenders among the children.

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use crate::error::{Error, session_was_renewed};
 use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::paths::join;
 
 /// The maximum number of reads in flight. A server may hold all their replies in memory.
@@ -37,19 +38,42 @@ pub(crate) async fn read_watched(
     }
 }
 
-/// Returns the current state of a znode. Syncs with the leader before reading.
-pub(crate) async fn read_synced(client: &Client, path: &str) -> Result<Found, ClientError> {
-    let read = || {
-        let (synced, found) = (client.sync(path), client.get_data(path));
+/// Sends `read` right behind a sync with the leader, so that it sees every acknowledged write.
+/// Retries both across reconnects.
+pub(crate) async fn synced<T, F>(
+    client: &Client,
+    path: &str,
+    mut read: impl FnMut() -> F,
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let attempt = || {
+        let (synced, found) = (client.sync(path), read());
         async {
-            synced.await?;
-            found.await
+            // A lazy `read` sends its request only when it is polled.
+            let found = found.await;
+            synced.await.and(found)
         }
     };
-    match session_retry().run(read).await {
-        Ok(found) => Ok(Some(found)),
+    session_retry().run(attempt).await
+}
+
+/// Returns the current state of a znode: after the client's cleanups, and [`synced`].
+pub(crate) async fn read_synced(client: &Client, path: &str) -> Result<Found, ClientError> {
+    after_cleanups(client, path).await;
+    match synced(client, path, || client.get_data(path)).await {
         Err(ClientError::NoNode { .. }) => Ok(None),
-        Err(error) => Err(error),
+        found => found.map(Some),
+    }
+}
+
+/// Like [`read_synced`], but returns the names of the children; none if the znode does not exist.
+pub(crate) async fn list_synced(client: &Client, path: &str) -> Result<Vec<String>, ClientError> {
+    after_cleanups(client, path).await;
+    match synced(client, path, || client.get_children(path)).await {
+        Err(ClientError::NoNode { .. }) => Ok(Vec::new()),
+        names => names,
     }
 }
 
@@ -60,9 +84,7 @@ pub(crate) async fn read_children(
     path: &str,
 ) -> Result<BTreeMap<String, Bytes>, ClientError> {
     let read = || async {
-        let (synced, names) = (client.sync(path), client.get_children(path));
-        synced.await?;
-        let names = names.await?;
+        let names = list_synced(client, path).await?;
         let mut children = BTreeMap::new();
         for names in names.chunks(MAX_READS_IN_FLIGHT) {
             let reads = names.iter().map(|name| client.get_data(&join(path, name)));
@@ -81,10 +103,7 @@ pub(crate) async fn read_children(
         }
         Ok(children)
     };
-    match session_retry().run(read).await {
-        Err(ClientError::NoNode { .. }) => Ok(BTreeMap::new()),
-        children => children,
-    }
+    session_retry().run(read).await
 }
 
 /// Waits until the watch fires or the session is renewed. In both cases the caller must read again.

@@ -70,7 +70,8 @@ impl Lock {
     /// Creates a lock on `path`, which must have no children other than the lock's contenders.
     ///
     /// The znode is created on demand. With [`Layout::Curator`](crate::Layout::Curator) it is a
-    /// container, which the servers delete once it is empty. Its ancestors are persistent.
+    /// container, which the servers delete once it is empty. Its ancestors are persistent, so
+    /// `/orders/ID/lock` leaves a znode for every order; prefer `/locks/orders/ID`.
     pub fn new(client: &Client, path: impl Into<String>) -> Self {
         Lock {
             settings: Settings::new(client, path),
@@ -166,7 +167,7 @@ impl Lock {
         }
     }
 
-    fn wait_queue(&self) -> WaitQueue<'_> {
+    pub(crate) fn wait_queue(&self) -> WaitQueue<'_> {
         let spec = self.settings.node_spec(self.settings.layout.lock());
         let role = Role::Lock;
         WaitQueue { spec, role }

@@ -1,9 +1,13 @@
 //! The counting semaphore (spec: recipes, section 3.3).
 
 use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{OptionFuture, select_all};
+use futures::FutureExt;
+use futures::future::{Either, OptionFuture, select, select_all, try_join};
 use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, path};
 use tokio::time::{Instant, timeout};
 use tracing::instrument;
@@ -13,9 +17,11 @@ use crate::error::Error;
 use crate::guard::{Guard, MultiGuard};
 use crate::internal::background::in_any_session;
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::hold::{Hold, confirm_created};
 use crate::internal::if_version::set_data_if;
 use crate::internal::metrics::granted_after;
+use crate::internal::path_creation::CreatePath;
 use crate::internal::paths::{create_parents, join};
 use crate::internal::protect::{NodeSpec, Protected};
 use crate::internal::role::Role;
@@ -23,6 +29,7 @@ use crate::internal::settings::{Settings, setters};
 use crate::internal::shared_listing::list;
 use crate::internal::timeout::{blocked, within_or_try};
 use crate::internal::wait_queue::WaitQueue;
+use crate::internal::watched_read::{list_synced, synced};
 use crate::layout::{Layout, is_unique, reject_foreign};
 use crate::payload::excerpt;
 
@@ -58,6 +65,8 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Semaphore {
     settings: Settings,
     limit: Limit,
+    /// Whether the last request had to wait for its turn, so that an early count would be wasted.
+    was_contended: Arc<AtomicBool>,
 }
 
 /// Where the number of permits comes from.
@@ -75,6 +84,7 @@ impl Semaphore {
         Semaphore {
             settings: Settings::new(client, path),
             limit: Limit::Fixed(permits),
+            was_contended: Arc::default(),
         }
     }
 
@@ -145,8 +155,11 @@ impl Semaphore {
     #[instrument(name = "Semaphore::try_acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
         let (started, semaphore) = (Instant::now(), self.in_this_session());
-        semaphore.check_setup(1).await?;
+        semaphore.check_request(1).await?;
+        semaphore.check_layout().await?;
         let turns = semaphore.turns();
+        after_cleanups(&turns.client, &turns.path).await;
+        after_cleanups(&turns.client, &semaphore.permits().path).await;
         let mut backoff = Backoff::default();
         loop {
             let turn = tokio::select! {
@@ -154,10 +167,11 @@ impl Semaphore {
                 hopeless = semaphore.until_exhausted() => return hopeless.map(|()| None),
                 turn = turn_queue(&turns).acquire() => turn?,
             };
-            if !turn.with_watchdog(semaphore.has_room(1)).await? {
+            if !turn.with_watchdog(semaphore.has_room(1, None)).await? {
                 return Ok(None);
             }
-            if let Some(mut guards) = turn.with_watchdog(semaphore.create(1, &turn)).await? {
+            let create = semaphore.create(1, &turn, CreatePath::OnDemand);
+            if let Some(mut guards) = turn.with_watchdog(create).await? {
                 granted_after(Role::Permit, started);
                 return Ok(guards.pop());
             }
@@ -173,8 +187,7 @@ impl Semaphore {
     /// Same as [`Lock::contenders`](crate::Lock::contenders).
     pub async fn holders(&self) -> Result<Vec<Contender>, Error> {
         let (client, path) = (&self.settings.client, self.permits().path);
-        session_retry().run(|| client.sync(&path)).await?;
-        let names = list(client, &path).await?;
+        let names = list_synced(client, &path).await?;
         let paths = names.iter().map(|name| join(&path, name)).collect();
         read_contenders(client, paths).await
     }
@@ -192,6 +205,7 @@ impl Semaphore {
         Semaphore {
             settings: self.settings.in_this_session(),
             limit: self.limit.clone(),
+            was_contended: Arc::clone(&self.was_contended),
         }
     }
 
@@ -234,37 +248,102 @@ impl Semaphore {
 
     async fn take_in_session(&self, number: usize) -> Result<Vec<Guard>, Error> {
         let semaphore = self.in_this_session();
-        semaphore.check_setup(number).await?;
-        let turns = semaphore.turns();
+        semaphore.check_request(number).await?;
         let mut backoff = Backoff::default();
         loop {
-            let turn = turn_queue(&turns).acquire().await?;
-            let taken = async {
+            let Turn {
+                guard: turn,
+                taken,
+                create_path,
+            } = Box::pin(semaphore.next_turn()).await?;
+            let permits = async {
                 let has_turn = tokio::select! {
                     biased;
-                    has_turn = semaphore.until_free(number, &turn) => has_turn?,
+                    has_turn = semaphore.until_free(number, &turn, taken) => has_turn?,
                     _ = turn.lost() => false,
                 };
                 if !has_turn {
                     // Re-queue within this session.
                     return Ok(None);
                 }
-                semaphore.create(number, &turn).await
+                semaphore.create(number, &turn, create_path).await
             };
-            if let Some(guards) = turn.with_watchdog(taken).await? {
+            if let Some(guards) = turn.with_watchdog(permits).await? {
                 return Ok(guards);
             }
             backoff.wait().await;
         }
     }
 
-    /// Waits until `number` permits are free. Returns `false` if the turn's znode is gone instead.
-    async fn until_free(&self, number: usize, turn: &Guard) -> Result<bool, Error> {
-        // If there is room, this saves the sync and the removal of a watch.
-        if self.has_room(number).await? {
-            return Ok(true);
+    /// Waits for the turn. Checks the layout and counts the permits in the first round trip.
+    async fn next_turn(&self) -> Result<Turn, Error> {
+        let turns = self.turns();
+        let acquire = |create_path| {
+            let mut queue = turn_queue(&turns);
+            queue.spec.create_path = create_path;
+            queue.acquire()
+        };
+        // Until the layout is checked, a new path could land among the permits of another layout.
+        let turn = pin!(acquire(CreatePath::Never));
+        let count = self.count_for_sole_waiter(&turns.path).map(Ok);
+        let reads = pin!(try_join(self.check_layout(), count));
+        let (turn, ((), count)) = match select(turn, reads).await {
+            Either::Left((Ok(turn), reads)) => {
+                let found = turn.with_watchdog(reads).await?;
+                (Ok(turn), found)
+            }
+            Either::Left((failed, reads)) => (failed, reads.await?),
+            Either::Right((Ok(found), turn)) => (turn.await, found),
+            Either::Right((Err(error), _)) => return Err(error),
+        };
+        let (guard, create_path) = match turn {
+            Err(Error::Client(ClientError::NoNode { .. })) => (
+                acquire(CreatePath::Immediately).await?,
+                CreatePath::Immediately,
+            ),
+            turn => (turn?, CreatePath::OnDemand),
+        };
+        // Only a turn that has waited announces its release.
+        let has_waited = guard.announced_release().is_some();
+        self.was_contended.store(has_waited, Ordering::Relaxed);
+        let count = count.filter(|(zxid, _)| *zxid == guard.fencing_token().get());
+        Ok(Turn {
+            guard,
+            taken: count.map(|(_, taken)| taken),
+            create_path,
+        })
+    }
+
+    /// Counts the permits if the queue at `turns` has only one waiter. Also returns the zxid of the
+    /// queue's last change. If that created the waiter's znode, the waiter had the turn before the
+    /// count.
+    async fn count_for_sole_waiter(&self, turns: &str) -> Option<(i64, usize)> {
+        if self.was_contended.load(Ordering::Relaxed) {
+            return None;
         }
+        let (client, path) = (&self.settings.client, self.permits().path);
+        // No retries, which could reverse the order.
+        let (queue, names) = (client.exists(turns), client.get_children(&path));
+        let queue = queue.await.ok()?.filter(|stat| stat.num_children == 1)?;
+        Some((
+            queue.pzxid,
+            self.count_names(&path, &names.await.ok()?).ok()?,
+        ))
+    }
+
+    /// Waits until `number` permits are free. Returns `false` if the turn's znode is gone instead.
+    async fn until_free(
+        &self,
+        number: usize,
+        turn: &Guard,
+        mut taken: Option<usize>,
+    ) -> Result<bool, Error> {
         loop {
+            // If there is room, this saves the sync and the removal of a watch.
+            if self.has_room(number, taken.take()).await? {
+                return Ok(true);
+            }
+            after_cleanups(turn.client(), &self.permits().path).await;
             let usage = self.usage().await?;
             if number <= usage.limit.saturating_sub(usage.taken) {
                 return Ok(true);
@@ -283,18 +362,30 @@ impl Semaphore {
     }
 
     /// Returns whether `number` permits are free. For the holder of the turn this needs no sync: it
-    /// has seen the release of every earlier turn, and so the permits taken in them.
-    async fn has_room(&self, number: usize) -> Result<bool, Error> {
+    /// has seen the release of every earlier turn, and so the permits taken in them. `taken` is a
+    /// count that was already made in this turn.
+    async fn has_room(&self, number: usize, taken: Option<usize>) -> Result<bool, Error> {
         // In this order, both hold when the limit is read: only the turn's holder adds permits.
-        let taken = self.count().await?;
+        let taken = match taken {
+            Some(taken) => taken,
+            None => self.count().await?,
+        };
         let (limit, _) = self.limit().await?;
         Ok(number <= limit.saturating_sub(taken))
     }
 
     /// Creates permits while holding the turn; `None` if the turn is lost.
-    async fn create(&self, number: usize, turn: &Guard) -> Result<Option<Vec<Guard>>, Error> {
+    async fn create(
+        &self,
+        number: usize,
+        turn: &Guard,
+        create_path: CreatePath,
+    ) -> Result<Option<Vec<Guard>>, Error> {
         let permits = self.permits();
-        let node_spec = permits.node_spec(permits.layout.permit());
+        let node_spec = NodeSpec {
+            create_path,
+            ..permits.node_spec(permits.layout.permit())
+        };
         let _session = permits.client.hold_session();
         let connection = permits.client.watch_state();
         let Some(nodes) = create_in_turn(node_spec, number, turn).await? else {
@@ -342,27 +433,23 @@ impl Semaphore {
 
     /// Returns how many permits are taken, according to the connected server.
     async fn count(&self) -> Result<usize, Error> {
-        let (path, naming) = (self.permits().path, self.settings.layout.permit());
-        let names = list(&self.settings.client, &path).await?;
-        reject_foreign(&path, &names, |name| naming.matches(name))?;
+        let path = self.permits().path;
+        self.count_names(&path, &list(&self.settings.client, &path).await?)
+    }
+
+    /// Counts the children of `path`, all of which must be permits.
+    fn count_names(&self, path: &str, names: &[String]) -> Result<usize, Error> {
+        let naming = self.settings.layout.permit();
+        reject_foreign(path, names, |name| naming.matches(name))?;
         Ok(names.len())
     }
 
     /// Returns how many permits are taken, and a watch for changes.
     async fn taken(&self) -> Result<(usize, Option<OneshotWatch>), Error> {
         let (client, path) = (&self.settings.client, self.permits().path);
-        let naming = self.settings.layout.permit();
         // Sync first: a caller without the turn must see every permit that has been released.
-        let synced = || async {
-            let (synced, found) = (client.sync(&path), client.get_children_watched(&path));
-            synced.await?;
-            found.await
-        };
-        match session_retry().run(synced).await {
-            Ok((names, _, watch)) => {
-                reject_foreign(&path, &names, |name| naming.matches(name))?;
-                Ok((names.len(), Some(watch)))
-            }
+        match synced(client, &path, || client.get_children_watched(&path)).await {
+            Ok((names, _, watch)) => Ok((self.count_names(&path, &names)?, Some(watch))),
             Err(ClientError::NoNode { .. }) => Ok((0, None)),
             Err(error) => Err(error.into()),
         }
@@ -389,15 +476,20 @@ impl Semaphore {
         }
     }
 
-    /// Checks that `number` permits can be acquired at all and, in kazoo's layout, that others use
-    /// the same limit.
-    async fn check_setup(&self, number: usize) -> Result<(), Error> {
-        let limit = match self.limit {
-            Limit::Fixed(limit) => limit,
-            Limit::At(_) if number <= 1 => return Ok(()),
-            Limit::At(_) => return self.check_size(number, self.usage().await?.limit),
+    /// Checks that `number` permits can be acquired at all.
+    async fn check_request(&self, number: usize) -> Result<(), Error> {
+        match self.limit {
+            Limit::Fixed(limit) => self.check_size(number, limit),
+            Limit::At(_) if number <= 1 => Ok(()),
+            Limit::At(_) => self.check_size(number, self.usage().await?.limit),
+        }
+    }
+
+    /// Checks that other clients use the same layout and, in kazoo's, the same limit.
+    async fn check_layout(&self) -> Result<(), Error> {
+        let Limit::Fixed(limit) = self.limit else {
+            return Ok(());
         };
-        self.check_size(number, limit)?;
         match self.settings.layout {
             Layout::Curator => self.reject_kazoo_permits().await,
             Layout::Kazoo => self.agree_on_limit(&limit.to_string()).await,
@@ -475,6 +567,15 @@ impl Semaphore {
         let path = self.settings.path.clone();
         Error::TooMany { path, asked, limit }
     }
+}
+
+/// The exclusive right to add permits.
+struct Turn {
+    guard: Guard,
+    /// The number of permits, if they have been counted in this turn.
+    taken: Option<usize>,
+    /// When to create the parent of the permits.
+    create_path: CreatePath,
 }
 
 /// How many permits there are, and how many are taken.

@@ -9,6 +9,7 @@ use tracing::instrument;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::background::in_any_session;
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::env::unique;
 use crate::internal::hold::{Hold, confirm_created};
 use crate::internal::metrics::granted_after;
@@ -117,6 +118,7 @@ impl SimpleLock {
 
     async fn attempt(&self) -> Result<Option<Guard>, Error> {
         path::validate(self.path()).map_err(quorate_client::Error::from)?;
+        after_cleanups(&self.settings.client, self.path()).await;
         let (parent, name) = self.path().rsplit_once('/').unwrap_or_default();
         // The unique id distinguishes tasks that share a session.
         let label = String::from_utf8_lossy(&self.settings.data);

@@ -15,9 +15,9 @@ use crate::cache::values::{changed_values, read_values};
 use crate::cache::{Cache, CacheEvent};
 use crate::config::Config;
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
 use crate::internal::paths::{child, join};
 use crate::internal::settings::{Settings, setters};
+use crate::internal::watched_read::list_synced;
 use crate::payload::{Json, encode};
 use crate::persistent_node::{NodeOptions, PersistentNode};
 
@@ -139,21 +139,9 @@ impl NameService {
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn services(&self) -> Result<Vec<String>, Error> {
         let Settings { client, path, .. } = &self.settings;
-        let list = || {
-            let (synced, names) = (client.sync(path), client.get_children(path));
-            async {
-                synced.await?;
-                names.await
-            }
-        };
-        match session_retry().run(list).await {
-            Ok(mut names) => {
-                names.sort_unstable();
-                Ok(names)
-            }
-            Err(ClientError::NoNode { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error.into()),
-        }
+        let mut names = list_synced(client, path).await?;
+        names.sort_unstable();
+        Ok(names)
     }
 
     /// Returns the instances of a service, skipping znodes that cannot be decoded. Syncs with the

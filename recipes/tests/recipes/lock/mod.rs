@@ -1,7 +1,9 @@
 //! The exclusive lock.
 
 mod attempts;
+mod cleanups;
 mod exclusion;
 mod handover;
 mod holding;
+mod parents;
 mod queueing;

@@ -1,0 +1,69 @@
+//! Creates the missing path of a znode in the same round trip as the znode (spec: recipes,
+//! section 2.3).
+
+use futures::future::OptionFuture;
+use quorate_client::Error;
+
+use crate::internal::backoff::Backoff;
+
+/// When the path of a znode is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CreatePath {
+    /// After an attempt has found it missing.
+    OnDemand,
+    /// With the next attempt, since it is probably missing.
+    Immediately,
+    /// Never: the create fails without it.
+    Never,
+}
+
+/// The state of the path during the attempts to create a znode.
+#[derive(Debug)]
+pub(super) struct PathCreation {
+    when: CreatePath,
+    /// The result of creating the path, if the last attempt included that.
+    outcome: Option<Result<(), Error>>,
+    backoff: Backoff,
+}
+
+impl PathCreation {
+    pub(super) fn new(when: CreatePath) -> Self {
+        PathCreation {
+            when,
+            outcome: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// Runs `create`, right behind `create_path` if that is due.
+    pub(super) async fn attempt<T, F>(
+        &mut self,
+        create_path: impl FnOnce() -> F,
+        create: impl Future<Output = T>,
+    ) -> T
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        let path = (self.when == CreatePath::Immediately).then(|| {
+            self.when = CreatePath::OnDemand;
+            Box::pin(create_path())
+        });
+        let (outcome, created) = tokio::join!(biased; OptionFuture::from(path), create);
+        self.outcome = outcome;
+        created
+    }
+
+    /// Prepares the next attempt after one that lacked the path, and so failed with `error`.
+    pub(super) async fn on_missing(&mut self, error: Error) -> Result<(), Error> {
+        match self.outcome.take() {
+            // The path was rejected, or took several round trips.
+            Some(outcome) => outcome,
+            None if self.when == CreatePath::Never => Err(error),
+            None => {
+                self.when = CreatePath::Immediately;
+                self.backoff.wait().await;
+                Ok(())
+            }
+        }
+    }
+}
