@@ -141,6 +141,13 @@ impl Counter {
     /// Concurrent calls of one client share a write, also if they use different handles. Each
     /// returns the value after its own addition, which watchers may never see.
     ///
+    /// Additions are not fair: of competing clients the fastest wins, so one that adds continuously
+    /// can starve a more distant one. If that matters, add under a [`Lock`](crate::Lock), or reserve
+    /// blocks with an [`IdGenerator`].
+    ///
+    /// Reset a counter with [`set`](Self::set), not by deleting its znode. Servers compare only
+    /// versions, so an addition through a lagging server can mistake a new znode for the old one.
+    ///
     /// # Errors
     ///
     /// [`Error::Overflow`] if the result does not fit the encoding; otherwise the same as
@@ -197,10 +204,10 @@ impl Counter {
         let updated = tokio::select! {
             biased;
             () = batch.abandoned() => return,
-            updated = self.config.try_update(add) => updated,
+            updated = self.config.update_optimistically(add) => updated,
         };
         match updated {
-            Ok(_) => batch.complete(sums),
+            Ok(()) => batch.complete(sums),
             Err(error) => batch.complete(repeat(Err(error))),
         }
     }
