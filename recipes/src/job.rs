@@ -8,7 +8,7 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use quorate_client::{Client, Error as ClientError};
 use tokio::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, instrument, warn};
 
 use crate::contender::Contender;
@@ -69,18 +69,19 @@ const MAX_INTERVAL: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 ///
 /// Runs are mutually exclusive, with the same caveat as any lock: see [`Guard`] for how to fence a
 /// host that has not yet noticed its loss. A run that outlasts the interval delays the next one,
-/// and of the moments that pass meanwhile only the latest is run.
+/// and of the moments that pass meanwhile only the latest is run. The interval must also leave room
+/// for about ten round trips per run.
 ///
 /// # Clock skew
 ///
-/// A run is identified by its scheduled moment, not by when a host reaches it, so skew alone never
-/// runs a job twice. A run starts once both the host's clock and the ensemble leader's clock have
-/// reached the moment. A host whose clock is ahead waits, and one whose clock is behind finds the
-/// run complete.
+/// A run is identified by its scheduled moment, not by when a host reaches it. It starts once both
+/// the host's clock and the ensemble leader's clock have reached the moment. A host whose clock is
+/// ahead waits, and one whose clock is behind finds the run complete. Skew between hosts therefore
+/// repeats no run, **provided that the servers' clocks agree to within a minute**.
 ///
-/// If both clocks were ahead by more than a minute and are then corrected, the job resumes on the
-/// correct schedule. The wrong record has then replaced the last correct one, so a moment that ran
-/// before the error can run again on a host that still requests it.
+/// A run that is recorded more than a minute ahead of the leader's clock is ignored, so that the job
+/// resumes on schedule after a wrong clock is corrected. A new leader whose clock is that far behind
+/// has the same effect. In both cases, an earlier moment runs again if a host still requests it.
 #[derive(Debug, Clone)]
 #[must_use = "a job does nothing until it runs"]
 #[doc(alias = "cron")]
@@ -108,11 +109,24 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
+/// The moments from which a host chooses its next run.
+#[derive(Clone, Copy)]
+enum Schedule {
+    At(SystemTime),
+    Every {
+        interval: Duration,
+        /// The recorded run when the host started to wait.
+        last: Option<SystemTime>,
+        /// Without a recorded run, only the moments after this time count as missed.
+        waiting_since: SystemTime,
+    },
+}
+
 /// The result of trying to claim a run.
 enum Claim {
     /// This host has claimed the run.
     Own(JobRun),
-    /// Another host has claimed or completed the run.
+    /// Another host has claimed or completed the run, or has made this choice of a moment outdated.
     Taken,
     /// The ensemble's clock, which shows this time, has not reached the moment yet.
     Early(SystemTime),
@@ -170,20 +184,19 @@ impl Job {
         let client = &self.settings.client;
         let mut retries = RetryLoop::new(client, "job", self.path());
         let mut is_starting = true;
-        // Without a recorded run, only the moments after this time count as missed.
         let mut waiting_since = env::now(client);
         loop {
             let run = async {
-                let last = self.last_run().await?.unwrap_or(waiting_since);
+                let last = self.last_run().await?;
                 if std::mem::take(&mut is_starting) {
                     retries.mark_healthy();
                 }
-                let next = |now| {
-                    let current = now - since_multiple(now, interval, self.offset);
-                    let missed = last < current;
-                    if missed { current } else { current + interval }
+                let schedule = Schedule::Every {
+                    interval,
+                    last,
+                    waiting_since,
                 };
-                self.run_next(next, &mut work).await
+                self.run_next(schedule, &mut work).await
             };
             match run.await {
                 Ok(_) => retries.mark_healthy(),
@@ -245,19 +258,20 @@ impl Job {
     where
         F: Future<Output = T>,
     {
-        self.run_next(|_| moment, work).await
+        self.run_next(Schedule::At(moment), work).await
     }
 
-    /// Like [`run_at`](Job::run_at), with `next` mapping the current time to the moment.
+    /// Like [`run_at`](Job::run_at), for the next moment of `schedule`.
     async fn run_next<T, F>(
         &self,
-        next: impl Fn(SystemTime) -> SystemTime,
+        schedule: Schedule,
         mut work: impl FnMut(JobRun) -> F,
     ) -> Result<Option<T>, Error>
     where
         F: Future<Output = T>,
     {
         let client = &self.settings.client;
+        let next = |now| self.next_moment(schedule, now);
         let mut moment = next(env::now(client));
         let mut backoff = Backoff::default();
         loop {
@@ -266,7 +280,7 @@ impl Job {
                 // A clock that was ahead may have been corrected.
                 moment = moment.min(next(env::now(client)));
             }
-            let run = match self.claim(moment).await {
+            let run = match self.claim(schedule, moment).await {
                 Ok(Claim::Own(run)) => run,
                 Ok(Claim::Taken) => return Ok(None),
                 Ok(Claim::Early(now)) => {
@@ -335,24 +349,54 @@ impl Job {
         self.read(read_synced(&self.settings.client, &self.record_path()).await?)
     }
 
+    /// Returns the latest moment that was missed before `now`, or else the next one.
+    fn next_moment(&self, schedule: Schedule, now: SystemTime) -> SystemTime {
+        match schedule {
+            Schedule::At(moment) => moment,
+            Schedule::Every {
+                interval,
+                last,
+                waiting_since,
+            } => {
+                let current = now - since_multiple(now, interval, self.offset);
+                let missed = last.unwrap_or(waiting_since) < current;
+                if missed { current } else { current + interval }
+            }
+        }
+    }
+
+    /// Returns whether a host must choose its moment again because a run has completed meanwhile.
+    /// Without a completion, an at-least-once job keeps its moment, which it may have to repeat.
+    fn is_outdated(&self, schedule: Schedule, recorded: Option<SystemTime>) -> bool {
+        self.at_least_once && matches!(schedule, Schedule::Every { last, .. } if last < recorded)
+    }
+
     /// Waits until this host may run the job, or another host has.
-    async fn claim(&self, moment: SystemTime) -> Result<Claim, Error> {
+    async fn claim(&self, schedule: Schedule, mut moment: SystemTime) -> Result<Claim, Error> {
+        let (lock, mut queued) = (self.lock(), Instant::now());
         let guard = tokio::select! {
             biased;
-            taken = self.has_run(moment) => return taken.map(|()| Claim::Taken),
-            guard = async { self.lock().acquire().await } => guard?,
+            taken = self.has_run(schedule, moment) => return taken.map(|()| Claim::Taken),
+            guard = lock.wait_queue().acquire_notifying(|| queued = Instant::now()) => guard?,
         };
         let client = guard.client();
         let found = read_synced(client, &self.record_path()).await?;
         let exists = found.is_some();
-        // The `ctime` of the lock's znode is a recent reading of the leader's clock.
+        // The `ctime` of the lock's znode is a reading of the leader's clock from before the wait.
         let own = session_retry().run(|| client.get_data(guard.node())).await;
         let (data, stat) = match own {
             Err(ClientError::NoNode { .. }) => return Err(guard.deleted()),
             own => own?,
         };
-        let there = Contender::new(guard.node().to_owned(), data, &stat).since;
-        if has_run_for(moment, self.read(found)?, there) {
+        let there = Contender::new(guard.node().to_owned(), data, &stat).since + queued.elapsed();
+        let now = there.min(env::now(client));
+        let latest = self.next_moment(schedule, now);
+        // Further moments may have passed during another host's run.
+        if !self.at_least_once && latest <= now {
+            moment = moment.max(latest);
+        }
+        let last = self.read(found)?;
+        if has_run_for(moment, last, there) || self.is_outdated(schedule, last) {
             return Ok(Claim::Taken);
         }
         if time_until(moment, there).is_some() {
@@ -381,12 +425,13 @@ impl Job {
         Ok(done)
     }
 
-    /// Waits until the job has run for `moment` or a later one.
-    async fn has_run(&self, moment: SystemTime) -> Result<(), Error> {
+    /// Waits until the job has run for `moment` or a later one, or the choice is outdated.
+    async fn has_run(&self, schedule: Schedule, moment: SystemTime) -> Result<(), Error> {
         let mut found = watch_node(self.settings.client.clone(), self.record_path());
         while let Some(found) = found.next().await {
             let now = env::now(&self.settings.client);
-            if has_run_for(moment, self.read(found?)?, now) {
+            let last = self.read(found?)?;
+            if has_run_for(moment, last, now) || self.is_outdated(schedule, last) {
                 return Ok(());
             }
         }

@@ -178,6 +178,41 @@ async fn job_catches_up_on_a_missed_moment() {
     assert_matches!(refused, Err(Error::Mismatch { path: found, .. }) if *found == path);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn job_skips_the_moments_that_pass_during_the_run_of_another_host() {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    let (_server, one, other) = two_clients().await;
+    for job in [job, |client: &Client| {
+        Job::new(client, "/again").at_least_once()
+    }] {
+        let (first, second) = (job(&one), job(&other));
+        let (runs, mut started) = mpsc::unbounded_channel();
+        let long_run = async |_| {
+            let (second, runs) = (second.clone(), runs.clone());
+            let host = spawn(async move {
+                second
+                    .every(INTERVAL, async |run| runs.send(run.moment()).unwrap())
+                    .await
+            });
+            until("a waiting host", async || {
+                first.hosts().await.unwrap().len() == 2
+            })
+            .await;
+            other.sync("/").await.unwrap();
+            let (queued, now) = (first.hosts().await.unwrap()[1].since, SystemTime::now());
+            until("later moments", async || {
+                SystemTime::now() > now + INTERVAL * 10
+            })
+            .await;
+            (host, queued)
+        };
+        let (host, queued) = first.run_at(moment(1), long_run).await.unwrap().unwrap();
+        assert!(soon("the next run", started.recv()).await.unwrap() > queued + INTERVAL);
+        host.abort();
+        host.await.unwrap_err();
+    }
+}
+
 /// A machine without a clock battery may boot with any date.
 #[tokio::test(flavor = "multi_thread")]
 async fn job_ignores_a_run_recorded_in_the_future() {
