@@ -79,8 +79,9 @@ pub enum Error {
         reason: Arc<dyn std::error::Error + Send + Sync>,
     },
 
-    /// The result does not fit the number's encoding.
-    #[error("{path:?}: adding {delta} to {value} overflows")]
+    /// A sum does not fit the number's encoding, or a priority does not fit the queue's layout. A
+    /// priority is reported as `delta`, with a `value` of 0.
+    #[error("{path:?}: {}", describe_overflow(*.value, *.delta))]
     Overflow {
         /// The znode.
         path: String,
@@ -260,4 +261,11 @@ impl LostReason {
 /// session.
 pub(crate) fn session_was_renewed(client: &Client, error: &ClientError) -> bool {
     matches!(error, ClientError::SessionExpired { .. }) && !client.state().is_over()
+}
+
+fn describe_overflow(value: i64, delta: i64) -> String {
+    match value {
+        0 => format!("{delta} is out of range for the layout or encoding"),
+        _ => format!("adding {delta} to {value} overflows"),
+    }
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use quorate_client::{Client, Error, Stat};
 use tokio::time::timeout;
 
+use super::flight::Flights;
 use super::listing::{Drift, Entry, Listing};
 use super::view::{FOLLOWED_FROM, View};
 use super::znodes::Znodes;
@@ -31,22 +32,63 @@ pub(super) type Change = BoxFuture<'static, Result<(), Error>>;
 
 /// A consumer's latest listing.
 #[derive(Debug, Default)]
-pub(super) struct Backlog(Mutex<Option<Arc<View>>>);
+pub(super) struct Backlog {
+    latest: Mutex<Option<Arc<View>>>,
+    flights: Flights,
+}
 
 impl Backlog {
     /// Returns a listing that contains the first items.
-    pub(super) async fn snapshot(&self, znodes: &Znodes) -> Result<Snapshot, Error> {
-        // Whatever the parent's stat showed, a listing would follow or cost no more than the stat.
-        if !znodes.is_ranked() && self.is_used_up() {
-            return self.list_once(znodes).await;
+    pub(super) async fn snapshot(self: &Arc<Self>, znodes: &Znodes) -> Result<Snapshot, Error> {
+        let since = self.flights.started();
+        loop {
+            let mut parent = None;
+            // Otherwise, whatever the stat showed, a listing would follow or cost no more than the stat.
+            if znodes.is_ranked() || !self.is_used_up() {
+                let Some(stat) = parent_stat(znodes).await? else {
+                    return Ok(self.replace(znodes, Vec::new(), None));
+                };
+                if let Some(snapshot) = self.reuse(znodes, &stat) {
+                    return Ok(snapshot);
+                }
+                parent = Some(stat);
+            }
+            if let Some(snapshot) = self.list_shared(znodes, parent, since).await? {
+                return Ok(snapshot);
+            }
         }
-        let Some(parent) = parent_stat(znodes).await? else {
-            return Ok(self.replace(znodes, Vec::new(), None));
+    }
+
+    /// Returns a listing that was requested after this call.
+    pub(super) async fn list_anew(self: &Arc<Self>, znodes: &Znodes) -> Result<Snapshot, Error> {
+        let since = self.flights.started();
+        loop {
+            if let Some(snapshot) = self.list_shared(znodes, None, since).await? {
+                return Ok(snapshot);
+            }
+        }
+    }
+
+    /// Lists the items, or [joins](Flights::join) a listing in flight. Follows them only if the stat of
+    /// their `parent` is given.
+    async fn list_shared(
+        self: &Arc<Self>,
+        znodes: &Znodes,
+        parent: Option<Stat>,
+        since: u64,
+    ) -> Result<Option<Snapshot>, Error> {
+        let start = || {
+            let (backlog, znodes) = (Arc::clone(self), znodes.clone());
+            let list = async move {
+                match parent {
+                    Some(parent) => backlog.list(&znodes, &parent).await,
+                    None => backlog.list_once(&znodes).await,
+                }
+            };
+            list.map_ok(|snapshot| snapshot.view).boxed()
         };
-        match self.reuse(znodes, &parent) {
-            Some(snapshot) => Ok(snapshot),
-            None => self.list(znodes, &parent).await,
-        }
+        let view = self.flights.join(znodes, since, start).await?;
+        Ok(view.map(|view| Snapshot::new(view, Drift::default())))
     }
 
     /// Returns a listing that contains all items, and the next change.
@@ -85,7 +127,7 @@ impl Backlog {
 
     /// Returns whether the latest listing is of this parent, and has found only items.
     pub(super) fn has_only_items(&self, parent: &Stat) -> bool {
-        let view = self.0.lock().clone();
+        let view = self.latest.lock().clone();
         view.is_some_and(|view| {
             let listing = view.listing();
             listing.drift(parent).is_some() && listing.has_only_items()
@@ -94,7 +136,7 @@ impl Backlog {
 
     /// Returns whether no child of the latest listing is left.
     fn is_used_up(&self) -> bool {
-        let view = self.0.lock().clone();
+        let view = self.latest.lock().clone();
         view.is_none_or(|view| {
             let listing = view.listing();
             listing.len() == 0 && listing.has_only_items()
@@ -103,7 +145,7 @@ impl Backlog {
 
     /// Returns the latest listing, unless a new one is necessary or cheaper.
     fn reuse(&self, znodes: &Znodes, parent: &Stat) -> Option<Snapshot> {
-        let view = self.0.lock().clone()?;
+        let view = self.latest.lock().clone()?;
         let listing = view.listing();
         let drift = listing.drift(parent)?;
         let is_overtaken = znodes.is_ranked() && drift.created > 0;
@@ -116,7 +158,7 @@ impl Backlog {
     /// Lists the items, and follows them if that is worthwhile.
     async fn list(&self, znodes: &Znodes, parent: &Stat) -> Result<Snapshot, Error> {
         let (client, path) = (&znodes.settings.client, znodes.entries());
-        let is_repeated = self.0.lock().is_some();
+        let is_repeated = self.latest.lock().is_some();
         let mut events = None;
         if is_worth_following(znodes, parent) {
             events = if_supported(client, || client.watch_recursive(&path)).await;
@@ -129,7 +171,7 @@ impl Backlog {
     }
 
     /// Lists the items without following them.
-    pub(super) async fn list_once(&self, znodes: &Znodes) -> Result<Snapshot, Error> {
+    async fn list_once(&self, znodes: &Znodes) -> Result<Snapshot, Error> {
         let (client, path) = (&znodes.settings.client, znodes.entries());
         match session_retry()
             .run(|| client.get_children_and_stat(&path))
@@ -144,7 +186,7 @@ impl Backlog {
     fn replace(&self, znodes: &Znodes, names: Vec<String>, parent: Option<Stat>) -> Snapshot {
         let listing = Listing::new(znodes.order, znodes.settings.layout, names, parent);
         let view = View::new(&znodes.settings.client, listing);
-        *self.0.lock() = Some(Arc::clone(&view));
+        *self.latest.lock() = Some(Arc::clone(&view));
         Snapshot::new(view, Drift::default())
     }
 }
@@ -238,7 +280,7 @@ impl Snapshot {
 }
 
 /// Returns the stat of the items' parent.
-pub(super) async fn parent_stat(znodes: &Znodes) -> Result<Option<Stat>, Error> {
+async fn parent_stat(znodes: &Znodes) -> Result<Option<Stat>, Error> {
     let (client, path) = (&znodes.settings.client, znodes.entries());
     session_retry().run(|| client.exists(&path)).await
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::Error as ClientError;
+use futures::future::{OptionFuture, join};
+use quorate_client::{Error as ClientError, Stat};
 use tracing::warn;
 
 use super::backlog::Snapshot;
@@ -14,16 +15,18 @@ use super::item::{Item, Source};
 use super::items::Items;
 use super::listing::Entry;
 use super::order::{Order, milliseconds};
+use super::reading::Unchanged;
 use super::view::View;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::env::{now, unique};
 use crate::internal::hold::{Hold, confirm_created};
 use crate::internal::protect::Protected;
 use crate::internal::settings::Settings;
 use crate::internal::shared_listing::list;
-use crate::internal::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::watched_read::{MAX_READS_IN_FLIGHT, list_synced};
 use crate::layout::Layout;
 use crate::payload::{Payload, decode, excerpt};
 
@@ -57,6 +60,7 @@ impl<T: Payload> Items<T> {
         let claims = self.znodes.claims();
         let mut backoff = Backoff::between(Duration::ZERO, MAX_PAUSE);
         loop {
+            after_cleanups(self.client(), &claims).await;
             let snapshot = self.history.backlog.snapshot(&self.znodes);
             // In this order, an item that is being completed shows as claimed or as deleted.
             let (claimed, mut snapshot) = tokio::try_join!(list(self.client(), &claims), snapshot)?;
@@ -126,9 +130,9 @@ impl<T: Payload> Items<T> {
     /// Claims the first item that cannot be decoded, if there is one.
     pub(super) async fn claim_unreadable(&self) -> Result<Option<Item<Bytes>>, Error> {
         let client = self.client();
-        let claimed = list(client, &self.znodes.claims()).await?;
+        let claimed = list_synced(client, &self.znodes.claims()).await?;
         let claimed: HashSet<_> = claimed.into_iter().collect();
-        let view = self.history.backlog.list_once(&self.znodes).await?.view;
+        let view = self.history.backlog.list_anew(&self.znodes).await?.view;
         let is_open = |entry: &&Entry| !claimed.contains(&entry.name);
         let open: Vec<_> = view
             .listing()
@@ -166,13 +170,15 @@ impl<T: Payload> Items<T> {
         entry: &Entry,
         read: impl Fn(&str, &Bytes) -> Result<Vec<P>, Error>,
     ) -> Result<Claim<P>, Error> {
-        let connection = self.client().watch_state();
-        let Some(node) = self.create_claim(&entry.name).await? else {
+        let (client, path) = (self.client(), self.znodes.item(&entry.name));
+        let (connection, _session) = (client.watch_state(), client.hold_session());
+        // Under contention, most consumers would read the item in vain.
+        let early = (!self.history.is_contended()).then(|| Unchanged::read(client, &path));
+        let (node, early) = join(self.create_claim(&entry.name), OptionFuture::from(early)).await;
+        let Some(node) = node? else {
             return Ok(Claim::Gone);
         };
-        let path = self.znodes.item(&entry.name);
-        // This read follows a write of the session, so it sees a completion that preceded the claim.
-        let (data, stat) = match session_retry().run(|| node.client().get_data(&path)).await {
+        let (data, stat, unchanged) = match self.read_claimed(&path, early.flatten()).await {
             Ok(found) => found,
             Err(ClientError::NoNode { .. }) => {
                 view.listing().remove(&entry.name);
@@ -198,12 +204,29 @@ impl<T: Payload> Items<T> {
             path,
             stat,
             data,
+            unchanged,
         });
         Ok(Claim::Item(Item {
             guard: Guard::new(hold),
             source,
             payloads,
         }))
+    }
+
+    /// Returns the item at `path` as of its claim or later, which shows a completion that preceded the
+    /// claim. The `early` read may be older than the claim, if the create was retried.
+    async fn read_claimed(
+        &self,
+        path: &str,
+        early: Option<(Bytes, Stat, Unchanged)>,
+    ) -> Result<(Bytes, Stat, Option<Unchanged>), ClientError> {
+        if let Some((data, stat, unchanged)) = early
+            && let Some(unchanged) = unchanged.verify()
+        {
+            return Ok((data, stat, Some(unchanged)));
+        }
+        let (data, stat) = session_retry().run(|| self.client().get_data(path)).await?;
+        Ok((data, stat, None))
     }
 
     /// Creates the znode that claims an item; returns `None` if another consumer has.

@@ -1,6 +1,7 @@
 //! State that a consumer carries from one claim to the next.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const UNREADABLE_FOR: Duration = Duration::from_secs(60);
 /// Hints from a consumer's earlier claims, shared by the clones of a queue.
 #[derive(Debug, Default)]
 pub(super) struct ClaimHistory {
-    pub(super) backlog: Backlog,
+    pub(super) backlog: Arc<Backlog>,
     unreadable: Mutex<HashMap<String, Instant>>,
     /// The maximum number of items to skip when claiming. It grows under contention, and shrinks to
     /// 0 for a sole consumer.
@@ -36,6 +37,11 @@ impl ClaimHistory {
         self.unreadable
             .lock()
             .insert(name, Instant::now() + UNREADABLE_FOR);
+    }
+
+    /// Returns whether another consumer has recently been first to claim an item.
+    pub(super) fn is_contended(&self) -> bool {
+        self.spread.load(Ordering::Relaxed) > 0
     }
 
     /// Draws the number of items to skip.

@@ -5,13 +5,16 @@ use std::sync::Weak;
 
 use bytes::Bytes;
 use quorate_client::{Error as ClientError, OpCode, Stat, path};
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::completion::{Completion, Fate};
+use super::reading::Unchanged;
 use super::view::View;
 use super::znodes::Znodes;
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::cleanup::Cleanup;
 use crate::internal::hold::unless_unreachable;
 
 /// A queue item claimed by this consumer. It dereferences to the [`Guard`] of the claim, and
@@ -39,6 +42,7 @@ pub(super) struct Source {
     pub(super) path: String,
     pub(super) stat: Stat,
     pub(super) data: Bytes,
+    pub(super) unchanged: Option<Unchanged>,
 }
 
 impl<T> Item<T> {
@@ -97,7 +101,11 @@ impl<T> Item<T> {
     /// Releases the claim, and applies `fate` to the item in the same transaction.
     pub(super) async fn end(self, fate: Fate) -> Result<(), Error> {
         let Source {
-            path, stat, view, ..
+            path,
+            stat,
+            view,
+            unchanged,
+            ..
         } = *self.source;
         let (lost, client) = (self.guard.deleted(), self.guard.client().clone());
         let is_removal = !matches!(fate, Fate::Rewrite(_));
@@ -106,6 +114,9 @@ impl<T> Item<T> {
             path: path.clone(),
             stat,
             fate,
+            unchanged: unchanged
+                .filter(Unchanged::is_recent)
+                .and_then(Unchanged::verify),
         };
         let in_doubt = || {
             Err(ClientError::ConnectionLoss {
@@ -114,7 +125,17 @@ impl<T> Item<T> {
                 sent: true,
             })
         };
-        let was_claimed = unless_unreachable(&client, completion.run()).await;
+        let claim = completion.claim.path().to_owned();
+        let (abandon, abandoned) = oneshot::channel();
+        let run = async move {
+            let _cleanup = abandoned;
+            completion.run().await
+        };
+        let was_claimed = unless_unreachable(&client, run).await;
+        if was_claimed.is_none() {
+            // The completion continues in the background. Sending fails if it has ended.
+            drop(abandon.send(Cleanup::begin(&client, &claim)));
+        }
         let was_claimed = was_claimed.unwrap_or_else(in_doubt).inspect_err(|error| {
             warn!(path, %error, "cannot complete a queue item; it may be redelivered");
         })?;

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quorate_client::{Acl, Client, CreateMode, Stat};
 use tracing::instrument;
 
-use super::backlog::parent_stat;
 use super::completion::Fate;
 use super::framing::frame;
 use super::history::ClaimHistory;
@@ -20,10 +19,12 @@ use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::internal::background::in_any_session;
 use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::paths::join;
 use crate::internal::settings::Settings;
 use crate::internal::shared_listing::list;
 use crate::internal::timeout::within_or_try;
+use crate::internal::watched_read::{list_synced, synced};
 use crate::layout::Layout;
 use crate::payload::{Announcement, Payload, encode};
 
@@ -90,7 +91,7 @@ impl<T: Payload> Items<T> {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future leaves all items in the queue and deletes
-    /// the consumer's znodes.
+    /// the consumer's znodes. The client's next call waits for that, so it skips no item.
     #[instrument(name = "Items::take", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn take(&self) -> Result<Item<T>, Error> {
         in_any_session(self.client(), || self.in_this_session().claim_or_wait()).await
@@ -108,7 +109,8 @@ impl<T: Payload> Items<T> {
         .await
     }
 
-    /// Claims the first available, decodable item, or returns `None` if there is none.
+    /// Claims the first available, decodable item, or returns `None` if there is none. Syncs with
+    /// the leader before it returns `None`.
     ///
     /// # Errors
     ///
@@ -119,7 +121,14 @@ impl<T: Payload> Items<T> {
     /// This method is cancel safe.
     #[instrument(name = "Items::try_take", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_take(&self) -> Result<Option<Item<T>>, Error> {
-        self.in_this_session().claim_available().await
+        let items = self.in_this_session();
+        if let Some(item) = items.claim_available().await? {
+            return Ok(Some(item));
+        }
+        session_retry()
+            .run(|| items.client().sync(self.path()))
+            .await?;
+        items.claim_available().await
     }
 
     /// Claims the first item that [`take`](Items::take) skips because it is not a valid `T`, and
@@ -198,7 +207,7 @@ impl<T: Payload> Items<T> {
             Some((parent, children)) if backlog.has_only_items(&parent) && !has_nested_claims => {
                 Ok(children)
             }
-            Some(_) => Ok(backlog.list_once(znodes).await?.view.listing().len()),
+            Some(_) => Ok(backlog.list_anew(znodes).await?.view.listing().len()),
             None => self.count_names().await,
         }
     }
@@ -214,9 +223,11 @@ impl<T: Payload> Items<T> {
 
     /// Syncs with the leader, and returns the stat and the number of children of a long queue.
     async fn long_parent(&self) -> Result<Option<(Stat, usize)>, Error> {
-        let entries = self.znodes.entries();
-        session_retry().run(|| self.client().sync(&entries)).await?;
-        Ok(parent_stat(&self.znodes).await?.and_then(|parent| {
+        let (client, entries) = (self.client(), self.znodes.entries());
+        // A cancelled completion may still delete its item.
+        after_cleanups(client, &self.znodes.claims()).await;
+        let parent = synced(client, &entries, || client.exists(&entries)).await?;
+        Ok(parent.and_then(|parent| {
             let children = usize::try_from(parent.num_children).ok()?;
             (children > MAX_CHECKED_NAMES).then_some((parent, children))
         }))
@@ -239,7 +250,7 @@ impl<T: Payload> Items<T> {
     /// Same as [`len`](Self::len).
     pub async fn claimed(&self) -> Result<Vec<Contender>, Error> {
         let (client, claims) = (self.client(), self.znodes.claims());
-        let names = list(client, &claims).await?;
+        let names = list_synced(client, &claims).await?;
         let paths = names.iter().map(|name| join(&claims, name)).collect();
         read_contenders(client, paths).await
     }

@@ -31,6 +31,13 @@ use crate::payload::Payload;
 /// rest. [Requeue](crate::Item::requeue) it, or [move](crate::Item::move_to) it to a dead-letter
 /// queue.
 ///
+/// # Znodes and permissions
+///
+/// Besides the path, consumers use two of its siblings: `PATH-locks` for [claims](Queue::claims_at),
+/// and `PATH-consumers` while they wait for an item. They need permission to read all three, and to
+/// create and delete their children. If they may not create the siblings, create those in advance.
+/// kazoo's layout keeps its claims below the path.
+///
 /// # Backlog
 ///
 /// A consumer lists the items once and keeps their names in memory, so **reuse the handle** or its

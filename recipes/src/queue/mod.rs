@@ -3,6 +3,7 @@
 mod backlog;
 mod claiming;
 mod completion;
+mod flight;
 mod framing;
 mod history;
 mod item;
@@ -11,6 +12,7 @@ mod kinds;
 mod listing;
 mod moving;
 mod order;
+mod reading;
 mod view;
 mod waiting;
 mod znodes;

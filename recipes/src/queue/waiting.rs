@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::future::pending;
 use std::time::Duration;
 
+use futures::future::try_join;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::claiming::Search;
@@ -13,6 +14,7 @@ use super::listing::Listing;
 use super::order::milliseconds;
 use crate::error::Error;
 use crate::internal::backoff::Backoff;
+use crate::internal::cleanup::after_cleanups;
 use crate::internal::env::now;
 use crate::internal::settings::Settings;
 use crate::internal::timeout::blocked;
@@ -30,7 +32,7 @@ impl<T: Payload> Items<T> {
         let mut left_to_others = HashSet::new();
         let mut backoff = Backoff::default();
         loop {
-            if let Some(item) = self.try_take().await? {
+            if let Some(item) = self.claim_available().await? {
                 return Ok(item);
             }
             blocked();
@@ -66,8 +68,13 @@ impl<T: Payload> Items<T> {
         left_to_others: &mut HashSet<String>,
     ) -> Result<Option<Item<T>>, Error> {
         loop {
-            let (claimed, claim_gone) = children(self.client(), &self.znodes.claims()).await?;
-            let (mut snapshot, item_put) = self.history.backlog.watch(&self.znodes).await?;
+            let claims = self.znodes.claims();
+            after_cleanups(self.client(), &claims).await;
+            let reads = try_join(
+                children(self.client(), &claims),
+                self.history.backlog.watch(&self.znodes),
+            );
+            let ((claimed, claim_gone), (mut snapshot, item_put)) = reads.await?;
             let claimed = HashSet::from_iter(claimed);
             let mut skipped = claimed.clone();
             match self.search(&mut snapshot, &mut skipped).await? {

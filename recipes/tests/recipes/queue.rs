@@ -132,6 +132,8 @@ async fn priority_queue_takes_the_lowest_number_first() {
     }
     let refused = PriorityQueue::<String>::new(&client, PATH).layout(Layout::Kazoo);
     let refused = refused.put(&String::new(), 1000).await;
+    let message = refused.as_ref().unwrap_err().to_string();
+    assert!(message.contains("1000 is out of range"), "{message}");
     assert_matches!(refused, Err(Error::Overflow { .. }));
 }
 

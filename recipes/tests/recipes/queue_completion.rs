@@ -162,3 +162,27 @@ async fn queue_search_for_unreadable_items_survives_a_lost_reply() {
     assert!(queue.try_take_unreadable().await.unwrap().is_none());
     assert!(!relay.withdraw_faults());
 }
+
+#[tokio::test]
+async fn queue_keeps_its_order_after_a_cancelled_take_or_a_dropped_item() {
+    let (_server, client) = one_client().await;
+    let queue = queue_of(&client, &["a", "b"]).await;
+    for polls in 0..8 {
+        dropped_after(polls, queue.take()).await;
+        assert_eq!(queue.take().await.unwrap().payload(), "a");
+        assert_eq!(queue.try_take().await.unwrap().unwrap().payload(), "a");
+        assert!(queue.claimed().await.unwrap().is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_completion_spares_a_new_item_with_the_same_name() {
+    let (_server, client) = one_client().await;
+    let item = queue_of(&client, &["old"]).await.take().await.unwrap();
+    for path in [item.item_node(), PATH] {
+        client.delete(path, None).await.unwrap();
+    }
+    let queue = queue_of(&client, &["new"]).await;
+    item.done().await.unwrap();
+    assert_eq!(drain(&queue).await, ["new"]);
+}

@@ -104,7 +104,7 @@ async fn queue_competing_consumers_list_once_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queue_item_costs_a_sole_consumer_two_writes_and_seven_reads() {
+async fn queue_item_costs_a_sole_consumer_two_writes_and_four_reads() {
     let (_server, relay, client, producer) = relayed_and_direct().await;
     let kind = Kind::Fifo(Layout::Curator);
     kind.put(&producer, 21).await;
@@ -117,8 +117,7 @@ async fn queue_item_costs_a_sole_consumer_two_writes_and_seven_reads() {
         consumer.pop().await.unwrap();
     }
     let cost = before.since(&relay, &clients).await;
-    // One of the reads is a sync, which the relay does not count.
-    assert!(cost.requests / 20 <= 8, "{cost:?}");
+    assert!(cost.requests / 20 <= 6, "{cost:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,4 +182,20 @@ async fn take_from_a_short_queue_takes_five_requests() {
     let _item = consumer.take().await.unwrap();
     // The claims and the items, the new claim, the item's data, and the watch on the claim.
     assert_eq!(start.since(&relay, &clients).await.requests, 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_clones_share_one_listing() {
+    for kind in KINDS {
+        let (_server, relay, client, producer) = relayed_and_direct().await;
+        kind.put(&producer, 100).await;
+        client.sync("/").await.unwrap();
+        let clones = vec![kind.consumer(&client); 10];
+        let _items = try_join_all(clones.iter().map(Items::take)).await.unwrap();
+        assert_eq!(
+            relay.traffic().requests(OpCode::GetChildren2),
+            1,
+            "{kind:?}"
+        );
+    }
 }

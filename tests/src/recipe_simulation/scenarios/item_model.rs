@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::{Txn, TxnEntry, path};
+use quorate_proto::{SessionId, Txn, TxnEntry, path};
 use quorate_recipes::{Error, Outcome};
 use quorate_simulation::Checked;
 use quorate_simulation::world::broken;
@@ -23,6 +23,11 @@ pub(super) struct Model {
     items: BTreeMap<String, String>,
     /// The token of each claim, by name.
     claims: BTreeMap<String, i64>,
+    /// The session of each claim, by name, and when each session last held one.
+    claimants: BTreeMap<String, SessionId>,
+    last_claimed: BTreeMap<SessionId, Moment>,
+    /// The payloads whose put has succeeded.
+    acknowledged: BTreeSet<String>,
     /// When each item was created or last released, by name.
     available_since: BTreeMap<String, Moment>,
     /// The length before each transaction.
@@ -64,6 +69,9 @@ impl Model {
                 Some(PATH) => removed = self.items.remove(name),
                 Some(CLAIMS) => {
                     token = self.claims.remove(name);
+                    if let Some(session) = self.claimants.remove(name) {
+                        self.last_claimed.insert(session, self.now());
+                    }
                     self.available_since.insert(name.to_owned(), self.now());
                 }
                 _ => {}
@@ -73,7 +81,10 @@ impl Model {
             let (name, item) = (path::name(path).to_owned(), payload(data));
             let is_moved = removed.as_ref() == Some(&item);
             match path::parent(path) {
-                Some(CLAIMS) => drop(self.claims.insert(name, entry.header.zxid.0)),
+                Some(CLAIMS) => {
+                    self.claimants.insert(name.clone(), entry.header.session_id);
+                    self.claims.insert(name, entry.header.zxid.0);
+                }
                 Some(DEAD_LETTERS) if is_moved => fate = Fate::DeadLetter,
                 Some(PATH) if is_moved || self.entered.insert(item.clone()) => {
                     fate = Fate::Requeued;
@@ -101,12 +112,26 @@ impl Model {
         self.items.keys().filter(is_open)
     }
 
+    /// Returns the names of the items whose put has succeeded, claimed or not.
+    pub(super) fn acknowledged(&self) -> impl Iterator<Item = &String> {
+        let items = self.items.iter();
+        items.filter_map(|(name, item)| self.acknowledged.contains(item).then_some(name))
+    }
+
+    /// Returns whether no session but `own` has held a claim after `since`.
+    pub(super) fn is_sole_consumer(&self, own: SessionId, since: Moment) -> bool {
+        let mut former = self.last_claimed.iter();
+        self.claimants.values().all(|session| *session == own)
+            && former.all(|(session, last)| *session == own || *last <= since)
+    }
+
     pub(super) fn check_put(&mut self, item: String, result: &Result<(), Error>) -> Checked {
         match outcome(result) {
             Outcome::Happened if !self.entered.contains(&item) => {
                 return broken("lost", format!("{item} was put, but never stored"));
             }
             Outcome::DidNotHappen => drop(self.rejected.insert(item)),
+            Outcome::Happened => drop(self.acknowledged.insert(item)),
             _ => {}
         }
         Ok(())

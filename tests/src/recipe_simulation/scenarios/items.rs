@@ -1,4 +1,5 @@
-//! The queues: no item is lost, doubled or overlooked, and every call reports what it did.
+//! The queues: no item is lost, doubled or overlooked, a sole consumer receives items in order, and
+//! every call reports what it did.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -61,6 +62,11 @@ struct Queues {
     backlog: usize,
     /// Whether servers reject reads, after which a consumer may skip an item for a while.
     has_unreadable_items: bool,
+    /// Whether there is one process, and servers reject nothing. A claim that cannot be released would
+    /// make it skip the item.
+    is_ordered: bool,
+    /// When the latest handle was created.
+    handle_since: Cell<Moment>,
     model: RefCell<Model>,
     /// The number of puts started.
     puts: Cell<u32>,
@@ -78,7 +84,9 @@ impl Scenario for Queues {
     }
 
     fn rejections(&self) -> &[Rejection] {
-        if self.has_unreadable_items {
+        if self.is_ordered {
+            &[]
+        } else if self.has_unreadable_items {
             Rejection::ALL
         } else {
             Rejection::WRITES
@@ -105,10 +113,13 @@ impl Scenario for Queues {
 
 impl Queues {
     fn of(kind: Kind, bypass: Bypass) -> Rc<dyn Scenario> {
+        let slots = participants(1..=5);
         Rc::new(Queues {
             kind,
             bypass,
-            slots: participants(1..=5),
+            slots,
+            is_ordered: slots == 1 && fastrand::u8(..4) > 0,
+            handle_since: Cell::default(),
             backlog: [0, 8, 45][fastrand::usize(..3)],
             has_unreadable_items: fastrand::u8(..4) == 0,
             model: RefCell::default(),
@@ -121,6 +132,7 @@ impl Queues {
 
     /// Makes random calls on one handle, which keeps its listing across errors and cancellations.
     async fn round(&self, host: &Host, client: &Client) -> Round {
+        self.handle_since.set(self.model.borrow().now());
         let items = match self.kind {
             Kind::Queue => Items::clone(&Queue::new(client, PATH)),
             Kind::Priority => Items::clone(&PriorityQueue::new(client, PATH)),
@@ -135,7 +147,10 @@ impl Queues {
                 Err(Fail::Error(error)) if period.explains(&error) => check_open(client)?,
                 called => called?,
             }
-            host.work(100).await;
+            // Without a pause, the next call races with the cleanup of this one.
+            if fastrand::bool() {
+                host.work(200).await;
+            }
         }
         Ok(())
     }
@@ -259,46 +274,64 @@ impl Queues {
     }
 
     async fn take(&self, host: &Host, client: &Client, items: &Items<String>) -> Round {
-        match self.wait(host, "take", items.take()).await {
-            Some(item) => self.handle(host, client, item?).await,
-            None => Ok(()),
-        }
+        let time = time_of_day(host);
+        let Some(item) = self.wait(host, "take", items.take()).await.transpose()? else {
+            return Ok(());
+        };
+        self.check_order(client, time, Some(path::name(item.item_node())))?;
+        self.handle(host, client, item).await
     }
 
     async fn try_take(&self, host: &Host, client: &Client, items: &Items<String>) -> Round {
         let (begun, time) = (self.model.borrow().now(), time_of_day(host));
-        let retry = RetryPolicy::default().give_up_after(None);
-        retry.run(|| client.sync(PATH)).await?;
+        // The call itself syncs only before it reports that there is no item.
+        let is_synced = fastrand::bool();
+        if is_synced {
+            let retry = RetryPolicy::default().give_up_after(None);
+            retry.run(|| client.sync(PATH)).await?;
+        }
         let Some(item) = maybe_cancel(host, "try_take", items.try_take())
             .await
             .transpose()?
         else {
             return Ok(());
         };
-        self.check_choice(
-            begun,
-            time,
-            item.as_ref().map(|item| path::name(item.item_node())),
-        )?;
+        let taken = item.as_ref().map(|item| path::name(item.item_node()));
+        self.check_order(client, time, taken)?;
+        if is_synced || taken.is_none() {
+            self.check_choice(begun, time, taken)?;
+        }
         match item {
             Some(item) => self.handle(host, client, item).await,
             None => Ok(()),
         }
     }
 
+    /// Checks that a sole consumer has `taken` the first item, even if it has just abandoned that one.
+    fn check_order(&self, client: &Client, time: u64, taken: Option<&str>) -> Checked {
+        let model = self.model.borrow();
+        if self.is_ordered
+            && let Some(session) = client.session()
+            && model.is_sole_consumer(session.id(), self.handle_since.get())
+            && let Some(first) = model
+                .acknowledged()
+                .find(|name| is_passed(name, time, taken))
+        {
+            return broken(
+                "order",
+                format!("the sole consumer gets {taken:?} before {first}"),
+            );
+        }
+        Ok(())
+    }
+
     /// Checks the name of the item that a call has `taken` against the items that were available
-    /// since it began, at this `time`. Names sort in the order of delivery.
+    /// since it began, at this `time`.
     fn check_choice(&self, begun: Moment, time: u64, taken: Option<&str>) -> Checked {
         let model = self.model.borrow();
-        let is_due = |name: &&String| {
-            let due = name.split('|').nth(1);
-            due.is_none_or(|due| u64::from_str_radix(due, 16).is_ok_and(|due| due <= time))
-        };
-        let is_ahead = |name: &&String| taken.is_none_or(|taken| name.as_str() < taken);
-        let passed: Vec<_> = model
-            .available(begun)
-            .filter(is_due)
-            .filter(is_ahead)
+        let available = model.available(begun);
+        let passed: Vec<_> = available
+            .filter(|name| is_passed(name, time, taken))
             .collect();
         let is_allowed = match (passed.first(), taken) {
             (None, _) => true,
@@ -395,6 +428,14 @@ impl Queues {
         let _ = client.delete(&mark.path, None).await;
         Ok(())
     }
+}
+
+/// Returns whether the item `name` is due at `time`, and ahead of the one that was `taken`. Names sort
+/// in the order of delivery.
+fn is_passed(name: &str, time: u64, taken: Option<&str>) -> bool {
+    let due = name.split('|').nth(1);
+    due.is_none_or(|due| u64::from_str_radix(due, 16).is_ok_and(|due| due <= time))
+        && taken.is_none_or(|taken| name < taken)
 }
 
 /// Accepts the unknown outcome that a completion reports when no server responds.
