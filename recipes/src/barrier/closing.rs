@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::try_join_all;
-use quorate_client::{Error as ClientError, path};
+use futures::TryFutureExt;
+use futures::future::{try_join_all, try_join3};
+use quorate_client::{Error as ClientError, Stat, path};
 use tracing::warn;
 
 use super::foreign::{self, is_foreign};
 use super::report::Roster;
 use super::round::{DIRECTORY, JOINED, REPORT, Round};
-use super::znodes::{Znodes, commit, optional};
+use super::znodes::{Znodes, commit, ignore_conflict, optional};
 use crate::error::Error;
 use crate::internal::backoff::session_retry;
 use crate::internal::deletion::delete_created;
 use crate::internal::paths::join;
+use crate::internal::protect::Protected;
 use crate::internal::shared_listing::list;
 use crate::internal::wait_queue::deleted;
 
@@ -21,20 +23,35 @@ use crate::internal::wait_queue::deleted;
 const MAX_DELETES_IN_FLIGHT: usize = 256;
 
 /// Waits until the members of `round` are gone, and closes it. Any number of clients may do so
-/// concurrently.
-pub(super) async fn close(znodes: &Znodes, round: &Round) -> Result<(), Error> {
-    let client = znodes.client();
-    let directory = znodes.read(&round.directory).await?;
-    let (Some((roster, _)), true) = (directory, round.is_open(znodes).await?) else {
+/// concurrently. `closer` is the znode whose deletion wakes the finished members.
+pub(super) async fn close(
+    znodes: &Znodes,
+    round: &Round,
+    closer: Option<Protected>,
+) -> Result<(), Error> {
+    let directory = znodes.read(&round.directory).err_into();
+    let reads = try_join3(
+        directory,
+        round.is_open(znodes),
+        Survey::read(znodes, round),
+    );
+    let (Some((roster, _)), true, survey) = reads.await? else {
         // The round is closed already, unless an operator has deleted part of its records.
-        delete_created(client, &znodes.round, round.opened).await?;
+        delete_created(znodes.client(), &znodes.round, round.opened).await?;
         return Ok(());
     };
     let mut roster = Roster::decode(&round.directory, &roster)?;
-    wait_for_founders(znodes, round, &mut roster).await?;
-    wait_for_joined(znodes, round, &mut roster).await?;
+    let survey = wait_for_founders(znodes, round, &mut roster, survey).await?;
+    let survey = wait_for_joined(znodes, round, &mut roster, survey).await?;
+    if let Some(node) = &closer
+        && survey.is_regular(round, &roster)
+        && publish_regular(znodes, round, &roster, node).await?
+    {
+        closer.into_iter().for_each(Protected::mark_deleted);
+        return Ok(());
+    }
 
-    let mut records = BTreeSet::from_iter(list(client, &znodes.records).await?);
+    let mut records = survey.records;
     let copied = foreign::finished(znodes, &roster, &records).await?;
     let finished = records.iter().chain(&copied).cloned().collect();
     let has_closed = publish(znodes, round, &mut roster, &finished).await?;
@@ -47,13 +64,63 @@ pub(super) async fn close(znodes: &Znodes, round: &Round) -> Result<(), Error> {
     Ok(())
 }
 
+/// The znodes of a round, read in this order in one round trip.
+struct Survey {
+    members: Vec<String>,
+    /// The children of the round's directory.
+    entries: Vec<String>,
+    records: BTreeSet<String>,
+    ready: Option<Stat>,
+}
+
+impl Survey {
+    async fn read(znodes: &Znodes, round: &Round) -> Result<Self, Error> {
+        let client = znodes.client();
+        let read = || {
+            let [members, entries, records] = [znodes.path(), &round.directory, &znodes.records]
+                .map(|path| client.get_children(path));
+            let ready = client.exists(&znodes.ready);
+            async {
+                let lists = [
+                    optional(members.await)?,
+                    optional(entries.await)?,
+                    optional(records.await)?,
+                ];
+                Ok((lists.map(Option::unwrap_or_default), ready.await?))
+            }
+        };
+        let ([members, entries, records], ready) = session_retry().run(read).await?;
+        Ok(Survey {
+            members: znodes.members_among(members)?,
+            entries,
+            records: BTreeSet::from_iter(records),
+            ready,
+        })
+    }
+
+    /// Returns whether a small round has only founders of ours that have all finished, and no other
+    /// round has left records.
+    fn is_regular(&self, round: &Round, roster: &Roster) -> bool {
+        let is_own =
+            |name: &String| !name.starts_with(DIRECTORY) || name == path::name(&round.directory);
+        let finished = self.records.iter().filter(|name| !is_foreign(name));
+        self.records.len() <= MAX_DELETES_IN_FLIGHT
+            && finished.eq(roster.names())
+            && self.records.iter().all(is_own)
+            && !self.entries.iter().any(|name| name.starts_with(JOINED))
+            && self.ready.is_some_and(|ready| ready.czxid == round.opened)
+    }
+}
+
+/// Returns a survey from after the last founder has gone.
 async fn wait_for_founders(
     znodes: &Znodes,
     round: &Round,
     roster: &mut Roster,
-) -> Result<(), Error> {
-    loop {
-        let founders = round.founders(znodes).await?;
+    mut survey: Survey,
+) -> Result<Survey, Error> {
+    while !survey.members.is_empty() {
+        let founders = round.founders(znodes, survey.members).await?;
         for founder in founders.iter().filter(|it| it.czxid > round.listed) {
             roster.add(&founder.name, &founder.data);
         }
@@ -61,33 +128,60 @@ async fn wait_for_founders(
         match founders.last() {
             Some(last) if is_foreign(&last.name) => foreign::wait_for(znodes, last).await?,
             Some(last) => deleted(znodes.client(), &znodes.member(&last.name)).await?,
-            None => return Ok(()),
+            None => return Survey::read(znodes, round).await,
         }
+        survey = Survey::read(znodes, round).await?;
     }
+    Ok(survey)
 }
 
-async fn wait_for_joined(znodes: &Znodes, round: &Round, roster: &mut Roster) -> Result<(), Error> {
-    let (names, records) = list_joined(znodes, &round.directory).await?;
+/// Returns a survey from after the last member that joined has gone.
+async fn wait_for_joined(
+    znodes: &Znodes,
+    round: &Round,
+    roster: &mut Roster,
+    survey: Survey,
+) -> Result<Survey, Error> {
+    let (names, records) = joined_among(&round.directory, &survey.entries);
+    if names.is_empty() {
+        return Ok(survey);
+    }
     for (name, found) in names.iter().zip(znodes.read_all(&records).await?) {
         roster.add(name, &found.unwrap_or_default().0);
     }
     for member in znodes.read_members(names).await? {
         deleted(znodes.client(), &znodes.member(&member.name)).await?;
     }
-    Ok(())
+    Survey::read(znodes, round).await
 }
 
 /// Returns the names of the members that joined a round, and the paths of their records.
-async fn list_joined(
-    znodes: &Znodes,
-    directory: &str,
-) -> Result<(Vec<String>, Vec<String>), ClientError> {
-    let children = list(znodes.client(), directory).await?;
-    let joined = children.iter().filter_map(|child| {
-        let name = child.strip_prefix(JOINED)?;
-        Some((name.to_owned(), join(directory, child)))
+fn joined_among(directory: &str, entries: &[String]) -> (Vec<String>, Vec<String>) {
+    let joined = entries.iter().filter_map(|entry| {
+        let name = entry.strip_prefix(JOINED)?;
+        Some((name.to_owned(), join(directory, entry)))
     });
-    Ok(joined.unzip())
+    joined.unzip()
+}
+
+/// Closes a [regular](Survey::is_regular) round, deletes its records and wakes its members, all in
+/// one transaction. Returns `false` if that fails; [`publish`] handles the possible causes.
+async fn publish_regular(
+    znodes: &Znodes,
+    round: &Round,
+    roster: &Roster,
+    closer: &Protected,
+) -> Result<bool, Error> {
+    let finished = roster.names().map(str::to_owned).collect();
+    let report = roster.report(&round.report(), &finished)?;
+    let mut close = round
+        .close(znodes, Some(&report))
+        .delete(&znodes.ready, None)
+        .delete(closer.path(), None);
+    for name in &finished {
+        close = close.delete(&join(&znodes.records, name), None);
+    }
+    Ok(commit(close).await.is_ok())
 }
 
 /// Closes the round with its report. Returns `false` if it was closed already.
@@ -132,7 +226,8 @@ async fn delete_records(
     delete_all(znodes, &Vec::from_iter(finished.map(path))).await?;
     for name in records.iter().filter(|name| name.starts_with(DIRECTORY)) {
         let directory = path(name);
-        delete_all(znodes, &list_joined(znodes, &directory).await?.1).await?;
+        let entries = list(znodes.client(), &directory).await?;
+        delete_all(znodes, &joined_among(&directory, &entries).1).await?;
         delete_directory(znodes, &directory).await?;
     }
     if has_copies {
@@ -143,7 +238,8 @@ async fn delete_records(
     Ok(())
 }
 
-async fn delete_all(znodes: &Znodes, paths: &[String]) -> Result<(), ClientError> {
+/// Deletes uniquely named znodes, unless they are gone.
+pub(super) async fn delete_all(znodes: &Znodes, paths: &[String]) -> Result<(), ClientError> {
     for paths in paths.chunks(MAX_DELETES_IN_FLIGHT) {
         let deletes = paths.iter().map(|path| async move {
             let delete = || znodes.client().delete(path, None);
@@ -168,6 +264,27 @@ pub(super) async fn delete_directory(znodes: &Znodes, directory: &str) -> Result
     match result {
         Err(ClientError::NotEmpty { .. }) => Ok(()),
         result => result,
+    }
+}
+
+/// Deletes the `ready` znode, created at `czxid`, that members without a round have left behind.
+pub(super) async fn delete_stale_ready(znodes: &Znodes, czxid: i64) -> Result<(), Error> {
+    let transaction = znodes.client().transaction();
+    let transaction = transaction
+        // Fails if a round has opened meanwhile, with a `ready` of its own.
+        .create(&znodes.round, "", znodes.persistent())
+        .delete(&znodes.round, None)
+        .delete(&znodes.ready, None);
+    match znodes
+        .create_records()
+        .and_then(|()| commit(transaction))
+        .await
+    {
+        Err(ClientError::NoAuth { .. }) => {
+            delete_created(znodes.client(), &znodes.ready, czxid).await?;
+            Ok(())
+        }
+        result => ignore_conflict(result),
     }
 }
 

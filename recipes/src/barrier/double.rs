@@ -1,6 +1,7 @@
 //! The double barrier (spec: recipes, section 3.6).
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,19 +9,21 @@ use quorate_client::{Client, Error as ClientError};
 use tokio::sync::oneshot;
 use tracing::instrument;
 
-use super::entering::enter;
-use super::leaving::leave;
+use super::entering::{Admission, enter};
+use super::leaving::Departure;
+use super::presence::Presence;
 use super::report::Departures;
-use super::round::Round;
 use super::znodes::Znodes;
 use crate::contender::{Contender, read_contenders};
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::background::in_any_session;
+use crate::internal::cleanup::Cleanup;
 use crate::internal::hold::unless_unreachable;
 use crate::internal::paths::join;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::timeout::{blocked, within};
+use crate::internal::watched_read::list_synced;
 
 /// A barrier that lets a group of processes start and finish a step together.
 ///
@@ -32,10 +35,22 @@ use crate::internal::timeout::{blocked, within};
 /// The number is a threshold, not a limit. A late arrival joins the round as long as one of the
 /// members that were present at its opening is still inside. After that, it waits for the next round.
 ///
-/// The barrier keeps its records below a sibling of its path, whose name ends in `-finished`. Members
-/// need the same [permissions](DoubleBarrier::acl) on both, and must be able to read each other's
-/// znodes. If they may not create the sibling, create it in advance. Any child of the path that is
-/// not a member causes an [`Error::ForeignChild`] in each member that lists it.
+/// Any child of the path that is not a member causes an [`Error::ForeignChild`] in each member that
+/// lists it.
+///
+/// # Znodes and permissions
+///
+/// The barrier keeps the records of a round below a sibling of its path, whose name ends in
+/// `-finished`. The last member to leave or to drop its guard deletes them in the background. If its
+/// session ends first, they stay until the next member arrives.
+///
+/// - All members need the same [permissions](DoubleBarrier::acl), and must be able to read each
+///   other's znodes.
+/// - Members that only enter, and drop their guards, need permissions only on the path.
+/// - To leave, they need them on the sibling too. If they may not create it, create it in advance.
+/// - The records inherit the sibling's permissions to create and delete, but servers hide `digest`
+///   ids from clients without the admin permission. Such members need an [`acl`](DoubleBarrier::acl)
+///   that lets all of them create and delete.
 ///
 /// # Other libraries
 ///
@@ -47,8 +62,8 @@ use crate::internal::timeout::{blocked, within};
 ///
 /// # Cost
 ///
-/// A member sends five requests to enter and seven to leave. One member reads all others to open
-/// the round, and one to close it. So does each late arrival, whose record stays until the round
+/// A member sends five or six requests to enter, and six to leave. One member reads all others to
+/// open the round, and one to close it. So does each late arrival, whose record stays until the round
 /// ends. The report of [`leave`](Inside::leave) grows with the number of members;
 /// [`leave_without_report`](Inside::leave_without_report) does not read it. The members that open a
 /// round must fit in one request: about 13,000 by default, or half as many beside another library.
@@ -112,18 +127,19 @@ impl DoubleBarrier {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future withdraws this member and deletes its znode.
+    /// The client's next call waits for that, so a retry is never counted twice.
     #[instrument(name = "DoubleBarrier::enter", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn enter(&self) -> Result<Inside, Error> {
         in_any_session(&self.settings.client, || self.enter_in_session()).await
     }
 
     async fn enter_in_session(&self) -> Result<Inside, Error> {
-        let znodes = Znodes::new(self.settings.in_this_session());
-        let (guard, round) = Box::pin(enter(&znodes, self.members)).await?;
+        let znodes = Arc::new(Znodes::new(self.settings.in_this_session()));
+        let (guard, admission, presence) = Box::pin(enter(&znodes, self.members)).await?;
         Ok(Inside {
             guard,
-            round,
-            znodes,
+            admission,
+            presence,
         })
     }
 
@@ -143,7 +159,8 @@ impl DoubleBarrier {
     /// Same as [`Lock::contenders`](crate::Lock::contenders).
     pub async fn members(&self) -> Result<Vec<Contender>, Error> {
         let client = &self.settings.client;
-        let names = Znodes::new(self.settings.clone()).list().await?.members;
+        let children = list_synced(client, self.path()).await?;
+        let names = Znodes::new(self.settings.clone()).members_among(children)?;
         let paths = names.iter().map(|name| join(self.path(), name)).collect();
         read_contenders(client, paths).await
     }
@@ -156,8 +173,9 @@ impl DoubleBarrier {
 #[doc(alias = "DoubleBarrierGuard")]
 pub struct Inside {
     guard: Guard,
-    round: Round,
-    znodes: Znodes,
+    admission: Admission,
+    /// Dropped after the guard.
+    presence: Presence,
 }
 
 impl Inside {
@@ -169,13 +187,13 @@ impl Inside {
     /// [`Error::Lost`] if this member's znode was already lost, or if no server responds for two
     /// thirds of the session timeout. [`Error::ForeignChild`] if the path has an unexpected child.
     /// [`Error::Client`] if the session ends or a server rejects the request. [`Error::Payload`] if the
-    /// round has ended, but its report exceeded a quota or the size limit of a znode.
+    /// round has ended, but its report was deleted, or exceeded a quota or the size limit of a znode.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. If the future is dropped, the member leaves in the background.
     pub async fn leave(self) -> Result<Departures, Error> {
-        let path = self.round.report();
+        let path = self.admission.as_ref().map_err(Clone::clone)?.report();
         Departures::decode(&path, self.depart(true).await?)
     }
 
@@ -195,18 +213,16 @@ impl Inside {
 
     async fn depart(self, needs_report: bool) -> Result<Option<Bytes>, Error> {
         let (client, path) = (self.client().clone(), self.path().to_owned());
-        let Inside {
-            guard,
-            round,
-            znodes,
-        } = self;
-        let member = guard.into_node()?;
+        let departure = Departure {
+            round: self.admission?,
+            cleanup: Cleanup::begin(&client, self.guard.node()),
+            member: self.guard.into_node()?,
+            presence: self.presence,
+            needs_report,
+        };
         let (sender, report) = oneshot::channel();
-        client.spawn(async move {
-            let left = Box::pin(leave(&znodes, &round, member, needs_report)).await;
-            // Fails only if the caller has stopped waiting.
-            let _: Result<(), _> = sender.send(left);
-        });
+        // Sending fails only if the caller has stopped waiting.
+        client.spawn(Box::pin(departure.run(|left| drop(sender.send(left)))));
         // The departure continues in the background, so a timeout may expire at any point.
         blocked();
         let reason = LostReason::Unconfirmed;
@@ -223,7 +239,7 @@ impl Inside {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`leave`](Self::leave).
     pub async fn leave_timeout(self, time: Duration) -> Result<Departures, Error> {
-        let Settings { client, path, .. } = self.znodes.settings.clone();
+        let Settings { client, path, .. } = self.presence.znodes.settings.clone();
         within(&client, &path, time, self.leave()).await
     }
 }

@@ -1,64 +1,111 @@
 //! Entering a double barrier: opening a round, or joining one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_client::{Error as ClientError, EventKind, OneshotWatch, Stat, path};
+use futures::future::{OptionFuture, join, join4};
+use quorate_client::{Acl, Error as ClientError, EventKind, OneshotWatch, Stat, path};
 use tokio::select;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::closing::close;
+use super::closing::{close, delete_stale_ready};
 use super::foreign;
+use super::presence::Presence;
 use super::report::Roster;
 use super::round::Round;
-use super::znodes::{Member, Znodes, commit};
+use super::znodes::{Listing, Member, State, Znodes, commit, ignore_conflict};
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::hold::{Hold, confirm};
+use crate::internal::hold::{Hold, confirm_created};
 use crate::internal::protect::Protected;
 use crate::internal::timeout::blocked;
-use crate::internal::watched_read::Found;
+use crate::internal::watched_read::{Found, is_unbroken};
 
 /// How long, per member, the others leave it to the last arrival to open a round. Opening reads all
 /// members, so it would be costly if all that arrive together tried it.
 const HEAD_START: Duration = Duration::from_millis(2);
+/// The round trips that the head start also allows, and the most that each of them counts.
+const HEAD_START_ROUND_TRIPS: u32 = 4;
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(100);
+/// Up to this many members, each arrival lists the others in case that it is the last.
+const MAX_LISTED_ON_ARRIVAL: usize = 16;
+
+/// The round that has admitted a member, or the error with which the servers rejected its records.
+/// The member is inside in either case, but needs a round to leave.
+pub(super) type Admission = Result<Round, ClientError>;
 
 /// Enters the barrier in one session, and waits until `needed` members have arrived.
-pub(super) async fn enter(znodes: &Znodes, needed: usize) -> Result<(Guard, Round), Error> {
-    let settings = &znodes.settings;
+pub(super) async fn enter(
+    znodes: &Arc<Znodes>,
+    needed: usize,
+) -> Result<(Guard, Admission, Presence), Error> {
     let mut backoff = Backoff::default();
     loop {
-        // Watch first: kazoo may create and delete `ready` before this member's next request.
-        let watch = watch_ready(znodes).await?;
-        let node_spec = settings.node_spec(settings.layout.unique());
-        let (node, czxid) = Protected::create_with(node_spec, foreign::own_name(settings)).await?;
-        if let Some(confirmed) = confirm(&node).await? {
-            let hold = Hold::new(znodes.path(), node, confirmed);
-            hold.keep_watch_on_release();
-            let guard = Guard::new(hold);
-            let arrival = Arrival {
-                znodes,
-                needed,
-                name: path::name(guard.node()),
-                czxid,
-                has_seen_ready: false,
-                has_deferred: false,
-            };
-            select! {
-                biased;
-                // The session expired or the znode was deleted: enter again.
-                _ = guard.lost() => {}
-                round = arrival.admission(watch) => return Ok((guard, round?)),
-            }
+        let presence = Presence::begin(znodes).await?;
+        if let Some((guard, admission)) = attempt(znodes, needed, &presence.name).await? {
+            return Ok((guard, admission, presence));
         }
         backoff.wait().await;
     }
 }
 
-async fn watch_ready(znodes: &Znodes) -> Result<OneshotWatch, ClientError> {
+/// Enters as the member `name`. Returns `None` if its znode is lost first.
+async fn attempt(
+    znodes: &Znodes,
+    needed: usize,
+    name: &str,
+) -> Result<Option<(Guard, Admission)>, Error> {
+    let (client, settings) = (znodes.client(), &znodes.settings);
+    let (connection, _session, begun) =
+        (client.watch_state(), client.hold_session(), Instant::now());
+    let node_spec = settings.node_spec(settings.layout.unique());
+    let (watched, created, state, listing) = join4(
+        // Watch first: kazoo may create and delete `ready` before this member's next request.
+        watch_ready(znodes),
+        Protected::create_with(node_spec, name.to_owned()),
+        znodes.state(),
+        OptionFuture::from((needed <= MAX_LISTED_ON_ARRIVAL).then(|| znodes.list())),
+    )
+    .await;
+    let ((node, czxid), (ready, watch)) = (created?, watched?);
+    // A retry may have changed the order of the requests.
+    let is_in_order =
+        |state: &State| ready.is_none() && state.parent.pzxid >= czxid && is_unbroken(&connection);
+    let prefetched = state.ok().filter(is_in_order).map(|state| {
+        let listing = listing
+            .and_then(Result::ok)
+            .filter(|it| it.zxid >= state.parent.pzxid);
+        (state, listing)
+    });
+    let Some(confirmed) = confirm_created(&node, connection).await? else {
+        return Ok(None);
+    };
+    let confirmed = confirmed.watched(&node);
+    let hold = Hold::new(znodes.path(), node, confirmed);
+    hold.keep_watch_on_release();
+    let guard = Guard::new(hold);
+    let arrival = Arrival {
+        znodes,
+        needed,
+        name: path::name(guard.node()),
+        czxid,
+        round_trip: begun.elapsed().min(MAX_ROUND_TRIP),
+        prefetched,
+        has_seen_ready: false,
+        has_deferred: false,
+    };
+    select! {
+        biased;
+        _ = guard.lost() => Ok(None),
+        admission = arrival.admission(watch) => Ok(Some((guard, admission?))),
+    }
+}
+
+async fn watch_ready(znodes: &Znodes) -> Result<(Option<Stat>, OneshotWatch), ClientError> {
     let watch = || znodes.client().exists_watched(&znodes.ready);
-    Ok(session_retry().run(watch).await?.1)
+    session_retry().run(watch).await
 }
 
 /// A member that is entering the barrier.
@@ -69,6 +116,10 @@ struct Arrival<'a> {
     name: &'a str,
     /// The zxid that created the member's znode.
     czxid: i64,
+    /// How long it took to create that znode.
+    round_trip: Duration,
+    /// What the member has read together with the create, for its first step.
+    prefetched: Option<(State, Option<Listing>)>,
     /// Whether `ready` was created after the member's znode. If there is no round nevertheless, a
     /// foreign member has opened the barrier.
     has_seen_ready: bool,
@@ -78,7 +129,7 @@ struct Arrival<'a> {
 
 /// What an arrival does next.
 enum Step {
-    Enter(Round),
+    Enter(Admission),
     /// The znodes have changed: read them again.
     Retry,
     /// Leave the opening to another member for this long.
@@ -89,15 +140,16 @@ enum Step {
 
 impl Arrival<'_> {
     /// Waits until a round admits this member. `watch` is on `ready`, and older than the member.
-    async fn admission(mut self, mut watch: OneshotWatch) -> Result<Round, Error> {
+    async fn admission(mut self, mut watch: OneshotWatch) -> Result<Admission, Error> {
         if let Some(event) = (&mut watch).now_or_never().transpose()? {
             self.has_seen_ready = event.kind == EventKind::Created && event.zxid > Some(self.czxid);
-            watch = watch_ready(self.znodes).await?;
+            self.prefetched = None;
+            watch = watch_ready(self.znodes).await?.1;
         }
         let mut backoff = Backoff::default();
         loop {
             let event = match self.step().await? {
-                Step::Enter(round) => return Ok(round),
+                Step::Enter(admission) => return Ok(admission),
                 Step::Retry => {
                     backoff.wait().await;
                     continue;
@@ -114,37 +166,46 @@ impl Arrival<'_> {
             // After this event the member never waits again, so it needs no new watch.
             self.has_seen_ready = event.kind == EventKind::Created;
             if !self.has_seen_ready {
-                watch = watch_ready(self.znodes).await?;
+                watch = watch_ready(self.znodes).await?.1;
             }
         }
     }
 
     async fn step(&mut self) -> Result<Step, Error> {
         let znodes = self.znodes;
-        let paths = [&znodes.round, &znodes.ready, znodes.path()].map(str::to_owned);
-        let mut found = znodes.read_all(&paths).await?.into_iter();
-        let [round, ready, parent] = paths.map(|_| found.next().flatten());
+        let (state, listing) = match self.prefetched.take() {
+            Some(prefetched) => prefetched,
+            None => (znodes.state().await?, None),
+        };
+        let State {
+            round,
+            ready,
+            parent,
+        } = state;
         if let Some(round) = round {
             return self.join(Round::decode(znodes, &round)?).await;
         }
         if ready.is_none() && !self.has_seen_ready {
-            let parent = parent.map_or_else(Stat::default, |(_, stat)| stat);
             let members = parent.num_children.unsigned_abs();
             if (members as usize) < self.needed {
                 return Ok(Step::Wait);
             }
             if parent.pzxid > self.czxid && !std::mem::replace(&mut self.has_deferred, true) {
-                return Ok(Step::Defer(HEAD_START * members));
+                let latency = self.round_trip * HEAD_START_ROUND_TRIPS;
+                return Ok(Step::Defer(latency + HEAD_START * members));
             }
         }
-        self.open(ready).await?;
-        Ok(Step::Retry)
+        let listing = match listing {
+            Some(listing) => listing,
+            None => znodes.list().await?,
+        };
+        self.open(ready, listing).await
     }
 
     /// Enters the open round, or closes it if it admits no more members.
     async fn join(&self, round: Round) -> Result<Step, Error> {
         if self.czxid <= round.listed {
-            return Ok(Step::Enter(round));
+            return Ok(Step::Enter(Ok(round)));
         }
         // A founder that the roster lacks joins too, so that the report lists it.
         let founder = if self.czxid < round.opened {
@@ -152,44 +213,72 @@ impl Arrival<'_> {
         } else {
             // Of the foreign members that arrive late, only Curator's are certain to be inside.
             let is_inside = |it: &Member| it.czxid < round.opened || foreign::is_curator(&it.name);
-            let founders = round.founders(self.znodes).await?;
+            let members = self.znodes.list().await?.members;
+            let founders = round.founders(self.znodes, members).await?;
             founders.into_iter().rfind(is_inside).map(|it| it.name)
         };
         if let Some(founder) = founder {
             if round.join(self.znodes, self.name, &founder).await? {
-                return Ok(Step::Enter(round));
+                return Ok(Step::Enter(Ok(round)));
             }
             if round.is_open(self.znodes).await? {
                 return Ok(Step::Retry);
             }
         }
-        Box::pin(close(self.znodes, &round)).await?;
+        Box::pin(close(self.znodes, &round, None)).await?;
         Ok(Step::Retry)
     }
 
-    /// Tries to open a round, if enough members have arrived or a foreign member has counted them.
-    async fn open(&self, ready: Found) -> Result<(), Error> {
+    /// Tries to open the barrier, if enough members have arrived or another member has counted them.
+    async fn open(&self, ready: Found, listing: Listing) -> Result<Step, Error> {
         let znodes = self.znodes;
-        let listing = znodes.list().await?;
-        let members = znodes.read_members(listing.members).await?;
-        let mut roster = Roster::default();
+        let (members, acl) =
+            join(znodes.read_members(listing.members), znodes.directory_acl()).await;
+        let (members, mut roster) = (members?, Roster::default());
         if let Some((data, stat)) = &ready {
             if members.iter().all(|member| member.czxid > stat.czxid) {
-                return self.delete_stale_ready().await;
+                delete_stale_ready(znodes, stat.czxid).await?;
+                return Ok(Step::Retry);
             }
             // Earlier versions store a roster, and other libraries something else.
             roster = Roster::decode(&znodes.ready, data).unwrap_or_default();
         }
         let is_announced = ready.is_some() || self.has_seen_ready;
         if !is_announced && members.len() < self.needed {
-            return Ok(());
+            return Ok(Step::Retry);
         }
         for member in &members {
             roster.add(&member.name, &member.data);
         }
-        let acl = znodes.directory_acl().await?;
+        let opened = async {
+            self.open_round(roster, listing.zxid, acl?, is_announced)
+                .await
+        };
+        match opened.await {
+            Err(Error::Client(error @ ClientError::NoAuth { .. })) if is_announced => {
+                return Ok(Step::Enter(Err(error)));
+            }
+            Err(Error::Client(ClientError::NoAuth { .. })) => self.announce().await?,
+            opened => opened?,
+        }
+        Ok(Step::Retry)
+    }
+
+    /// Tries to open a round. `acl` is that of its directory, if the parent of that exists.
+    async fn open_round(
+        &self,
+        mut roster: Roster,
+        listed: i64,
+        acl: Option<Vec<Acl<'static>>>,
+        is_announced: bool,
+    ) -> Result<(), Error> {
+        let znodes = self.znodes;
+        if acl.is_none() {
+            znodes.create_records().await?;
+        }
+        let acl = acl.as_ref().unwrap_or(&znodes.settings.acl);
         loop {
-            let mut open = Round::open(znodes, self.name, &roster, listing.zxid, &acl)?;
+            let mut open = Round::open(znodes, self.name, &roster, listed, acl)?;
             if !is_announced {
                 let data = foreign::ready_data(znodes, &roster)?;
                 open = open.create(&znodes.ready, &data, znodes.persistent());
@@ -201,24 +290,15 @@ impl Arrival<'_> {
         }
     }
 
-    /// Deletes the `ready` znode that foreign members have left behind.
-    async fn delete_stale_ready(&self) -> Result<(), Error> {
+    /// Opens the barrier without a round, as a foreign member does.
+    async fn announce(&self) -> Result<(), Error> {
         let znodes = self.znodes;
-        znodes.create_records().await?;
         let transaction = znodes.client().transaction();
-        let transaction = transaction
-            // Fails if a round has opened meanwhile, with a `ready` of its own.
-            .create(&znodes.round, "", znodes.persistent())
-            .delete(&znodes.round, None)
-            .delete(&znodes.ready, None);
+        let transaction = transaction.check(&znodes.member(self.name), None).create(
+            &znodes.ready,
+            "",
+            znodes.persistent(),
+        );
         ignore_conflict(commit(transaction).await)
-    }
-}
-
-/// Ignores the errors that mean that another client was first. The next step reads the outcome.
-fn ignore_conflict(result: Result<(), ClientError>) -> Result<(), Error> {
-    match result {
-        Ok(()) | Err(ClientError::NodeExists { .. } | ClientError::NoNode { .. }) => Ok(()),
-        Err(error) => Err(error.into()),
     }
 }

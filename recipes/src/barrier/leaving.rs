@@ -1,60 +1,138 @@
 //! Leaving a double barrier.
 
 use bytes::Bytes;
-use quorate_client::Error as ClientError;
+use futures::future::{self, FutureExt};
+use quorate_client::{Error as ClientError, OneshotWatch};
 
 use super::closing::{close, delete_directory, log_failed_cleanup};
 use super::foreign::let_kazoo_enter;
+use super::presence::Presence;
 use super::round::Round;
-use super::znodes::Znodes;
+use super::znodes::{Znodes, optional};
 use crate::error::Error;
+use crate::internal::backoff::session_retry;
+use crate::internal::cleanup::Cleanup;
 use crate::internal::paths::join;
 use crate::internal::protect::Protected;
-use crate::internal::wait_queue::deleted;
+use crate::internal::watched_read::is_unbroken;
 
 /// The name, in a round's directory, of the znode of the finished member that watches the others.
 /// It only saves requests: the protocol is correct with any number of closers.
 const CLOSER: &str = "closer";
 
-/// Finishes `round` for `member`, and waits until it is closed. Returns the encoded report, if there
-/// is one and the caller needs it.
-pub(super) async fn leave(
+/// A member that is about to leave. Its fields must be dropped in this order.
+pub(super) struct Departure {
+    pub(super) member: Protected,
+    /// Keeps the client from entering again while the member's znode exists.
+    pub(super) cleanup: Cleanup,
+    pub(super) presence: Presence,
+    pub(super) round: Round,
+    pub(super) needs_report: bool,
+}
+
+impl Departure {
+    /// Finishes the round, waits until it is closed, and passes the encoded report to `notify`, if
+    /// there is one. Then completes the cleanup.
+    pub(super) async fn run(mut self, notify: impl FnOnce(Result<Option<Bytes>, Error>)) {
+        let (znodes, round) = (&*self.presence.znodes, &self.round);
+        let left = leave(znodes, round, self.member, self.cleanup, self.needs_report);
+        let (leaving, report) = match left.await {
+            Ok(left) => left,
+            Err(error) => return notify(Err(error)),
+        };
+        // The process may exit as soon as it has the report. The deletes are sent together with this
+        // read, whose response does not wait for them to commit.
+        let sent = znodes.client().exists(&round.directory);
+        let notified = sent.map(|_| notify(Ok(report)));
+        let (deleted, ()) = future::join(release_report(znodes, round, leaving), notified).await;
+        log_failed_cleanup(znodes, deleted);
+        self.presence.mark_left();
+    }
+}
+
+/// Returns the znode that keeps the report, and the report. That is empty unless it is needed.
+async fn leave(
     znodes: &Znodes,
     round: &Round,
     member: Protected,
+    cleanup: Cleanup,
     needs_report: bool,
-) -> Result<Option<Bytes>, Error> {
-    if round.has_kazoo {
-        let_kazoo_enter(znodes).await?;
-    }
-    let leaving = round.finish(znodes, member).await?;
-    wait_until_closed(znodes, round).await?;
-    let mut report = None;
-    if needs_report {
-        report = znodes.read(&round.report()).await?.map(|(data, _)| data);
-    }
+) -> Result<(Protected, Option<Bytes>), Error> {
+    let finish = async move {
+        if round.has_kazoo {
+            let_kazoo_enter(znodes).await?;
+        }
+        round.finish(znodes, member).await
+    };
+    let (leaving, closer) = future::join(finish, watch_closer(znodes, round)).await;
+    drop(cleanup);
+    let leaving = leaving?;
+    let report = wait_for_report(znodes, round, closer?, needs_report).await?;
     if report.is_none() && znodes.stat(leaving.path()).await?.is_none() {
         // An operator has deleted the znode that keeps the report, or the whole round.
         return Err(znodes.deleted());
     }
-    // This queues its delete first, so the last member to get here deletes the directory.
-    drop(leaving);
-    log_failed_cleanup(znodes, delete_directory(znodes, &round.directory).await);
-    Ok(report)
+    Ok((leaving, report))
 }
 
-async fn wait_until_closed(znodes: &Znodes, round: &Round) -> Result<(), Error> {
-    let client = znodes.client();
+/// Waits until the round is closed, and closes it if there is no other `closer`.
+async fn wait_for_report(
+    znodes: &Znodes,
+    round: &Round,
+    mut closer: Option<OneshotWatch>,
+    needs_data: bool,
+) -> Result<Option<Bytes>, Error> {
     loop {
-        deleted(client, &join(&round.directory, CLOSER)).await?;
-        if !round.is_open(znodes).await? {
-            return Ok(());
+        if let Some(closer) = closer {
+            closer.await?;
+            if let Some(report) = read_report(znodes, round, needs_data).await? {
+                return Ok(Some(report));
+            }
         }
-        let closer = znodes.create_ephemeral(&round.directory, CLOSER.into(), client.transaction());
-        match closer.await {
-            Ok(_closer) => return Box::pin(close(znodes, round)).await,
-            Err(Error::Client(ClientError::NodeExists { .. })) => {}
-            Err(error) => return Err(error),
+        let if_open = znodes.client().transaction().check(&round.token(), None);
+        match znodes
+            .create_ephemeral(&round.directory, CLOSER.into(), if_open)
+            .await
+        {
+            Ok(None) => break,
+            Ok(node) => break Box::pin(close(znodes, round, node)).await?,
+            Err(ClientError::NodeExists { .. }) => closer = watch_closer(znodes, round).await?,
+            Err(error) => return Err(error.into()),
         }
     }
+    Ok(read_report(znodes, round, needs_data).await?)
+}
+
+async fn watch_closer(znodes: &Znodes, round: &Round) -> Result<Option<OneshotWatch>, ClientError> {
+    let path = join(&round.directory, CLOSER);
+    let read = || znodes.client().get_data_watched(&path);
+    Ok(optional(session_retry().run(read).await)?.map(|(_, _, watch)| watch))
+}
+
+async fn read_report(
+    znodes: &Znodes,
+    round: &Round,
+    needs_data: bool,
+) -> Result<Option<Bytes>, ClientError> {
+    if needs_data {
+        Ok(znodes.read(&round.report()).await?.map(|(data, _)| data))
+    } else {
+        Ok(znodes.stat(&round.report()).await?.map(|_| Bytes::new()))
+    }
+}
+
+/// Deletes `leaving` and, if no other member still needs the report, the round's directory.
+async fn release_report(
+    znodes: &Znodes,
+    round: &Round,
+    leaving: Protected,
+) -> Result<(), ClientError> {
+    let connection = znodes.client().watch_state();
+    let directory = || delete_directory(znodes, &round.directory);
+    future::try_join(leaving.delete(), directory()).await?;
+    // Retries may have changed the order of the two.
+    if !is_unbroken(&connection) {
+        directory().await?;
+    }
+    Ok(())
 }

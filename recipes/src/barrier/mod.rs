@@ -5,6 +5,7 @@ mod double;
 mod entering;
 mod foreign;
 mod leaving;
+mod presence;
 mod report;
 mod round;
 mod single;

@@ -56,11 +56,12 @@ impl Labels {
 }
 
 impl Departures {
-    /// Decodes the report at `path`, which is missing if it could not be stored.
+    /// Decodes the report at `path`, which is missing if it was not stored or was deleted.
     pub(super) fn decode(path: &str, data: Option<Bytes>) -> Result<Self, Error> {
         let Some(data) = data else {
-            let reason = "the round has ended, but its report exceeded a quota or the size limit \
-                          of a znode; raise the limit, or use `leave_without_report`";
+            let reason = "the round has ended without a report: either its records were deleted, \
+                          or the report exceeded a quota or the size limit of a znode, which \
+                          `leave_without_report` tolerates";
             return Err(Error::Payload {
                 path: path.to_owned(),
                 reason: Box::<dyn std::error::Error + Send + Sync>::from(reason).into(),

@@ -133,7 +133,7 @@ impl Round {
                 .create(&record, "", znodes.persistent());
         let name = format!("{LEAVING}{}", member.name());
         let leaving = znodes.create_ephemeral(&self.directory, name, transaction);
-        let leaving = leaving.await?;
+        let leaving = leaving.await?.ok_or_else(|| znodes.deleted())?;
         member.mark_deleted();
         Ok(leaving)
     }
@@ -155,7 +155,8 @@ impl Round {
         Ok(znodes.stat(&self.token()).await?.is_some())
     }
 
-    fn token(&self) -> String {
+    /// Returns the path of the znode that exists until the round is closed.
+    pub(super) fn token(&self) -> String {
         join(&self.directory, OPEN)
     }
 
@@ -164,9 +165,13 @@ impl Round {
         join(&self.directory, REPORT)
     }
 
-    /// Returns the founders that remain, sorted by name.
-    pub(super) async fn founders(&self, znodes: &Znodes) -> Result<Vec<Member>, Error> {
-        let mut members = znodes.read_members(znodes.list().await?.members).await?;
+    /// Returns the founders that remain of the members `names`, in the same order.
+    pub(super) async fn founders(
+        &self,
+        znodes: &Znodes,
+        names: Vec<String>,
+    ) -> Result<Vec<Member>, Error> {
+        let mut members = znodes.read_members(names).await?;
         // A foreign member cannot join. It may enter if it finds `ready`, so it counts as a founder.
         let has_foreign = members.iter().any(|it| foreign::is_foreign(&it.name));
         let admits_foreign = has_foreign && self.has_ready(znodes).await?;

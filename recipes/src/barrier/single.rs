@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, CreateMode, Error as ClientError};
+use quorate_client::{Client, CreateMode, Error as ClientError, Outcome};
 use tracing::instrument;
 
 use crate::error::Error;
@@ -10,10 +10,12 @@ use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
 use crate::internal::background::in_any_session;
 use crate::internal::backoff::{Backoff, session_retry};
+use crate::internal::cleanup::{after_all_cleanups, after_cleanups};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::stored::{self, is_empty_parent};
 use crate::internal::timeout::within;
 use crate::internal::wait_queue::deleted;
+use crate::internal::watched_read::synced;
 use crate::lock::SimpleLock;
 
 /// A barrier that blocks all waiters until it is opened.
@@ -79,6 +81,7 @@ impl Barrier {
             acl,
             ..
         } = &self.settings;
+        after_all_cleanups(client, path).await;
         let mut backoff = Backoff::default();
         loop {
             let create = self
@@ -128,6 +131,16 @@ impl Barrier {
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn open(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
+        after_cleanups(client, path).await;
+        // A receipt makes the delete safe to retry without a synced read before it.
+        if self.receipts.has_idle_receipt() {
+            match self.receipts.write(path, |it| it.delete(path, None)).await {
+                Ok(_) | Err(ClientError::NoNode { .. }) => return Ok(()),
+                // The znode may have been pinned with a child.
+                Err(error) if error.outcome() == Outcome::DidNotHappen => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         Ok(stored::delete(client, path).await?)
     }
 
@@ -138,14 +151,10 @@ impl Barrier {
     /// Same as [`close`](Self::close).
     pub async fn is_closed(&self) -> Result<bool, Error> {
         let Settings { client, path, .. } = &self.settings;
-        let look = || {
-            let (synced, found) = (client.sync(path), client.exists(path));
-            async {
-                synced.await?;
-                found.await
-            }
-        };
-        Ok(session_retry().run(look).await?.is_some())
+        after_cleanups(client, path).await;
+        Ok(synced(client, path, || client.exists(path))
+            .await?
+            .is_some())
     }
 
     /// Waits until the barrier is open, across reconnects and session expiry. Returns immediately

@@ -32,8 +32,15 @@ pub(super) struct Znodes {
     pub(super) round: String,
 }
 
+/// The znodes that show whether the barrier is open.
+pub(super) struct State {
+    pub(super) round: Found,
+    pub(super) ready: Found,
+    /// The stat of the barrier's znode, which is at least as recent as the others.
+    pub(super) parent: Stat,
+}
+
 /// The members at one point in time.
-#[derive(Default)]
 pub(super) struct Listing {
     /// Their names, sorted.
     pub(super) members: Vec<String>,
@@ -82,16 +89,31 @@ impl Znodes {
         Error::Lost { path, reason }
     }
 
+    pub(super) async fn state(&self) -> Result<State, ClientError> {
+        let paths = [&self.round, &self.ready, self.path()].map(str::to_owned);
+        let mut found = self.read_all(&paths).await?.into_iter();
+        let [round, ready, parent] = paths.map(|_| found.next().flatten());
+        let parent = parent.map_or_else(Stat::default, |(_, stat)| stat);
+        Ok(State {
+            round,
+            ready,
+            parent,
+        })
+    }
+
     pub(super) async fn list(&self) -> Result<Listing, Error> {
         let list = || self.client().get_children_and_stat(self.path());
-        let Some((mut members, stat)) = optional(session_retry().run(list).await)? else {
-            return Ok(Listing::default());
-        };
-        members.retain(|name| name != READY);
-        reject_foreign(self.path(), &members, is_member)?;
-        members.sort_unstable();
-        let zxid = stat.pzxid;
+        let (children, stat) = optional(session_retry().run(list).await)?.unwrap_or_default();
+        let (members, zxid) = (self.members_among(children)?, stat.pzxid);
         Ok(Listing { members, zxid })
+    }
+
+    /// Returns the sorted names of the members among the barrier's children.
+    pub(super) fn members_among(&self, mut children: Vec<String>) -> Result<Vec<String>, Error> {
+        children.retain(|name| name != READY);
+        reject_foreign(self.path(), &children, is_member)?;
+        children.sort_unstable();
+        Ok(children)
     }
 
     /// Reads the members `names`, except those that are gone.
@@ -136,13 +158,12 @@ impl Znodes {
     }
 
     /// Returns the ACL for a round's directory: that of the other znodes, and the permissions to
-    /// create and delete that members have on its parent. Creates the parent if it is missing.
-    pub(super) async fn directory_acl(&self) -> Result<Vec<Acl<'static>>, ClientError> {
+    /// create and delete that members have on its parent. Returns `None` if the parent is missing.
+    pub(super) async fn directory_acl(&self) -> Result<Option<Vec<Acl<'static>>>, ClientError> {
         let read = || self.client().get_acl(&self.records);
         let mut acl = self.settings.acl.clone();
         let Some((inherited, _)) = optional(session_retry().run(read).await)? else {
-            self.create_records().await?;
-            return Ok(acl);
+            return Ok(None);
         };
         let needed = Perms::CREATE | Perms::DELETE;
         for mut entry in inherited {
@@ -151,16 +172,17 @@ impl Znodes {
                 acl.push(entry);
             }
         }
-        Ok(acl)
+        Ok(Some(acl))
     }
 
     /// Creates the ephemeral child `name` of a round's directory, atomically with `first`.
+    /// Returns `None` if an operation misses its znode.
     pub(super) async fn create_ephemeral(
         &self,
         directory: &str,
         name: String,
         first: Transaction,
-    ) -> Result<Protected, Error> {
+    ) -> Result<Option<Protected>, ClientError> {
         let node_spec = NodeSpec {
             path: directory,
             data: b"",
@@ -169,7 +191,7 @@ impl Znodes {
         let node = node_spec.plan_named(name, CreateMode::Ephemeral);
         // Without the check, a deleted directory would be re-created.
         let created = node.create_after(node_spec, first.check(directory, None));
-        optional(created.await.map_err(cause))?.ok_or_else(|| self.deleted())
+        optional(created.await.map_err(cause))
     }
 }
 
@@ -178,6 +200,14 @@ pub(super) async fn commit(transaction: Transaction) -> Result<(), ClientError> 
     let commit = || transaction.clone().commit();
     let results = session_retry().run_idempotent(commit).await;
     results.map(drop).map_err(cause)
+}
+
+/// Ignores the errors that mean that another client was first.
+pub(super) fn ignore_conflict(result: Result<(), ClientError>) -> Result<(), Error> {
+    match result {
+        Ok(()) | Err(ClientError::NodeExists { .. } | ClientError::NoNode { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn cause(error: ClientError) -> ClientError {

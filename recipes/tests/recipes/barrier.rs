@@ -122,3 +122,19 @@ async fn barrier_close_is_not_repeated_after_a_lost_reply() {
     assert!(!relay.withdraw_faults());
     assert!(!opened.is_closed().await.unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_open_with_a_receipt_needs_no_read_and_is_not_repeated() {
+    let (_server, relay, client, operator) = relayed_and_direct().await;
+    let (barrier, other) = (Barrier::new(&client, PATH), Barrier::new(&operator, PATH));
+    barrier.close().await.unwrap();
+    let reads = relay.traffic().requests(OpCode::Exists);
+    relay.inject(Fault::LoseReply(OpCode::Multi));
+    let opening = beside!(barrier, barrier.open().await);
+    soon("the opening", other.wait()).await.unwrap();
+    other.close().await.unwrap();
+    soon("its end", opening).await.unwrap().unwrap();
+    assert!(!relay.withdraw_faults());
+    assert_eq!(relay.traffic().requests(OpCode::Exists), reads);
+    assert!(other.is_closed().await.unwrap());
+}

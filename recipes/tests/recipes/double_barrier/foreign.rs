@@ -48,8 +48,9 @@ async fn double_barrier_does_not_wait_for_a_foreign_member_of_the_next_round() {
 async fn double_barrier_is_opened_by_a_transient_ready_znode() {
     let (_server, relay, client, kazoo) = relayed_and_direct().await;
     let ours = entering(double(&client, 3));
+    // The member watches `ready`, and then its own znode.
     relay
-        .until(|traffic| traffic.answers(OpCode::MultiRead) > 0)
+        .until(|traffic| traffic.answers(OpCode::Exists) >= 2)
         .await;
     let ready = format!("{PATH}/ready");
     let open = kazoo.transaction().create(&ready, "", Persistent);

@@ -1,5 +1,6 @@
 //! The double barrier in regular rounds, and under faults.
 
+mod abandoned;
 mod foreign;
 mod irregular;
 
@@ -55,7 +56,10 @@ fn records() -> String {
 async fn assert_no_znodes(client: &Client) {
     client.sync("/").await.unwrap();
     for parent in [PATH, &records()] {
-        assert_eq!(children(client, parent).await, Vec::<String>::new());
+        until("the cleanup", async || {
+            children(client, parent).await.is_empty()
+        })
+        .await;
     }
 }
 

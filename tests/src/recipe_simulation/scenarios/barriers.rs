@@ -74,6 +74,10 @@ impl Scenario for Barriers {
                     gate.closed = false;
                     gate.changes += 1;
                 }
+                Txn::CloseSession(Some(paths)) if paths.contains(&PATH) => {
+                    gate.closed = false;
+                    gate.changes += 1;
+                }
                 _ => {}
             }
         }
@@ -84,19 +88,32 @@ impl Scenario for Barriers {
 impl Barriers {
     async fn keep(&self, host: &Host, client: &Client) -> Round {
         let barrier = Barrier::new(client, PATH);
-        self.check(host, "close", barrier.close().map_ok(|()| true))
+        if fastrand::u32(..4) == 0 {
+            // The cleanup of this guard must not undo the next call.
+            drop(
+                maybe_cancel(host, "close_while_held", barrier.close_while_held())
+                    .await
+                    .transpose()?,
+            );
+        }
+        self.check(host, "close", || barrier.close().map_ok(|()| true))
             .await?;
+        let is_own =
+            |session| host.truth(|tree| tree.ephemerals(session).any(|it| it.path() == PATH));
+        if client.session().is_some_and(|session| is_own(session.id())) {
+            broken("state", "`close` relies on the znode of a dropped guard")?;
+        }
         host.work(1_000).await;
-        self.check(host, "open", barrier.open().map_ok(|()| false))
+        self.check(host, "open", || barrier.open().map_ok(|()| false))
             .await
     }
 
     async fn pass(&self, host: &Host, client: &Client) -> Round {
         let barrier = Barrier::new(client, PATH);
         if fastrand::u32(..4) == 0 {
-            return self.check(host, "is_closed", barrier.is_closed()).await;
+            return self.check(host, "is_closed", || barrier.is_closed()).await;
         }
-        let wait = async {
+        let wait = || async {
             match self.bypass {
                 Some("does-not-wait") => {}
                 Some(_) if matches!(client.exists(PATH).await, Ok(None)) => {}
@@ -108,15 +125,20 @@ impl Barriers {
     }
 
     /// Runs a call that implies whether the barrier is closed. That must hold at some point of it.
-    async fn check(
+    /// Repeats the call immediately if it is cancelled.
+    async fn check<F: Future<Output = Result<bool, Error>>>(
         &self,
         host: &Host,
         name: &'static str,
-        call: impl Future<Output = Result<bool, Error>>,
+        call: impl Fn() -> F,
     ) -> Round {
-        let before = *self.gate.borrow();
-        let is_closed = maybe_cancel(host, name, call).await.transpose()?;
-        if is_closed == Some(!before.closed) && before.changes == self.gate.borrow().changes {
+        let (before, is_closed) = loop {
+            let before = *self.gate.borrow();
+            if let Some(is_closed) = maybe_cancel(host, name, call()).await {
+                break (before, is_closed?);
+            }
+        };
+        if is_closed != before.closed && before.changes == self.gate.borrow().changes {
             broken(
                 "state",
                 format!("`{name}` of {host:?} contradicts {before:?}"),

@@ -1,11 +1,14 @@
 //! The double barrier: no member enters or leaves early, the members of a round get one true report,
-//! and live members never wait for each other in a cycle.
+//! no caller counts twice, and live members never wait for each other in a cycle.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::OnceLock;
+use std::time::Duration;
 
-use quorate_proto::{Txn, TxnEntry};
+use quorate_proto::{SessionId, Txn, TxnEntry};
 use quorate_recipes::client::{Error as ClientError, path};
 use quorate_recipes::{Client, Departures, DoubleBarrier, Error, Inside, Layout};
 use quorate_simulation::Checked;
@@ -16,7 +19,8 @@ use tokio::time::sleep;
 
 use super::calls::{Period, maybe_cancel};
 use super::{
-    Bypass, LOOK, Main, Recipe, Round, Scenario, Through, any_layout, participants, parts, rounds,
+    Bypass, LOOK, Main, Recipe, Round, Scenario, Through, any_layout, participants, parts,
+    rounds_of,
 };
 
 pub(super) const DOUBLE_BARRIER: Recipe = Recipe {
@@ -66,8 +70,12 @@ impl Scenario for DoubleBarriers {
     }
 
     fn main(self: Rc<Self>, host: Host) -> Main {
-        self.through
-            .count(rounds(&self, host, 1_000, Self::entries))
+        let connect = [Host::client, Host::lasting_client][fastrand::usize(..2)];
+        let this = Rc::clone(&self);
+        self.through.count(Box::pin(async move {
+            let round = async |client: &Client| this.entries(&host, client).await;
+            rounds_of(&host, connect, 1_000, round).await
+        }))
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -75,7 +83,7 @@ impl Scenario for DoubleBarriers {
         for part in parts(entry) {
             match part {
                 Txn::Create(create) | Txn::Create2(create) => {
-                    model.add(create.path, self.needed)?;
+                    model.add(create.path, entry.header.session_id, self.needed)?;
                 }
                 Txn::Delete(delete) => model.remove(delete.path, zxid),
                 Txn::CloseSession(Some(paths)) => {
@@ -100,8 +108,12 @@ impl DoubleBarriers {
             fastrand::usize(1..=3)
         };
         for _ in 0..count {
-            let Some(inside) = self.enter(host, &barrier).await? else {
-                break;
+            let Some(inside) = self.enter(host, client, &barrier).await? else {
+                if host.is_over() {
+                    break;
+                }
+                // Retry immediately, while the cancelled call is still being cleaned up.
+                continue;
             };
             self.maybe_work(host).await;
             if fastrand::u32(..8) == 0 {
@@ -121,11 +133,21 @@ impl DoubleBarriers {
     }
 
     /// Returns `None` if the call is cancelled, or if the barrier must never open again.
-    async fn enter(&self, host: &Host, barrier: &DoubleBarrier) -> Round<Option<Inside>> {
+    async fn enter(
+        &self,
+        host: &Host,
+        client: &Client,
+        barrier: &DoubleBarrier,
+    ) -> Round<Option<Inside>> {
         let _entering = Rc::clone(&self.entering);
+        let mut enter = Box::pin(enter_with_retries(host, barrier));
+        let enter = poll_fn(move |cx| {
+            self.model.borrow_mut().identify(client);
+            enter.as_mut().poll(cx)
+        });
         let inside = select! {
             biased;
-            inside = maybe_cancel(host, "enter", barrier.enter()) => inside.transpose()?,
+            inside = maybe_cancel(host, "enter", enter) => inside.transpose()?,
             () = self.too_few_remain(host) => None,
         };
         if let Some(inside) = &inside {
@@ -176,11 +198,29 @@ impl DoubleBarriers {
     }
 }
 
+/// Enters the barrier. Until the faults are over, one call in three times out and retries immediately.
+async fn enter_with_retries(host: &Host, barrier: &DoubleBarrier) -> Result<Inside, Error> {
+    let has_timeout = fastrand::u32(..3) == 0;
+    while has_timeout && !host.is_over() {
+        match barrier
+            .enter_timeout(Duration::from_millis(fastrand::u64(1..2_000)))
+            .await
+        {
+            Err(Error::TimedOut { .. }) => {}
+            entered => return entered,
+        }
+    }
+    barrier.enter().await
+}
+
 /// The committed znodes of the barrier, and what its members have observed. Sets contain names.
 #[derive(Default)]
 struct Model {
-    members: BTreeSet<String>,
-    /// The peak number of members since the barrier was closed.
+    /// The session of each member.
+    members: BTreeMap<String, SessionId>,
+    /// The caller of each session, identified by the first session of its client.
+    callers: BTreeMap<SessionId, SessionId>,
+    /// The peak number of distinct callers since the barrier was closed.
     peak: usize,
     is_open: bool,
     /// The transaction that closed it last.
@@ -197,18 +237,41 @@ struct Model {
 }
 
 impl Model {
-    fn add(&mut self, path: &str, needed: usize) -> Checked {
+    /// Records the caller of the client's current session.
+    fn identify(&mut self, client: &Client) {
+        if let Some(session) = client.session().map(|session| session.id()) {
+            let first = client.attachment::<OnceLock<SessionId>>();
+            self.callers.insert(session, *first.get_or_init(|| session));
+        }
+    }
+
+    fn distinct_callers(&self) -> usize {
+        let sessions = self.members.values();
+        let callers: BTreeSet<_> = sessions
+            .map(|it| self.callers.get(it).unwrap_or(it))
+            .collect();
+        callers.len()
+    }
+
+    fn add(&mut self, path: &str, session: SessionId, needed: usize) -> Checked {
         match child_name(path) {
             Some("ready") if self.peak < needed => {
                 return broken(
                     "early",
-                    format!("opened with {} of {needed} members", self.peak),
+                    format!("opened with {} of {needed} callers", self.peak),
                 );
             }
             Some("ready") => self.is_open = true,
             Some(name) => {
-                self.members.insert(name.to_owned());
-                self.peak = self.peak.max(self.members.len());
+                self.members.insert(name.to_owned(), session);
+                // Any member could now count the caller twice, or admit it because of its former znode.
+                if self.distinct_callers() < self.members.len() {
+                    return broken(
+                        "doubled",
+                        format!("the caller of {name} is a member already"),
+                    );
+                }
+                self.peak = self.peak.max(self.distinct_callers());
             }
             None => {}
         }
@@ -218,7 +281,7 @@ impl Model {
     fn remove(&mut self, path: &str, zxid: i64) {
         match child_name(path) {
             Some("ready") => {
-                (self.is_open, self.closed_by, self.peak) = (false, zxid, self.members.len());
+                (self.is_open, self.closed_by, self.peak) = (false, zxid, self.distinct_callers());
             }
             Some(name) => {
                 self.members.remove(name);
@@ -233,7 +296,7 @@ impl Model {
         if !self.is_open && self.closed_by < inside.fencing_token().get() {
             return broken("early", format!("{own} entered a closed barrier"));
         }
-        if self.members.contains(own) {
+        if self.members.contains_key(own) {
             for peer in &self.inside {
                 self.peers
                     .entry(peer.clone())
@@ -274,7 +337,7 @@ impl Model {
         {
             return wrong("omits a member");
         }
-        if listed.iter().any(|name| self.members.contains(*name)) {
+        if listed.iter().any(|name| self.members.contains_key(*name)) {
             return wrong("lists a member that has not left");
         }
         if !report

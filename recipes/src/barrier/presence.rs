@@ -1,0 +1,127 @@
+//! The cleanup before and after a member of a double barrier: of znodes that would count it twice,
+//! and of a round that it is the last to abandon.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_client::{SessionId, path};
+use tracing::debug;
+
+use super::closing::{close, delete_all, delete_stale_ready};
+use super::foreign;
+use super::round::Round;
+use super::znodes::Znodes;
+use crate::error::Error;
+use crate::internal::cleanup::after_all_cleanups;
+use crate::internal::paths::server_path;
+
+/// A member, from before its znode is created until it has left. It must be dropped after the znode.
+#[derive(Debug)]
+pub(super) struct Presence {
+    pub(super) znodes: Arc<Znodes>,
+    pub(super) name: String,
+    has_left: bool,
+}
+
+impl Presence {
+    /// Names a new member, once the znodes of the client's former members are gone.
+    pub(super) async fn begin(znodes: &Arc<Znodes>) -> Result<Self, Error> {
+        let client = znodes.client();
+        after_all_cleanups(client, znodes.path()).await;
+        if client.session().is_none() {
+            // The first response comes with a session.
+            znodes.stat(znodes.path()).await?;
+        }
+        let members = client.attachment::<OwnMembers>();
+        for name in members.of_earlier_sessions(znodes) {
+            delete_all(znodes, &[znodes.member(&name)]).await?;
+            members.remove(znodes, &name);
+        }
+        let name = foreign::own_name(&znodes.settings);
+        members.insert(znodes, &name);
+        Ok(Presence {
+            znodes: Arc::clone(znodes),
+            name,
+            has_left: false,
+        })
+    }
+
+    /// Records that the member has left, and that its round is closed.
+    pub(super) fn mark_left(&mut self) {
+        self.has_left = true;
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        let (znodes, name) = (Arc::clone(&self.znodes), std::mem::take(&mut self.name));
+        let members = znodes.client().attachment::<OwnMembers>();
+        if self.has_left {
+            return members.remove(&znodes, &name);
+        }
+        self.znodes.client().spawn(async move {
+            after_all_cleanups(znodes.client(), znodes.path()).await;
+            match close_if_abandoned(&znodes).await {
+                Ok(()) => {}
+                Err(error) if error.is_session_over() => return,
+                Err(error) => {
+                    debug!(path = znodes.path(), %error, "failed to close an abandoned round; the next arrival retries");
+                }
+            }
+            members.remove(&znodes, &name);
+        });
+    }
+}
+
+/// Closes the barrier if it has no members. Any that remain take over this duty.
+async fn close_if_abandoned(znodes: &Znodes) -> Result<(), Error> {
+    let state = znodes.state().await?;
+    if state.parent.num_children > i32::from(state.ready.is_some()) {
+        return Ok(());
+    }
+    match (state.round, state.ready) {
+        (Some(round), _) => Box::pin(close(znodes, &Round::decode(znodes, &round)?, None)).await,
+        (None, Some((_, ready))) => delete_stale_ready(znodes, ready.czxid).await,
+        (None, None) => Ok(()),
+    }
+}
+
+/// The server paths of a client's members whose znodes may exist, by session. If the client abandons
+/// a session during an outage, the servers keep its znodes until they expire it too.
+#[derive(Default)]
+struct OwnMembers(Mutex<BTreeMap<Option<SessionId>, BTreeSet<String>>>);
+
+impl OwnMembers {
+    fn insert(&self, znodes: &Znodes, name: &str) {
+        let (session, member) = (
+            session(znodes),
+            server_path(znodes.client(), &znodes.member(name)),
+        );
+        self.0.lock().entry(session).or_default().insert(member);
+    }
+
+    fn remove(&self, znodes: &Znodes, name: &str) {
+        let member = server_path(znodes.client(), &znodes.member(name));
+        self.0.lock().retain(|_, members| {
+            members.remove(&member);
+            !members.is_empty()
+        });
+    }
+
+    /// Returns the names of this barrier's members from earlier sessions.
+    fn of_earlier_sessions(&self, znodes: &Znodes) -> Vec<String> {
+        let (current, barrier) = (session(znodes), server_path(znodes.client(), znodes.path()));
+        let all = self.0.lock();
+        all.iter()
+            .filter(|(session, _)| **session != current)
+            .flat_map(|(_, members)| members)
+            .filter(|member| path::parent(member) == Some(&barrier))
+            .map(|member| path::name(member).to_owned())
+            .collect()
+    }
+}
+
+fn session(znodes: &Znodes) -> Option<SessionId> {
+    znodes.client().session().map(|session| session.id())
+}

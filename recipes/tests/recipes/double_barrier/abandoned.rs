@@ -1,0 +1,82 @@
+//! Members that drop their guard or cancel a call.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use quorate_proto::OpCode;
+use quorate_recipes::CreateMode::Persistent;
+use quorate_recipes::client::Error::NoAuth;
+use quorate_recipes::{Acl, Client, Error, Perms};
+use quorate_testkit::assert_matches;
+use quorate_testkit::relay::Fault;
+
+use super::{assert_no_znodes, double, enter_all, leave_all, parent_of, records};
+use crate::support::{PATH, one_client, relayed, set_acl};
+
+/// Creates `paths` and a stale `ready` znode, below a parent that members may only read.
+async fn provision(client: &Client, paths: &[&str]) {
+    let (parent, ready) = (parent_of(PATH), format!("{PATH}/ready"));
+    for path in [&[parent], paths, &[&ready]].concat() {
+        client.create(path, "", Persistent).await.unwrap();
+    }
+    set_acl(client, parent, &[Acl::world(Perms::READ)]).await;
+}
+
+async fn assert_waits_alone(client: &Client) {
+    let alone = double(client, 2).enter_timeout(Duration::ZERO).await;
+    assert_matches!(alone, Err(Error::TimedOut { .. }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_that_is_only_entered_leaves_no_znodes() {
+    let (_server, client) = one_client().await;
+    let founders = enter_all(&double(&client, 2), ["a", "b"]).await;
+    let late = enter_all(&double(&client, 2), ["late"]).await;
+    drop((founders, late));
+    assert_no_znodes(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_needs_its_sibling_only_to_leave() {
+    let (_server, client) = one_client().await;
+    provision(&client, &[PATH]).await;
+    assert_waits_alone(&client).await;
+    let founders = enter_all(&double(&client, 2), ["a", "b"]).await;
+    let [late] = enter_all(&double(&client, 2), ["late"]).await;
+    assert_matches!(late.leave().await, Err(Error::Client(NoAuth { .. })));
+    drop(founders);
+    assert_no_znodes(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_deletes_a_stale_ready_znode_on_provisioned_paths() {
+    let (_server, client) = one_client().await;
+    provision(&client, &[PATH, &records()]).await;
+    let report = leave_all(enter_all(&double(&client, 2), ["a", "b"]).await).await;
+    assert_eq!(report.finished, ["a", "b"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_does_not_count_a_member_whose_delete_is_pending() {
+    let (_server, relay, client) = relayed().await;
+    let barrier = double(&client, 2);
+    let mut first = Box::pin(barrier.enter());
+    tokio::select! {
+        entered = &mut first => panic!("{entered:?}"),
+        () = relay.until(|traffic| traffic.answers(OpCode::Exists) >= 2) => {}
+    }
+    set_acl(&client, PATH, &[Acl::world(Perms::READ | Perms::CREATE)]).await;
+    drop(first);
+    assert_waits_alone(&client).await;
+}
+
+#[tokio::test]
+async fn double_barrier_member_does_not_rejoin_the_round_that_it_is_leaving() {
+    let (_server, relay, client) = relayed().await;
+    let [a, b] = enter_all(&double(&client, 2), ["a", "b"]).await;
+    drop(b);
+    relay.inject(Fault::LoseRequest(OpCode::Multi));
+    assert!(a.leave().now_or_never().is_none());
+    assert!(double(&client, 2).members().await.unwrap().is_empty());
+    assert_waits_alone(&client).await;
+}
