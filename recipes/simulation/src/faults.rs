@@ -11,6 +11,8 @@ pub use super::kinds::FaultKind;
 pub struct FaultProfile {
     /// The minimum and maximum message latency.
     pub delay: (Millis, Millis),
+    /// The constant latency in addition to `delay`. It outlasts the faults.
+    pub latency: Latency,
     /// The bandwidth of a connection in bytes per millisecond, if it is limited.
     pub speed: Option<usize>,
     /// Whether slow messages arrive whole instead of in fragments.
@@ -56,6 +58,17 @@ pub struct FaultProfile {
     pub read_only: bool,
     /// Whether servers reject writes that exceed a hard quota.
     pub enforces_quotas: bool,
+}
+
+/// The constant latency of links and disks.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Latency {
+    /// One way between a client and a server.
+    pub client: Millis,
+    /// One way between two servers.
+    pub peer: Millis,
+    /// The time to log a proposal.
+    pub fsync: Millis,
 }
 
 impl FaultProfile {
@@ -302,6 +315,7 @@ impl Plan {
         let delay = [(1, 2), (1, 10), (1, 60)][rng.usize(..3)];
         let mut profile = FaultProfile {
             delay,
+            latency: Latency::default(),
             speed: None,
             in_one_piece: false,
             lag: [2, 50, 500][rng.usize(..3)],
@@ -424,6 +438,18 @@ impl Plan {
             }
         }
         self.faults.sort_by_key(|(begins, ..)| *begins);
+        self
+    }
+
+    /// Replaces the jitter with a constant latency that suits the session timeout.
+    pub fn with_latency(mut self, rng: &mut fastrand::Rng) -> Self {
+        let most = self.session / 100;
+        self.profile.delay = (1, 2);
+        self.profile.latency = Latency {
+            client: rng.u64(most / 4..=most),
+            peer: rng.u64(..=most / 2),
+            fsync: rng.u64(..=most / 2),
+        };
         self
     }
 

@@ -53,6 +53,9 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
     if clock_error > 0 {
         plan = plan.with_wrong_clocks(&mut rng, scenario.slots(), clock_error);
     }
+    if seed % 3 == 2 {
+        plan = plan.with_latency(&mut rng);
+    }
     plan.profile.speed = scenario.speed();
     plan.profile.in_one_piece = bypass == Some(IN_ONE_PIECE);
     plan.profile.syncs_alone = bypass == Some(SYNCS_ALONE);

@@ -315,6 +315,11 @@ impl Ensemble {
         self.leader.is_some()
     }
 
+    /// Returns whether `server` is the leader.
+    pub fn is_leader(&self, server: usize) -> bool {
+        self.leader == Some(server)
+    }
+
     /// Returns the wall-clock time, in milliseconds since the Unix epoch.
     pub fn time_of_day(&self) -> u64 {
         EPOCH + self.now + self.ahead

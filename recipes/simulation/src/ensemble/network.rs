@@ -21,7 +21,7 @@ impl Ensemble {
     /// Returns how long a connection attempt takes, including any time for which traffic is
     /// blocked.
     pub fn way(&mut self, process: ProcessId, server: usize) -> Millis {
-        let delay = self.delay();
+        let delay = self.delay() + 2 * self.profile.latency.client;
         // Fail fast, so that a client that accepts read-only servers tries the next one.
         if self.profile.read_only {
             delay
@@ -121,7 +121,7 @@ impl Ensemble {
     /// Schedules an arrival after all earlier data in the same direction. `takes` is its
     /// transmission time.
     fn deliver(&mut self, id: ConnId, direction: usize, event: Event, takes: Millis) {
-        let delay = self.delay();
+        let delay = self.delay() + self.profile.latency.client;
         if let Some(conn) = self.conns.get_mut(&id) {
             let blocked = self.blocked.get(&(conn.process, conn.server));
             let open = blocked.map_or(0, |until| until[direction]);

@@ -8,6 +8,7 @@ use quorate_server::zab::{Entry, Features, Input, Link, Packet, PacketSource, Re
 
 use super::members::{Role, sid};
 use super::{Ensemble, Event, Millis};
+use crate::faults::Latency;
 use crate::messages::Committed;
 
 /// The features of a leader that does not renew the session of a `sync`.
@@ -77,7 +78,11 @@ impl Ensemble {
     }
 
     pub(super) fn send(&mut self, from: usize, link: Link, message: Message) {
-        let mut delay = self.delay();
+        self.send_after(0, from, link, message);
+    }
+
+    fn send_after(&mut self, wait: Millis, from: usize, link: Link, message: Message) {
+        let mut delay = wait + self.delay() + self.profile.latency.peer;
         if self.profile.stalls && self.leader != Some(from) && self.chance(0.1) {
             delay += self.rng.u64(..1_000);
         }
@@ -113,11 +118,18 @@ impl Ensemble {
 
     /// Queues a leader's proposals. Those of a deposed leader are dropped.
     fn propose(&mut self, at: usize) {
+        let Latency { peer, fsync, .. } = self.profile.latency;
         while let Some(proposals) = self.members[at].service.take_proposals() {
             for input in proposals {
                 match input {
                     Input::Sync { link, .. } if self.profile.syncs_alone => self.synced(at, link),
                     _ if self.leader != Some(at) => {}
+                    // Without a commit to wait for, the leader needs a round trip to confirm its role.
+                    Input::Sync {
+                        link: Some(link), ..
+                    } if self.proposed.is_empty() => {
+                        self.send_after(2 * peer, at, link, Message::Packet(Packet::Sync));
+                    }
                     Input::Sync { link, .. } if self.proposed.is_empty() => self.synced(at, link),
                     Input::Sync { link, .. } => self.proposed.push_back(Proposal::Sync(link)),
                     Input::Propose { entries, .. } => {
@@ -129,7 +141,7 @@ impl Ensemble {
                                 set_ahead(&mut entry, self.ahead);
                             }
                             self.proposed.push_back(Proposal::Txn(entry));
-                            let delay = self.delay();
+                            let delay = self.delay() + 2 * peer + fsync;
                             self.commit_due = self.commit_due.max(self.now + delay);
                             self.at(self.commit_due, Event::Commit(self.epoch));
                         }

@@ -90,8 +90,12 @@ impl Elections {
     /// Campaigns and leads, through one of the available APIs.
     async fn stand(&self, host: &Host, client: &Client) -> Round {
         host.prepare(client, WORK).await?;
-        let term = maybe_cancel(host, "campaign", self.serve_a_term(host, client));
-        term.await.unwrap_or(Ok(()))
+        loop {
+            let term = maybe_cancel(host, "campaign", self.serve_a_term(host, client)).await;
+            if term.is_some() || fastrand::bool() {
+                return term.unwrap_or(Ok(()));
+            }
+        }
     }
 
     async fn serve_a_term(&self, host: &Host, client: &Client) -> Round {

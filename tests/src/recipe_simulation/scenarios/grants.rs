@@ -100,6 +100,15 @@ impl Grants {
         self.granted.borrow().iter().map(|grant| grant.token).max()
     }
 
+    /// The number of exclusive grants.
+    pub(super) fn exclusive_count(&self) -> usize {
+        self.granted
+            .borrow()
+            .iter()
+            .filter(|grant| grant.exclusive)
+            .count()
+    }
+
     /// Records a release that leaves the znode in place.
     pub(super) fn released(&self, node: &str) {
         self.granted.borrow_mut().retain(|grant| grant.node != node);

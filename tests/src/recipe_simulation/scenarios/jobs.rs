@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use quorate_client::simulation::World as _;
 use quorate_proto::TxnEntry;
 use quorate_recipes::{Client, Job, JobRun};
+use quorate_simulation::executor::lock;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
 use quorate_simulation::{Checked, FaultKind};
@@ -194,6 +195,8 @@ impl Jobs {
             let moment = run.moment();
             drop(tell.send((moment, self.work(host, run).await)));
         };
+        // With latency, the round trips of one run can outlast the interval.
+        let has_latency = lock(&host.world.ensemble).profile.latency.client > 0;
         let runs = async {
             for number in 0..RUNS {
                 let Some((moment, checked)) = worked.recv().await else {
@@ -201,7 +204,7 @@ impl Jobs {
                 };
                 checked?;
                 // Ticks before the first may have passed while no process was running.
-                if number > 0 && self.was_left_out(moment - INTERVAL) {
+                if number > 0 && !has_latency && self.was_left_out(moment - INTERVAL) {
                     let what = format!("{host:?}: nobody has run the job right before {moment:?}");
                     return broken("skipped", what);
                 }

@@ -86,12 +86,15 @@ impl Kind {
             Kind::Lock => request!(wait, lock).map(Held::One),
             Kind::MultiLock => {
                 let other = Lock::new(client, place.path(OTHER)).layout(layout);
-                request!(wait, MultiLock::new([other, lock])).map(Held::Several)
+                let mut locks = [other, lock];
+                fastrand::shuffle(&mut locks);
+                request!(wait, MultiLock::new(locks)).map(Held::Several)
             }
             Kind::Reentrant => {
                 let lock = ReentrantLock::new(lock);
                 let first = lock.acquire("me").await?;
-                Some(Held::Share(first, lock.acquire("me").await?))
+                let second = lock.acquire("me").await?;
+                Some(Held::Share(lock, first, second))
             }
             Kind::Simple => request!(wait, SimpleLock::new(client, path)).map(Held::One),
             Kind::ReadWrite if fastrand::bool() => {
@@ -115,7 +118,7 @@ pub(super) enum Held {
     One(Guard),
     Several(MultiGuard),
     Writing(WriteGuard),
-    Share(ReentrantGuard, ReentrantGuard),
+    Share(ReentrantLock, ReentrantGuard, ReentrantGuard),
     Leading(Leadership),
 }
 
@@ -125,7 +128,7 @@ impl Held {
             Held::One(guard) => vec![guard],
             Held::Several(guards) => guards.guards().iter().collect(),
             Held::Writing(guard) => vec![guard],
-            Held::Share(guard, _) => vec![guard],
+            Held::Share(_, guard, _) => vec![guard],
             Held::Leading(leadership) => vec![leadership],
         }
     }
@@ -135,7 +138,7 @@ impl Held {
             Held::One(guard) => guard.release().await,
             Held::Several(guards) => guards.release().await,
             Held::Writing(guard) => guard.release().await,
-            Held::Share(one, other) => one.release().await.and(other.release().await),
+            Held::Share(_, one, other) => one.release().await.and(other.release().await),
             Held::Leading(leadership) => leadership.resign().await,
         }
     }

@@ -13,9 +13,10 @@ use quorate_simulation::world::{Host, broken};
 use tokio::time::Instant;
 
 use super::super::SYNCS_ALONE;
-use super::calls::maybe_cancel;
+use super::calls::{cancel, maybe_cancel};
 use super::grants::{Grants, WORK};
 use super::lock_requests::{Contention, Held, Kind, OTHER, PATH, PERMITS, Wait};
+use super::permit_order::PermitOrder;
 use super::ways::{Place, Way};
 use super::{Bypass, Main, Recipe, Round, Scenario, participants, rounds};
 
@@ -107,6 +108,7 @@ struct Locks {
     bypass: Bypass,
     slots: usize,
     contention: Contention,
+    permit_order: PermitOrder,
     /// The grants of [`PATH`] and of [`OTHER`].
     held: Grants,
     other: Grants,
@@ -136,6 +138,9 @@ impl Scenario for Locks {
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
         self.contention.committed(entry);
+        if self.kind == Kind::Semaphore {
+            self.permit_order.committed(entry)?;
+        }
         self.held.committed(entry)
     }
 }
@@ -164,6 +169,7 @@ impl Locks {
             bypass,
             slots: participants(1..=6),
             contention: Contention::default(),
+            permit_order: PermitOrder::default(),
             held: grants(),
             other: grants(),
         })
@@ -172,9 +178,20 @@ impl Locks {
     /// Repeats one kind of request until it is granted; `None` if it is cancelled.
     async fn acquire(&self, host: &Host, place: &Place, layout: Layout) -> Round<Option<Held>> {
         let wait = Wait::any();
-        let request = async || match Box::pin(self.kind.request(place, layout, wait)).await {
+        let attempt = async |wait| match Box::pin(self.kind.request(place, layout, wait)).await {
             Err(Error::ForeignChild { .. }) if self.way == Way::Mixed => Ok(None),
             outcome => outcome,
+        };
+        let request = async || {
+            // The cleanup of a cancelled request or a dropped guard must not deny the next request.
+            if fastrand::u32(..3) == 0 {
+                drop(
+                    cancel(host, "acquire", attempt(Wait::Forever))
+                        .await
+                        .transpose()?,
+                );
+            }
+            attempt(wait).await
         };
         let retries = async {
             loop {
@@ -221,6 +238,11 @@ impl Locks {
         let Some(held) = self.acquire(host, &place, layout).await? else {
             return Ok(());
         };
+        if let (Kind::Semaphore, [first, second]) = (self.kind, &held.guards()[..])
+            && first.fencing_token() != second.fencing_token()
+        {
+            broken::<()>("atomic", "the permits come from different transactions")?;
+        }
         let exclusive = self.is_exclusive(&held);
         for guard in held.guards() {
             self.granted(host, &place, guard, exclusive)?;
@@ -307,10 +329,15 @@ impl Locks {
         layout: Layout,
         guard: WriteGuard,
     ) -> Round {
+        let writers = self.held.exclusive_count();
         let downgraded = maybe_cancel(host, "downgrade", guard.downgrade()).await;
         let Some(reading) = downgraded.transpose()? else {
             return Ok(());
         };
+        let is_reading = host.truth(|tree| tree.get(&place.full(reading.node())).is_some());
+        if is_reading && self.held.exclusive_count() > writers {
+            broken::<()>("atomic", "another writer was admitted during a downgrade")?;
+        }
         self.granted(host, place, &reading, false)?;
         host.work(300).await;
         if self.way != Way::Mixed {
@@ -363,6 +390,12 @@ async fn release(host: &Host, held: Held) -> Round {
     let guards = held.guards();
     let was_lost = guards.iter().any(|guard| guard.state().is_lost());
     let states: Vec<_> = guards.into_iter().map(Guard::watch_state).collect();
+    if let Held::Share(lock, ..) = &held
+        && was_lost
+        && Box::pin(lock.acquire("me")).await.is_ok()
+    {
+        broken::<()>("status", format!("{host:?} has re-entered a lost lock"))?;
+    }
     let released = if fastrand::u32(..4) == 0 {
         drop(held);
         None

@@ -23,6 +23,7 @@ mod neighbours;
 mod numbers;
 mod outages;
 mod outcomes;
+mod permit_order;
 mod presence;
 mod shares;
 mod slow;
@@ -207,6 +208,8 @@ async fn rounds_of(
             let period = Period::begin(host, &client);
             match round(&client).await {
                 Ok(()) if last => return host.leave(client).await,
+                // The next round races with the cleanup of what this one has cancelled or dropped.
+                Ok(()) if fastrand::u32(..3) == 0 => {}
                 Ok(()) => host.work(pause).await,
                 Err(Fail::Error(error)) if period.explains(&error) => {
                     host.note(|| format!("round failed: {error}"));

@@ -108,10 +108,16 @@ impl Nodes {
             let _ = client.delete(&path, None).await;
             return Ok(());
         }
+        let foreign = zxids(host, &path).filter(|_| !self.is_there(host, client, &path, None));
         let node = PersistentNode::new(client, &path, "first");
-        maybe_cancel(host, "present", node.present())
+        let present = maybe_cancel(host, "present", node.present())
             .await
             .transpose()?;
+        let created = |(czxid, _)| czxid;
+        if present.and(foreign).is_some() && zxids(host, &path).map(created) == foreign.map(created)
+        {
+            broken::<()>("adopted", format!("{path} belongs to another session"))?;
+        }
         host.work(400).await;
         node.set("last");
         host.work(400).await;
@@ -185,6 +191,12 @@ impl Nodes {
     }
 }
 
+/// Returns the committed `czxid` and `mzxid` of a znode.
+fn zxids(host: &Host, path: &str) -> Option<(i64, i64)> {
+    let stat = host.truth(|tree| Some(tree.get(path)?.stat()))?;
+    Some((stat.czxid, stat.mzxid))
+}
+
 /// Ports by the ids of instances.
 type Ports = BTreeMap<String, u16>;
 
@@ -242,7 +254,16 @@ impl Names {
                 None => return Ok(()),
             },
         };
+        let path = format!("{PATH}/{SERVICE}/{id}");
+        let registered = zxids(host, &path);
         host.work(400).await;
+        let both = registered.zip(zxids(host, &path));
+        if host.world.honest && both.is_some_and(|(before, after)| before != after) {
+            broken::<()>(
+                "flaps",
+                format!("{path} has changed while it was registered"),
+            )?;
+        }
         let slot = host.process.slot;
         let stays = last && slot != 0;
         if stays {
