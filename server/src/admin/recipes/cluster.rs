@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_proto::recipes::{Znodes, excerpt};
-use quorate_proto::{Id, path};
+use quorate_proto::recipes::{Znode, Znodes, excerpt};
+use quorate_proto::{Id, SessionId, path};
 use serde_json::Value;
 
 use super::readable::{MAX_SHOWN, Readable, ZNODES_PER_TREE_LOCK};
@@ -23,7 +23,7 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
     let live = cluster.names("workers").into_iter();
     let mut assigned: HashMap<_, usize> = live.map(|name| (name, 0)).collect();
     let mut first = BTreeMap::new();
-    cluster.for_each("tasks", |name, task| {
+    cluster.for_each("tasks", |name, task, meta| {
         let state = STATES.into_iter().find(|state| task["state"] == *state);
         let mut state = state.unwrap_or("unreadable");
         match task["worker"]
@@ -37,16 +37,18 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
         *states.entry(state).or_default() += 1;
         // The tasks that need attention come first.
         let rank = (state == "open", task["failure"].is_null(), name.to_owned());
-        first.insert(rank, (state, task));
+        first.insert(rank, (state, task, meta.mtime));
         if first.len() > MAX_SHOWN {
             first.pop_last();
         }
     });
-    let tasks = first.into_iter().map(|((.., name), (state, task))| {
+    let tasks = first.into_iter().map(|((.., name), (state, task, since))| {
         object! {
             "name": name,
             "state": state,
             "worker": task["worker"].as_str().map(worker_id),
+            "since": since,
+            "pinned_to": text(&task["home"]).filter(|_| task["pinned"] == true),
             "attempts": task["failure"]["attempts"].as_u64(),
             "error": text(&task["failure"]["error"]),
         }
@@ -59,6 +61,12 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
         "states": Json::object(states),
         "tasks": Json::list(tasks),
     }
+}
+
+/// The metadata of a task's or worker's znode.
+struct Meta {
+    mtime: i64,
+    session: Option<SessionId>,
 }
 
 struct Cluster<'a> {
@@ -78,11 +86,12 @@ impl Cluster<'_> {
             )
         };
         let mut workers: BTreeMap<_, _> = drained.iter().map(absent).collect();
-        self.for_each("workers", |name, worker| {
+        self.for_each("workers", |name, worker, meta| {
             let id = worker_id(name);
             let row = object! {
                 "id": id,
                 "state": if drained.contains(id) { "drained" } else { "live" },
+                "session": meta.session.map(|session| session.to_string()),
                 "address": text(&worker["address"]),
                 "capacity": worker["capacity"].as_u64(),
                 "load": worker["load"].as_u64(),
@@ -102,18 +111,28 @@ impl Cluster<'_> {
 
     /// Visits the children of a directory with their JSON, or null if that is unreadable. Decodes
     /// without the tree lock.
-    fn for_each(&self, directory: &str, mut visit: impl FnMut(&str, Value)) {
+    fn for_each(&self, directory: &str, mut visit: impl FnMut(&str, Value, Meta)) {
         let parent = path::join(self.path, directory);
         for names in self.names(directory).chunks(ZNODES_PER_TREE_LOCK) {
             let znodes = Readable::lock(self.service, self.ids);
             let records = names.iter().filter_map(|name| {
-                let data = znodes.get(&path::join(&parent, name))?.data;
-                Some((name, data[..data.len().min(MAX_RECORD_BYTES)].to_vec()))
+                let path = path::join(&parent, name);
+                let Znode { data, session, .. } = znodes.get(&path)?;
+                let mtime = znodes.tree.get(&path)?.persisted().mtime;
+                Some((
+                    name,
+                    data[..data.len().min(MAX_RECORD_BYTES)].to_vec(),
+                    Meta { mtime, session },
+                ))
             });
             let records: Vec<_> = records.collect();
             drop(znodes);
-            for (name, data) in records {
-                visit(name, serde_json::from_slice(&data).unwrap_or_default());
+            for (name, data, meta) in records {
+                visit(
+                    name,
+                    serde_json::from_slice(&data).unwrap_or_default(),
+                    meta,
+                );
             }
         }
     }

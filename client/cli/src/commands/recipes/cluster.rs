@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use quorate_client::Client;
+use futures::{StreamExt, stream};
+use jiff::{SignedDuration, Timestamp};
+use quorate_client::{Client, Stat};
 use quorate_proto::recipes::excerpt;
+use quorate_proto::{SessionId, path};
 use quorate_recipes::Error;
 use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState};
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::snapshot::IN_FLIGHT;
 use super::table::{cell, table};
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
@@ -46,12 +50,48 @@ pub(super) async fn describe(
     output: &mut CommandOutput,
 ) -> Result<(), Failure> {
     let overview = call(shell, path, async |it| it.overview().await).await?;
-    output.out.extend(workers(&overview, limit).bytes());
-    output.out.extend(tasks(&overview, limit).bytes());
+    // The tasks that need attention come first.
+    let mut shown: Vec<_> = overview.tasks.iter().collect();
+    shown
+        .sort_by_cached_key(|(_, task)| (state(&overview, task) == "open", task.failure.is_none()));
+    let shown = Vec::from_iter(shown.into_iter().take(limit).map(|(name, _)| name.clone()));
+    let client = shell.client().await?;
+    let (members, shown) = call(shell, path, async |_| {
+        let members = overview.workers.keys().cloned().collect();
+        Ok(tokio::join!(
+            stats(&client, path::join(path, "workers"), members),
+            stats(&client, path::join(path, "tasks"), shown),
+        ))
+    })
+    .await?;
+    let session = |stat: Stat| SessionId(stat.ephemeral_owner).to_string();
+    let sessions = members
+        .into_iter()
+        .filter_map(|(name, stat)| Some((name, session(stat?))))
+        .collect();
+    output
+        .out
+        .extend(workers(&overview, &sessions, limit).bytes());
+    output.out.extend(tasks(&overview, &shown).bytes());
+    output.json["sessions"] = json!(sessions);
     output.json["workers"] = json!(overview.workers);
     output.json["drained"] = json!(overview.drained);
     output.json["tasks"] = json!(overview.tasks);
     Ok(())
+}
+
+/// Pairs the names of children with their stats; `None` for one that is gone or unreadable.
+async fn stats(client: &Client, parent: String, names: Vec<String>) -> Vec<(String, Option<Stat>)> {
+    let reads = stream::iter(names).map(|name| {
+        let path = path::join(&parent, &name);
+        async move {
+            (
+                name,
+                client.retry(|| client.exists(&path)).await.ok().flatten(),
+            )
+        }
+    });
+    reads.buffered(IN_FLIGHT).collect().await
 }
 
 /// Runs an operation on a cluster. Recipes wait for the servers indefinitely, but a command must not.
@@ -85,7 +125,7 @@ async fn disconnected_for(client: &Client, limit: Duration) {
     }
 }
 
-fn workers(overview: &Overview, limit: usize) -> String {
+fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usize) -> String {
     let mut assigned = HashMap::<&str, usize>::new();
     for worker in overview
         .tasks
@@ -105,19 +145,22 @@ fn workers(overview: &Overview, limit: usize) -> String {
             assigned.get(name.as_str()).unwrap_or(&0).to_string(),
             worker.capacity.to_string(),
             worker.load.to_string(),
+            cell(sessions.get(name)),
         ]);
     }
     rows.extend(
         absent
             .iter()
-            .map(|id| [id.as_str(), "drained, absent", "", "", "", ""].map(str::to_owned)),
+            .map(|id| [id.as_str(), "drained, absent", "", "", "", "", ""].map(str::to_owned)),
     );
-    let heading = ["WORKER", "STATE", "ADDRESS", "TASKS", "CAPACITY", "LOAD"];
+    let heading = [
+        "WORKER", "STATE", "ADDRESS", "TASKS", "CAPACITY", "LOAD", "SESSION",
+    ];
     let title = format!("Workers ({})", rows.len());
     table(&title, rows.len(), heading, rows.into_iter().take(limit))
 }
 
-fn tasks(overview: &Overview, limit: usize) -> String {
+fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
     let mut states = BTreeMap::<String, usize>::new();
     for task in overview.tasks.values() {
         *states.entry(state(overview, task)).or_default() += 1;
@@ -131,15 +174,16 @@ fn tasks(overview: &Overview, limit: usize) -> String {
     } else {
         states.join(", ")
     };
-    // The tasks that need attention come first.
-    let mut tasks: Vec<_> = overview.tasks.iter().collect();
-    tasks.sort_by_cached_key(|(_, task)| (state(overview, task) == "open", task.failure.is_none()));
-    let rows = tasks.iter().take(limit).map(|&(name, task)| {
+    let now = Timestamp::now().as_millisecond();
+    let age = |stat: Stat| SignedDuration::from_secs(now.saturating_sub(stat.mtime).max(0) / 1000);
+    let rows = shown.iter().map(|(name, stat)| {
+        let task = &overview.tasks[name];
         let (worker, failure) = (task.worker.as_deref(), task.failure.as_ref());
         [
             name.clone(),
             state(overview, task),
             cell(worker.map(|name| name.rsplit_once(',').map_or(name, |(id, _)| id))),
+            cell(stat.map(|stat| format!("{:#}", age(stat)))),
             cell(task.home.as_ref().filter(|_| task.pinned)),
             cell(failure.map(|failure| failure.attempts)),
             cell(failure.map(|failure| excerpt(failure.error.as_bytes()))),
@@ -149,11 +193,17 @@ fn tasks(overview: &Overview, limit: usize) -> String {
         "TASK",
         "STATE",
         "WORKER",
+        "AGE",
         "PINNED TO",
         "FAILURES",
         "LAST ERROR",
     ];
-    table(&format!("Tasks ({summary})"), tasks.len(), heading, rows)
+    table(
+        &format!("Tasks ({summary})"),
+        overview.tasks.len(),
+        heading,
+        rows,
+    )
 }
 
 /// Names the state of a task. One whose worker is gone stays open until a master reassigns it.

@@ -9,7 +9,7 @@ use quorate_proto::SessionId;
 use quorate_proto::recipes::{Znode, Znodes};
 
 /// The number of requests in flight, and in the first round.
-const IN_FLIGHT: usize = 64;
+pub(super) const IN_FLIGHT: usize = 64;
 
 /// The znodes that have been read. Any other appears to be missing, and is read in the next round.
 #[derive(Default)]

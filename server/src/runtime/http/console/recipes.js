@@ -68,6 +68,7 @@ const workers = (cluster) => [
     ['Tasks', (row) => number(row.tasks), true],
     ['Capacity', (row) => number(row.capacity), true],
     ['Load', (row) => number(row.load), true],
+    ['Session', (row) => row.session ? sessionLink(row.session) : ''],
   ], cluster.workers) : '',
   more(cluster.worker_count, cluster.workers),
 ];
@@ -81,6 +82,8 @@ function tasks(cluster) {
       ['Task', (row) => visible(row.name)],
       ['State', (row) => make('span', { class: row.state === 'open' ? 'good' : 'bad' }, row.state)],
       ['Worker', (row) => visible(row.worker ?? '')],
+      ['Age', (row) => age(row.since), true],
+      ['Pinned to', (row) => visible(row.pinned_to ?? '')],
       ['Failures', (row) => number(row.attempts), true],
       ['Last error', (row) => visible(row.error ?? '')],
     ], cluster.tasks) : '',
