@@ -6,8 +6,8 @@
 //! regions continuously, in transactions that the ensemble rejects once the region is reassigned. A
 //! script, or the user with `--interactive`, kills region servers, the active master and the
 //! ensemble's leader, and pauses a region server until its session expires. The paused server
-//! resumes as a zombie, and its writes are fenced off. The script ends with a rolling restart and a
-//! failing region.
+//! resumes as a zombie, and its writes are fenced off. The script starts with a rolling restart, and
+//! ends with a failing region.
 //!
 //! Every region server keeps a journal. At the end, the demo verifies from the journals and the
 //! ensemble's data that each region was served by at most one server at any time. `roles.rs`
@@ -186,6 +186,7 @@ async fn run_processes(
 
 /// Injects the scripted faults, and waits for recovery after each.
 async fn run_script(processes: &mut Processes, args: &Args, rng: &mut Rng) -> Result<(), Failure> {
+    operations::rolling_restart(processes).await?;
     let faults = (args.seconds / SECONDS_PER_FAULT).max(Fault::SCRIPT.len() as u32);
     let mut ticks = interval(Duration::from_secs(args.seconds.into()) / faults);
     for fault in Fault::SCRIPT.into_iter().cycle().take(faults as usize) {
@@ -210,9 +211,8 @@ async fn run_script(processes: &mut Processes, args: &Args, rng: &mut Rng) -> Re
                 .await?;
         }
         processes.settled().await?;
-        monitor.log("all processes are up, and the regions are balanced");
+        monitor.log("all processes are up, and the regions have settled");
     }
-    operations::rolling_restart(processes).await?;
     operations::fail_region(processes, "r01").await
 }
 

@@ -65,9 +65,20 @@ pub(crate) struct Status {
     pub(crate) servers: BTreeMap<String, String>,
     /// The number of rejected writes.
     pub(crate) refused: usize,
+    /// How often each region server was lost without a drain.
+    losses: BTreeMap<String, usize>,
 }
 
 impl Status {
+    fn set_overview(&mut self, overview: Overview) {
+        for (name, worker) in &self.overview.workers {
+            if !overview.workers.contains_key(name) && !overview.drained.contains(&worker.id) {
+                *self.losses.entry(worker.id.clone()).or_default() += 1;
+            }
+        }
+        self.overview = overview;
+    }
+
     /// Returns the processes of a kind in order.
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&str, State)> {
         let processes = self.processes.iter().filter(move |(_, it, _)| *it == kind);
@@ -131,13 +142,15 @@ impl Status {
             .is_some_and(|(most, least)| most - least <= 1);
         // The master does not rebalance right after a failure.
         let has_failure = self.overview.tasks.values().any(|it| it.failure.is_some());
+        // It also backs off a server that keeps crashing.
+        let is_backed_off = self.losses.values().any(|losses| *losses > 1);
         let mut region_servers = self.of_kind(Kind::RegionServer);
         self.servers.len() == self.of_kind(Kind::Server).count()
             && (self.servers.is_empty() || self.leader().is_some())
             && self.overview.masters.len() == self.of_kind(Kind::Master).count()
             && region_servers.all(|(name, _)| self.is_member(name))
             && self.all_served()
-            && (spread || has_failure)
+            && (spread || has_failure || is_backed_off)
     }
 
     /// Returns whether failover from the process `name` is complete.
@@ -448,7 +461,7 @@ impl Processes {
     /// Waits until all processes are up, and all regions are served and balanced.
     pub(crate) async fn settled(&self) -> Result<(), Failure> {
         self.until(
-            "all processes are up, and the regions are balanced",
+            "all processes are up, and the regions have settled",
             Status::is_settled,
         )
         .await
@@ -576,7 +589,7 @@ async fn watch_cluster(monitor: Arc<Monitor>, cluster: Cluster) {
     let mut changes = cluster.observe();
     while let Some(overview) = changes.next().await {
         match overview {
-            Ok(overview) => monitor.change(|status| status.overview = overview),
+            Ok(overview) => monitor.change(|status| status.set_overview(overview)),
             Err(error) => monitor.fail(format!("cannot watch the cluster: {error}")),
         }
     }

@@ -28,8 +28,10 @@ pub(crate) const SESSION: Duration = Duration::from_secs(2);
 const DATA_SESSION: Duration = Duration::from_secs(30);
 /// Effectively infinite, so that processes wait for the ensemble.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The time limit for opening a region, for closing it, and for a drain.
+const DEADLINE: Duration = Duration::from_secs(30);
 /// The time between two reports of a region server's load.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The prefix of the log line for a rejected write.
 pub(crate) const REFUSED: &str = "was fenced:";
 /// Signals to the cleaner that the terminal has already been restored.
@@ -139,17 +141,23 @@ async fn run_region_server(args: RoleArgs) -> Result<(), Failure> {
     let data = connect(&args, DATA_SESSION).await?;
     let client = connect(&args, SESSION).await?;
     let cluster = Cluster::new(&client, &args.path);
-    let worker = Worker::join(&cluster, &WorkerInfo::new(&args.id)).await?;
+    let (info, mut interruptions) = (WorkerInfo::new(&args.id), Interruptions::listen()?);
     let server = Arc::new(RegionServer {
         journal: Journal::create(&args.journal)?,
         args,
         data,
         writes: AtomicU64::new(0),
     });
-    tokio::spawn(Arc::clone(&server).report_load(worker.clone()));
+    let reporter = Arc::clone(&server);
     // Spawning lets the writer outlive a cancelled handler, as the zombie that fencing must stop.
     let handler = async move |task| tokio::spawn(server.serve(task)).await?;
-    Ok(worker.serve(handler).await?)
+    let worker = Worker::start(&cluster, &info, DEADLINE, handler).await?;
+    tokio::spawn(reporter.report_load(worker.clone()));
+    tokio::select! {
+        stopped = worker.stopped() => stopped?,
+        () = interruptions.next() => worker.shutdown(DEADLINE).await?,
+    }
+    Ok(client.close().await?)
 }
 
 /// The state shared by the writers of a region server, one for each region.

@@ -87,6 +87,10 @@
 //! Every future can be dropped at any time. A *cancel safe* future leaves nothing behind on the
 //! servers. Where dropping *does not cancel the request*, the request may still take effect.
 //!
+//! The znodes of a dropped future or value are deleted in the background. The client's next call on
+//! the same path behaves as if that had finished: for example, [`Lock::try_acquire`] never fails
+//! because of a guard that was just dropped. The exception is a delete that a server rejects.
+//!
 //! A waiter's future must be polled when it is woken. If it is not polled within five seconds, for
 //! example in a `select!` loop while another branch runs, it loses its position in the queue.
 //!
@@ -99,7 +103,7 @@
 //!
 //! # Metrics
 //!
-//! With the `metrics` feature, the locks, the semaphore and the election report to the recorder of
+//! With the `metrics` feature, locks, semaphores, elections and masters report to the recorder of
 //! the `metrics` crate, as [the client](client#metrics) does.
 //!
 //! | Name | Kind | Labels | Meaning |
@@ -109,6 +113,10 @@
 //! | `quorate_recipes_guards` | gauge | `recipe` | guards that are held or suspect |
 //! | `quorate_recipes_guards_lost_total` | counter | `recipe`, `reason` | guards lost before their release; `reason` is the [`LostReason`] in snake case |
 //! | `quorate_recipes_leader` | gauge | `path` | 1 while this process leads the election, and 0 afterwards |
+//! | `quorate_recipes_tasks` | gauge | `path`, `state` | tasks of a [cluster](coordination) in each state, including `orphaned`; 0 unless this process is the active master |
+//! | `quorate_recipes_oldest_transition_seconds` | gauge | `path` | the longest time for which a task has not been open |
+//! | `quorate_recipes_task_moves_total` | counter | `path` | tasks that the master has recalled |
+//! | `quorate_recipes_task_failures_total` | counter | `path` | recorded failures of tasks |
 //!
 //! `recipe` is `lock`, `simple_lock`, `read_lock`, `write_lock`, `semaphore` or `election`. Recipes
 //! that are built on these, such as [`Job`] and [`Partitioner`], are included.

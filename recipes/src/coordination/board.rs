@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
+use super::health::{Health, Restriction};
 use super::mirror::Replica;
 use super::model::{Folder, WorkerInfo, decoded, id_of, name_of, store};
 use super::plan::Roster;
@@ -20,7 +21,8 @@ pub(super) struct Board {
     pub(super) workers: BTreeMap<String, (WorkerInfo, Stat)>,
     /// The requested moves by task: the id of the destination, and the version of the request.
     pub(super) moves: BTreeMap<String, (String, i32)>,
-    drained: BTreeMap<String, ()>,
+    pub(super) drained: BTreeMap<String, ()>,
+    pub(super) health: Health,
     /// Whether the cluster has been seen without workers, or at first without assignments.
     has_seen_start: Option<bool>,
     waits: Waits,
@@ -33,12 +35,14 @@ enum Awaited {
     Start,
     /// The restart of the missing worker with this name.
     Restart(String),
-    /// The end of the earlier session of the worker with this name.
+    /// The end of the earlier sessions of the worker with this name.
     Predecessor(String),
     /// The departure of an older worker that shares its id with the worker of this name.
     Duplicate(String),
     /// The return of a worker with this id, which is still the home of some tasks.
     Home(String),
+    /// The return of a drained worker with this id.
+    Drained(String),
 }
 
 /// The start times of the waits. A wait that a round does not ask for is forgotten.
@@ -58,7 +62,7 @@ impl Board {
     ];
 
     /// Advances the timers to `now`. Returns the workers as planning sees them, and when a timer
-    /// next changes the plan.
+    /// next changes the plan. Trials have no timer, and advance with the next call.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -67,36 +71,20 @@ impl Board {
     ) -> (Roster, Option<Instant>) {
         self.waits.previous = mem::take(&mut self.waits.current);
         self.waits.deadline = self.tasks.advance(now);
-        let mut roster = Roster::default();
+        self.health
+            .update(&self.workers, &mut self.tasks, session_timeout, now);
+        // Servers round the expiry up to their next tick, which is at most half a timeout.
+        let mut roster = self.live_roster(grace.saturating_add(session_timeout * 3 / 2), now);
         let cohorts = self.tasks.cohorts().keys();
         let busy: BTreeSet<_> = cohorts
             .clone()
             .filter_map(|it| it.worker.as_ref())
             .collect();
-
-        let mut by_age = Vec::from_iter(&self.workers);
-        by_age.sort_by_key(|(_, (_, stat))| stat.czxid);
-        let mut available = BTreeSet::new();
-        for (name, (info, _)) in by_age {
-            let is_drained = self.drained.contains_key(id_of(name));
-            let is_duplicate = info.capacity > 0 && !available.insert(id_of(name));
-            // After a crash, the new process joins before the old session has expired.
-            let is_early = is_duplicate && !grace.is_zero() && !busy.contains(name) && {
-                let limit = grace.saturating_add(session_timeout);
-                self.waits
-                    .is_running(Awaited::Predecessor(name.clone()), limit, now)
-            };
-            roster.is_provisional |= is_duplicate
-                && self
-                    .waits
-                    .is_running(Awaited::Duplicate(name.clone()), SETTLE_AFTER, now);
-            let capacity = if is_drained || is_early {
-                0
-            } else {
-                info.capacity
-            };
-            roster.capacities.insert(name.clone(), capacity);
-        }
+        let available = self
+            .workers
+            .iter()
+            .filter(|(_, (info, _))| info.capacity > 0);
+        let available: BTreeSet<_> = available.map(|(name, _)| id_of(name)).collect();
         for &name in busy
             .iter()
             .filter(|name| !self.workers.contains_key(**name))
@@ -105,6 +93,7 @@ impl Board {
                 && self
                     .waits
                     .is_running(Awaited::Restart(name.clone()), grace, now)
+                && !available.contains(id_of(name))
             {
                 roster.awaited.insert(name.clone());
             }
@@ -119,6 +108,74 @@ impl Board {
         let is_idle = !busy.iter().any(|name| self.workers.contains_key(*name));
         roster.is_starting = self.is_starting(is_idle, grace, now);
         (roster, self.waits.deadline)
+    }
+
+    /// Returns the live workers and their restrictions. A crashed process remains among them for up
+    /// to `overlap` after its successor has joined.
+    fn live_roster(&mut self, overlap: Duration, now: Instant) -> Roster {
+        let mut roster = Roster::default();
+        let mut restrictions = self.health.restrictions(self.tasks.cohorts(), now);
+        let mut available = Vec::new();
+        for (name, (info, stat)) in &self.workers {
+            let is_drained = self.drained.contains_key(id_of(name));
+            let capacity = if is_drained { 0 } else { info.capacity };
+            roster.capacities.insert(name.clone(), capacity);
+            if capacity > 0 {
+                available.push((id_of(name), stat.czxid, name));
+            }
+        }
+        available.sort_unstable();
+        let mut superseded = BTreeSet::new();
+        for namesakes in available.chunk_by(|a, b| a.0 == b.0) {
+            let [older @ .., (_, _, newest)] = namesakes else {
+                continue;
+            };
+            if older.is_empty() {
+                continue;
+            }
+            if self
+                .waits
+                .is_running(Awaited::Predecessor((*newest).clone()), overlap, now)
+            {
+                restrictions.extend(
+                    namesakes
+                        .iter()
+                        .map(|it| (it.2.clone(), Restriction::Frozen)),
+                );
+                superseded.extend(older.iter().map(|it| it.2));
+            } else {
+                roster.is_provisional |=
+                    self.waits
+                        .is_running(Awaited::Duplicate((*newest).clone()), SETTLE_AFTER, now);
+            }
+        }
+        // A doubtful worker is better than none.
+        if available.iter().all(|it| restrictions.contains_key(it.2)) {
+            restrictions.retain(|name, _| superseded.contains(name));
+        }
+        restrictions.retain(|name, _| roster.capacities[name] > 0);
+        Roster {
+            restrictions,
+            ..roster
+        }
+    }
+
+    /// Returns the drained ids that have had no worker for `expiry`, and restarts their waits. Call
+    /// this after each [`advance`](Self::advance).
+    pub(super) fn expired_drains(&mut self, expiry: Duration, now: Instant) -> Vec<String> {
+        let mut expired = Vec::new();
+        for id in self.drained.keys() {
+            let is_live = self.workers.keys().any(|name| id_of(name) == id);
+            if !is_live
+                && !self
+                    .waits
+                    .is_running(Awaited::Drained(id.clone()), expiry, now)
+            {
+                self.waits.current.remove(&Awaited::Drained(id.clone()));
+                expired.push(id.clone());
+            }
+        }
+        expired
     }
 
     /// Returns whether the first worker joined less than `grace` ago.

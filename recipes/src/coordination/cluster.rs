@@ -203,6 +203,10 @@ impl Cluster {
 
     /// Returns the parent of a worker's assignments.
     pub(super) fn assignments_path(&self, worker: &str) -> String {
-        join(&join(self.path(), "assign"), worker)
+        join(&self.assignments_root(), worker)
+    }
+
+    pub(super) fn assignments_root(&self) -> String {
+        join(self.path(), "assign")
     }
 }

@@ -1,6 +1,7 @@
 //! Writes the steps of a plan, each in a fenced transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use futures::future::join_all;
 use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
@@ -14,6 +15,7 @@ use super::step::{Action, Step};
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
+use crate::internal::backoff::session_retry;
 use crate::internal::if_version::IfVersion;
 use crate::internal::paths::{create_parents, join};
 use crate::internal::watched_read::read_synced;
@@ -25,82 +27,88 @@ pub(super) struct Executor<'a> {
     pub(super) board: &'a Board,
 }
 
-/// What a step requires of the worker with a given name. It is established once per plan.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Precondition {
-    /// The worker is gone for good: names are never reused. The board also lacks workers whose
-    /// znodes are invalid or unreadable.
-    IsGone(String),
-    /// The parent of the worker's assignments exists.
-    HasFolder(String),
-}
-
 impl Executor<'_> {
     /// Pipelines the steps, and returns for each whether it is [committed](is_committed).
     pub(super) async fn execute(&self, steps: &[Step]) -> Vec<Result<bool, Error>> {
-        let required: BTreeSet<_> = steps
+        let missing: BTreeSet<_> = steps
             .iter()
-            .flat_map(|step| self.preconditions(step))
+            .filter_map(|step| self.missing_worker(step))
             .collect();
-        let outcomes = join_all(required.iter().map(|it| self.establish(it))).await;
-        let established = &BTreeMap::from_iter(required.into_iter().zip(outcomes));
-        let writes = steps.iter().map(|step| async move {
-            for precondition in self.preconditions(step) {
-                if !established[&precondition].clone()? {
-                    return Ok(false);
-                }
-            }
-            is_committed(self.commit(step).await)
+        let targets: BTreeSet<_> = steps.iter().filter_map(target).collect();
+        let (gone, folders) = tokio::join!(
+            biased;
+            join_all(missing.iter().map(|worker| self.is_gone(worker))),
+            join_all(targets.iter().map(|worker| self.prepare_folder(worker))),
+        );
+        let gone = BTreeMap::from_iter(missing.into_iter().zip(gone));
+        let mut folders = BTreeMap::from_iter(targets.into_iter().zip(folders));
+        let writes = steps.iter().map(|step| {
+            let may_write = self
+                .missing_worker(step)
+                .map_or(Ok(true), |worker| gone[worker].clone());
+            // Servers never delete a container that has had no child, so the first assignment
+            // creates it.
+            let has_folder = match target(step).and_then(|worker| folders.get_mut(worker)) {
+                Some(Ok(exists)) if matches!(may_write, Ok(true)) => Ok(mem::replace(exists, true)),
+                Some(Err(error)) => Err(error.clone()),
+                _ => Ok(true),
+            };
+            async move { Ok(may_write? && is_committed(self.commit(step, has_folder?).await)?) }
         });
         join_all(writes).await
-    }
-
-    fn preconditions(&self, step: &Step) -> impl Iterator<Item = Precondition> + use<> {
-        let gone = self.missing_worker(step).cloned().map(Precondition::IsGone);
-        gone.into_iter().chain(match &step.action {
-            Action::Assign(worker, _) => Some(Precondition::HasFolder(worker.clone())),
-            _ => None,
-        })
     }
 
     /// Returns the worker from which a step takes its task without a recall.
     fn missing_worker(&self, step: &Step) -> Option<&String> {
         match step.action {
-            Action::Assign(..) | Action::Free => {
+            Action::Assign(..) | Action::Free | Action::Blame(_) => {
                 self.board.tasks.get(&step.task)?.0.worker.as_ref()
             }
             _ => None,
         }
     }
 
-    async fn establish(&self, precondition: &Precondition) -> Result<bool, Error> {
+    /// Returns whether a worker is gone for good: names are never reused. The board also lacks
+    /// workers whose znodes are invalid or unreadable.
+    async fn is_gone(&self, worker: &str) -> Result<bool, Error> {
+        let path = join(&self.cluster.folder(Folder::Workers), worker);
+        Ok(read_synced(self.cluster.client(), &path).await?.is_none())
+    }
+
+    /// Returns whether the folder of a worker's assignments exists. If not, creates its parent.
+    async fn prepare_folder(&self, worker: &str) -> Result<bool, Error> {
         let (cluster, client) = (self.cluster, self.cluster.client());
-        match precondition {
-            Precondition::IsGone(worker) => {
-                let path = join(&cluster.folder(Folder::Workers), worker);
-                Ok(read_synced(client, &path).await?.is_none())
+        let path = cluster.assignments_path(worker);
+        match session_retry().run(|| client.exists(&path)).await {
+            Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => Ok(true),
+            Ok(None) => {
+                create_parents(client, &cluster.assignments_root(), 0, cluster.acls()).await?;
+                Ok(false)
             }
-            Precondition::HasFolder(worker) => {
-                create_parents(client, &cluster.assignments_path(worker), 1, cluster.acls())
-                    .await?;
-                Ok(true)
-            }
+            Err(error) => Err(error.into()),
         }
     }
 
-    async fn commit(&self, step: &Step) -> Result<(), Error> {
+    async fn commit(&self, step: &Step, has_folder: bool) -> Result<(), Error> {
+        let complete = |mut write: FencedTransaction| {
+            if let Some(worker) = target(step).filter(|_| !has_folder) {
+                let options = CreateOptions::new(CreateMode::Container).acl(self.cluster.acls());
+                write = write.create(&self.cluster.assignments_path(worker), "", options);
+            }
+            self.write(write, step)
+        };
         debug!(path = self.cluster.path(), ?step);
         if let Some(worker) = self.missing_worker(step) {
             let assignment = self.cluster.assignment_path(worker, &step.task);
             let unassign = self.leadership.transaction().delete(&assignment, None);
-            match self.write(unassign, step)?.commit().await {
+            match complete(unassign)?.commit().await {
                 // The assignment is missing or cannot be deleted. Without the worker's znode, it
                 // lets no transaction pass.
                 Err(Error::Client(ClientError::Transaction { index: 0, .. })) => {}
                 outcome => return outcome.map(drop),
             }
         }
-        let write = self.write(self.leadership.transaction(), step)?;
+        let write = complete(self.leadership.transaction())?;
         write.commit().await.map(drop)
     }
 
@@ -140,5 +148,13 @@ impl Executor<'_> {
                 _ => write,
             },
         )
+    }
+}
+
+/// Returns the worker to which a step assigns its task.
+fn target(step: &Step) -> Option<&String> {
+    match &step.action {
+        Action::Assign(worker, _) => Some(worker),
+        _ => None,
     }
 }

@@ -9,9 +9,11 @@ use std::task::Poll;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::served_task::ServedTask;
+use crate::internal::env::spawn_on;
 
 /// How a worker passes its tasks to the application.
 #[derive(Debug, Clone, Default)]
@@ -22,13 +24,21 @@ pub(super) enum Delivery {
     /// Tasks open immediately, and the application finds them in the worker's map.
     Listing,
     Handler(Handler),
+    /// The worker is shutting down: it closes its tasks, and returns them.
+    Leaving,
+    /// Like `Leaving`, but the tasks remain assigned, and so wait for the next process.
+    Restarting,
 }
 
-type Outcome = Result<(), String>;
+pub(super) type Outcome = Result<(), String>;
 
-/// The argument of [`Worker::serve`](super::Worker::serve).
+/// The argument of [`Worker::start`](super::Worker::start).
 #[derive(Clone)]
-pub(super) struct Handler(Arc<dyn Fn(ServedTask) -> BoxFuture<'static, Outcome> + Send + Sync>);
+pub(super) struct Handler {
+    call: Arc<dyn Fn(ServedTask) -> BoxFuture<'static, Outcome> + Send + Sync>,
+    /// The runtime of the caller that has set the handler.
+    runtime: Option<Handle>,
+}
 
 impl Handler {
     pub(super) fn new<H, F, E>(handler: H) -> Self
@@ -37,10 +47,13 @@ impl Handler {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        Handler(Arc::new(move |task| {
-            let serving = handler.clone()(task);
-            async move { serving.await.map_err(|error| format!("{error:#}")) }.boxed()
-        }))
+        Handler {
+            runtime: Handle::try_current().ok(),
+            call: Arc::new(move |task| {
+                let serving = handler.clone()(task);
+                async move { serving.await.map_err(|error| format!("{error:#}")) }.boxed()
+            }),
+        }
     }
 
     /// Spawns the handler, and returns its outcome. Dropping the result cancels the handler.
@@ -48,7 +61,8 @@ impl Handler {
         let (mut finished, outcome) = oneshot::channel();
         let worker = Arc::clone(&task.grant.worker);
         let client = worker.client().clone();
-        let mut serving = async move { (self.0)(task).await }.boxed();
+        let user = task.internal_clone();
+        let mut serving = async move { (self.call)(task).await }.boxed();
         let guarded = poll_fn(move |cx| {
             // In a paused or starved process, the handler may be due before the cancellation is.
             if worker.state().is_lost() {
@@ -57,12 +71,14 @@ impl Handler {
             let polled = catch_unwind(AssertUnwindSafe(|| serving.poll_unpin(cx)));
             polled.unwrap_or_else(|panic| Poll::Ready(Err(describe(&*panic))))
         });
-        client.spawn(async move {
+        spawn_on(&client, self.runtime.as_ref(), async move {
             tokio::select! {
                 biased;
                 () = finished.closed() => {}
                 outcome = guarded => drop(finished.send(outcome)),
             }
+            // A cancelled handler that blocks its thread keeps the task until it yields.
+            drop(user);
         });
         outcome.map(|sent| sent.unwrap_or_else(|_| Err("the handler was aborted".to_owned())))
     }

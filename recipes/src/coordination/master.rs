@@ -40,6 +40,7 @@ impl Master {
             policy: Policy {
                 grace: Duration::ZERO,
                 max_moves: usize::MAX,
+                drain_expiry: None,
             },
             active: watch::Sender::new(None),
         }
@@ -52,7 +53,7 @@ impl Master {
     /// - After the first worker of a cluster has joined, tasks wait this long for the others, unless
     ///   their previous worker is back.
     /// - A worker that joins with the id of a live worker is taken for its restarted process. It
-    ///   waits for that worker's tasks, for at most this period plus the master's session timeout.
+    ///   waits for that worker's tasks, for at most this period plus 1.5 session timeouts.
     ///
     /// A period may start again after a master failover.
     pub fn grace_period(mut self, period: Duration) -> Self {
@@ -64,10 +65,17 @@ impl Master {
     /// [ready](super::ServedTask::ready) again. There is no limit by default.
     ///
     /// Tasks without an owner are assigned regardless of the limit, and count towards it until they
-    /// are ready. A handler that hangs while starting or stopping keeps its slot. A limit of zero
-    /// suspends rebalancing, drains and requested moves.
+    /// are ready. A handler that hangs keeps its slot until its [deadline](super::Worker::start). A
+    /// limit of zero suspends rebalancing, drains and requested moves.
     pub fn max_moves(mut self, limit: usize) -> Self {
         self.policy.max_moves = limit;
+        self
+    }
+
+    /// Ends an operator's [drain](Cluster::drain_worker) once no worker has had its id for this
+    /// long. By default a drain never ends, so an id that does not return leaves a znode behind.
+    pub fn drain_expiry(mut self, absence: Duration) -> Self {
+        self.policy.drain_expiry = Some(absence);
         self
     }
 
@@ -91,8 +99,8 @@ impl Master {
     pub async fn run(&self) -> Error {
         let mut retries = RetryLoop::new(self.cluster.client(), "master", self.cluster.path());
         let election = self.cluster.election().data(&self.id);
+        let mut scheduler = Scheduler::new(&self.cluster, self.policy);
         loop {
-            let mut scheduler = Scheduler::new(&self.cluster, self.policy);
             let elected = tokio::select! {
                 biased;
                 elected = election.campaign_notifying(|| retries.mark_healthy()) => elected,
@@ -101,7 +109,10 @@ impl Master {
             let leadership = match elected {
                 Ok(leadership) => Arc::new(leadership),
                 Err(error) => match retries.back_off(error).await {
-                    Ok(()) => continue,
+                    Ok(()) => {
+                        scheduler = scheduler.restart();
+                        continue;
+                    }
                     Err(error) => return error,
                 },
             };
@@ -114,6 +125,7 @@ impl Master {
             };
             withdraw(&self.active, &leadership);
             drop(running);
+            scheduler = scheduler.restart();
             match ended {
                 // Another master is active, or is about to be.
                 None | Some(Error::Lost { .. }) => {}

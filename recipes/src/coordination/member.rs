@@ -32,6 +32,9 @@ use crate::payload::{Json, encode};
 
 /// How long a new worker waits for a handler before it opens tasks without one.
 const HANDLER_WAIT: Duration = Duration::from_secs(1);
+/// The bounds of the time between two writes of a worker's load.
+const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task that keeps a worker in its cluster.
 pub(super) struct Member {
@@ -46,6 +49,8 @@ pub(super) struct Member {
 #[derive(Debug, Default)]
 pub(super) struct Controls {
     pub(super) delivery: watch::Sender<Delivery>,
+    /// The time that a task may take to open, and to close.
+    pub(super) deadline: Duration,
     pub(super) leave: Notify,
     /// The number of tasks that the worker has not returned.
     pub(super) assigned: watch::Sender<usize>,
@@ -123,7 +128,7 @@ impl Member {
     async fn serve(&mut self, guard: &Arc<Guard>) -> Error {
         let controls = Arc::clone(&self.controls);
         let mut delivery = controls.delivery.subscribe();
-        let membership = Membership::new(&self.cluster, guard, &delivery, &self.served);
+        let membership = Membership::new(&self.cluster, guard, &controls, &self.served);
         let tasks = async {
             let decided = delivery.wait_for(|it| !matches!(it, Delivery::Undecided));
             drop(timeout(HANDLER_WAIT, decided).await);
@@ -150,9 +155,24 @@ impl Member {
             self.joined.send_if_modified(|joined| {
                 std::mem::replace(&mut joined.capacity, capacity) != capacity
             });
+            self.pause_reports(capacity).await;
         }
         // The worker was dropped.
         pending().await
+    }
+
+    /// Waits until no tasks are arriving or leaving, because a write to the worker's znode fails the
+    /// assignments in flight. A change of the published `capacity` ends the wait.
+    async fn pause_reports(&self, capacity: u32) {
+        let (mut info, mut assigned) = (self.info.clone(), self.controls.assigned.subscribe());
+        let quiet = async {
+            while let Ok(Ok(())) = timeout(MIN_REPORT_INTERVAL, assigned.changed()).await {}
+        };
+        tokio::select! {
+            biased;
+            _ = info.wait_for(|info| info.capacity != capacity) => {}
+            _ = timeout(MAX_REPORT_INTERVAL, quiet) => {}
+        }
     }
 }
 

@@ -24,8 +24,9 @@ use crate::error::Error;
 use crate::internal::background::RetryLoop;
 use crate::internal::backoff::session_retry;
 use crate::internal::batch_read::BatchReader;
+use crate::internal::optional::confirm_support;
 use crate::internal::paths::join;
-use crate::internal::watched_read::Found;
+use crate::internal::watched_read::{Found, list_synced};
 
 /// The number of znodes that are applied without yielding.
 const BATCH: usize = 500;
@@ -217,6 +218,7 @@ impl Source {
         if self.watch.is_none() {
             let watch = || client.watch_recursive(&self.path);
             self.watch = Some(session_retry().run(watch).await?);
+            confirm_support(client);
             self.reading.is_incomplete = true;
         }
         self.reading.is_incomplete |= mem::take(&mut self.changed.is_incomplete);
@@ -242,20 +244,5 @@ impl Source {
             }
         }
         result.ok()?
-    }
-}
-
-/// Returns the names of the children; none if the znode does not exist. Syncs with the leader first.
-pub(super) async fn list_synced(client: &Client, path: &str) -> Result<Vec<String>, ClientError> {
-    let list = || {
-        let (synced, names) = (client.sync(path), client.get_children(path));
-        async {
-            synced.await?;
-            names.await
-        }
-    };
-    match session_retry().run(list).await {
-        Err(ClientError::NoNode { .. }) => Ok(Vec::new()),
-        names => names,
     }
 }

@@ -4,7 +4,7 @@
 //! active, and the others are on standby. The active master spreads the tasks over the workers, and
 //! rebalances whenever a worker joins, leaves or crashes.
 //!
-//! Each task is served by at most one worker at a time, in the handler given to [`Worker::serve`].
+//! Each task is served by at most one worker at a time, in the handler given to [`Worker::start`].
 //! To move a task, the master recalls it, which resolves [`ServedTask::revoked`]. The next worker
 //! gets the task once the handler has returned or its session has expired. Clients find a task's
 //! worker with [`Cluster::owners`]. The [guide](crate::guide#masters-and-workers) has a complete service, and
@@ -24,7 +24,7 @@
 //! |---|---|---|
 //! | `election/` | the master candidates | masters |
 //! | `workers/ID,UNIQUE` | ephemeral: id, address, capacity and load | the worker |
-//! | `tasks/TASK` | state, worker, epoch, home and last failure | the master; the worker that opens or closes the task |
+//! | `tasks/TASK` | state, worker, epoch, token, home and last failure | the master; the worker that opens or closes the task |
 //! | `assign/ID,UNIQUE/TASK` | exists while the worker may serve the task; `stop` once it is recalled | the master; the worker, after stopping |
 //! | `drained/ID` | exists while the worker is drained | an operator |
 //! | `moves/TASK` | the id of the requested worker | an operator; the master deletes it |
@@ -33,6 +33,8 @@
 //!
 //! ```no_run
 //! # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+//! use std::time::Duration;
+//!
 //! use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 //!
 //! let cluster = Cluster::new(&client, "/store");
@@ -48,20 +50,25 @@
 //!     Ok(())
 //! }
 //!
-//! let worker = Worker::join(&cluster, &WorkerInfo::new("host-7")).await?;
-//! worker.serve(serve).await
+//! let (info, deadline) = (WorkerInfo::new("host-7"), Duration::from_secs(60));
+//! let worker = Worker::start(&cluster, &info, deadline, serve).await?;
+//! // After SIGTERM:
+//! worker.shutdown(Duration::from_secs(20)).await
 //! # }
 //! ```
 
 mod assignments;
+mod blame;
 mod board;
 mod cluster;
 mod executor;
 mod handler;
+mod health;
 mod master;
 mod member;
 mod mirror;
 mod model;
+mod monitor;
 mod operator;
 mod outcome;
 mod overview;
@@ -69,6 +76,7 @@ mod owners;
 mod plan;
 mod scheduler;
 mod served_task;
+mod shutdown;
 mod step;
 mod task_table;
 mod tenure;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
-use crate::fencing::FencedTransaction;
+use crate::fencing::{FencedTransaction, FencingToken};
 use crate::internal::if_version::IfVersion;
 use crate::internal::watched_read::Found;
 use crate::payload::{Json, Payload, encode};
@@ -18,6 +18,10 @@ const MAX_ERROR_CHARS: usize = 256;
 
 /// The assignment data that recalls a task from its worker.
 pub(super) const STOP: &str = "stop";
+
+/// The errors that a master records for a worker's crash, if it suspects several tasks or just one.
+pub(super) const CRASH: &str = "the worker was lost while or soon after the task opened";
+pub(super) const SOLE_CRASH: &str = "the worker was lost while or soon after only this task opened";
 
 /// A child of the cluster's znode whose children the master follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +37,7 @@ pub(super) enum Folder {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TaskState {
-    /// Not assigned to any worker.
+    /// Not assigned to any worker, or closed by a worker that is restarting.
     Offline,
     /// Assigned to a worker that is not [ready](super::ServedTask::ready) yet.
     Opening,
@@ -57,7 +61,7 @@ impl TaskState {
 pub struct Task {
     /// The state.
     pub state: TaskState,
-    /// The name of the worker's znode; `None` if the task is offline.
+    /// The name of the worker's znode; `None` if the task is not assigned.
     pub worker: Option<String>,
     /// A number that increases with each assignment, even if the task is removed and re-added.
     pub epoch: u64,
@@ -68,9 +72,14 @@ pub struct Task {
     /// does not change it.
     #[serde(default)]
     pub pinned: bool,
-    /// The last failure. It is cleared once the task has been open for ten minutes, or is moved.
+    /// The last failure. It is cleared once the task has been open for ten minutes. A move also
+    /// clears the failure of a handler.
     #[serde(default)]
     pub failure: Option<Failure>,
+    /// The [token](super::ServedTask::fencing_token) of the assignment, once the task has opened.
+    /// Workers of releases before 0.4.0 do not publish it.
+    #[serde(default)]
+    pub fencing_token: Option<FencingToken>,
 }
 
 /// A [`Task`] as its znode stores it, without the fields that have their default.
@@ -85,9 +94,11 @@ struct StoredTask {
     pinned: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<Failure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fencing_token: Option<FencingToken>,
 }
 
-/// A failure of a task's [handler](super::Worker::serve).
+/// A failure of a task's [handler](super::Worker::start), or a crash that the task may have caused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failure {
@@ -107,6 +118,7 @@ impl Task {
         home: None,
         pinned: false,
         failure: None,
+        fencing_token: None,
     };
 
     /// Returns the data for the znode at `path`.
@@ -118,6 +130,7 @@ impl Task {
             home: self.home,
             pinned: self.pinned,
             failure: self.failure,
+            fencing_token: self.fencing_token,
         };
         encode(path, &Json(stored))
     }
@@ -137,6 +150,7 @@ impl Task {
         (self.state != TaskState::Removing).then_some(Task {
             state,
             worker,
+            fencing_token: None,
             ..self
         })
     }
@@ -150,9 +164,36 @@ impl Task {
             error: error.chars().take(MAX_ERROR_CHARS).collect(),
         };
         Task {
-            state: TaskState::Closing,
+            state: if self.state.is_stopping() {
+                self.state
+            } else {
+                TaskState::Closing
+            },
             failure: Some(failure),
             ..self
+        }
+    }
+
+    /// Returns the last failure if it is a crash.
+    pub(super) fn crash(&self) -> Option<&Failure> {
+        self.failure
+            .as_ref()
+            .filter(|it| [CRASH, SOLE_CRASH].contains(&it.error.as_str()))
+    }
+
+    /// Returns the task after its worker has crashed. The first time may be an ordinary restart, so
+    /// the task still waits for that worker.
+    pub(super) fn crashed(mut self, error: &str) -> Option<Task> {
+        let earlier = self.crash().map_or(0, |crash| crash.attempts);
+        self.failure = self.worker.clone().map(|worker| Failure {
+            attempts: earlier.saturating_add(1),
+            worker,
+            error: error.to_owned(),
+        });
+        if earlier == 0 {
+            Some(self)
+        } else {
+            self.released()
         }
     }
 
@@ -260,6 +301,6 @@ mod tests {
     #[test]
     fn task_serializes_every_field() {
         let value = serde_json::to_value(Task::NEW).unwrap();
-        assert_eq!(value.as_object().unwrap().len(), 6);
+        assert_eq!(value.as_object().unwrap().len(), 7);
     }
 }

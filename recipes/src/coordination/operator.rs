@@ -3,13 +3,12 @@
 use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
 
 use super::cluster::Cluster;
-use super::mirror::list_synced;
 use super::model::{Folder, WorkerInfo};
 use super::overview::Overview;
 use crate::error::Error;
 use crate::internal::backoff::{Backoff, session_retry};
 use crate::internal::paths::{child, create_parents};
-use crate::internal::watched_read::read_synced;
+use crate::internal::watched_read::{list_synced, read_synced};
 
 impl Cluster {
     /// Reads the masters, workers and tasks once. Syncs with the leader before reading.

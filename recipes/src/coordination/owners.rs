@@ -13,6 +13,7 @@ use super::mirror::{Mirror, Replica};
 use super::model::{Folder, TaskState};
 use super::overview::Overview;
 use crate::error::Error;
+use crate::fencing::FencingToken;
 use crate::internal::watched_read::Found;
 
 /// The owners of a cluster's tasks, from [`Cluster::owners`]. Lookups send no requests.
@@ -33,6 +34,10 @@ pub struct Owner {
     pub address: String,
     /// The [epoch](super::ServedTask::epoch) of the assignment.
     pub epoch: u64,
+    /// The [token](super::ServedTask::fencing_token) that the handler has; `None` if the worker
+    /// runs a release before 0.4.0.
+    #[serde(default)]
+    pub fencing_token: Option<FencingToken>,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +81,7 @@ impl Owners {
             id: worker.id.clone(),
             address: worker.address.clone(),
             epoch: task.epoch,
+            fencing_token: task.fencing_token,
         })
     }
 

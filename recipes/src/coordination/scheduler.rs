@@ -5,27 +5,33 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use quorate_client::State;
+use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout_at};
-use tracing::debug;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, info};
 
 use super::board::Board;
 use super::cluster::Cluster;
 use super::executor::Executor;
 use super::mirror::Mirror;
 use super::model::Folder;
-use super::outcome::{Failures, RETRY_AFTER};
+use super::monitor::Monitor;
+use super::outcome::{Failures, RETRY_AFTER, is_committed};
 use super::plan::{MAX_STEPS, Roster, plan};
 use super::step::{Action, Step};
 use super::task_table::Timer;
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::internal::background::in_any_session;
+use crate::internal::metrics::ClusterMeter;
 use crate::internal::paths::join;
 use crate::internal::watched_read::{read_synced, watch_children};
 
 /// The delay before a task is replanned after a conflict or a lost reply, unless it changes first.
 const REPLAN_AFTER: Duration = Duration::from_millis(100);
+/// The longest time between two rounds, which also advance trials and update metrics.
+const TICK: Duration = Duration::from_secs(5);
 /// Each round visits all cohorts, so the master first pauses for a millisecond per this many.
 const COHORTS_PER_MILLISECOND: usize = 500;
 
@@ -34,6 +40,7 @@ const COHORTS_PER_MILLISECOND: usize = 500;
 pub(super) struct Policy {
     pub(super) grace: Duration,
     pub(super) max_moves: usize,
+    pub(super) drain_expiry: Option<Duration>,
 }
 
 /// The state of a master during one candidacy.
@@ -43,6 +50,8 @@ pub(super) struct Scheduler<'a> {
     mirror: Mirror,
     board: Board,
     failures: Failures,
+    /// A change means that the ensemble may have had an outage. `None` before the first load.
+    connection: Option<watch::Receiver<State>>,
     /// When requested moves are tried again after a failure.
     retry_moves_at: Option<Instant>,
 }
@@ -55,7 +64,18 @@ impl<'a> Scheduler<'a> {
             mirror: Mirror::new(cluster, &Board::FOLDERS),
             board: Board::default(),
             failures: Failures::default(),
+            connection: None,
             retry_moves_at: None,
+        }
+    }
+
+    /// Returns the scheduler for the next candidacy. An outage may have ended this one.
+    pub(super) fn restart(self) -> Self {
+        let mut connection = self.cluster.client().watch_state();
+        connection.mark_changed();
+        Scheduler {
+            connection: Some(connection),
+            ..Scheduler::new(self.cluster, self.policy)
         }
     }
 
@@ -72,7 +92,7 @@ impl<'a> Scheduler<'a> {
         in_any_session(cluster.client(), || next_in_line(cluster, id)).await?;
         loop {
             self.refresh().await?;
-            self.mirror.changed().await;
+            drop(timeout(TICK, self.mirror.changed()).await);
         }
     }
 
@@ -81,16 +101,26 @@ impl<'a> Scheduler<'a> {
     /// The client was notified of all writes of earlier masters before it saw its own election, so
     /// the first refresh shows them.
     pub(super) async fn lead(&mut self, leadership: &Leadership) -> Result<Infallible, Error> {
+        let mut monitor = Monitor::new(self.cluster.path(), Instant::now());
+        // The previous master has counted them.
+        self.board.tasks.failures = 0;
         loop {
             let (roster, deadline) = self.refresh().await?;
-            let mut steps = self.requested_moves();
+            monitor.report(&mut self.board, Instant::now());
+            self.expire_drains(leadership).await?;
+            let mut steps = self.board.health.blame.take_steps();
+            if steps.is_empty() {
+                steps = self.requested_moves();
+            }
             if steps.is_empty() {
                 steps = plan(&roster, self.board.tasks.cohorts(), self.policy.max_moves);
             }
-            match deadline.into_iter().chain(self.retry_moves_at).min() {
-                _ if !steps.is_empty() => self.execute(leadership, &steps).await?,
-                Some(deadline) => drop(timeout_at(deadline, self.mirror.changed()).await),
-                None => self.mirror.changed().await,
+            if steps.is_empty() {
+                let deadlines = deadline.into_iter().chain(self.retry_moves_at);
+                let next = deadlines.fold(Instant::now() + TICK, Instant::min);
+                drop(timeout_at(next, self.mirror.changed()).await);
+            } else {
+                self.execute(leadership, &steps, &monitor.meter).await?;
             }
             yield_now().await;
         }
@@ -104,11 +134,42 @@ impl<'a> Scheduler<'a> {
                 .await;
         }
         self.mirror.refresh(&mut self.board).await?;
+        if self.board.health.has_departure(&self.board.workers) {
+            // The worker's last writes show whether it has shut down gracefully.
+            self.mirror.refresh(&mut self.board).await?;
+        }
+        let mut connection = self.cluster.client().watch_state();
+        connection.mark_unchanged();
+        if self
+            .connection
+            .replace(connection)
+            .is_some_and(|it| it.has_changed().unwrap_or(true))
+        {
+            self.board.health.note_outage(Instant::now());
+        }
         let session = self.cluster.client().session();
         let timeout = session.map_or(Duration::ZERO, |session| session.timeout());
         Ok(self
             .board
             .advance(Instant::now(), self.policy.grace, timeout))
+    }
+
+    async fn expire_drains(&mut self, leadership: &Leadership) -> Result<(), Error> {
+        let Some(expiry) = self.policy.drain_expiry else {
+            return Ok(());
+        };
+        for id in self.board.expired_drains(expiry, Instant::now()) {
+            let path = join(&self.cluster.folder(Folder::Drained), &id);
+            let delete = leadership.transaction().delete(&path, None);
+            let outcome = is_committed(self.mirror.during(delete.commit()).await);
+            if self.failures.isolate(&path, outcome)? == Some(true) {
+                info!(
+                    path = self.cluster.path(),
+                    id, "drain of an absent worker expired"
+                );
+            }
+        }
+        Ok(())
     }
 
     fn requested_moves(&mut self) -> Vec<Step> {
@@ -125,7 +186,12 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Executes steps, and postpones those that fail.
-    async fn execute(&mut self, leadership: &Leadership, steps: &[Step]) -> Result<(), Error> {
+    async fn execute(
+        &mut self,
+        leadership: &Leadership,
+        steps: &[Step],
+        meter: &ClusterMeter,
+    ) -> Result<(), Error> {
         let executor = Executor {
             cluster: self.cluster,
             leadership,
@@ -139,6 +205,9 @@ impl<'a> Scheduler<'a> {
                 Some(false) => Some((Timer::Backoff, now + REPLAN_AFTER)),
                 None => Some((Timer::Rejected, now + RETRY_AFTER)),
             };
+            if retry.is_none() && matches!(action, Action::Recall(_)) {
+                meter.count_move();
+            }
             self.mirror.invalidate(Folder::Tasks, task);
             if let Action::Pin(_) = action {
                 self.mirror.invalidate(Folder::Moves, task);

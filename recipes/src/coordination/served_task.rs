@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::model::name_of;
@@ -25,12 +25,13 @@ pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
 ///
 /// ```no_run
 /// # async fn serve() {}
+/// # async fn flush() {}
 /// # async fn demo(task: quorate_recipes::coordination::ServedTask) {
+/// task.ready();
 /// tokio::select! {
 ///     () = serve() => {}
-///     reason = task.lost() => eprintln!("stopping: {reason}"),
+///     () = task.revoked() => flush().await,
 /// }
-/// drop(task);
 /// # }
 /// ```
 #[derive(Debug)]
@@ -54,6 +55,8 @@ pub(super) struct Grant {
     pub(super) epoch: u64,
     pub(super) token: FencingToken,
     pub(super) ready: Notify,
+    /// Has no permits, and is closed when the handler ends.
+    pub(super) running: Semaphore,
     /// Notified if a panic drops the application's last clone.
     pub(super) panicked: Notify,
     /// The number of clones that the application has, apart from those in the worker's maps.
@@ -93,7 +96,7 @@ impl ServedTask {
         name_of(&self.grant.assignment)
     }
 
-    /// Declares that the [handler](super::Worker::serve) can accept requests. The worker then marks
+    /// Declares that the [handler](super::Worker::start) can accept requests. The worker then marks
     /// the task as [open](super::TaskState::Open) in the background. Further calls do nothing.
     pub fn ready(&self) {
         self.grant.ready.notify_one();
@@ -116,6 +119,9 @@ impl ServedTask {
     /// # Cancel safety
     ///
     /// This method is cancel safe. It can be called any number of times.
+    #[deprecated(
+        note = "it also resolves on a recall; use `revoked` in a handler, and `ended` in work that it spawns"
+    )]
     pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
         let (worker, recalled) = (self.grant.worker.lost(), self.revoked());
         async move {
@@ -127,8 +133,27 @@ impl ServedTask {
         }
     }
 
-    /// Waits until the master recalls the task. The future does not borrow `self`, counts as a
-    /// clone like that of [`lost`](ServedTask::lost), and never resolves if the worker stops first.
+    /// Waits until the task's handler has returned or is cancelled, as when the worker loses its
+    /// session. Work that the handler has spawned must then stop, and drop its clones of the task.
+    ///
+    /// A recall does not resolve this, so it never interrupts a flush. The future does not borrow
+    /// `self`, and is cancel safe.
+    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        let grant = Arc::clone(&self.grant);
+        async move {
+            tokio::select! {
+                biased;
+                _ = grant.worker.lost() => {}
+                _ = grant.running.acquire() => {}
+            }
+        }
+    }
+
+    /// Waits until the task is recalled, by the master or by a [shutdown](super::Worker::shutdown).
+    /// The worker still owns the task, so the handler can flush it before returning.
+    ///
+    /// The future does not borrow `self`, counts as a clone until it resolves or is dropped, and
+    /// never resolves if the worker loses the task first.
     pub fn revoked(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut recalled = self.recalled.clone();
         async move {
@@ -140,7 +165,7 @@ impl ServedTask {
 
     /// Returns the fencing token of the assignment, which increases each time the task is assigned.
     /// It also exceeds the [membership tokens](super::Worker::guard) of all workers that have served
-    /// the task.
+    /// the task. Routers see it as [`Owner::fencing_token`](super::Owner::fencing_token).
     ///
     /// Tokens and [epochs](ServedTask::epoch) are separate sequences: give a store only one of them.
     pub fn fencing_token(&self) -> FencingToken {
@@ -163,8 +188,9 @@ impl ServedTask {
         self.grant.worker.watch_state()
     }
 
-    /// Returns whether the worker still holds the task. It is lost once [`lost`](ServedTask::lost)
-    /// resolves; otherwise the state is that of the worker's membership.
+    /// Returns whether the task accepts new work: the state of the worker's membership, or
+    /// [`LostReason::Recalled`] once [`revoked`](ServedTask::revoked) resolves. A recalled task can
+    /// still be flushed.
     pub fn state(&self) -> HoldState {
         match self.grant.worker.state() {
             HoldState::Lost(reason) => HoldState::Lost(reason),

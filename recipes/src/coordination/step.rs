@@ -19,6 +19,8 @@ pub(super) enum Action {
     Assign(String, Home),
     /// Unassigns the task from a worker that is gone.
     Free,
+    /// Records this error for a task that may have crashed its worker.
+    Blame(&'static str),
     /// Asks the task's worker to stop.
     Recall(Home),
     /// Makes the task's worker its home, and forgets its failures.
@@ -48,12 +50,17 @@ impl Action {
         match self {
             Action::Assign(worker, _) => {
                 (next.state, next.worker) = (TaskState::Opening, Some(worker.clone()));
+                next.fencing_token = None;
                 next.home = next.effective_home();
                 // Saturate: any client can write any number to the znode.
                 next.epoch = task.current_epoch(stat).saturating_add(1);
             }
             Action::Free => return next.released(),
-            Action::Recall(_) => (next.state, next.failure) = (TaskState::Closing, None),
+            Action::Blame(error) => return next.crashed(error),
+            // The task may have crashed this worker too, which only the session's expiry will show.
+            Action::Recall(_) => {
+                (next.state, next.failure) = (TaskState::Closing, task.crash().cloned())
+            }
             Action::Settle => next.failure = None,
             Action::Pin(id) => {
                 (next.home, next.pinned, next.failure) = (Some(id.clone()), true, None);

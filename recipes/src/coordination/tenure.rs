@@ -1,5 +1,6 @@
 //! One assignment on a worker: opening the task, serving it, and returning it.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::cluster::Cluster;
-use super::handler::Delivery;
+use super::handler::{Delivery, Outcome};
+use super::member::Controls;
 use super::model::{Task, TaskState, decoded, name_of, store, write_task};
 use super::outcome::{Failures, RETRY_AFTER, is_committed, is_fatal, is_missing};
 use super::served_task::{Grant, Served, ServedTask};
@@ -28,6 +30,8 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 const CLONE_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 const RETURNED_EARLY: &str = "the handler returned before the task was recalled";
+const OPEN_OVERDUE: &str = "the handler was not ready within its deadline";
+const CLOSE_OVERDUE: &str = "the task did not close within its deadline";
 const USER_PANICKED: &str = "the last user of the task panicked";
 
 /// What the tenures of a worker share while it has one znode.
@@ -35,6 +39,7 @@ pub(super) struct Membership {
     pub(super) cluster: Cluster,
     guard: Arc<Guard>,
     delivery: watch::Receiver<Delivery>,
+    deadline: Duration,
     served: watch::Sender<Result<Served, Error>>,
     /// Limits the requests in flight.
     requests: Semaphore,
@@ -44,7 +49,7 @@ impl Membership {
     pub(super) fn new(
         cluster: &Cluster,
         guard: &Arc<Guard>,
-        delivery: &watch::Receiver<Delivery>,
+        controls: &Controls,
         served: &watch::Sender<Result<Served, Error>>,
     ) -> Self {
         let mut cluster = cluster.clone();
@@ -52,7 +57,8 @@ impl Membership {
         Membership {
             cluster,
             guard: Arc::clone(guard),
-            delivery: delivery.clone(),
+            delivery: controls.delivery.subscribe(),
+            deadline: controls.deadline,
             served: served.clone(),
             requests: Semaphore::new(MAX_READS_IN_FLIGHT),
         }
@@ -84,8 +90,8 @@ impl Membership {
     }
 }
 
-/// The time that a task spends with a worker. It always ends by returning the task, so no epoch is
-/// served twice. Its methods fail only if the membership is lost.
+/// The time that a task spends with a worker. It ends by returning the task or marking it as
+/// offline, so no epoch is served twice. Its methods fail only if the membership is lost.
 pub(super) struct Tenure<'a> {
     membership: &'a Membership,
     name: &'a str,
@@ -116,6 +122,7 @@ impl<'a> Tenure<'a> {
                 epoch: task.current_epoch(&stat),
                 token: FencingToken(stat.mzxid),
                 ready: Notify::new(),
+                running: Semaphore::new(0),
                 panicked: Notify::new(),
                 clones: AtomicUsize::new(0),
             });
@@ -145,51 +152,91 @@ impl<'a> Tenure<'a> {
                 task.ready();
                 Fuse::terminated()
             }
+            Delivery::Leaving | Delivery::Restarting => return Ok(()),
         };
         let has_handler = !handler.is_terminated();
-        let failure = tokio::select! {
+        let mut failure = tokio::select! {
             biased;
             _ = recall => None,
             Ok(()) = delivery.changed() => None,
             outcome = &mut handler => Some(outcome.err().unwrap_or_else(|| RETURNED_EARLY.to_owned())),
             () = task.grant.panicked.notified(), if !has_handler => Some(USER_PANICKED.to_owned()),
-            deleted = self.keep_open(&task, read, has_handler) => deleted.map(|()| None)?,
+            failure = self.keep_open(&task, read, has_handler) => failure?,
         };
         users.send_replace(true);
         self.membership.publish(self.name, None);
+        let grant = Arc::clone(&task.grant);
         drop(task);
-        if let Some(error) = failure {
-            warn!(
-                task = self.path,
-                error, "task failed; returning it to the master"
+        if failure.is_none() {
+            let closed = timeout(
+                self.membership.deadline,
+                self.close(handler, &grant, &users),
             );
-            self.record_failure(&error).await?;
-            if timeout(CLONE_WARNING_AFTER, users.closed()).await.is_err() {
-                warn!(
-                    task = self.path,
-                    "returning a failed task is blocked; drop all clones of its ServedTask"
-                );
-            }
-            sleep(FAILURE_PAUSE).await;
-        } else if has_handler && let Err(error) = handler.await {
+            failure = closed.await.err().map(|_| CLOSE_OVERDUE.to_owned());
+        } else {
+            drop(handler);
+        }
+        if let Some(error) = failure {
+            grant.running.close();
+            self.fail(&error, &users).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the handler and the other users of a recalled task.
+    async fn close(
+        &self,
+        handler: impl FusedFuture<Output = Outcome>,
+        grant: &Grant,
+        users: &watch::Sender<bool>,
+    ) {
+        if !handler.is_terminated()
+            && let Err(error) = handler.await
+        {
             warn!(task = self.path, error, "task failed while stopping");
         }
+        grant.running.close();
+        users.closed().await;
+    }
+
+    /// Records a failure, and waits for the users of the task.
+    async fn fail(&self, error: &str, users: &watch::Sender<bool>) -> Result<(), Error> {
+        warn!(
+            task = self.path,
+            error, "task failed; returning it to the master"
+        );
+        self.record_failure(error).await?;
+        if timeout(CLONE_WARNING_AFTER, users.closed()).await.is_err() {
+            warn!(
+                task = self.path,
+                "returning a failed task is blocked; drop all clones of its ServedTask"
+            );
+        }
+        sleep(FAILURE_PAUSE).await;
         users.closed().await;
         Ok(())
     }
 
-    /// Opens and lists the task once it is ready. Returns when its znode is deleted.
+    /// Opens and lists the task once it is ready. Returns when its znode is deleted, or with a
+    /// failure if it is not ready in time.
     async fn keep_open(
         &self,
         served: &ServedTask,
         (mut found, mut watch): (Found, OneshotWatch),
         has_handler: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
+        let mut overdue = pin!(sleep(self.membership.deadline));
+        let fencing_token = Some(served.fencing_token());
+        // A master of an earlier release erases the token when it updates the task.
+        let is_unpublished = |task: &Task| match task.state {
+            TaskState::Open => task.fencing_token.is_none(),
+            state => state == TaskState::Opening,
+        };
         let created = |found: &Found| found.as_ref().map(|(_, stat)| stat.czxid);
         let (czxid, mut is_ready) = (created(&found), false);
         while created(&found) == czxid {
             match self.own(&found).filter(|_| is_ready) {
-                Some((task, stat)) if task.state == TaskState::Opening => {
+                Some((task, stat)) if is_unpublished(&task) => {
                     if has_handler {
                         // Clients send requests as soon as they see the write.
                         self.membership.publish(self.name, Some(served));
@@ -198,6 +245,7 @@ impl<'a> Tenure<'a> {
                     let open = Task {
                         state,
                         epoch,
+                        fencing_token,
                         ..task
                     };
                     self.retry(|| self.try_open(&open, &stat)).await?;
@@ -213,12 +261,13 @@ impl<'a> Tenure<'a> {
                             is_ready = true;
                             continue;
                         }
+                        () = &mut overdue, if !is_ready => return Ok(Some(OPEN_OVERDUE.to_owned())),
                     }
                 }
             }
             (found, watch) = self.read().await?;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Marks the task as open. Also completes if its znode has changed since `stat`.
@@ -249,19 +298,37 @@ impl<'a> Tenure<'a> {
         Ok(())
     }
 
-    /// Marks the task as failed and closing, unless it is closing already.
+    /// Marks the task as failed and closing, unless an attempt whose reply was lost has done so.
     async fn try_record_failure(&self, error: &str) -> Result<Option<()>, Error> {
         let own = self.read_own().await?;
-        let Some((task, stat)) = own.filter(|(task, _)| !task.state.is_stopping()) else {
+        let worker = self.membership.name();
+        let is_recorded = |task: &Task| {
+            task.state.is_stopping() && task.failure.as_ref().is_some_and(|it| it.worker == worker)
+        };
+        let Some((mut task, stat)) = own.filter(|(task, _)| !is_recorded(task)) else {
             return Ok(Some(()));
         };
-        let failed = task.failed(self.membership.name(), error);
+        // The user may have been a single request, so the backoff must not grow.
+        task.failure.take_if(|_| error == USER_PANICKED);
+        let failed = task.failed(worker, error);
         Ok(self.write(failed, &stat).await?.then_some(()))
     }
 
     /// Returns the task, so that the master can assign it again; deletes it if it is to be removed.
+    /// A worker that is restarting keeps a task that the master has not recalled.
     async fn try_return(&self) -> Result<Option<()>, Error> {
         let (guard, own) = (&self.membership.guard, self.read_own().await?);
+        let is_restarting = matches!(*self.membership.delivery.borrow(), Delivery::Restarting);
+        if let Some((task, stat)) = &own
+            && is_restarting
+            && !task.state.is_stopping()
+        {
+            let closed = Task {
+                state: TaskState::Offline,
+                ..task.clone()
+            };
+            return Ok(self.write(closed, stat).await?.then_some(()));
+        }
         let release = |write| match &own {
             Some((task, stat)) => write_task(write, &self.path, task.clone().released(), stat),
             None => Ok(write),

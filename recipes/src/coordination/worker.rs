@@ -26,16 +26,16 @@ use crate::internal::watched_read::watch_children;
 /// The minimum time between two listings of a draining worker's assignments.
 const LISTING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A worker of a [`Cluster`], which [serves](Worker::serve) tasks. Dropping its last clone
-/// [leaves](Worker::leave) the cluster; call [`drain`](Worker::drain) first for a graceful shutdown.
+/// A worker of a [`Cluster`], created by [`start`](Worker::start). Dropping its last clone
+/// [leaves](Worker::leave) the cluster; [`shutdown`](Worker::shutdown) does so gracefully.
 ///
 /// After session expiry or any other transient error, the worker loses its tasks and rejoins as a
 /// new worker with the same [`WorkerInfo`].
 #[derive(Debug, Clone)]
 #[must_use = "dropping it leaves the cluster"]
 pub struct Worker {
-    cluster: Cluster,
-    controls: Arc<Controls>,
+    pub(super) cluster: Cluster,
+    pub(super) controls: Arc<Controls>,
     /// Identifies the last clone. `None` only during the drop.
     clones: Option<Arc<()>>,
     info: watch::Sender<WorkerInfo>,
@@ -58,7 +58,52 @@ impl Future for Reported {
 }
 
 impl Worker {
-    /// Joins a cluster, and waits until the worker is visible to the master.
+    /// Joins a cluster, and spawns a clone of `handler` on the caller's runtime for each task that
+    /// is assigned to this worker. Returns once the worker is visible to the master.
+    ///
+    /// The handler prepares the task, calls [`ready`](ServedTask::ready), serves it until
+    /// [`revoked`](ServedTask::revoked) resolves, flushes it, and returns. The task moves only once
+    /// the handler has ended and all clones of the task are dropped. The [module](super) has an
+    /// example.
+    ///
+    /// - If the handler fails, panics or returns before the recall, the worker stores the
+    ///   [`Failure`](super::Failure), which every client of the cluster can read. The master retries
+    ///   the task with backoff.
+    /// - If the handler is not ready within `deadline`, or the task is still in use that long after
+    ///   a recall, the handler is cancelled and the task fails. [`Duration::MAX`] disables this.
+    /// - If the worker leaves or may have lost its session, the handler is cancelled: its future is
+    ///   dropped without another poll.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Group::join`](crate::Group::join).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future deletes the worker's znode.
+    #[instrument(name = "Worker::start", level = "debug", skip_all, fields(path = cluster.path()))]
+    pub async fn start<H, F, E>(
+        cluster: &Cluster,
+        info: &WorkerInfo,
+        deadline: Duration,
+        handler: H,
+    ) -> Result<Self, Error>
+    where
+        H: FnOnce(ServedTask) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        Self::spawn(
+            cluster,
+            info,
+            deadline,
+            Delivery::Handler(Handler::new(handler)),
+        )
+        .await
+    }
+
+    /// Joins a cluster without a handler or a deadline, and waits until the worker is visible to the
+    /// master.
     ///
     /// # Errors
     ///
@@ -68,10 +113,24 @@ impl Worker {
     ///
     /// This method is cancel safe. Dropping the future deletes the worker's znode.
     #[instrument(name = "Worker::join", level = "debug", skip_all, fields(path = cluster.path()))]
+    #[deprecated(note = "tasks may open before they have a handler; use `Worker::start`")]
     pub async fn join(cluster: &Cluster, info: &WorkerInfo) -> Result<Self, Error> {
+        Self::spawn(cluster, info, Duration::MAX, Delivery::Undecided).await
+    }
+
+    async fn spawn(
+        cluster: &Cluster,
+        info: &WorkerInfo,
+        deadline: Duration,
+        delivery: Delivery,
+    ) -> Result<Self, Error> {
         let (joined, current_joined) = watch::channel(enter(cluster, info).await?);
         let (info, infos) = watch::channel(info.clone());
-        let controls = Arc::<Controls>::default();
+        let controls = Arc::new(Controls {
+            delivery: watch::Sender::new(delivery),
+            deadline,
+            ..Controls::default()
+        });
         let (served, current) = watch::channel(Ok(Served::default()));
         let member = Member {
             cluster: cluster.clone(),
@@ -91,27 +150,14 @@ impl Worker {
         })
     }
 
-    /// Spawns a clone of `handler` for each task that is assigned to this worker.
-    ///
-    /// The handler prepares the task, calls [`ready`](ServedTask::ready), serves it until
-    /// [`revoked`](ServedTask::revoked) resolves, and returns. A recalled task moves only once the
-    /// handler has returned and all clones of the task are dropped.
-    ///
-    /// - If the handler fails, panics or returns before the recall, the worker stores the
-    ///   [`Failure`](super::Failure), which every client of the cluster can read. The master retries
-    ///   the task with backoff, on another worker if there is one. The retry waits until all clones
-    ///   of the task are dropped, so remove a stored clone in a destructor.
-    /// - A worker on which every task fails keeps its share, and receives healthy tasks again about
-    ///   every ten minutes. [Drain](Cluster::drain_worker) it until it is repaired.
-    /// - If the worker leaves or may have lost its session, the handler is cancelled: its future is
-    ///   dropped without another poll.
+    /// Sets the handler, which runs as described for [`start`](Self::start).
     ///
     /// Call this right after [`join`](Self::join). A worker without a handler opens its tasks itself
     /// after one second, or once [`tasks`](Self::tasks) or [`changed`](Self::changed) is called.
     /// Setting a handler later, or replacing it, recalls the current tasks.
     ///
     /// The future counts as a clone of the worker, and resolves once the worker has
-    /// [left](Self::leave). The [module](super) has an example.
+    /// [left](Self::leave).
     ///
     /// # Errors
     ///
@@ -121,6 +167,7 @@ impl Worker {
     ///
     /// Serving starts when this method is called. Dropping the future does not stop it while the
     /// worker has another clone, so the handlers keep running during a [`drain`](Self::drain).
+    #[deprecated(note = "pass the handler to `Worker::start`, and await `Worker::stopped`")]
     pub fn serve<H, F, E>(
         &self,
         handler: H,
@@ -140,14 +187,27 @@ impl Worker {
         }
         let worker = self.clone();
         async move {
-            let outcome = stopped(worker.current.clone()).await;
+            let outcome = worker.stopped().await;
             drop(worker);
             outcome
         }
     }
 
+    /// Waits until the worker has left the cluster for good.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that stopped the worker, for example because the client was closed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> Result<(), Error> {
+        stopped(self.current.clone()).await
+    }
+
     /// Leaves the cluster immediately, even if other clones exist, for example in the handler.
-    /// Handlers are cancelled, and tasks that are still in use are [lost](ServedTask::lost).
+    /// Handlers are cancelled, and tasks that are still in use are lost.
     pub fn leave(&self) {
         self.controls.leave.notify_one();
         self.joined.borrow().guard.lose(LostReason::Released);
@@ -175,8 +235,9 @@ impl Worker {
         self.guard().lost()
     }
 
-    /// Publishes the worker's load as [`WorkerInfo::load`] in the background. The returned future
-    /// is always ready, and need not be awaited.
+    /// Publishes the worker's load as [`WorkerInfo::load`] in the background, at most once a
+    /// second, and less often while tasks are moving. The returned future is always ready, and need
+    /// not be awaited.
     pub fn report(&self, load: u64) -> Reported {
         self.info.send_if_modified(|info| {
             let changes = info.load != load;
@@ -187,25 +248,10 @@ impl Worker {
     }
 
     /// Moves all tasks to other workers, and waits until this worker has none and will receive no
-    /// more. Call it before a deploy, so that each task moves once its work in progress is
-    /// finished.
+    /// more. To stop the worker, call [`shutdown`](Self::shutdown) instead.
     ///
     /// The master recalls the tasks, and each moves when it is dropped. Tasks that no other worker
     /// can accept stay here, so use a timeout. The future does not borrow the worker.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn demo(worker: quorate_recipes::coordination::Worker) {
-    /// use std::time::Duration;
-    ///
-    /// // After SIGTERM:
-    /// if tokio::time::timeout(Duration::from_secs(20), worker.drain()).await.is_err() {
-    ///     eprintln!("leaving with {} tasks", worker.assigned());
-    /// }
-    /// drop(worker);
-    /// # }
-    /// ```
     ///
     /// # Errors
     ///
@@ -258,7 +304,7 @@ impl Worker {
     /// Returns the open tasks of the worker, by name. None of them can move to another worker until
     /// the returned map is dropped.
     ///
-    /// Without a [handler](Self::serve), a task fails if a panic drops the application's last clone
+    /// Without a [handler](Self::start), a task fails if a panic drops the application's last clone
     /// of it, even one that was held for a single request. The entries of this map do not count as
     /// such clones. Any other drop leaves the task open.
     pub fn tasks(&self) -> Arc<BTreeMap<String, ServedTask>> {
@@ -276,6 +322,7 @@ impl Worker {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[deprecated(note = "pass a handler to `Worker::start`")]
     pub async fn changed(&mut self) -> Result<(), Error> {
         self.controls.default_to_listing();
         if let Err(error) = &*self.current.borrow() {

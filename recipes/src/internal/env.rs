@@ -1,8 +1,9 @@
-//! What simulations replace: unique ids and wall-clock time.
+//! What simulations replace: unique ids, wall-clock time and runtimes.
 
 use std::time::SystemTime;
 
 use quorate_client::Client;
+use tokio::runtime::Handle;
 use uuid::Uuid;
 
 /// Returns a unique id.
@@ -23,4 +24,18 @@ pub(crate) fn now(client: &Client) -> SystemTime {
     }
     let _ = client;
     SystemTime::now()
+}
+
+/// Spawns a future on `runtime`, or else on the client's.
+pub(crate) fn spawn_on(
+    client: &Client,
+    runtime: Option<&Handle>,
+    future: impl Future<Output = ()> + Send + 'static,
+) {
+    #[cfg(feature = "simulation")]
+    let runtime = runtime.filter(|_| client.world().is_none());
+    match runtime {
+        Some(runtime) => drop(runtime.spawn(future)),
+        None => client.spawn(future),
+    }
 }

@@ -1,10 +1,12 @@
 //! The recipes' metrics, enabled by the `metrics` feature and listed in the crate documentation.
 
-pub(crate) use inner::{GuardMeter, granted_after};
+pub(crate) use inner::{ClusterMeter, GuardMeter, granted_after};
 
 #[cfg(feature = "metrics")]
 mod inner {
-    use metrics::{Gauge, counter, gauge, histogram};
+    use std::time::Duration;
+
+    use metrics::{Counter, Gauge, counter, gauge, histogram};
     use tokio::time::Instant;
 
     use crate::error::LostReason;
@@ -28,6 +30,50 @@ mod inner {
         if let Some(recipe) = recipe(role) {
             histogram!("quorate_recipes_wait_seconds", "recipe" => recipe)
                 .record(started.elapsed());
+        }
+    }
+
+    /// Measures a cluster while this process is its active master.
+    pub(crate) struct ClusterMeter {
+        tasks: Vec<Gauge>,
+        oldest: Gauge,
+        moves: Counter,
+        failures: Counter,
+    }
+
+    impl ClusterMeter {
+        pub(crate) fn new(path: &str, states: &[&'static str]) -> Self {
+            let tasks = |&state| gauge!("quorate_recipes_tasks", "path" => path.to_owned(), "state" => state);
+            let labels = [("path", path.to_owned())];
+            ClusterMeter {
+                tasks: states.iter().map(tasks).collect(),
+                oldest: gauge!("quorate_recipes_oldest_transition_seconds", &labels),
+                moves: counter!("quorate_recipes_task_moves_total", &labels),
+                failures: counter!("quorate_recipes_task_failures_total", &labels),
+            }
+        }
+
+        /// Sets the number of tasks in each state, and the age of the oldest transition.
+        pub(crate) fn set(&self, tasks: &[usize], oldest: Duration) {
+            for (gauge, count) in self.tasks.iter().zip(tasks) {
+                gauge.set(*count as f64);
+            }
+            self.oldest.set(oldest);
+        }
+
+        pub(crate) fn count_move(&self) {
+            self.moves.increment(1);
+        }
+
+        pub(crate) fn count_failures(&self, failures: u64) {
+            self.failures.increment(failures);
+        }
+    }
+
+    impl Drop for ClusterMeter {
+        fn drop(&mut self) {
+            self.tasks.iter().for_each(|gauge| gauge.set(0));
+            self.oldest.set(0);
         }
     }
 
@@ -80,12 +126,28 @@ mod inner {
 
 #[cfg(not(feature = "metrics"))]
 mod inner {
+    use std::time::Duration;
+
     use tokio::time::Instant;
 
     use crate::error::LostReason;
     use crate::internal::role::Role;
 
     pub(crate) fn granted_after(_: Role, _: Instant) {}
+
+    pub(crate) struct ClusterMeter;
+
+    impl ClusterMeter {
+        pub(crate) fn new(_: &str, _: &[&'static str]) -> Self {
+            ClusterMeter
+        }
+
+        pub(crate) fn set(&self, _: &[usize], _: Duration) {}
+
+        pub(crate) fn count_move(&self) {}
+
+        pub(crate) fn count_failures(&self, _: u64) {}
+    }
 
     /// Never exists, because the feature is disabled.
     #[derive(Debug)]

@@ -83,7 +83,7 @@ fn writers() -> Vec<Attempt> {
         "NameService::register": |c, p| async { NameService::new(c, p).register(&instance()).await };
         "NameService::publish": |c, p| async { NameService::new(c, p).publish(&instance()).await };
         "Cluster::add_task": |c, p| async { Cluster::new(c, p).add_task("a").await };
-        "Worker": |c, p| async { Worker::join(&Cluster::new(c, p), &WorkerInfo::new("me")).await };
+        "Worker": |c, p| async { Worker::start(&Cluster::new(c, p), &WorkerInfo::new("me"), std::time::Duration::MAX, async |_| Ok::<_, String>(())).await };
         "Master": |c, p| async { Err::<(), _>(Cluster::new(c, p).master("me").run().await) };
     }
     .into()
@@ -432,7 +432,7 @@ async fn invalid_name_is_named_in_the_error() {
             "NameService::publish": |c, p| async { NameService::new(c, "/names").publish(&instance().id(p)).await };
             "Cluster::add_task": |c, p| async { Cluster::new(c, "/cluster").add_task(p).await };
             "Cluster::remove_task": |c, p| async { Cluster::new(c, "/cluster").remove_task(p).await };
-            "Worker::join": |c, p| async { Worker::join(&Cluster::new(c, "/cluster"), &WorkerInfo::new(format!("{p}/"))).await };
+            "Worker::start": |c, p| async { Worker::start(&Cluster::new(c, "/cluster"), &WorkerInfo::new(format!("{p}/")), std::time::Duration::MAX, async |_| Ok::<_, String>(())).await };
         };
         refused(&attempts, (&client, &other), (name, name), |error| {
             matches!(

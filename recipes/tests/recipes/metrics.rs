@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
+use quorate_recipes::coordination::{Cluster, Worker, WorkerInfo};
 use quorate_recipes::{Election, Semaphore};
-use quorate_testkit::soon;
+use quorate_testkit::{soon, until};
 
 use crate::support::{lock, one_client};
 
@@ -103,4 +105,32 @@ async fn metrics_report_waits_holds_losses_and_leadership() {
         assert_eq!(recorded.count(name), count, "{name}");
     }
     assert_eq!(recorded.0.lock().unwrap().len(), expected.len());
+}
+
+#[tokio::test]
+async fn metrics_report_the_tasks_of_the_active_master() {
+    let recorded = Recorded::default();
+    let _installed = metrics::set_default_local_recorder(&recorded);
+    let (_server, client) = one_client().await;
+    let cluster = Cluster::new(&client, "/store");
+    cluster.add_task("a").await.unwrap();
+    let master = cluster.master("m");
+    let master = tokio::spawn(async move { master.run().await });
+    until("the task", async || {
+        recorded.level("tasks /store offline") == 1.0
+    })
+    .await;
+    assert!(recorded.level("oldest_transition_seconds /store") > 0.0);
+
+    let fail = async |_| Err("corrupt");
+    let _worker = Worker::start(&cluster, &WorkerInfo::new("w"), Duration::MAX, fail)
+        .await
+        .unwrap();
+    until("a failure", async || {
+        recorded.count("task_failures_total /store") > 0
+    })
+    .await;
+    master.abort();
+    assert!(master.await.is_err());
+    assert_eq!(recorded.level("tasks /store offline"), 0.0);
 }

@@ -103,9 +103,14 @@ async fn background_recipes_survive_a_revoked_permission() {
     let value = value.follow(String::new()).await.unwrap();
     let cluster = Cluster::new(&client, "/app/cluster");
     let mut share = share_of(&client, "/app/parts").await;
-    let worker = Worker::join(&cluster, &WorkerInfo::new("me"))
-        .await
-        .unwrap();
+    let worker = Worker::start(
+        &cluster,
+        &WorkerInfo::new("me"),
+        std::time::Duration::MAX,
+        async |_| Ok::<_, String>(()),
+    )
+    .await
+    .unwrap();
     let parts = ["/app/parts", "/app/parts/party", "/app/parts/locks"];
     let workers = ["/app/cluster", "/app/cluster/workers"];
     let all = [&paths[..], &parts, &workers].concat();

@@ -184,13 +184,20 @@ async fn start_cluster(cli: &Cli) -> Cluster {
     let master = cluster.master("m");
     spawn(async move { master.run().await });
     for id in ["a", "b"] {
-        let worker = Worker::join(&cluster, &WorkerInfo::new(id)).await.unwrap();
         let serve = |task: ServedTask| async move {
             task.ready();
             task.revoked().await;
             std::io::Result::Ok(())
         };
-        spawn(async move { worker.serve(serve).await });
+        let worker = Worker::start(
+            &cluster,
+            &WorkerInfo::new(id),
+            std::time::Duration::MAX,
+            serve,
+        )
+        .await
+        .unwrap();
+        spawn(async move { worker.stopped().await });
         opens_on(&cluster, "a").await;
     }
     cluster
@@ -217,7 +224,13 @@ async fn operator_drains_a_worker_and_moves_a_task() {
     opens_on(&cluster, "b").await;
     let out = cli.ok(&["recipe", "/store"]).await;
     let words = out.split_whitespace().collect::<Vec<_>>().join(" ");
-    for expected in ["a drained 0", "b live 1", "Tasks (1 open)", "t open b"] {
+    for expected in [
+        "a drained 0",
+        "b live 1 1 0 0x",
+        "WORKER AGE",
+        "Tasks (1 open)",
+        "t open b",
+    ] {
         assert!(words.contains(expected), "{out}");
     }
     let json = cli.json(&["recipe", "/store"]).await;

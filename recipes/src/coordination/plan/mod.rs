@@ -10,13 +10,13 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use self::shares::shares;
+use self::shares::{limited_shares, retry_target};
+use super::health::Restriction;
 use super::model::{TaskState, id_of};
 use super::step::{Action, Home, Step};
-use super::task_table::{Cohort, Cohorts, Timer};
+use super::task_table::{Cohort, Cohorts, Timer, fraction};
 
 /// The maximum length of a plan, which bounds the master's requests in flight.
 pub(super) const MAX_STEPS: usize = 1000;
@@ -26,6 +26,8 @@ pub(super) const MAX_STEPS: usize = 1000;
 pub(super) struct Roster {
     /// The capacity of each live worker by name; 0 if it may not have tasks.
     pub(super) capacities: BTreeMap<String, u32>,
+    /// The restricted workers by name. If there are any, another worker has capacity and is not.
+    pub(super) restrictions: BTreeMap<String, Restriction>,
     /// The names of missing workers whose grace period is running.
     pub(super) awaited: BTreeSet<String>,
     /// The ids of workers that are no longer expected to return.
@@ -34,6 +36,26 @@ pub(super) struct Roster {
     pub(super) is_starting: bool,
     /// An id has two workers, one of which may have crashed, so rebalancing changes no home.
     pub(super) is_provisional: bool,
+}
+
+impl Roster {
+    fn is_frozen(&self, worker: &str) -> bool {
+        self.restrictions.get(worker) == Some(&Restriction::Frozen)
+    }
+
+    /// Returns whether tasks may claim a place on `worker`, their home.
+    fn admits(&self, worker: &str, cohort: &Cohort) -> bool {
+        self.restrictions
+            .get(worker)
+            .is_none_or(|it| cohort.pinned && matches!(it, Restriction::Failing(_)))
+    }
+
+    fn limit(&self, worker: &str) -> Option<usize> {
+        match self.restrictions.get(worker)? {
+            Restriction::Frozen => None,
+            Restriction::Trial(limit) | Restriction::Failing(limit) => Some(*limit),
+        }
+    }
 }
 
 /// Returns the steps to take now, at most one per task. The master plans again afterwards.
@@ -71,6 +93,8 @@ struct Planner<'a> {
     /// The sorted names of the workers that may have tasks. Other fields use indices into this.
     workers: Vec<&'a str>,
     by_id: BTreeMap<&'a str, usize>,
+    capacities: Vec<u32>,
+    limits: Vec<Option<usize>>,
     /// The number of places that each worker has left.
     room: Vec<usize>,
     steps: Vec<Step>,
@@ -119,19 +143,31 @@ impl<'a> Planner<'a> {
         let available = roster
             .capacities
             .iter()
-            .filter(|(_, capacity)| **capacity > 0);
+            .filter(|(name, capacity)| **capacity > 0 && !roster.is_frozen(name));
         let workers: Vec<_> = available.map(|(name, _)| name.as_str()).collect();
         Planner {
             roster,
             by_id: workers.iter().copied().map(id_of).zip(0..).collect(),
+            capacities: workers
+                .iter()
+                .map(|name| roster.capacities[*name])
+                .collect(),
+            limits: workers.iter().map(|name| roster.limit(name)).collect(),
             room: vec![usize::MAX; workers.len()],
             workers,
             steps: Vec::new(),
         }
     }
 
-    /// Determines the claim of a cohort; `None` if it waits for its worker to restart.
+    /// Determines the claim of a cohort; `None` if its worker is frozen or is expected to restart.
     fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
+        if cohort
+            .worker
+            .as_deref()
+            .is_some_and(|name| self.roster.is_frozen(name))
+        {
+            return None;
+        }
         let is_live = |name: &str| self.roster.capacities.contains_key(name);
         let worker = cohort
             .worker
@@ -144,13 +180,18 @@ impl<'a> Planner<'a> {
             own.or_else(|| self.by_id.get(id).copied())
         };
         let home = cohort.home.as_deref().and_then(with_id);
+        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live);
+        // Tasks that a limit keeps away remain guests, so they keep their homes and pins.
+        let home = home.filter(|at| {
+            home == host || has_failed || self.roster.admits(self.workers[*at], cohort)
+        });
         let current = worker.map(id_of).and_then(with_id);
         let (claim, rank) = match (home, current) {
             _ if cohort.state == TaskState::Removing => (None, Rank::Unclaimed),
             (None, None) if worker.is_some_and(|name| self.roster.awaited.contains(name)) => {
                 return None;
             }
-            _ if cohort.failed_on.as_deref().is_some_and(is_live) => (home, Rank::Failed),
+            _ if has_failed => (home, Rank::Failed),
             (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
             (Some(_), _) if home == host => (home, Rank::AtHome),
             (Some(_), _) => (home, Rank::Returning),
@@ -205,12 +246,8 @@ impl<'a> Planner<'a> {
             });
             next.map_or(Rank::Unclaimed, |group| group.rank)
         };
-        let capacities = self
-            .workers
-            .iter()
-            .map(|name| self.roster.capacities[*name]);
         let total = count(groups, Group::needs_place);
-        shares(total, &Vec::from_iter(capacities), next_claim)
+        limited_shares(total, &self.capacities, &self.limits, next_claim)
     }
 
     /// Takes up to `wanted` places of a worker, and returns their number.
@@ -252,13 +289,19 @@ impl<'a> Planner<'a> {
         worker
     }
 
-    /// Returns the worker for the next attempt at a failed task. Each task tries all workers in its
-    /// own cyclic order, which spreads the tasks of a broken worker.
+    /// Returns the worker for the next attempt at a failed task.
     fn retry_target(&self, task: &str, cohort: &Cohort) -> Option<usize> {
-        let position =
-            |worker: &str| BuildHasherDefault::<DefaultHasher>::new().hash_one((task, worker));
-        let start = position(cohort.failed_on.as_deref()?).wrapping_add(1);
-        (0..self.workers.len()).min_by_key(|at| position(self.workers[*at]).wrapping_sub(start))
+        let failed = self
+            .workers
+            .binary_search(&cohort.failed_on.as_deref()?)
+            .ok();
+        let may_stay = failed.is_some_and(|at| self.limits[at].is_none());
+        retry_target(
+            &self.capacities,
+            failed,
+            may_stay,
+            fraction((task, cohort.attempts)),
+        )
     }
 
     /// Recalls the tasks that belong on another worker, and settles those that stay for good.

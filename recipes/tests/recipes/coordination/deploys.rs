@@ -8,6 +8,7 @@ use quorate_recipes::Error;
 use quorate_recipes::coordination::{Worker, WorkerInfo};
 use quorate_testkit::{assert_matches, soon, until};
 
+use super::handlers::start;
 use super::{TASKS, add_tasks, cluster, join, leading, serves, spawn_master};
 use crate::support::{PATH, children, one_client, relayed_and_direct};
 
@@ -141,5 +142,35 @@ async fn failover_cost_does_not_grow_with_the_tasks() {
         let bytes = relay.traffic().response_bytes() - before;
         assert!(bytes < 5000, "{bytes} bytes for {tasks} tasks");
         assert_eq!(relay.traffic().requests(OpCode::Multi), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_expires_only_while_its_worker_is_absent() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    let _master = leading(cluster.master("m").drain_expiry(Duration::from_millis(200))).await;
+    let mut workers = Vec::new();
+    for id in ["live", "gone"] {
+        workers.push(start(&cluster, id, Duration::MAX).await);
+        cluster.drain_worker(id).await.unwrap();
+    }
+    drop(workers.pop());
+    until("the expiry", async || {
+        children(&client, &format!("{PATH}/drained")).await == ["live"]
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_is_written_at_most_once_a_second() {
+    let (_server, client) = one_client().await;
+    let (cluster, began) = (cluster(&client), std::time::Instant::now());
+    let (worker, _calls) = start(&cluster, "w", Duration::MAX).await;
+    for load in 1..30 {
+        worker.report(load);
+        client.sync("/").await.unwrap();
+        let (_, stat) = client.get_data(worker.guard().node()).await.unwrap();
+        assert!(stat.version as u64 <= 1 + began.elapsed().as_secs());
     }
 }

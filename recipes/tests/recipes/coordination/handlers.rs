@@ -1,10 +1,11 @@
 //! Tasks that are served by a handler, and the view of their owners.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use quorate_proto::OpCode;
-use quorate_recipes::coordination::{Cluster, ServedTask, Task, TaskState, Worker};
+use quorate_recipes::coordination::{Cluster, ServedTask, Task, TaskState, Worker, WorkerInfo};
 use quorate_testkit::{soon, until};
 use tokio::sync::{mpsc, oneshot};
 
@@ -13,20 +14,29 @@ use crate::support::{expire, next, one_client, relayed_and_direct, two_clients, 
 
 type Ending = fn() -> Result<(), String>;
 
-/// Returns the calls of a worker's handler, each with a channel that ends it.
-fn calls(
-    worker: &Worker,
-) -> impl Stream<Item = (ServedTask, oneshot::Sender<Ending>)> + Unpin + use<> {
+/// Starts a worker, and returns the calls of its handler, each with a channel that ends it.
+pub(super) async fn start(
+    cluster: &Cluster,
+    id: &str,
+    deadline: Duration,
+) -> (
+    Worker,
+    impl Stream<Item = (ServedTask, oneshot::Sender<Ending>)> + Unpin + use<>,
+) {
     let (started, mut calls) = mpsc::unbounded_channel();
-    drop(worker.serve(async move |task| {
+    let handler = async move |task| {
         let (end, ending) = oneshot::channel::<Ending>();
         let _ = started.send((task, end));
         ending.await.map_or(Ok(()), |ending| ending())
-    }));
-    stream::poll_fn(move |cx| calls.poll_recv(cx))
+    };
+    let worker = Worker::start(cluster, &WorkerInfo::new(id), deadline, handler).await;
+    (
+        worker.unwrap(),
+        stream::poll_fn(move |cx| calls.poll_recv(cx)),
+    )
 }
 
-async fn stored(cluster: &Cluster) -> Task {
+pub(super) async fn stored(cluster: &Cluster) -> Task {
     cluster.tasks().await.unwrap().remove("a").unwrap()
 }
 
@@ -35,8 +45,7 @@ async fn task_opens_when_ready_and_moves_when_its_handler_returns() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     let _master = leading(cluster.master("m")).await;
-    let one = join(&cluster, "w1").await;
-    let mut first = calls(&one);
+    let (one, mut first) = start(&cluster, "w1", Duration::MAX).await;
     cluster.add_task("a").await.unwrap();
     let (task, end) = next(&mut first).await;
     let mut owners = cluster.owners().await.unwrap().watch(task.name());
@@ -44,12 +53,14 @@ async fn task_opens_when_ready_and_moves_when_its_handler_returns() {
     assert_eq!(stored(&cluster).await.state, TaskState::Opening);
     assert!(one.task("a").is_none());
     task.ready();
-    assert_eq!(next(&mut owners).await.unwrap().unwrap().id, "w1");
+    let owner = next(&mut owners).await.unwrap().unwrap();
     let token = one.task("a").unwrap().fencing_token();
+    assert_eq!((&*owner.id, owner.fencing_token), ("w1", Some(token)));
 
-    let two = join(&cluster, "w2").await;
-    let (mut second, drained) = (calls(&two), one.drain());
+    let (_two, mut second) = start(&cluster, "w2", Duration::MAX).await;
+    let drained = one.drain();
     soon("the recall", task.revoked()).await;
+    assert!(task.ended().now_or_never().is_none());
     drop(task);
     assert_eq!(next(&mut owners).await.unwrap(), None);
     cluster.add_task("b").await.unwrap();
@@ -69,8 +80,10 @@ async fn task_opens_when_ready_and_moves_when_its_handler_returns() {
 async fn failed_task_is_retried_on_another_worker() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
-    let workers = [join(&cluster, "w1").await, join(&cluster, "w2").await];
-    let mut calls = workers.each_ref().map(calls);
+    let mut workers = [
+        start(&cluster, "w1", Duration::MAX).await,
+        start(&cluster, "w2", Duration::MAX).await,
+    ];
     let _master = leading(cluster.master("m")).await;
     cluster.add_task("a").await.unwrap();
     let endings: [(Ending, &str); 3] = [
@@ -82,7 +95,7 @@ async fn failed_task_is_retried_on_another_worker() {
         ),
     ];
     for (at, (ending, error)) in endings.into_iter().enumerate() {
-        let (task, end) = next(&mut calls[at % 2]).await;
+        let (task, end) = next(&mut workers[at % 2].1).await;
         task.ready();
         end.send(ending).unwrap();
         // The failure is visible even though this clone keeps the task from moving.
@@ -95,15 +108,15 @@ async fn failed_task_is_retried_on_another_worker() {
             (failure.attempts as usize, &*failure.error),
             (at + 1, error)
         );
-        assert_eq!(failure.worker, workers[at % 2].name());
+        assert_eq!(failure.worker, workers[at % 2].0.name());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failure_is_counted_once_despite_a_connection_loss() {
     let (_server, relay, relayed, client) = relayed_and_direct().await;
-    let (worker, cluster) = (join(&cluster(&relayed), "w").await, cluster(&client));
-    let mut calls = calls(&worker);
+    let (_worker, mut calls) = start(&cluster(&relayed), "w", Duration::MAX).await;
+    let cluster = cluster(&client);
     let _master = leading(cluster.master("m")).await;
     cluster.add_task("a").await.unwrap();
     let mut call = Some(next(&mut calls).await);
@@ -119,8 +132,8 @@ async fn failure_is_counted_once_despite_a_connection_loss() {
 async fn handler_is_cancelled_when_the_membership_ends() {
     let (server, client, mortal) = two_clients().await;
     let _master = leading(cluster(&client).master("m")).await;
-    let worker = join(&cluster(&mortal), "w").await;
-    let (mut calls, owners) = (calls(&worker), cluster(&mortal).owners().await.unwrap());
+    let (worker, mut calls) = start(&cluster(&mortal), "w", Duration::MAX).await;
+    let owners = cluster(&mortal).owners().await.unwrap();
     cluster(&client).add_task("a").await.unwrap();
     let (_, mut end) = next(&mut calls).await;
     expire(&server, mortal.session().unwrap()).await;
@@ -141,18 +154,21 @@ async fn task_without_a_handler_fails_when_its_user_panics() {
     let mut worker = join(&cluster, "w").await;
     cluster.add_task("a").await.unwrap();
     serves(&mut worker, 1).await;
-    let task = worker.task("a").unwrap();
-    let epoch = task.epoch();
-    assert!(
-        std::thread::spawn(move || panic!("{}", task.name()))
-            .join()
-            .is_err()
-    );
-    until("the retry", async || {
-        worker.task("a").is_some_and(|task| task.epoch() > epoch)
-    })
-    .await;
-    assert_eq!(stored(&cluster).await.failure.unwrap().attempts, 1);
+    // The backoff does not grow.
+    for _ in 0..2 {
+        let task = worker.task("a").unwrap();
+        let epoch = task.epoch();
+        assert!(
+            std::thread::spawn(move || panic!("{}", task.name()))
+                .join()
+                .is_err()
+        );
+        until("the retry", async || {
+            worker.task("a").is_some_and(|task| task.epoch() > epoch)
+        })
+        .await;
+        assert_eq!(stored(&cluster).await.failure.unwrap().attempts, 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,8 +179,11 @@ async fn late_handler_takes_over_the_open_tasks() {
     let worker = join(&cluster, "w").await;
     cluster.add_task("a").await.unwrap();
     until("the task", async || worker.task("a").is_some()).await;
-    let _call = next(&mut calls(&worker)).await;
-    assert_eq!(stored(&cluster).await.state, TaskState::Opening);
+    let _serving = worker.serve(|_| std::future::pending::<Result<(), String>>());
+    until("the handler", async || {
+        stored(&cluster).await.state == TaskState::Opening
+    })
+    .await;
 }
 
 /// On a single thread, the handler is due before the worker can cancel it, as after a pause.
@@ -174,8 +193,7 @@ async fn handler_is_not_polled_after_its_task_is_lost() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     let _master = leading(cluster.master("m")).await;
-    let worker = join(&cluster, "w").await;
-    let mut calls = calls(&worker);
+    let (worker, mut calls) = start(&cluster, "w", Duration::MAX).await;
     cluster.add_task("a").await.unwrap();
     let (_, end) = next(&mut calls).await;
     let ending: Ending = || {
@@ -214,4 +232,77 @@ async fn outdated_task_map_neither_causes_nor_hides_a_failure() {
     assert_eq!(stored(&cluster).await.failure, None);
     panic_with(worker.task("b"));
     soon("the failure", outdated["b"].revoked()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadline_cancels_a_handler_that_does_not_open() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    let _master = leading(cluster.master("m")).await;
+    let (_worker, mut calls) = start(&cluster, "w", Duration::from_millis(200)).await;
+    cluster.add_task("a").await.unwrap();
+    let (task, mut end) = next(&mut calls).await;
+    soon("the cancellation", end.closed()).await;
+    soon("the end", task.ended()).await;
+    drop(task);
+    let _retry = next(&mut calls).await;
+    assert!(
+        stored(&cluster)
+            .await
+            .failure
+            .unwrap()
+            .error
+            .contains("not ready")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadline_frees_the_move_of_a_handler_that_does_not_close() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    let _master = leading(cluster.master("m").max_moves(1)).await;
+    let hang = async |task: ServedTask| {
+        task.ready();
+        std::future::pending::<Result<(), String>>().await
+    };
+    let (info, deadline) = (WorkerInfo::new("hung"), Duration::from_millis(200));
+    let hung = Worker::start(&cluster, &info, deadline, hang)
+        .await
+        .unwrap();
+    for name in ["a", "b"] {
+        cluster.add_task(name).await.unwrap();
+    }
+    until("both tasks", async || hung.tasks().len() == 2).await;
+    let _other = start(&cluster, "other", Duration::MAX).await;
+    soon("the drain", hung.drain()).await.unwrap();
+    assert!(
+        stored(&cluster)
+            .await
+            .failure
+            .unwrap()
+            .error
+            .contains("did not close")
+    );
+}
+
+#[test]
+fn handler_runs_on_the_runtime_of_the_caller() {
+    let dedicated = tokio::runtime::Runtime::new().unwrap();
+    let (_server, client) = dedicated.block_on(one_client());
+    let own = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    own.unwrap().block_on(async {
+        let (cluster, (ran, mut threads)) = (cluster(&client), mpsc::unbounded_channel());
+        let _master = leading(cluster.master("m")).await;
+        let handler = async move |_| ran.send(std::thread::current().id());
+        let _worker = Worker::start(&cluster, &WorkerInfo::new("w"), Duration::MAX, handler)
+            .await
+            .unwrap();
+        cluster.add_task("a").await.unwrap();
+        assert_eq!(
+            soon("the handler", threads.recv()).await,
+            Some(std::thread::current().id())
+        );
+    });
 }

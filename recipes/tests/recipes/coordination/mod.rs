@@ -1,8 +1,14 @@
 //! Masters, workers and tasks.
 
+#![allow(
+    deprecated,
+    reason = "these tests also cover workers without a handler"
+)]
+
 mod deploys;
 mod handlers;
 mod rejections;
+mod shutdown;
 mod status;
 
 use std::collections::BTreeMap;
@@ -47,6 +53,7 @@ async fn leading(master: Master) -> tokio::task::JoinHandle<Error> {
     master
 }
 
+/// Joins without a handler.
 async fn join(cluster: &Cluster, id: &str) -> Worker {
     let info = WorkerInfo::new(id);
     Worker::join(cluster, &info).await.unwrap()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::client::Error as ClientError;
-use quorate_recipes::coordination::{Cluster, TaskState, Worker};
+use quorate_recipes::coordination::{Cluster, TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Acl, Client, Error, Perms};
 use quorate_server::Ensemble;
 use quorate_testkit::relay::Relay;
@@ -13,8 +13,9 @@ use quorate_testkit::{assert_matches, soon};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::handlers::start;
 use super::{TASKS, add_tasks, cluster, join, leading, serves};
-use crate::support::{PATH, next, one_client, relayed_and_direct, set_acl};
+use crate::support::{PATH, children, next, one_client, relayed_and_direct, set_acl};
 
 async fn permit(client: &Client, path: &str, perms: Perms) {
     let acl = [Acl::new(perms | Perms::ADMIN, "world", "anyone")];
@@ -143,10 +144,13 @@ async fn failed_task_is_retried_even_if_its_failure_exceeds_a_quota() {
     }
     let _master = leading(cluster.master("m")).await;
     let (started, mut starts) = watch::channel(0);
-    let _serving = join(&cluster, "w").await.serve(async move |_| {
+    let handler = async move |_| {
         started.send_modify(|count| *count += 1);
         Err("x".repeat(200))
-    });
+    };
+    let _worker = Worker::start(&cluster, &WorkerInfo::new("w"), Duration::MAX, handler)
+        .await
+        .unwrap();
     soon("the retry", starts.wait_for(|count| *count > 1))
         .await
         .unwrap();
@@ -173,4 +177,19 @@ async fn worker_is_drained_even_if_the_request_is_unreadable() {
     let mut two = join(&cluster, "w2").await;
     let _master = leading(cluster.master("m")).await;
     serves(&mut two, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_assignment_leaves_no_folder() {
+    let (_server, relay, relayed, client) = relayed_and_direct().await;
+    cluster(&client).add_task("a").await.unwrap();
+    permit(&client, &format!("{PATH}/tasks/a"), Perms::READ).await;
+    let _master = leading(cluster(&relayed).master("m")).await;
+    let cluster = cluster(&client);
+    let _worker = tokio::join!(biased; attempts(&relay, 1), start(&cluster, "w", Duration::MAX));
+    assert!(
+        children(&client, &format!("{PATH}/assign"))
+            .await
+            .is_empty()
+    );
 }

@@ -180,14 +180,16 @@ impl Fleet {
             Cluster::new(&client, PATH),
             WorkerInfo::new(format!("worker-{id}")),
         );
-        let worker = Worker::join(&cluster, &info).await.unwrap();
         let history = Arc::clone(&self.history);
-        tokio::spawn(worker.serve(async move |task| {
+        let handler = async move |task| {
             history.lock().unwrap().record(&task, id);
             task.ready();
             task.revoked().await;
             Ok::<_, Infallible>(())
-        }));
+        };
+        let worker = Worker::start(&cluster, &info, TIMEOUT, handler)
+            .await
+            .unwrap();
         self.workers.insert(id, (client, worker));
     }
 

@@ -7,6 +7,7 @@
     clippy::expect_used,
     reason = "a test fails by panicking, in its helpers as well"
 )]
+#![allow(deprecated, reason = "these programs predate the deprecations")]
 
 mod release_70cb0dc;
 mod release_a799ab18;

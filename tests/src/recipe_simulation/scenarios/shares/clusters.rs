@@ -1,5 +1,7 @@
 //! Masters that resign, and workers that drain or are dropped, while tasks are added and removed.
 
+#![allow(deprecated, reason = "this scenario covers workers without a handler")]
+
 use std::rc::Rc;
 
 use futures::{FutureExt, StreamExt};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_recipes::coordination::{self, Cluster, ServedTask, Worker, WorkerInfo};
-use quorate_recipes::{Client, Error};
+use quorate_recipes::{Client, Error, FencingToken};
 use quorate_simulation::Checked;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
@@ -36,8 +36,8 @@ pub(super) struct Handlers {
     grace: Duration,
     max_moves: usize,
     owners: Owners,
-    /// The tasks and epochs whose handlers have declared readiness.
-    ready: RefCell<BTreeSet<(String, u64)>>,
+    /// The tasks, with the epochs and tokens, whose handlers have declared readiness.
+    ready: RefCell<BTreeSet<(String, u64, Option<FencingToken>)>>,
     /// The workers that are members after the faults.
     joined: RefCell<BTreeSet<usize>>,
     is_settled: Cell<bool>,
@@ -113,7 +113,7 @@ impl Handlers {
             if !self
                 .ready
                 .borrow()
-                .contains(&(name.to_owned(), owner.epoch))
+                .contains(&(name.to_owned(), owner.epoch, owner.fencing_token))
             {
                 return broken(
                     "status",
@@ -133,18 +133,19 @@ impl Handlers {
     async fn work(&self, host: &Host, client: &Client) -> Round {
         let cluster = Cluster::new(client, PATH);
         let info = WorkerInfo::new(format!("worker-{}", host.process.slot));
-        let Some(worker) = maybe_cancel(host, "join", Worker::join(&cluster, &info)).await else {
-            return Ok(());
-        };
-        let (worker, (started, mut calls)) = (worker?, mpsc::unbounded_channel());
-        let serving = worker.serve(async move |task| {
+        let (started, mut calls) = mpsc::unbounded_channel();
+        let handler = async move |task| {
             let (end, ended) = oneshot::channel();
             drop(started.send((task, end)));
             match ended.await {
                 Ok(outcome) => outcome,
                 Err(_) => pending().await,
             }
-        });
+        };
+        let start = Worker::start(&cluster, &info, Duration::MAX, handler);
+        let Some(worker) = maybe_cancel(host, "start", start).await.transpose()? else {
+            return Ok(());
+        };
         let mut running = Vec::new();
         let violation = poll_fn(|cx| {
             while let Poll::Ready(Some(call)) = calls.poll_recv(cx) {
@@ -161,7 +162,7 @@ impl Handlers {
         tokio::select! {
             biased;
             violation = violation => Err(violation.into()),
-            stopped = serving => Ok(stopped?),
+            stopped = worker.stopped() => Ok(stopped?),
             outcome = self.stay(host, &cluster, &worker) => outcome,
         }
     }
@@ -177,7 +178,8 @@ impl Handlers {
             if host.is_over() {
                 self.joined.borrow_mut().insert(host.process.slot);
             } else if fastrand::u8(..20) == 0 {
-                return Ok(cancel(host, "drain", worker.drain())
+                let shutdown = worker.shutdown(Duration::from_secs(fastrand::u64(..3)));
+                return Ok(maybe_cancel(host, "shutdown", shutdown)
                     .await
                     .unwrap_or(Ok(()))?);
             }
@@ -230,9 +232,11 @@ impl Handlers {
         if task.name() == BROKEN {
             return Err("corrupt");
         }
-        self.ready
-            .borrow_mut()
-            .insert((task.name().to_owned(), task.epoch()));
+        self.ready.borrow_mut().insert((
+            task.name().to_owned(),
+            task.epoch(),
+            Some(task.fencing_token()),
+        ));
         task.ready();
         step("cannot serve").await?;
         task.revoked().await;

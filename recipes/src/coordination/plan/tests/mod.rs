@@ -1,5 +1,7 @@
 //! Plans applied to a model of a cluster, with a simulated clock.
 
+mod sickness;
+
 use std::time::Duration;
 
 use proptest::collection::vec;
@@ -16,6 +18,7 @@ const GRACE: Duration = Duration::from_secs(60);
 
 struct Model {
     board: Board,
+    began: Instant,
     now: Instant,
     zxid: i64,
     grace: Duration,
@@ -29,6 +32,7 @@ impl Model {
     fn new(capacities: &[u32], tasks: usize) -> Self {
         let mut model = Model {
             board: Board::default(),
+            began: Instant::now(),
             now: Instant::now(),
             zxid: 0,
             grace: Duration::ZERO,
@@ -81,6 +85,7 @@ impl Model {
         self.zxid += 1;
         let stat = Stat {
             mzxid: self.zxid,
+            mtime: (self.now - self.began).as_millis() as i64,
             ..Stat::default()
         };
         self.board
@@ -110,7 +115,10 @@ impl Model {
     /// Executes one plan, and returns its length.
     fn plan(&mut self) -> usize {
         let (roster, _) = self.board.advance(self.now, self.grace, Duration::ZERO);
-        let steps = plan(&roster, self.board.tasks.cohorts(), self.max_moves);
+        let mut steps = self.board.health.blame.take_steps();
+        if steps.is_empty() {
+            steps = plan(&roster, self.board.tasks.cohorts(), self.max_moves);
+        }
         assert_eq!(
             BTreeSet::from_iter(steps.iter().map(|step| &step.task)).len(),
             steps.len()
@@ -261,7 +269,8 @@ fn tasks_return_home_after_overlapping_restarts() {
         model.join(id, 1);
         model.settle();
     }
-    assert_eq!(model.settle(), before);
+    // The tasks that had just opened on all three workers back off briefly.
+    assert_eq!(model.wait(Duration::from_secs(2)), before);
 }
 
 #[test]
@@ -305,7 +314,10 @@ fn broken_workers_attract_no_healthy_tasks() {
     model.broken = vec![0, 1];
     model.settle();
     assert_eq!(model.unserved(), 8);
-    model.wait(GRACE);
+    // Half of the retries reach the other broken worker.
+    for _ in 0..20 {
+        model.wait(GRACE / 3);
+    }
     assert_eq!((model.wait(GRACE), model.recalls), (vec![Some(2); 12], 0));
 }
 
