@@ -1,5 +1,7 @@
-//! A few seeds of each simulator. `.ci/run` runs many more in an optimized build.
+//! Tests on virtual time, and a few seeds of each simulator. `.ci/run` runs many more seeds
+//! in an optimized build.
 
+mod contracts;
 mod ensemble;
 mod recipes;
 mod transcripts;

@@ -1,0 +1,147 @@
+//! What the recipes document, checked without faults on the simulator's virtual time.
+#![allow(clippy::unwrap_used, reason = "a failed step should fail the test")]
+
+mod cache_lag;
+mod current_state;
+mod permissions;
+mod round_trips;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
+use quorate_recipes::{Client, CreateMode, Error};
+use quorate_simulation::executor::lock;
+use quorate_simulation::faults::{FaultProfile, Plan};
+use quorate_simulation::world::{Host, broken};
+use quorate_simulation::{Checked, Scenario, carry_out};
+use tokio::time::sleep;
+
+/// The path of the recipe under test.
+const PATH: &str = "/app/p";
+
+type Result<T = ()> = std::result::Result<T, Error>;
+
+/// The code of a table's row.
+type Code<T> = for<'a> fn(&'a T) -> LocalBoxFuture<'a, Result>;
+
+/// Turns an async block into [`Code`].
+macro_rules! code {
+    (|$context:pat_param| $body:expr) => {
+        |$context| {
+            Box::pin(async move {
+                $body;
+                Ok(())
+            })
+        }
+    };
+}
+use code;
+
+/// Runs `test` on three Quorate servers whose links and disks have no latency. `/app` exists.
+fn simulate<T: 'static>(test: impl AsyncFn(&Host) -> Result<T> + 'static) -> Checked<T> {
+    fastrand::seed(0);
+    let mut rng = fastrand::Rng::with_seed(0);
+    let mut plan = Plan::draw_with_session(&mut rng, 1, 30_000);
+    (plan.faults, plan.trouble) = (Vec::new(), 0);
+    plan.profile = FaultProfile {
+        report: 1_000,
+        counts_syncs: true,
+        repeats_replies: true,
+        numbers_events: true,
+        ..plan.profile.calm()
+    };
+    let process = Rc::new(Process {
+        test,
+        output: Cell::new(None),
+    });
+    let outcome = carry_out(plan, rng, Rc::clone(&process) as _, false);
+    outcome
+        .violation
+        .map_or_else(|| Ok(process.output.take().unwrap()), Err)
+}
+
+struct Process<F, T> {
+    test: F,
+    output: Cell<Option<T>>,
+}
+
+impl<T: 'static, F: AsyncFn(&Host) -> Result<T> + 'static> Scenario for Process<F, T> {
+    fn slots(&self) -> usize {
+        1
+    }
+
+    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
+        Box::pin(async move {
+            host.prepare(&host.client(), "/app").await.unwrap();
+            configure(&host, |profile| (profile.delay, profile.lag) = ((0, 0), 0));
+            match (self.test)(&host).await {
+                Ok(output) => self.output.set(Some(output)),
+                Err(error) => return broken("error", error.to_string()),
+            }
+            Ok(())
+        })
+    }
+}
+
+fn configure(host: &Host, change: impl FnOnce(&mut FaultProfile)) {
+    change(&mut lock(&host.world.ensemble).profile);
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Server {
+    Leader,
+    Follower,
+}
+
+async fn connect(host: &Host, server: Server) -> Result<Client> {
+    let is_leader = |at| lock(&host.world.ensemble).is_leader(at);
+    let at = (0..3).find(|at| is_leader(*at) == (server == Server::Leader));
+    let client = host
+        .builder()
+        .connect_lazy(&format!("s{}:2181", at.unwrap()))?;
+    client.connected().await?;
+    Ok(client)
+}
+
+/// Creates [`PATH`] with numbered children.
+async fn create_children(client: &Client, count: usize) -> Result {
+    let mode = CreateMode::Persistent;
+    let parent = client.transaction().create(PATH, "", mode);
+    let all = (0..count).fold(parent, |all, n| {
+        all.create(&format!("{PATH}/{n}"), "", mode)
+    });
+    all.commit().await?;
+    Ok(())
+}
+
+/// Starts the worker `w`, which serves each task until it is revoked.
+async fn start_worker(cluster: &Cluster) -> Result<Worker> {
+    let handler = async |task: ServedTask| {
+        task.ready();
+        task.revoked().await;
+        Result::Ok(())
+    };
+    Worker::start(
+        cluster,
+        &WorkerInfo::new("w"),
+        Duration::from_secs(10),
+        handler,
+    )
+    .await
+}
+
+/// Lets virtual time pass.
+async fn advance(millis: u64) {
+    sleep(Duration::from_millis(millis)).await;
+}
+
+/// Fails with all rows of a table that have failed.
+#[track_caller]
+fn assert_rows<'a>(rows: impl Iterator<Item = (&'a str, Checked)>) {
+    let failures = rows.filter_map(|(name, row)| Some(format!("{name}: {}", row.err()?)));
+    let failures = Vec::from_iter(failures);
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}
