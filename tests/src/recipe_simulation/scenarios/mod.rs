@@ -93,6 +93,7 @@ pub const RECIPES: &[Recipe] = &[
     shares::ROLLOUT,
     shares::COORDINATION,
     shares::HANDLERS,
+    shares::SICK_WORKERS,
     leases::LEASE,
     jobs::JOB,
     jobs::JOB_AT_LEAST_ONCE,

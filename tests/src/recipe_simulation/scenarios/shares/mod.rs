@@ -5,10 +5,12 @@ mod clusters;
 mod handlers;
 mod model;
 mod partitions;
+mod sick_workers;
 
 use clusters::Clusters;
 use handlers::Handlers;
 use partitions::Partitions;
+use sick_workers::SickWorkers;
 
 use super::Recipe;
 
@@ -31,6 +33,11 @@ pub(super) const HANDLERS: Recipe = Recipe {
     name: "coordination-serve",
     bypasses: &[],
     make: Handlers::scenario,
+};
+pub(super) const SICK_WORKERS: Recipe = Recipe {
+    name: "coordination-sick",
+    bypasses: &[],
+    make: |_| SickWorkers::scenario(),
 };
 
 const PATH: &str = "/shares";
