@@ -23,9 +23,9 @@ use crate::internal::watched_read::{
 };
 use crate::payload::{Payload, decode, encode};
 
-/// The backoff for conflicting concurrent updates.
-const CONFLICT_BACKOFF: Backoff =
-    Backoff::between(Duration::from_millis(2), Duration::from_millis(100));
+/// Backoff bounds for conflicting concurrent updates.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A typed configuration value in a znode, with atomic updates and change notifications.
 ///
@@ -219,19 +219,11 @@ impl<T: Payload> Config<T> {
     /// Like [`update`](Config::update), but with a fallible function.
     pub(crate) async fn try_update(
         &self,
-        change: impl FnMut(Option<T>) -> Result<Option<T>, Error>,
-    ) -> Result<Option<T>, Error> {
-        self.update_synced(CONFLICT_BACKOFF, change).await
-    }
-
-    /// Reads after a sync and writes conditionally, until no other write intervenes.
-    async fn update_synced(
-        &self,
-        mut backoff: Backoff,
         mut change: impl FnMut(Option<T>) -> Result<Option<T>, Error>,
     ) -> Result<Option<T>, Error> {
         let client = &self.settings.client;
         require_writable(client, self.path())?;
+        let mut backoff = Backoff::between(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let found = read_synced(client, self.path()).await?;
             let version = found.as_ref().map(|(_, stat)| stat.version);
@@ -245,31 +237,6 @@ impl<T: Payload> Config<T> {
             // Another client wrote first.
             backoff.wait().await;
         }
-    }
-
-    /// Like [`try_update`](Self::try_update), but first tries the connected server's value without
-    /// a sync, so `change` may see a stale value. Only a successful write shows that it was current:
-    /// any other result of that attempt is discarded.
-    pub(crate) async fn update_optimistically(
-        &self,
-        mut change: impl FnMut(Option<T>) -> Result<Option<T>, Error>,
-    ) -> Result<(), Error> {
-        let client = &self.settings.client;
-        require_writable(client, self.path())?;
-        let found = match client.get_data(self.path()).await {
-            Err(error) if error.is_session_over() => return Err(error.into()),
-            found => found.ok(),
-        };
-        let mut backoff = CONFLICT_BACKOFF;
-        if let Ok(Some(Versioned { value, version, .. })) = self.read(found)
-            && let Ok(Some(changed)) = change(Some(value))
-        {
-            if self.compare_and_set(version, &changed).await? {
-                return Ok(());
-            }
-            backoff.wait().await;
-        }
-        self.update_synced(backoff, change).await.map(drop)
     }
 
     /// Writes `value` if `read` is still the current value, and returns whether it did. The result

@@ -145,9 +145,6 @@ impl Counter {
     /// can starve a more distant one. If that matters, add under a [`Lock`](crate::Lock), or reserve
     /// blocks with an [`IdGenerator`].
     ///
-    /// Reset a counter with [`set`](Self::set), not by deleting its znode. Servers compare only
-    /// versions, so an addition through a lagging server can mistake a new znode for the old one.
-    ///
     /// # Errors
     ///
     /// [`Error::Overflow`] if the result does not fit the encoding; otherwise the same as
@@ -204,10 +201,10 @@ impl Counter {
         let updated = tokio::select! {
             biased;
             () = batch.abandoned() => return,
-            updated = self.config.update_optimistically(add) => updated,
+            updated = self.config.try_update(add) => updated,
         };
         match updated {
-            Ok(()) => batch.complete(sums),
+            Ok(_) => batch.complete(sums),
             Err(error) => batch.complete(repeat(Err(error))),
         }
     }

@@ -247,7 +247,7 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         b.pop().await?;
         it.time_until(a.put(&0), b.take()).await?;
     })),
-    ("counter", [2, 2, 1], code!(|it| {
+    ("counter", [2, 4, 1], code!(|it| {
         let [a] = it.handles(|client| Counter::new(client, PATH)).await?;
         a.add(1).await?;
         it.time(a.add(1)).await?;
