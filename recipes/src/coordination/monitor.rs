@@ -103,7 +103,7 @@ impl<'a> Monitor<'a> {
                     Status::Available => info!(path, worker, "worker is available again"),
                     Status::Drained => info!(path, worker, "worker is draining"),
                     Status::BackedOff(cause) => {
-                        warn!(path, worker, "worker is backed off: {cause}")
+                        warn!(path, worker, "worker is backed off: {cause}");
                     }
                 }
             }

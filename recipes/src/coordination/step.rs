@@ -59,7 +59,7 @@ impl Action {
             Action::Blame(error) => return next.crashed(error),
             // The task may have crashed this worker too, which only the session's expiry will show.
             Action::Recall(_) => {
-                (next.state, next.failure) = (TaskState::Closing, task.crash().cloned())
+                (next.state, next.failure) = (TaskState::Closing, task.crash().cloned());
             }
             Action::Settle => next.failure = None,
             Action::Pin(id) => {
