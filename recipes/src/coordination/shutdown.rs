@@ -32,8 +32,8 @@ impl Worker {
     /// # Errors
     ///
     /// [`Error::Lost`] if the worker lost its session first, which cancels the handlers.
-    /// [`Error::TimedOut`] if it still had a task a second after the deadline. The worker leaves in
-    /// either case.
+    /// [`Error::TimedOut`] if it still had a task at the deadline, which cancels its flush. The
+    /// worker leaves in either case.
     ///
     /// # Cancel safety
     ///
@@ -53,11 +53,15 @@ impl Worker {
             Delivery::Leaving
         };
         drop(self.controls.delivery.send_replace(delivery));
-        let within = self.controls.deadline.saturating_add(RETURN_TIMEOUT);
+        let within = self.controls.deadline;
         let mut assigned = self.controls.assigned.subscribe();
         let is_closed = timeout(within, assigned.wait_for(|count| *count == 0))
             .await
             .is_ok();
+        if !is_closed {
+            // Let the cancelled tasks record their failure.
+            drop(timeout(RETURN_TIMEOUT, assigned.wait_for(|count| *count == 0)).await);
+        }
         let state = guard.state();
         self.leave();
         match state {

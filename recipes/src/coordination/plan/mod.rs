@@ -296,8 +296,12 @@ impl<'a> Planner<'a> {
             .binary_search(&cohort.failed_on.as_deref()?)
             .ok();
         let may_stay = failed.is_some_and(|at| self.limits[at].is_none());
+        // A restricted worker gets only the tasks that probe it.
+        let capacities = self.capacities.iter().zip(&self.limits);
+        let capacities =
+            Vec::from_iter(capacities.map(|(capacity, limit)| limit.map_or(*capacity, |_| 0)));
         retry_target(
-            &self.capacities,
+            &capacities,
             failed,
             may_stay,
             fraction((task, cohort.attempts)),

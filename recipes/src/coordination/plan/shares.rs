@@ -47,13 +47,15 @@ pub(super) fn retry_target(
     let others = total - failed.map_or(0.0, |at| f64::from(capacities[at]));
     let least = if may_stay { MIN_MOVE_PROBABILITY } else { 1.0 };
     let target = (0..capacities.len())
-        .filter(|at| Some(*at) != failed)
+        .filter(|at| Some(*at) != failed && capacities[*at] > 0)
         .find(|at| {
             let capacity = f64::from(capacities[*at]);
             draw -= capacity / others * (others / (total - capacity)).clamp(least, 1.0);
             draw < 0.0
         });
-    target.or(failed).or(capacities.len().checked_sub(1))
+    target
+        .or(failed)
+        .or_else(|| capacities.iter().rposition(|capacity| *capacity > 0))
 }
 
 /// Divides `total` tasks in proportion to positive `capacities`, so that no worker is more loaded
