@@ -63,7 +63,7 @@ impl World {
             }
             Fault::Cut(shape, ports, length) => {
                 let cuts = self.directions(shape);
-                self.cut(ports, cuts, length);
+                self.cut(ports, &cuts, length);
             }
             Fault::Outage(shape, length) => {
                 let cuts = self.directions(shape);
@@ -276,7 +276,7 @@ impl World {
     fn isolate(&mut self, victim: usize, length: Micros) {
         let others = (0..self.members.len()).filter(|other| *other != victim);
         let cuts = others.flat_map(|other| [(victim, other), (other, victim)]);
-        self.cut(Ports::All, cuts.collect(), length);
+        self.cut(Ports::All, &Vec::from_iter(cuts), length);
     }
 
     /// Has the other members close their connections to a member. Data already sent may still
@@ -378,8 +378,8 @@ impl World {
         self.rearm(victim);
     }
 
-    fn cut(&mut self, ports: Ports, cuts: Vec<(usize, usize)>, length: Micros) {
-        self.block(ports, cuts.clone(), length);
+    fn cut(&mut self, ports: Ports, cuts: &[(usize, usize)], length: Micros) {
+        self.block(ports, cuts.to_vec(), length);
         // Some connections break immediately, and others stall until the partition heals.
         if self.rng.bool() {
             self.break_connections(|a, b| cuts.contains(&(a, b)));

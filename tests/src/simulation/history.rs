@@ -299,7 +299,7 @@ impl History {
             Txn::Error(ErrorCode::OK | ErrorCode::SESSION_MOVED | ErrorCode::SESSION_EXPIRED) => {}
             Txn::CreateSession(_) => drop(model.apply(session, &Op::Open)),
             Txn::CloseSession(_) if entry.header.cxid == 0 => {
-                drop(model.apply(session, &Op::Close))
+                drop(model.apply(session, &Op::Close));
             }
             _ => {
                 let Some(at) = self.request_of(entry, model, executed) else {

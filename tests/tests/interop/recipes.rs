@@ -56,7 +56,7 @@ async fn on_both_servers(
             foreigner,
             layout,
         };
-        steps(test).await;
+        Box::pin(steps(test)).await;
     })
     .await;
 }

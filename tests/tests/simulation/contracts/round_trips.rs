@@ -128,7 +128,7 @@ async fn round(members: &[DoubleBarrier]) -> Result {
 #[rustfmt::skip]
 const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
     ("write", [1, 2, 1], code!(|it| {
-        let [a] = it.handles(|client| client.clone()).await?;
+        let [a] = it.handles(Client::clone).await?;
         it.time(async { Ok(a.set_data("/app", "", None).await?) })
             .await?;
     })),
@@ -253,7 +253,7 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         it.time(a.add(1)).await?;
     })),
     ("cache of 2,000 znodes", [8, 0, 0], code!(|it| {
-        let [a] = it.handles(|client| client.clone()).await?;
+        let [a] = it.handles(Client::clone).await?;
         create_children(&a, 2_000).await?;
         it.time(async { Cache::new(&a, PATH).ready().await })
             .await?;
