@@ -464,7 +464,8 @@ impl NodeTask {
         own: &Bytes,
     ) -> Result<(Found, OneshotWatch), ClientError> {
         let read = read_watched(client, &self.path);
-        if !std::mem::take(&mut self.is_new) {
+        // A task that ends before the session has connected deletes nothing, so it must queue no create.
+        if !std::mem::take(&mut self.is_new) || client.session().is_none() {
             return read.await;
         }
         self.written = Some(own.clone());
