@@ -17,6 +17,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// all tasks of a worker out of service.
 const MIN_CRASH_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
+/// Workers that leave one after another without a drain can make a healthy task a suspect this often.
+const DOUBTFUL_CRASHES: u32 = 6;
 /// The time after which a task's worker becomes its home, if the task has failed or its home is gone.
 pub(super) const SETTLE_AFTER: Duration = Duration::from_secs(600);
 
@@ -259,7 +261,12 @@ fn backoff(attempts: u32) -> Duration {
 fn crash_backoff(task: &str, crash: &Failure) -> Duration {
     let delay = MIN_CRASH_BACKOFF * 4_u32.saturating_pow(crash.attempts.saturating_sub(2));
     if crash.error == SOLE_CRASH {
-        delay.min(MAX_CRASH_BACKOFF)
+        let is_certain = crash.attempts > DOUBTFUL_CRASHES;
+        delay.min(if is_certain {
+            MAX_CRASH_BACKOFF
+        } else {
+            MAX_BACKOFF
+        })
     } else {
         delay
             .min(MAX_BACKOFF)

@@ -296,10 +296,10 @@ impl<'a> Planner<'a> {
             .binary_search(&cohort.failed_on.as_deref()?)
             .ok();
         let may_stay = failed.is_some_and(|at| self.limits[at].is_none());
-        // A restricted worker gets only the tasks that probe it.
-        let capacities = self.capacities.iter().zip(&self.limits);
-        let capacities =
-            Vec::from_iter(capacities.map(|(capacity, limit)| limit.map_or(*capacity, |_| 0)));
+        // After one failure, which may be transient, a restricted worker is the worse choice.
+        let avoids = |at: usize| cohort.attempts <= 1 && self.limits[at].is_some();
+        let capacity = |at| if avoids(at) { 0 } else { self.capacities[at] };
+        let capacities = Vec::from_iter((0..self.capacities.len()).map(capacity));
         retry_target(
             &capacities,
             failed,
