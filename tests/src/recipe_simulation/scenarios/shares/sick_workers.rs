@@ -48,7 +48,8 @@ impl Sickness {
     /// Returns the seconds of a run in which the sickness must be contained.
     fn checked_seconds(self) -> Range<u64> {
         match self {
-            Sickness::PoisonTask => 900..1500,
+            // The long backoff starts with the seventh failure, and each can take two minutes.
+            Sickness::PoisonTask => 1200..1800,
             Sickness::HangsWhileOpening | Sickness::OpensSlowly => 150..750,
             // With one move at a time, every task may take a deadline.
             Sickness::HangsWhileClosing => 420..440,
