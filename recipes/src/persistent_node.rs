@@ -21,7 +21,8 @@ use crate::internal::hold::unless_unreachable;
 use crate::internal::if_version::set_data_if;
 use crate::internal::paths::{create_parents, server_path};
 use crate::internal::session::is_own;
-use crate::internal::watched_read::{Found, read_watched, synced};
+use crate::internal::synced::synced;
+use crate::internal::watched_read::{Found, read_watched};
 
 /// An ephemeral znode that is kept alive for the lifetime of this value.
 ///

@@ -13,9 +13,9 @@ use crate::internal::backoff::{Backoff, session_retry};
 use crate::internal::cleanup::{after_all_cleanups, after_cleanups};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::stored::{self, is_empty_parent};
+use crate::internal::synced::synced;
 use crate::internal::timeout::within;
 use crate::internal::wait_queue::deleted;
-use crate::internal::watched_read::synced;
 use crate::lock::SimpleLock;
 
 /// A barrier that blocks all waiters until it is opened.

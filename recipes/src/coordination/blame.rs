@@ -5,8 +5,7 @@ use std::iter::from_fn;
 use std::sync::Arc;
 
 use super::model::{CRASH, SOLE_CRASH, TaskState, id_of};
-use super::plan::MAX_STEPS;
-use super::step::{Action, Step};
+use super::step::{Action, MAX_STEPS, Step};
 use super::task_table::{Entry, TaskTable};
 
 /// Tasks that change within this many milliseconds count as opening together.

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::CreateMode;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::info;
 
 use super::assignments::Assignments;
 use super::cluster::Cluster;
+use super::controls::Controls;
 use super::handler::Delivery;
 use super::model::{Folder, WorkerInfo, decoded};
 use super::outcome::is_committed;
@@ -45,36 +46,12 @@ pub(super) struct Member {
     pub(super) served: watch::Sender<Result<Served, Error>>,
 }
 
-/// The state that a worker's handles share with its [`Member`].
-#[derive(Debug, Default)]
-pub(super) struct Controls {
-    pub(super) delivery: watch::Sender<Delivery>,
-    /// The time that a task may take to open, and to close.
-    pub(super) deadline: Duration,
-    pub(super) leave: Notify,
-    /// The number of tasks that the worker has not returned.
-    pub(super) assigned: watch::Sender<usize>,
-}
-
 /// The znode of a worker.
 #[derive(Debug)]
 pub(super) struct Joined {
     pub(super) guard: Arc<Guard>,
     /// The worker's own capacity when it last wrote the znode.
     pub(super) capacity: u32,
-}
-
-impl Controls {
-    /// Lets tasks open without a handler, unless there is one.
-    pub(super) fn default_to_listing(&self) {
-        self.delivery.send_if_modified(|delivery| {
-            let is_undecided = matches!(delivery, Delivery::Undecided);
-            if is_undecided {
-                *delivery = Delivery::Listing;
-            }
-            is_undecided
-        });
-    }
 }
 
 impl Member {

@@ -61,6 +61,7 @@ mod assignments;
 mod blame;
 mod board;
 mod cluster;
+mod controls;
 mod executor;
 mod handler;
 mod health;

@@ -6,6 +6,9 @@ use quorate_client::Stat;
 
 use super::model::{Task, TaskState, id_of};
 
+/// The maximum length of a plan, which bounds the master's requests in flight.
+pub(super) const MAX_STEPS: usize = 1000;
+
 /// An action of the master on one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Step {

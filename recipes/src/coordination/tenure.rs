@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::cluster::Cluster;
+use super::controls::Controls;
 use super::handler::{Delivery, Outcome};
-use super::member::Controls;
 use super::model::{Task, TaskState, decoded, name_of, store, write_task};
 use super::outcome::{Failures, RETRY_AFTER, is_committed, is_fatal, is_missing};
 use super::served_task::{Grant, Served, ServedTask};

@@ -14,8 +14,9 @@ use tokio::time::sleep;
 use tracing::{instrument, warn};
 
 use super::cluster::Cluster;
+use super::controls::Controls;
 use super::handler::{Delivery, Handler};
-use super::member::{Controls, Joined, Member, enter};
+use super::member::{Joined, Member, enter};
 use super::model::{WorkerInfo, name_of};
 use super::served_task::{Served, ServedTask};
 use crate::error::{Error, LostReason};

@@ -25,6 +25,7 @@ pub(crate) mod settings;
 pub(crate) mod shared_listing;
 pub(crate) mod stored;
 pub(crate) mod succession;
+pub(crate) mod synced;
 pub(crate) mod timeout;
 pub(crate) mod wait_queue;
 pub(crate) mod watched_read;

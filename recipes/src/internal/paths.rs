@@ -6,7 +6,7 @@ use futures::future::join_all;
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error, ErrorCode, path};
 
 use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::watched_read::synced;
+use crate::internal::synced::synced;
 
 /// Returns the path as the servers see it, including the client's chroot.
 pub(crate) fn server_path(client: &Client, path: &str) -> String {

@@ -28,8 +28,9 @@ use crate::internal::protect::{NodeSpec, Protected, delete_planned};
 use crate::internal::role::Role;
 use crate::internal::session::require_writable;
 use crate::internal::shared_listing::{SharedListing, list};
+use crate::internal::synced::synced;
 use crate::internal::timeout::blocked;
-use crate::internal::watched_read::{is_unbroken, synced};
+use crate::internal::watched_read::is_unbroken;
 use crate::layout::{Child, Sequence};
 
 /// The queue of contenders below one path, as seen by contenders in one role.

@@ -13,6 +13,7 @@ use crate::error::{Error, session_was_renewed};
 use crate::internal::backoff::session_retry;
 use crate::internal::cleanup::after_cleanups;
 use crate::internal::paths::join;
+use crate::internal::synced::synced;
 
 /// The maximum number of reads in flight. A server may hold all their replies in memory.
 pub(crate) const MAX_READS_IN_FLIGHT: usize = 60;
@@ -36,27 +37,6 @@ pub(crate) async fn read_watched(
             return Ok((None, watch));
         }
     }
-}
-
-/// Sends `read` right behind a sync with the leader, so that it sees every acknowledged write.
-/// Retries both across reconnects.
-pub(crate) async fn synced<T, F>(
-    client: &Client,
-    path: &str,
-    mut read: impl FnMut() -> F,
-) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    let attempt = || {
-        let (synced, found) = (client.sync(path), read());
-        async {
-            // A lazy `read` sends its request only when it is polled.
-            let found = found.await;
-            synced.await.and(found)
-        }
-    };
-    session_retry().run(attempt).await
 }
 
 /// Returns the current state of a znode: after the client's cleanups, and [`synced`].

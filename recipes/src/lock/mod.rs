@@ -6,6 +6,7 @@ mod reentrant;
 mod rwlock;
 mod semaphore;
 mod simple;
+mod turn;
 
 pub use lease::{Lease, LeaseTerm};
 pub use mutex::{Lock, MultiLock};

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{Either, OptionFuture, select, select_all, try_join};
+use futures::future::{Either, select, select_all, try_join};
 use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, path};
 use tokio::time::{Instant, timeout};
 use tracing::instrument;
 
+use super::turn::{Turn, create_in_turn, turn_queue};
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::{Guard, MultiGuard};
@@ -23,13 +24,13 @@ use crate::internal::if_version::set_data_if;
 use crate::internal::metrics::granted_after;
 use crate::internal::path_creation::CreatePath;
 use crate::internal::paths::{create_parents, join};
-use crate::internal::protect::{NodeSpec, Protected};
+use crate::internal::protect::NodeSpec;
 use crate::internal::role::Role;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::shared_listing::list;
+use crate::internal::synced::synced;
 use crate::internal::timeout::{blocked, within_or_try};
-use crate::internal::wait_queue::WaitQueue;
-use crate::internal::watched_read::{list_synced, synced};
+use crate::internal::watched_read::list_synced;
 use crate::layout::{Layout, is_unique, reject_foreign};
 use crate::payload::excerpt;
 
@@ -569,15 +570,6 @@ impl Semaphore {
     }
 }
 
-/// The exclusive right to add permits.
-struct Turn {
-    guard: Guard,
-    /// The number of permits, if they have been counted in this turn.
-    taken: Option<usize>,
-    /// When to create the parent of the permits.
-    create_path: CreatePath,
-}
-
 /// How many permits there are, and how many are taken.
 struct Usage {
     limit: usize,
@@ -593,37 +585,4 @@ impl Usage {
         }
         select_all(self.watches).await.0.map(drop)
     }
-}
-
-/// Creates the znodes of `number` permits if the turn still exists. The same transaction ends the
-/// turn, so that the next waiter proceeds after one commit.
-async fn create_in_turn(
-    node_spec: NodeSpec<'_>,
-    number: usize,
-    turn: &Guard,
-) -> Result<Option<Vec<Protected>>, ClientError> {
-    let create_after = |first| {
-        let planned = (0..number).map(|_| node_spec.plan()).collect();
-        Protected::create_all(node_spec, planned, first)
-    };
-    let plain = node_spec.client.transaction();
-    // A turn that was confirmed after a reconnect is watched, and would report its deletion as a loss.
-    if turn.is_watched() {
-        return create_after(plain.check(turn.node(), None)).await;
-    }
-    let announced = OptionFuture::from(turn.announced_release().map(create_after));
-    let created = match announced.await {
-        // A quota or an ACL may reject only the announcement.
-        None | Some(Err(ClientError::Transaction { .. })) => {
-            create_after(plain.delete(turn.node(), None)).await?
-        }
-        Some(created) => created?,
-    };
-    Ok(created.inspect(|_| turn.mark_deleted()))
-}
-
-/// Returns the queue that orders waiters. Only its first contender takes permits.
-fn turn_queue(turns: &Settings) -> WaitQueue<'_> {
-    let (spec, role) = (turns.node_spec(turns.layout.lock()), Role::Turn);
-    WaitQueue { spec, role }
 }

@@ -23,8 +23,9 @@ use crate::internal::cleanup::after_cleanups;
 use crate::internal::paths::join;
 use crate::internal::settings::Settings;
 use crate::internal::shared_listing::list;
+use crate::internal::synced::synced;
 use crate::internal::timeout::within_or_try;
-use crate::internal::watched_read::{list_synced, synced};
+use crate::internal::watched_read::list_synced;
 use crate::layout::Layout;
 use crate::payload::{Announcement, Payload, encode};
 

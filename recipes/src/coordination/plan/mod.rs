@@ -15,11 +15,8 @@ use std::sync::Arc;
 use self::shares::{limited_shares, retry_target};
 use super::health::Restriction;
 use super::model::{TaskState, id_of};
-use super::step::{Action, Home, Step};
+use super::step::{Action, Home, MAX_STEPS, Step};
 use super::task_table::{Cohort, Cohorts, Timer, fraction};
-
-/// The maximum length of a plan, which bounds the master's requests in flight.
-pub(super) const MAX_STEPS: usize = 1000;
 
 /// The workers, as planning sees them.
 #[derive(Debug, Default)]
