@@ -251,10 +251,11 @@ check('recipes show the masters, workers and tasks of a cluster', async () => {
     await local.create(`/store/tasks/region-${at}`, JSON.stringify({ state: 'open', worker: 'a,1', epoch: 1, ...task }));
   }
   await page.goto(`${url}/console#/recipes?path=/store`);
-  const text = (await card('Cluster /store').innerText()).replace(/\s+/g, ' ');
+  const text = (await card('Cluster /store').innerText()).replace(/\s+/g, ' ')
+    .replace(/0x[0-9a-f]+/g, 'SESSION').replaceAll('less than a minute', 'AGE');
   for (const expected of [
-    'Active master master-a', 'Standby masters master-b', 'a live a:9000 60 2 7 b drained b:9000 0 2 7 c drained, absent',
-    '1 offline, 60 open, 1 orphaned, 1 unreadable', 'region-61 offline 3 disk full region-60 orphaned c', 'and 13 more',
+    'Active master master-a', 'Standby masters master-b', 'a live a:9000 60 2 7 SESSION b drained b:9000 0 2 7 SESSION c drained, absent',
+    '1 offline, 60 open, 1 orphaned, 1 unreadable', 'region-61 offline AGE 3 disk full region-60 orphaned c', 'and 13 more',
   ]) assert.ok(text.includes(expected), `${expected} is not in ${text}`);
   assert.equal(await page.locator('.cards > li').count(), 1);
 });
