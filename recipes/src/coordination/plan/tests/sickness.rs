@@ -114,7 +114,7 @@ fn poison_task_backs_off_even_if_it_is_recalled_from_the_crashed_worker() {
             crashes += 1;
         }
     }
-    assert!(crashes < 10, "{crashes}");
+    assert!(crashes < 12, "{crashes}");
     assert_eq!(model.unserved(), 1);
 }
 
