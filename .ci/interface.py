@@ -291,10 +291,10 @@ def attributes(item):
 
 
 def marks(item):
-    """Returns the attributes that affect the item's users."""
+    """Returns the attributes that affect the item's users. A deprecation is not a break."""
     written = attributes(item)
     found = [f"#[{name}] " for name in ("non_exhaustive", "must_use") if name in written]
-    return "".join(found) + ("#[deprecated] " if item.get("deprecation") else "")
+    return "".join(found)
 
 
 def accepted_breaks():
