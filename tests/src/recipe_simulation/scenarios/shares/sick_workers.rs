@@ -224,7 +224,7 @@ impl SickWorkers {
             let failure = &cluster.tasks().await?[POISON].failure;
             let is_contained = percent >= MIN_PERCENT_WITH_POISON && failure.is_some();
             // A known defect: with changing ids, the count of crashes restarts (spec: recipes,
-            // "Poison tasks"). Seeds 19 and 34 fail without this exception.
+            // section 3.14). Seeds 19 and 34 fail without this exception.
             if !is_contained && !settings.changes_ids {
                 broken::<()>(
                     "availability",
