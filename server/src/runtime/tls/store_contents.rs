@@ -21,7 +21,7 @@ impl Store {
         if !self.trusted.is_empty() {
             return self.trusted;
         }
-        // Members may share a self-signed key. A key's CAs also sign for strangers.
+        // Members may share a self-signed key. A key's CAs also sign for other parties.
         let chains = self.keys.into_iter().map(|(_, chain)| chain);
         chains
             .filter_map(|chain| chain.into_iter().next())
