@@ -26,7 +26,9 @@ pub(super) enum Action {
     Blame(&'static str),
     /// Asks the task's worker to stop.
     Recall(Home),
-    /// Makes the task's worker its home, and forgets its failures.
+    /// Makes the task's worker its home.
+    Rehome,
+    /// Like `Rehome`, for a task that has recovered: also forgets its crashes.
     Settle,
     /// Accepts an operator's request to move the task to the worker with this id.
     Pin(String),
@@ -46,7 +48,9 @@ impl Action {
         let mut next = task.clone();
         next.home = match self {
             Action::Assign(_, Home::Replace) | Action::Recall(Home::Replace) => None,
-            Action::Settle => task.worker.as_deref().map(|name| id_of(name).to_owned()),
+            Action::Rehome | Action::Settle => {
+                task.worker.as_deref().map(|name| id_of(name).to_owned())
+            }
             _ => task.effective_home(),
         };
         next.pinned &= next.home == task.home;
@@ -64,6 +68,7 @@ impl Action {
             Action::Recall(_) => {
                 (next.state, next.failure) = (TaskState::Closing, task.crash().cloned());
             }
+            Action::Rehome => next.failure = task.crash().cloned(),
             Action::Settle => next.failure = None,
             Action::Pin(id) => {
                 (next.home, next.pinned, next.failure) = (Some(id.clone()), true, None);

@@ -323,6 +323,11 @@ impl<'a> Planner<'a> {
             .home
             .as_ref()
             .is_some_and(|id| self.roster.retired.contains(id));
+        let stay = if is_open && has_recovered {
+            Action::Settle
+        } else {
+            Action::Rehome
+        };
         if host.is_none() || (group.claim != host && !is_retried) {
             let allowed = budget.take(group.granted, is_open);
             self.add(
@@ -330,7 +335,7 @@ impl<'a> Planner<'a> {
                 &Action::Recall(Home::Keep),
             );
         } else if is_open && (has_recovered || is_homeless) {
-            self.add(names.iter().rev().take(group.granted), &Action::Settle);
+            self.add(names.iter().rev().take(group.granted), &stay);
         }
         let surplus = names.len() - group.granted - group.staying;
         match self.reserve(host, surplus) {
@@ -341,7 +346,7 @@ impl<'a> Planner<'a> {
                     &Action::Recall(group.home_of_surplus(self.roster)),
                 );
             }
-            staying => self.add(names.iter().take(staying), &Action::Settle),
+            staying => self.add(names.iter().take(staying), &stay),
         }
     }
 

@@ -119,6 +119,39 @@ fn poison_task_backs_off_even_if_it_is_recalled_from_the_crashed_worker() {
 }
 
 #[test]
+fn poison_task_keeps_its_crashes_when_its_missing_home_is_replaced() {
+    let mut model = Model::new(&[1, 1], 8);
+    model.wait(GRACE);
+    model.write("poison", Some(Task::NEW));
+    let mut crashes = 0;
+    for new_id in 2..722 {
+        if let Some(id) = model.wait(5 * SECOND)[8] {
+            model.kill(id);
+            model.join(new_id, 1);
+            model.plan();
+            crashes += 1;
+        }
+    }
+    assert!(crashes < 18, "{crashes} in an hour");
+}
+
+#[test]
+fn first_retry_avoids_a_worker_on_trial() {
+    let mut model = Model::new(&[1, 1, 1], 30);
+    for _ in 0..3 {
+        model.restart(2, 2);
+    }
+    // The trial now has room for a task.
+    model.now += 10 * SECOND;
+    for (name, task) in model.tasks() {
+        let worker = task.worker.clone().unwrap();
+        model.write(&name, task.failed(&worker, "transient").released());
+    }
+    assert_eq!(model.load_after(2, SECOND), 0);
+    assert_eq!(model.unserved(), 0);
+}
+
+#[test]
 fn operator_moves_a_task_back_to_the_worker_on_which_it_failed() {
     let mut model = Model::new(&[1, 1], 1);
     model.broken = vec![0];

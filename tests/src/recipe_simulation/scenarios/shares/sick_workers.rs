@@ -222,10 +222,7 @@ impl SickWorkers {
         if has_poison {
             let percent = 100 * total / TASKS / seconds.count();
             let failure = &cluster.tasks().await?[POISON].failure;
-            let is_contained = percent >= MIN_PERCENT_WITH_POISON && failure.is_some();
-            // A known defect: with changing ids, the count of crashes restarts (spec: recipes,
-            // section 3.14). Seeds 19 and 34 fail without this exception.
-            if !is_contained && !settings.changes_ids {
+            if percent < MIN_PERCENT_WITH_POISON || failure.is_none() {
                 broken::<()>(
                     "availability",
                     format!(
