@@ -127,7 +127,8 @@ impl DoubleBarrier {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future withdraws this member and deletes its znode.
-    /// The client's next call waits for that, so a retry is never counted twice.
+    /// The client's next call waits for that, so a retry is never counted twice. If the round opens
+    /// before the withdrawal takes effect, the others enter, and report this member as lost.
     #[instrument(name = "DoubleBarrier::enter", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn enter(&self) -> Result<Inside, Error> {
         in_any_session(&self.settings.client, || self.enter_in_session()).await

@@ -1,5 +1,6 @@
 //! The state that a worker's handles share with its background task.
 
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -12,6 +13,8 @@ pub(super) struct Controls {
     pub(super) delivery: watch::Sender<Delivery>,
     /// The time that a task may take to open, and to close.
     pub(super) deadline: Duration,
+    /// The number of tasks that have missed the deadline while closing.
+    pub(super) overdue: AtomicUsize,
     pub(super) leave: Notify,
     /// The number of tasks that the worker has not returned.
     pub(super) assigned: watch::Sender<usize>,

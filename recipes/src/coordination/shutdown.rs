@@ -1,5 +1,6 @@
 //! The graceful shutdown of a worker.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -32,8 +33,8 @@ impl Worker {
     /// # Errors
     ///
     /// [`Error::Lost`] if the worker lost its session first, which cancels the handlers.
-    /// [`Error::TimedOut`] if it still had a task at the deadline, which cancels its flush. The
-    /// worker leaves in either case.
+    /// [`Error::TimedOut`] if a task missed its deadline in either step, which cancels its flush.
+    /// The worker leaves in either case.
     ///
     /// # Cancel safety
     ///
@@ -42,6 +43,7 @@ impl Worker {
     #[instrument(name = "Worker::shutdown", level = "debug", skip_all, fields(path = self.cluster.path()))]
     pub async fn shutdown(&self, drain_timeout: Duration) -> Result<(), Error> {
         let (guard, path) = (self.guard(), self.cluster.path());
+        let overdue = self.controls.overdue.load(Relaxed);
         let delivery = if drain_timeout.is_zero() {
             Delivery::Restarting
         } else {
@@ -62,11 +64,12 @@ impl Worker {
             // Let the cancelled tasks record their failure.
             drop(timeout(RETURN_TIMEOUT, assigned.wait_for(|count| *count == 0)).await);
         }
+        let has_flushed = is_closed && self.controls.overdue.load(Relaxed) == overdue;
         let state = guard.state();
         self.leave();
         match state {
             HoldState::Lost(reason) if reason != LostReason::Released => Err(guard.lost_as(reason)),
-            _ if is_closed => self.stopped().await,
+            _ if has_flushed => self.stopped().await,
             _ => Err(Error::TimedOut {
                 path: path.to_owned(),
                 within,

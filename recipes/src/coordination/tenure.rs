@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -38,8 +38,7 @@ const USER_PANICKED: &str = "the last user of the task panicked";
 pub(super) struct Membership {
     pub(super) cluster: Cluster,
     guard: Arc<Guard>,
-    delivery: watch::Receiver<Delivery>,
-    deadline: Duration,
+    controls: Arc<Controls>,
     served: watch::Sender<Result<Served, Error>>,
     /// Limits the requests in flight.
     requests: Semaphore,
@@ -49,7 +48,7 @@ impl Membership {
     pub(super) fn new(
         cluster: &Cluster,
         guard: &Arc<Guard>,
-        controls: &Controls,
+        controls: &Arc<Controls>,
         served: &watch::Sender<Result<Served, Error>>,
     ) -> Self {
         let mut cluster = cluster.clone();
@@ -57,8 +56,7 @@ impl Membership {
         Membership {
             cluster,
             guard: Arc::clone(guard),
-            delivery: controls.delivery.subscribe(),
-            deadline: controls.deadline,
+            controls: Arc::clone(controls),
             served: served.clone(),
             requests: Semaphore::new(MAX_READS_IN_FLIGHT),
         }
@@ -144,7 +142,7 @@ impl<'a> Tenure<'a> {
             recalled,
             is_counted: false,
         };
-        let mut delivery = self.membership.delivery.clone();
+        let mut delivery = self.membership.controls.delivery.subscribe();
         let current = delivery.borrow_and_update().clone();
         let mut handler = match current {
             Delivery::Handler(handler) => handler.spawn(task.clone()).fuse(),
@@ -169,10 +167,13 @@ impl<'a> Tenure<'a> {
         drop(task);
         if failure.is_none() {
             let closed = timeout(
-                self.membership.deadline,
+                self.membership.controls.deadline,
                 self.close(handler, &grant, &users),
             );
-            failure = closed.await.err().map(|_| CLOSE_OVERDUE.to_owned());
+            if closed.await.is_err() {
+                self.membership.controls.overdue.fetch_add(1, Relaxed);
+                failure = Some(CLOSE_OVERDUE.to_owned());
+            }
         } else {
             drop(handler);
         }
@@ -225,7 +226,7 @@ impl<'a> Tenure<'a> {
         (mut found, mut watch): (Found, OneshotWatch),
         has_handler: bool,
     ) -> Result<Option<String>, Error> {
-        let mut overdue = pin!(sleep(self.membership.deadline));
+        let mut overdue = pin!(sleep(self.membership.controls.deadline));
         let fencing_token = Some(served.fencing_token());
         // A master of an earlier release erases the token when it updates the task.
         let is_unpublished = |task: &Task| match task.state {
@@ -318,7 +319,10 @@ impl<'a> Tenure<'a> {
     /// A worker that is restarting keeps a task that the master has not recalled.
     async fn try_return(&self) -> Result<Option<()>, Error> {
         let (guard, own) = (&self.membership.guard, self.read_own().await?);
-        let is_restarting = matches!(*self.membership.delivery.borrow(), Delivery::Restarting);
+        let is_restarting = matches!(
+            *self.membership.controls.delivery.borrow(),
+            Delivery::Restarting
+        );
         if let Some((task, stat)) = &own
             && is_restarting
             && !task.state.is_stopping()

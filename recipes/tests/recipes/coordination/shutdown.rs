@@ -116,6 +116,21 @@ async fn shutdown_reports_a_flush_that_misses_the_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shutdown_reports_a_flush_that_misses_the_deadline_during_the_drain() {
+    let (_server, client) = one_client().await;
+    let _master = leading(cluster(&client).master("m")).await;
+    let (worker, mut calls) = start(&cluster(&client), "w", Duration::from_secs(2)).await;
+    cluster(&client).add_task("a").await.unwrap();
+    let (task, _end) = next(&mut calls).await;
+    task.ready();
+    drop(task);
+    until("the task", async || worker.task("a").is_some()).await;
+    let _successor = start(&cluster(&client), "next", Duration::MAX).await;
+    let outcome = soon("the shutdown", worker.shutdown(Duration::MAX)).await;
+    assert_matches!(outcome, Err(Error::TimedOut { .. }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_reports_a_session_that_ends_before_the_flush() {
     let (server, client, mortal) = two_clients().await;
     let _master = leading(cluster(&client).master("m")).await;
