@@ -79,7 +79,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
                 }
                 _ => {
                     let end = Instant::now();
-                    leadership.resign().await?;
+                    leadership.release().await?;
                     output.log(format_args!("{name} resigned"));
                     end
                 }

@@ -62,7 +62,7 @@ pub struct ClientBuilder {
     shuffle: bool,
     follow_membership: bool,
     renew_session: bool,
-    settle: bool,
+    recover_lost_replies: bool,
     retry: RetryPolicy,
     max_frame: usize,
     max_reply: usize,
@@ -107,7 +107,7 @@ impl Default for ClientBuilder {
             shuffle: true,
             follow_membership: false,
             renew_session: true,
-            settle: true,
+            recover_lost_replies: true,
             retry: RetryPolicy::default(),
             max_frame: frame::DEFAULT_MAX_FRAME,
             max_reply: MAX_REPLY_BYTES,
@@ -290,10 +290,15 @@ impl ClientBuilder {
     ///
     /// If `false`, and on other servers, the write fails immediately with
     /// [`Error::ConnectionLoss`], and its outcome is [unknown](crate::Outcome::Unknown).
-    #[doc(alias = "recover_lost_replies")]
-    pub fn settle(mut self, settle: bool) -> Self {
-        self.settle = settle;
+    pub fn recover_lost_replies(mut self, recover: bool) -> Self {
+        self.recover_lost_replies = recover;
         self
+    }
+
+    /// Same as [`recover_lost_replies`](Self::recover_lost_replies).
+    #[deprecated(note = "use `recover_lost_replies`")]
+    pub fn settle(self, settle: bool) -> Self {
+        self.recover_lost_replies(settle)
     }
 
     /// Sets the policy of [`Client::retry`] and [`Client::retry_idempotent`].
@@ -434,7 +439,7 @@ impl ClientBuilder {
             saved: self.session,
             max_in_flight: self.max_queued,
             max_reply: self.max_reply,
-            recover_lost_replies: self.settle,
+            recover_lost_replies: self.recover_lost_replies,
             security: self.security,
         };
         let common = Common {

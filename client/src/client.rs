@@ -63,7 +63,7 @@ pub(crate) const ANY_VERSION: i32 = -1;
 /// meantime; requests of the next session wait until it is resolved. The outcome stays unknown only
 /// if no server is reachable for two session timeouts, if the servers no longer have the history,
 /// or if a transaction created ephemeral znodes that expired with its session.
-/// [`ClientBuilder::settle`](crate::ClientBuilder::settle) turns this off.
+/// [`ClientBuilder::recover_lost_replies`](crate::ClientBuilder::recover_lost_replies) turns this off.
 ///
 /// # Examples
 ///

@@ -226,7 +226,7 @@ pub enum Error {
     /// The connection was lost before the reply arrived. The session continues on another
     /// connection.
     ///
-    /// With servers that [replay lost replies](crate::ClientBuilder::settle), this means either
+    /// With servers that [replay lost replies](crate::ClientBuilder::recover_lost_replies), this means either
     /// that the write was not executed or that no server could determine its outcome.
     #[doc(alias = "ConnectionLossException")]
     #[error("{}: the connection was lost {}", describe(*operation, path), loss(*operation, *.sent))]

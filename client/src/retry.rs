@@ -18,6 +18,17 @@ const FOREVER: Duration = Duration::from_secs(1 << 32);
 /// Requests that are issued while the client is disconnected wait for a connection anyway, so
 /// retries mainly concern requests that are in flight when a connection is lost.
 ///
+/// Set the policy [on the builder](crate::ClientBuilder::retry_policy), and choose by what is retried:
+///
+/// | Unit | Method |
+/// |---|---|
+/// | One request: the usual case | [`Client::retrying`](crate::Client::retrying) |
+/// | Several requests together | [`Client::retry`](crate::Client::retry) |
+/// | A write that is safe to apply twice | [`Client::retry_idempotent`](crate::Client::retry_idempotent) |
+///
+/// [`run`](Self::run) and [`run_idempotent`](Self::run_idempotent) are for code that must not depend on
+/// the client's policy, such as a recipe.
+///
 /// # Examples
 ///
 /// ```no_run

@@ -202,8 +202,10 @@ fn all_regions(status: &Status, per_row: usize) -> Vec<Line<'static>> {
             _ => ("—", Style::new().red().bold()),
         };
         // The upper 32 bits are the ensemble's epoch, which is the same for all regions.
-        let grant = task.epoch & u64::from(u32::MAX);
-        let text = format!(" {region} {who} #{grant}");
+        let grant = task
+            .fencing_token
+            .map(|token| format!("#{}", token.get() & i64::from(u32::MAX)));
+        let text = format!(" {region} {who} {}", grant.unwrap_or_default());
         Span::styled(format!("{text:<REGION_WIDTH$}"), style)
     };
     let cells: Vec<_> = status.overview.tasks.iter().map(cell).collect();
@@ -249,7 +251,8 @@ mod tests {
             let mut info = WorkerInfo::new(id);
             info.load = 40;
             status.overview.workers.insert(id.to_owned(), info);
-            let task = format!(r#"{{"state":"{state}","worker":"{id}","epoch":3}}"#);
+            let task =
+                format!(r#"{{"state":"{state}","worker":"{id}","epoch":2,"fencing_token":3}}"#);
             let task = serde_json::from_str(&task).unwrap();
             status.overview.tasks.insert(region.to_owned(), task);
         }

@@ -498,13 +498,16 @@ impl Processes {
                 written.await?;
                 let (data, stat) = client.retry(|| client.get_data(&path)).await?;
                 let text = String::from_utf8_lossy(&data);
-                let epoch = text.split(' ').next().unwrap_or_default().parse()?;
+                let token = text.split(' ').next().unwrap_or_default().parse()?;
                 let version = stat.version;
-                regions.insert(region, Last { epoch, version });
+                regions.insert(region, Last { token, version });
             }
             // Retry if a region was reassigned in the meantime.
             let stays = |(region, last): (&String, &Last)| {
-                owners.get(region).map(|owner| owner.epoch) == Some(last.epoch)
+                owners
+                    .get(region)
+                    .and_then(|owner| Some(owner.fencing_token?.get()))
+                    == Some(last.token)
             };
             if regions.iter().all(stays) {
                 return Ok((checked_at, regions));

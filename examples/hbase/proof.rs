@@ -26,7 +26,7 @@ pub(crate) fn now() -> Moment {
 pub(crate) struct Entry {
     pub(crate) region: String,
     /// The fencing token of the region's assignment.
-    pub(crate) epoch: u64,
+    pub(crate) token: i64,
     /// When it happened; for writes, when the request was sent.
     pub(crate) at: Moment,
     pub(crate) what: What,
@@ -101,7 +101,7 @@ impl Run {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Last {
     /// The fencing token of the last write.
-    pub(crate) epoch: u64,
+    pub(crate) token: i64,
     pub(crate) version: i32,
 }
 
@@ -152,7 +152,7 @@ impl fmt::Display for Proof {
 
 /// The period in which a process served a region with one token.
 struct Service<'a> {
-    epoch: u64,
+    token: i64,
     who: &'a str,
     from: Moment,
     until: Moment,
@@ -165,7 +165,7 @@ struct Service<'a> {
 /// A write that the ensemble accepted.
 struct Accepted<'a> {
     version: i32,
-    epoch: u64,
+    token: i64,
     who: &'a str,
     asked: Moment,
     answered: Moment,
@@ -195,11 +195,11 @@ impl Evidence {
 
     /// Returns the periods in which a region was served, in the order of their tokens.
     fn services<'a>(&'a self, region: &'a str) -> Result<Vec<Service<'a>>, String> {
-        let mut services: BTreeMap<u64, Service<'a>> = BTreeMap::new();
+        let mut services: BTreeMap<i64, Service<'a>> = BTreeMap::new();
         for (run, entry) in self.entries(region) {
             if let What::Granted { lease } = entry.what {
                 let service = Service {
-                    epoch: entry.epoch,
+                    token: entry.token,
                     who: &run.name,
                     from: entry.at,
                     until: lease.min(run.ended),
@@ -207,20 +207,20 @@ impl Evidence {
                     unknown: 0,
                     refused: 0,
                 };
-                if let Some(other) = services.insert(entry.epoch, service) {
-                    let (epoch, who) = (entry.epoch, &run.name);
+                if let Some(other) = services.insert(entry.token, service) {
+                    let (token, who) = (entry.token, &run.name);
                     return Err(format!(
-                        "{region}: token {epoch} was granted to both {} and {who}",
+                        "{region}: token {token} was granted to both {} and {who}",
                         other.who
                     ));
                 }
                 continue;
             }
-            let service = services.get_mut(&entry.epoch);
+            let service = services.get_mut(&entry.token);
             let Some(service) = service.filter(|service| service.who == run.name) else {
-                let (epoch, who) = (entry.epoch, &run.name);
+                let (token, who) = (entry.token, &run.name);
                 return Err(format!(
-                    "{region}: {who} used token {epoch} without a grant"
+                    "{region}: {who} used token {token} without a grant"
                 ));
             };
             match entry.what {
@@ -242,7 +242,7 @@ impl Evidence {
                 version, answered, ..
             } => Some(Accepted {
                 version,
-                epoch: entry.epoch,
+                token: entry.token,
                 who: &run.name,
                 asked: entry.at,
                 answered,
@@ -250,7 +250,7 @@ impl Evidence {
             _ => None,
         });
         let mut writes: Vec<_> = writes.collect();
-        writes.sort_by_key(|write| (write.version, write.epoch));
+        writes.sort_by_key(|write| (write.version, write.token));
         writes
     }
 
@@ -295,7 +295,7 @@ fn check_no_overlap(services: &[Service<'_>]) -> Result<(), String> {
             let both = (before.until.min(after.until) - after.from) as f64 / 1e6;
             return Err(format!(
                 "{} (token {}) and {} (token {}) served it at the same time, for {both:.1} ms",
-                before.who, before.epoch, after.who, after.epoch
+                before.who, before.token, after.who, after.token
             ));
         }
     }
@@ -310,10 +310,10 @@ fn check_write_order(writes: &[Accepted<'_>]) -> Result<(), String> {
             let (version, one, other) = (after.version, before.who, after.who);
             return Err(format!("{one} and {other} both wrote version {version}"));
         }
-        if after.epoch < before.epoch {
+        if after.token < before.token {
             return Err(format!(
                 "{} (token {}) wrote version {} after {} (token {}) had written version {}",
-                after.who, after.epoch, after.version, before.who, before.epoch, before.version
+                after.who, after.token, after.version, before.who, before.token, before.version
             ));
         }
     }
@@ -348,11 +348,11 @@ fn check_served(services: &[Service<'_>], last: Last, checked_at: Moment) -> Res
         None => Err("never served".to_owned()),
         Some(service) if service.until < checked_at => Err(format!(
             "{} (token {}) stopped serving it, and no server took over",
-            service.who, service.epoch
+            service.who, service.token
         )),
-        Some(service) if service.epoch != last.epoch => Err(format!(
+        Some(service) if service.token != last.token => Err(format!(
             "assigned to {} (token {}), but last written with token {}",
-            service.who, service.epoch, last.epoch
+            service.who, service.token, last.token
         )),
         Some(_) => Ok(()),
     }
@@ -362,28 +362,28 @@ fn check_served(services: &[Service<'_>], last: Last, checked_at: Moment) -> Res
 mod tests {
     use super::*;
 
-    fn entry(epoch: u64, at: Moment, what: What) -> Entry {
+    fn entry(token: i64, at: Moment, what: What) -> Entry {
         let region = "r".to_owned();
         Entry {
             region,
-            epoch,
+            token,
             at,
             what,
         }
     }
 
-    fn granted(epoch: u64, at: Moment) -> Entry {
-        entry(epoch, at, What::Granted { lease: at + 20 })
+    fn granted(token: i64, at: Moment) -> Entry {
+        entry(token, at, What::Granted { lease: at + 20 })
     }
 
-    fn wrote(epoch: u64, at: Moment, version: i32) -> Entry {
+    fn wrote(token: i64, at: Moment, version: i32) -> Entry {
         let (answered, lease) = (at + 1, at + 20);
         let what = What::Wrote {
             version,
             answered,
             lease,
         };
-        entry(epoch, at, what)
+        entry(token, at, what)
     }
 
     /// `a` serves from 0 until it is killed at 30, `b` from 50 on.
@@ -396,7 +396,7 @@ mod tests {
         let a = vec![granted(1, 0), wrote(1, 10, 1), wrote(1, 20, 2)];
         let b = vec![granted(2, 50), wrote(2, 60, 3), wrote(2, 70, 4)];
         let last = Last {
-            epoch: 2,
+            token: 2,
             version: 4,
         };
         Evidence {
@@ -477,7 +477,7 @@ mod tests {
             "b (token 2) stopped serving it, and no server took over",
         );
         refuted(
-            |it| it.regions.values_mut().for_each(|last| last.epoch = 1),
+            |it| it.regions.values_mut().for_each(|last| last.token = 1),
             "assigned to b (token 2), but last written with token 1",
         );
         refuted(|it| it.runs.clear(), "never served");

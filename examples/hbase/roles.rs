@@ -184,10 +184,10 @@ impl RegionServer {
     async fn serve(self: Arc<Self>, task: ServedTask) -> Result<(), Failure> {
         let (region, task) = (task.name(), &task);
         let note = |at, what| {
-            let (region, epoch) = (region.to_owned(), task.epoch());
+            let (region, token) = (region.to_owned(), task.fencing_token().get());
             self.journal.note(&Entry {
                 region,
-                epoch,
+                token,
                 at,
                 what,
             })
@@ -245,7 +245,7 @@ impl RegionServer {
                 write = write.check(fence, None);
             }
         }
-        let text = format!("{} {}", task.epoch(), self.args.id);
+        let text = format!("{} {}", task.fencing_token().get(), self.args.id);
         let path = region_path(&self.args.path, region);
         let results = write.set_data(&path, &text, None).commit().await?;
         match results.last() {
@@ -261,9 +261,9 @@ fn report_rejection(task: &ServedTask, error: &ClientError) {
         ClientError::Transaction { index: 1, .. } => "the region was reassigned",
         error => &error.to_string(),
     };
-    let (region, epoch) = (task.name(), task.epoch());
+    let (region, token) = (task.name(), task.fencing_token().get());
     say(&format!(
-        "{REFUSED} write to {region} with token {epoch} rejected because {why}"
+        "{REFUSED} write to {region} with token {token} rejected because {why}"
     ));
 }
 

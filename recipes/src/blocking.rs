@@ -28,7 +28,7 @@
 //! let leader = thread::spawn(move || {
 //!     let leadership = candidate.block_on(Election::new(&candidate, "/election").campaign())?;
 //!     println!("leading as {}", leadership.fencing_token());
-//!     candidate.block_on(leadership.resign())
+//!     candidate.block_on(leadership.release())
 //! });
 //!
 //! // Streams are iterators.

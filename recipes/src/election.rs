@@ -53,7 +53,7 @@ use crate::payload::{Announcement, encode};
 /// let election = Election::new(&client, "/election").data("host-7");
 /// let leadership = election.campaign().await?;
 /// tokio::select! {
-///     () = govern() => leadership.resign().await?,
+///     () = govern() => leadership.release().await?,
 ///     reason = leadership.lost() => eprintln!("no longer the leader: {reason}"),
 /// }
 /// # Ok(())
@@ -161,7 +161,7 @@ impl Election {
             reason = leadership.lost() => return Err(leadership.lost_as(reason)),
             done = work(&leadership) => done,
         };
-        leadership.resign().await?;
+        leadership.release().await?;
         Ok(done)
     }
 
@@ -354,17 +354,18 @@ impl Leadership {
     /// # Errors
     ///
     /// Same as [`Guard::release`].
-    pub async fn resign(self) -> Result<(), Error> {
+    pub async fn release(self) -> Result<(), Error> {
         self.guard.release().await
     }
 
-    /// Same as [`resign`](Self::resign), under the name that other guards use.
+    /// Same as [`release`](Self::release).
     ///
     /// # Errors
     ///
     /// Same as [`Guard::release`].
-    pub async fn release(self) -> Result<(), Error> {
-        self.resign().await
+    #[deprecated(note = "use `release`, as for other guards")]
+    pub async fn resign(self) -> Result<(), Error> {
+        self.release().await
     }
 }
 

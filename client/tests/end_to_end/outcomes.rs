@@ -41,10 +41,12 @@ async fn outcome_of_writes_is_known_when_replies_are_recovered() {
 }
 
 /// Returns the number of writes with each outcome.
-async fn write_over_breaking_connections(settle: bool) -> [i32; 3] {
+async fn write_over_breaking_connections(recover: bool) -> [i32; 3] {
     let server = start_server().await;
     let relay = Relay::to(address(&server));
-    let builder = Client::builder().max_queued(HALF).settle(settle);
+    let builder = Client::builder()
+        .max_queued(HALF)
+        .recover_lost_replies(recover);
     let client = builder.connect(relay.address()).await.unwrap();
     // After this, the client knows the server's extensions.
     client.sync("/").await.unwrap();
@@ -125,7 +127,9 @@ async fn retrying_handle_repeats_requests_that_had_no_effect() {
         .first_pause(Duration::from_millis(1))
         .give_up_after(None);
     // With recovery enabled, no outcome would be unknown.
-    let builder = Client::builder().retry_policy(policy).settle(false);
+    let builder = Client::builder()
+        .retry_policy(policy)
+        .recover_lost_replies(false);
     let client = builder.connect(relay.address()).await.unwrap().retrying();
     let direct = Client::connect(&address(&server)).await.unwrap();
     direct.create("/a", "", Persistent).await.unwrap();

@@ -241,7 +241,7 @@ async fn close_waits_for_the_outcome_of_lost_writes() {
 #[tokio::test(start_paused = true)]
 async fn disabled_recovery_fails_writes_immediately() {
     let server = Server::start();
-    let builder = client_builder().settle(false);
+    let builder = client_builder().recover_lost_replies(false);
     let (client, mut peer) = connect_with(builder, &server, "", LONG).await;
     let write = create(&client);
     let first = peer.any_request().await.unwrap();

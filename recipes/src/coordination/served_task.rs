@@ -103,8 +103,8 @@ impl ServedTask {
     }
 
     /// Returns the epoch of the assignment, which increases each time the task is assigned. Other
-    /// clients see it as [`Task::epoch`](super::Task::epoch). It can fence a store in place of the
-    /// [token](ServedTask::fencing_token).
+    /// clients see it as [`Task::epoch`](super::Task::epoch). To fence a store, use the
+    /// [token](ServedTask::fencing_token), as with other guards. The two are not comparable.
     pub fn epoch(&self) -> u64 {
         self.grant.epoch
     }

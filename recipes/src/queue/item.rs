@@ -58,6 +58,7 @@ impl<T> Item<T> {
 
     /// Returns the payload, and **returns the item to the queue**, as dropping it does. Use
     /// [`into_parts`](Self::into_parts) to keep the claim.
+    #[deprecated(note = "it returns the item to the queue; use `Queue::pop` or `into_parts`")]
     pub fn into_payload(mut self) -> T {
         self.payloads.swap_remove(0)
     }
@@ -157,17 +158,18 @@ impl<T> Item<T> {
     ///
     /// Same as [`Guard::release`].
     #[doc(alias = "nack")]
-    pub async fn give_back(self) -> Result<(), Error> {
+    pub async fn release(self) -> Result<(), Error> {
         self.guard.release().await
     }
 
-    /// Same as [`give_back`](Self::give_back), under the name that other guards use.
+    /// Same as [`release`](Self::release).
     ///
     /// # Errors
     ///
     /// Same as [`Guard::release`].
-    pub async fn release(self) -> Result<(), Error> {
-        self.give_back().await
+    #[deprecated(note = "use `release`, as for other guards")]
+    pub async fn give_back(self) -> Result<(), Error> {
+        self.release().await
     }
 }
 

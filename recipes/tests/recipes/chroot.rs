@@ -84,7 +84,7 @@ async fn election_is_shared_across_chroots() {
     assert!(!candidacy.is_leader());
 
     let token = leading.fencing_token();
-    leading.resign().await.unwrap();
+    leading.release().await.unwrap();
     let leadership = soon("the next", candidacy.leading()).await.unwrap();
     assert!(leadership.fencing_token() > token);
     assert!(leadership.node().starts_with("/apps/billing/election/"));

@@ -41,13 +41,13 @@ async fn election_is_fifo() {
         assert_eq!(names, [b"0", b"1", b"2", b"3"]);
         for waiting in waiting {
             let token = leading.fencing_token();
-            leading.resign().await.unwrap();
+            leading.release().await.unwrap();
             leading = soon("the next leader", waiting).await.unwrap();
             assert!(leading.fencing_token() > token);
             let leader = election("").leader().await.unwrap().unwrap();
             assert_eq!(leader.node, leading.node());
         }
-        leading.resign().await.unwrap();
+        leading.release().await.unwrap();
         assert!(election("").leader().await.unwrap().is_none());
     }
     let latch = election(&client, "").campaign().await.unwrap();
@@ -86,7 +86,7 @@ async fn election_observer_sees_only_leaders() {
     assert_eq!(relay.traffic().notifications(), events);
     one.proclaim(&"uno".to_owned()).await.unwrap();
     assert_eq!(data().await.unwrap(), "uno");
-    one.resign().await.unwrap();
+    one.release().await.unwrap();
     assert_eq!(data().await.unwrap(), "other");
     // The observer may be disconnected meanwhile.
     relay.cut();
@@ -113,7 +113,7 @@ async fn election_resignation_wakes_one_candidate() {
         .collect();
     queued(&relay, CANDIDATES).await;
     for resigned in 1..=CANDIDATES {
-        leading.resign().await.unwrap();
+        leading.release().await.unwrap();
         let (next, _, others) = soon("a leader", futures::future::select_all(waiting)).await;
         (leading, waiting) = (next.unwrap(), others);
         // A marker and a deletion. The first leader never waited, and so creates no marker.
@@ -245,7 +245,7 @@ async fn election_survives_lost_requests_and_replies() {
             .unwrap()
             .unwrap();
         assert_eq!(observed.unwrap().data, "me, really", "{fault:?}");
-        leadership.resign().await.unwrap();
+        leadership.release().await.unwrap();
         nothing_left(&client).await;
     })
     .await;

@@ -75,7 +75,7 @@ async fn metrics_report_waits_holds_losses_and_leadership() {
     let leadership = Election::new(&client, "/vote").campaign().await.unwrap();
     assert_eq!(recorded.level("leader /vote"), 1.0);
     assert_eq!(recorded.count("hold_seconds election"), 0);
-    leadership.resign().await.unwrap();
+    leadership.release().await.unwrap();
     assert_eq!(recorded.level("leader /vote"), 0.0);
 
     let semaphore = Semaphore::new(&client, "/permits", 2);

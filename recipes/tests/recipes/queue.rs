@@ -59,6 +59,21 @@ async fn queue_is_fifo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn queue_claims_items_at_the_configured_path() {
+    let (_server, client, other) = two_clients().await;
+    let [ours, theirs] = [&client, &other].map(|it| queue(it).claims_at("/claims"));
+    ours.put_str("a").await.unwrap();
+    let item = ours.take().await.unwrap();
+    assert_eq!(
+        item.node(),
+        item.item_node().replace(&format!("{PATH}/"), "/claims/")
+    );
+    assert!(theirs.try_take().await.unwrap().is_none());
+    item.done().await.unwrap();
+    assert!(children(&client, "/claims").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn queue_item_keeps_its_position_when_released() {
     let (server, client, dying) = two_clients().await;
     for text in ["a", "b"] {
@@ -67,7 +82,7 @@ async fn queue_item_keeps_its_position_when_released() {
     let first = queue(&client).take().await.unwrap();
     let second = queue(&client).take().await.unwrap();
     assert_eq!((&first.payload()[..], &second.payload()[..]), ("a", "b"));
-    first.give_back().await.unwrap();
+    first.release().await.unwrap();
     let again = queue(&dying).take().await.unwrap();
     assert_eq!(again.payload(), "a");
     // A waiting consumer gets the item when its holder's session expires.
@@ -219,7 +234,7 @@ async fn queue_skips_foreign_and_unreadable_items() {
     assert_eq!(next.payload(), "no frame");
     next.done().await.unwrap();
     assert!(numbers.try_take_unreadable().await.unwrap().is_none());
-    broken.give_back().await.unwrap();
+    broken.release().await.unwrap();
     assert_eq!(text.pop().await.unwrap(), "of another version");
     assert_eq!(children(&client, PATH).await.len(), 3);
     drop((text, numbers));
@@ -276,7 +291,7 @@ async fn queue_sole_consumer_reuses_its_listing() {
     let payloads = [&next, &theirs, &after].map(|item| item.payload().clone());
     assert_eq!(payloads, ["25", "26", "27"]);
     after.done().await.unwrap();
-    theirs.give_back().await.unwrap();
+    theirs.release().await.unwrap();
     client.sync("/").await.unwrap();
     assert_eq!(consumer.take().await.unwrap().payload(), "26");
 }

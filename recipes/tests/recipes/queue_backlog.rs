@@ -26,7 +26,7 @@ async fn queue_finds_a_released_item_among_completed_ones() {
     for _ in 1..12 {
         items.push(fast.take().await.unwrap());
     }
-    items.remove(5).give_back().await.unwrap();
+    items.remove(5).release().await.unwrap();
     for item in items {
         item.done().await.unwrap();
     }

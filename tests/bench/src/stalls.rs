@@ -224,7 +224,7 @@ impl Writer {
     /// Connects to the first of `servers`.
     async fn connect(servers: &str) -> Self {
         // Recovering lost replies would hide the failures that other client libraries report.
-        let builder = Client::builder().settle(false).shuffle(false);
+        let builder = Client::builder().recover_lost_replies(false).shuffle(false);
         let builder = builder.session_timeout(SESSION_TIMEOUT);
         let client = builder.connect(servers).await.unwrap();
         let created = client.create("/writer-", "", CreateMode::PersistentSequential);

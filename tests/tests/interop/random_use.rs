@@ -227,7 +227,7 @@ impl Usage {
             while self.goes_on() {
                 let leadership = soon("leadership", election.campaign()).await.unwrap();
                 room.stay("ours", true, &mut rng).await;
-                leadership.resign().await.unwrap();
+                leadership.release().await.unwrap();
                 self.pause(&mut rng).await;
             }
         };

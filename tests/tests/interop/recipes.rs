@@ -273,7 +273,7 @@ impl Test {
         let candidates = election.candidates().await.unwrap();
         assert_eq!(candidates[0].data, "ours");
         assert_eq!(candidates[1].data, "foreigner-1");
-        ours.resign().await.unwrap();
+        ours.release().await.unwrap();
         assert_eq!(self.foreigner.told().await, "leading 1");
         let mut candidacy = election.stand();
         self.children(&path, 2).await;

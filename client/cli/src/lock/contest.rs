@@ -52,7 +52,7 @@ impl Held {
     pub(super) async fn release(self) -> Result<(), Error> {
         match self {
             Held::Lock(guard) => guard.release().await,
-            Held::Leadership(leadership) => leadership.resign().await,
+            Held::Leadership(leadership) => leadership.release().await,
         }
     }
 }

@@ -104,7 +104,7 @@ impl Elections {
             0 => {
                 let leadership = election.campaign().await?;
                 self.govern(host, &leadership).await?;
-                Ok(leadership.resign().await?)
+                Ok(leadership.release().await?)
             }
             1 => loop {
                 let time = Duration::from_millis([0, 500][fastrand::usize(..2)]);

@@ -80,7 +80,7 @@ impl Held {
         let period = Period::begin(host, client);
         match self {
             Held::Guard(guard) => guard.release().await,
-            Held::Leadership(leadership) => leadership.resign().await,
+            Held::Leadership(leadership) => leadership.release().await,
             // No server has responded for a long time, so the item may be delivered again.
             Held::Item(item) => match item.done().await {
                 Err(error) if error.outcome() == Outcome::Unknown && !period.is_calm() => Ok(()),

@@ -375,7 +375,7 @@ impl Queues {
         let (fate, ended) = match fastrand::u8(..10) {
             0 => return Ok(()),
             1 => {
-                return Ok(maybe_cancel(host, "give_back", item.give_back())
+                return Ok(maybe_cancel(host, "release", item.release())
                     .await
                     .unwrap_or(Ok(()))?);
             }

@@ -139,7 +139,7 @@ impl Held {
             Held::Several(guards) => guards.release().await,
             Held::Writing(guard) => guard.release().await,
             Held::Share(_, one, other) => one.release().await.and(other.release().await),
-            Held::Leading(leadership) => leadership.resign().await,
+            Held::Leading(leadership) => leadership.release().await,
         }
     }
 }

@@ -116,7 +116,7 @@ impl Stalls {
                 broken::<()>("connection", format!("{host:?} lost its connection"))?;
             }
         }
-        leadership.resign().await?;
+        leadership.release().await?;
         Ok(host.leave(client).await?)
     }
 }

@@ -182,7 +182,7 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
     })),
     ("election, handover", [1, 2, 1], code!(|it| {
         let [a, b] = it.handles(|client| Election::new(client, PATH)).await?;
-        it.time_until(a.campaign().await?.resign(), b.campaign())
+        it.time_until(a.campaign().await?.release(), b.campaign())
             .await?;
     })),
     ("barrier, open", [1, 2, 1], code!(|it| {
