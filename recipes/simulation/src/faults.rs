@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use super::ensemble::Millis;
-use super::ensemble::recall_bug::RecallBug;
 pub use super::kinds::FaultKind;
+
+/// Time in milliseconds since the start of a run.
+pub type Millis = u64;
 
 /// The background behaviour of the servers and the network.
 #[derive(Debug, Clone)]
@@ -45,8 +46,6 @@ pub struct FaultProfile {
     /// Whether servers replay lost replies and events. Quorate does; Apache ZooKeeper does not.
     /// Implies `numbers_events`.
     pub repeats_replies: bool,
-    /// A bug injected into replay.
-    pub recall_bug: Option<RecallBug>,
     /// Whether a follower's packets to the leader are occasionally delayed, and lost connections
     /// stay half-open.
     pub stalls: bool,
@@ -330,7 +329,6 @@ impl Plan {
             alternates_leaders: false,
             claims_renewals: false,
             repeats_replies: rng.bool(),
-            recall_bug: None,
             stalls: false,
             syncs_alone: false,
             honest,

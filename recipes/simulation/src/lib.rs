@@ -171,7 +171,7 @@ pub use tree::Tree;
 #[doc(hidden)]
 pub use outbound::Outbound;
 #[doc(hidden)]
-pub use run::{Outcome, Scenario, carry_out};
+pub use run::{Outcome, Scenario, run_plan};
 #[doc(hidden)]
 pub use trace::Trace;
 #[doc(hidden)]

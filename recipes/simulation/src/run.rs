@@ -14,6 +14,7 @@ use quorate_proto::jute::Decode as _;
 use quorate_server::tree::Tree;
 use tokio::time::{Instant, sleep_until};
 
+use crate::ensemble::interceptor::Interceptor;
 use crate::ensemble::{Ensemble, Event, Millis, Outside};
 use crate::executor::{Executor, ProcessId, lock};
 use crate::faults::{Fault, FaultKind, Plan, Rejection};
@@ -122,10 +123,11 @@ pub trait Scenario {
 }
 
 /// Executes a plan, drawing all remaining random choices from `rng`.
-pub fn carry_out(
+pub fn run_plan(
     plan: Plan,
     mut rng: fastrand::Rng,
     scenario: Rc<dyn Scenario>,
+    interceptor: Box<dyn Interceptor>,
     traced: bool,
 ) -> Outcome {
     let mut ensemble = Ensemble::new(
@@ -134,6 +136,7 @@ pub fn carry_out(
         plan.profile.clone(),
         Trace::new(traced),
     );
+    ensemble.interceptor = interceptor;
     ensemble.note(|| format!("{plan:?}"));
     ensemble.elect();
     let world = Arc::new(SimWorld::new(ensemble, &plan, rng.fork()));

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::faults::{FaultKind, Plan};
-use crate::run::{Outcome, Scenario as _, carry_out};
+use crate::run::{Outcome, Scenario as _, run_plan};
 use crate::setup::Setup;
 use crate::violation::Violation;
 
@@ -166,7 +166,7 @@ impl Simulation {
             drawn.profile = drawn.profile.clone().with_old_watches();
         }
         let plan = plan.cloned().unwrap_or(drawn);
-        let outcome = carry_out(plan.clone(), rng, Rc::new(setup), traced);
+        let outcome = run_plan(plan.clone(), rng, Rc::new(setup), Box::new(()), traced);
         (plan, outcome)
     }
 }

@@ -3,12 +3,13 @@
 //!
 //! Each seed is one run of one recipe. The processes use the recipe and check its guarantees.
 
+mod replay_bug;
 pub mod scenarios;
 
-use quorate_simulation::ensemble::recall_bug::RecallBug;
 use quorate_simulation::faults::Plan;
-use quorate_simulation::{FaultKind, Outcome, carry_out};
+use quorate_simulation::{FaultKind, Outcome, run_plan};
 
+use replay_bug::{Planted, ReplayBug};
 use scenarios::{Bypass, Recipe};
 
 /// The bypass in which servers confirm a session without contacting the leader.
@@ -35,7 +36,7 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
     let mut rng = fastrand::Rng::with_seed(seed);
     let scenario = (recipe.make)(bypass);
     if let Some(plan) = scenario.plan(&mut rng) {
-        return carry_out(plan, rng, scenario, traced);
+        return run_plan(plan, rng, scenario, Box::new(()), traced);
     }
     let mut plan = Plan::draw(&mut rng, scenario.slots());
     if scenario.meets_readers() {
@@ -61,21 +62,21 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
     plan.profile.syncs_alone = bypass == Some(SYNCS_ALONE);
     plan.profile.claims_renewals = bypass == Some(CLAIMS_RENEWALS);
     plan.profile.alternates_leaders = seed % 2 == 1;
-    let bug = RecallBug::ALL
+    let bug = ReplayBug::ALL
         .iter()
         .find(|(name, _)| bypass == Some(*name));
     if let Some((_, bug)) = bug {
         // Otherwise, no server holds an unreplicated write for long.
         let is_about_fence = [
-            RecallBug::AsksWithoutTransaction,
-            RecallBug::SyncsBeforeAsking,
+            ReplayBug::AsksWithoutTransaction,
+            ReplayBug::SyncsBeforeAsking,
         ];
         if is_about_fence.contains(bug) {
             plan = plan.with_stalls(&mut rng);
         }
         plan.profile.repeats_replies = true;
         plan.profile.numbers_events = true;
-        plan.profile.recall_bug = Some(*bug);
+        return run_plan(plan, rng, scenario, Box::new(Planted::new(*bug)), traced);
     }
-    carry_out(plan, rng, scenario, traced)
+    run_plan(plan, rng, scenario, Box::new(()), traced)
 }

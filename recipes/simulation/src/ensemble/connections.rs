@@ -4,8 +4,8 @@ use quorate_proto::jute::Decode as _;
 use quorate_proto::{ConnectRequest, ErrorCode, SessionId, frame, xid};
 use quorate_server::session::password;
 
+use super::interceptor::each_frame;
 use super::old_watches;
-use super::recall_bug::RecallBug;
 use super::{ConnId, Ensemble};
 
 impl Ensemble {
@@ -41,13 +41,10 @@ impl Ensemble {
         let (server, has_session) = (conn.server, conn.session != SessionId(0));
         let unread = conn.unread.len();
         conn.unread.extend_from_slice(bytes);
-        if let Some(bug) = self.profile.recall_bug.filter(|_| has_session) {
-            let sent = &mut conn.unread[unread..];
+        if has_session {
             let shown = self.members[server].service.tree().last_zxid();
-            bug.ask(sent, shown);
-            if bug == RecallBug::NumbersAnew {
-                conn.numbers.ask(sent, conn.session, &mut self.begins);
-            }
+            self.interceptor
+                .requests(id, conn.session, shown, &mut conn.unread[unread..]);
         }
         if self.members[server].cut && self.members[server].service.is_read_only() {
             self.usurp(server, bytes);
@@ -138,14 +135,7 @@ impl Ensemble {
                 self.close(id, "with a reply");
                 return true;
             }
-            if self.profile.recall_bug == Some(RecallBug::NumbersAnew)
-                && let Some(conn) = self.conns.get(&id)
-            {
-                conn.numbers.answer(&mut output);
-            }
-            if let Some(bug) = self.profile.recall_bug {
-                bug.answer(&mut output);
-            }
+            self.interceptor.responses(id, &mut output);
             if !self.profile.numbers_events {
                 forget_numbers_of_events(&mut output);
             }
@@ -187,14 +177,4 @@ fn forget_numbers_of_events(output: &mut [u8]) {
             reply[4..12].copy_from_slice(&(-1_i64).to_be_bytes());
         }
     });
-}
-
-/// Calls `change` on each complete frame.
-pub(super) fn each_frame(frames: &mut [u8], mut change: impl FnMut(&mut [u8])) {
-    let mut at = 0;
-    while let Ok(Some(whole)) = frame::split(&frames[at..], usize::MAX) {
-        let begin = at + frame::LENGTH_SIZE;
-        at = begin + whole.len();
-        change(&mut frames[begin..at]);
-    }
 }

@@ -1,115 +1,16 @@
 //! Simulated servers: the production request pipeline over simulated replication and storage.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::time::Duration;
-
 use quorate_proto::TxnEntry;
 use quorate_proto::jute::Decode as _;
-use quorate_server::config::{self, Config, Members};
-use quorate_server::pipeline::connection_driver::ConnectionDriver;
-use quorate_server::pipeline::{Clock, Service, replay};
+use quorate_server::pipeline::replay;
 use quorate_server::tree::Tree;
-use quorate_server::zab::{Link, LogRead, Request, ServerId};
+use quorate_server::zab::LogRead;
 
+use super::state::Member;
 use super::{Ensemble, Event, Millis};
-use crate::Outbound;
-use crate::faults::FaultProfile;
 
 /// The number of transactions per log read.
 const ENTRIES_PER_READ: usize = 10;
-
-/// A member's own view of its role.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
-    Looking,
-    Leading,
-    Following(Link),
-}
-
-/// A server.
-#[derive(Debug)]
-pub(super) struct Member {
-    pub(super) service: Arc<Service>,
-    pub(super) outbound: Arc<Outbound>,
-    pub(super) role: Role,
-    pub(super) up: bool,
-    /// Whether it is partitioned from its peers.
-    pub(super) cut: bool,
-    /// Whether it refuses connections.
-    pub(super) refuses: bool,
-    /// Whether it rejects credentials.
-    pub(super) denies: bool,
-    /// Whether it has resumed sessions of the ensemble without a leader.
-    pub(super) usurps: bool,
-    /// The number of committed transactions delivered to the service.
-    pub(super) given: usize,
-    /// Writes sent to a leader, kept for the bug that resends them to the next one.
-    pub(super) left_behind: Vec<Request>,
-    apply_due: Millis,
-    /// Whether a run of the applier is scheduled.
-    applies: bool,
-}
-
-impl Member {
-    pub(super) fn new(
-        at: usize,
-        profile: &FaultProfile,
-        clock: &Arc<AtomicU64>,
-        tree: Tree,
-    ) -> Self {
-        let mut config = Config::new("/data");
-        config.tick_time = Duration::from_millis(profile.tick());
-        config.extended_types_enabled = true;
-        config.enforce_quota = profile.enforces_quotas;
-        config.digest_enabled = false;
-        config.max_client_cnxns = None;
-        config.read_only_mode_enabled = profile.read_only;
-        config.ensemble = Some(config::Ensemble::new(sid(at), Members::default()));
-        let clock = Clock::simulated(Arc::clone(clock));
-        let outbound = Arc::<Outbound>::default();
-        let past = profile.repeats_replies.then(|| Arc::clone(&outbound) as _);
-        let service = Service::new(config, tree, clock, Arc::clone(&outbound) as _, past);
-        Member {
-            service,
-            outbound,
-            role: Role::Looking,
-            up: true,
-            cut: false,
-            refuses: false,
-            denies: false,
-            usurps: false,
-            given: 0,
-            left_behind: Vec::new(),
-            apply_due: 0,
-            applies: false,
-        }
-    }
-
-    /// Returns whether it can lead or follow.
-    pub(super) fn is_healthy(&self) -> bool {
-        self.up && !self.cut
-    }
-
-    /// Accepts a connection.
-    pub(super) fn accept(&self) -> ConnectionDriver {
-        ConnectionDriver::new(&self.service, SocketAddr::from((Ipv4Addr::LOCALHOST, 1)))
-    }
-}
-
-impl Drop for Member {
-    /// The applier and its service keep each other alive until they have stopped.
-    fn drop(&mut self) {
-        self.service.stopped(None);
-        while self.service.run_applier() {}
-    }
-}
-
-/// Returns the server id of a member.
-pub(super) fn sid(at: usize) -> ServerId {
-    ServerId(at as i64 + 1)
-}
 
 impl Ensemble {
     /// Runs a member until it is idle, after a change.
@@ -150,9 +51,7 @@ impl Ensemble {
             let rest = self.committed[begin..].iter();
             let rest = rest.take_while(|entry| entry.zxid <= upto);
             let mut entries: Vec<_> = rest.take(ENTRIES_PER_READ).cloned().collect();
-            if let Some(bug) = self.profile.recall_bug {
-                bug.read(&mut entries, upto);
-            }
+            self.interceptor.log_read(&mut entries, upto);
             LogRead::Entries(entries)
         });
         is_asked

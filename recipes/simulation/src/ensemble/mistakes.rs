@@ -5,24 +5,13 @@ use quorate_proto::{Acl, CreateRequest, ErrorCode, OpCode, Perms, SetAclRequest}
 use quorate_server::tree::{Node, Owner};
 
 use super::operators::deleting;
+use super::state::Mistake;
 use super::{Ensemble, Event, Millis};
 use crate::faults::Rejection;
 
 /// The interval between checks that operator errors have been reverted.
 const REVERT_INTERVAL: Millis = 250;
 const QUOTAS: &str = "/zookeeper/quota";
-
-/// An operator's change to one znode.
-#[derive(Debug)]
-pub(super) struct Mistake {
-    /// The index of the fault in the plan.
-    fault: usize,
-    path: String,
-    /// The znode's previous ACL; `None` if the operator created the znode.
-    acl: Option<Vec<Acl<'static>>>,
-    /// Whether the change is due to be reverted.
-    is_over: bool,
-}
 
 impl Ensemble {
     /// Revokes the write permissions of a znode until the fault ends. Read permission stays,

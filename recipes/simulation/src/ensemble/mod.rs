@@ -9,14 +9,15 @@
 //! Apache-specific behaviour is emulated by rewriting bytes, packets or connections in transit.
 
 mod connections;
+pub mod interceptor;
 mod members;
 mod mistakes;
 mod network;
 mod old_watches;
 mod operators;
 mod quorum;
-pub mod recall_bug;
 mod stall;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,20 +30,14 @@ use quorate_server::pipeline::connection_driver::ConnectionDriver;
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, Link};
 
-use self::members::Member;
-use self::mistakes::Mistake;
-use self::quorum::{LinkEnds, Message, Proposal};
-use self::recall_bug::{Begins, Numbers};
+pub use self::interceptor::ConnId;
+use self::interceptor::Interceptor;
+use self::state::{LinkEnds, Member, Message, Mistake, Proposal};
 use super::executor::ProcessId;
+pub use super::faults::Millis;
 use super::faults::{Component, FaultProfile};
 use crate::Trace;
 use crate::messages::Replies;
-
-/// Time in milliseconds since the start of a run.
-pub type Millis = u64;
-
-/// The id of a client connection.
-pub type ConnId = u64;
 
 /// The start of 2026, in milliseconds since the Unix epoch.
 const EPOCH: u64 = 1_767_225_600_000;
@@ -116,7 +111,6 @@ pub struct Conn {
     /// Whether the client has lost the connection without the server noticing.
     half_open: bool,
     session: SessionId,
-    numbers: Numbers,
 }
 
 /// The simulated servers and network; see the [module documentation](self).
@@ -164,7 +158,7 @@ pub struct Ensemble {
     away: bool,
     /// How far all clocks are ahead.
     ahead: Millis,
-    begins: Begins,
+    pub(crate) interceptor: Box<dyn Interceptor>,
 }
 
 impl Ensemble {
@@ -201,7 +195,7 @@ impl Ensemble {
             mistakes: Vec::new(),
             away: false,
             ahead: 0,
-            begins: BTreeMap::new(),
+            interceptor: Box::new(()),
         };
         ensemble.after(0, Event::Check);
         ensemble.after(0, Event::Ping);

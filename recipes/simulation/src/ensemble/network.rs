@@ -6,7 +6,6 @@ use bytes::Bytes;
 use quorate_proto::SessionId;
 
 use super::old_watches;
-use super::recall_bug::Numbers;
 use super::{Conn, ConnId, Ensemble, Event, Millis};
 use crate::executor::ProcessId;
 use crate::messages::Requests;
@@ -57,7 +56,6 @@ impl Ensemble {
             reset: false,
             half_open: false,
             session: SessionId(0),
-            numbers: Numbers::default(),
         };
         self.conns.insert(id, conn);
         self.note(|| format!("c{id}: {process} connects to server {server}"));

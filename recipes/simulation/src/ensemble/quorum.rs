@@ -6,38 +6,13 @@ use quorate_proto::jute::Decode as _;
 use quorate_proto::{OpCode, SessionId, TxnEntry};
 use quorate_server::zab::{Entry, Features, Input, Link, Packet, PacketSource, Request};
 
-use super::members::{Role, sid};
+use super::state::{LinkEnds, Message, Proposal, Role, sid};
 use super::{Ensemble, Event, Millis};
 use crate::faults::Latency;
 use crate::messages::Committed;
 
 /// The features of a leader that does not renew the session of a `sync`.
 const WITHOUT_RENEWAL: Features = Features(Features::ALL.0 & !4);
-
-/// A message between a learner and its leader.
-#[derive(Debug)]
-pub enum Message {
-    /// A packet for the service.
-    Packet(Packet),
-    /// The number of committed transactions.
-    Committed(usize),
-}
-
-/// An entry in the commit queue.
-#[derive(Debug)]
-pub(super) enum Proposal {
-    Txn(Entry),
-    /// A `sync` from a learner, or from a client of the leader.
-    Sync(Option<Link>),
-}
-
-/// A leader and its learner, with the arrival time of the last message to each.
-#[derive(Debug)]
-pub(super) struct LinkEnds {
-    leader: usize,
-    learner: usize,
-    delivered: [Millis; 2],
-}
 
 impl Ensemble {
     /// Forwards the outputs of a member's service. Returns whether there were any.
@@ -51,9 +26,7 @@ impl Ensemble {
                     self.forward_sync(at, link, asked);
                 }
                 packet => {
-                    self.remember(at, &packet);
-                    let bug = self.profile.recall_bug;
-                    if bug.is_none_or(|bug| bug.forwards(&packet)) {
+                    if self.interceptor.forwards(at, &packet) {
                         self.send(at, link, Message::Packet(packet));
                     }
                 }
@@ -134,9 +107,7 @@ impl Ensemble {
                     Input::Sync { link, .. } => self.proposed.push_back(Proposal::Sync(link)),
                     Input::Propose { entries, .. } => {
                         for mut entry in entries {
-                            if let Some(bug) = self.profile.recall_bug {
-                                bug.propose(&mut entry);
-                            }
+                            self.interceptor.proposal(&mut entry);
                             if self.ahead > 0 {
                                 set_ahead(&mut entry, self.ahead);
                             }
@@ -310,7 +281,9 @@ impl Ensemble {
         self.members[learner]
             .service
             .follow(self.epoch, link, features, false);
-        self.ask_again(learner, link);
+        for packet in self.interceptor.follows(learner, &self.committed) {
+            self.send(learner, link, Message::Packet(packet));
+        }
         self.settle(learner);
     }
 

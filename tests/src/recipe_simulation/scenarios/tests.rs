@@ -10,7 +10,7 @@ use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, CreateMode, Error, LostReason};
 use quorate_simulation::faults::{Fault, Plan, Rejection};
 use quorate_simulation::world::Host;
-use quorate_simulation::{Scenario, Violation, carry_out};
+use quorate_simulation::{Scenario, Violation, run_plan};
 use tokio::time::sleep;
 
 use super::calls::{Period, cancel};
@@ -44,7 +44,7 @@ fn violation(
     let mut plan = Plan::draw(&mut rng, 1).with_rejections(&mut rng, &[]);
     (plan.profile, plan.trouble) = (plan.profile.calm(), 2_000);
     plan.faults = Vec::from_iter(fault.map(|fault| (500, 1_000, fault)));
-    carry_out(plan, rng, Rc::new(Repeating(round)), false).violation
+    run_plan(plan, rng, Rc::new(Repeating(round)), Box::new(()), false).violation
 }
 
 #[test]

@@ -16,7 +16,7 @@ use quorate_recipes::{Client, CreateMode, Error};
 use quorate_simulation::executor::lock;
 use quorate_simulation::faults::{FaultProfile, Plan};
 use quorate_simulation::world::{Host, broken};
-use quorate_simulation::{Checked, Scenario, carry_out};
+use quorate_simulation::{Checked, Scenario, run_plan};
 use tokio::time::sleep;
 
 /// The path of the recipe under test.
@@ -57,7 +57,7 @@ fn simulate<T: 'static>(test: impl AsyncFn(&Host) -> Result<T> + 'static) -> Che
         test,
         output: Cell::new(None),
     });
-    let outcome = carry_out(plan, rng, Rc::clone(&process) as _, false);
+    let outcome = run_plan(plan, rng, Rc::clone(&process) as _, Box::new(()), false);
     outcome
         .violation
         .map_or_else(|| Ok(process.output.take().unwrap()), Err)

@@ -32,7 +32,7 @@ fn folder(file: &str) -> Option<&str> {
 
 #[test]
 fn files_of_client_shell_and_recipes_have_no_import_cycle() {
-    for sources in ACYCLIC {
+    for sources in ACYCLIC.into_iter().chain(["recipes/simulation/src"]) {
         let graph = import_graph(sources);
         let imports = graph.import_count();
         assert!(

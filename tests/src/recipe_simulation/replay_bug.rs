@@ -9,15 +9,12 @@ use quorate_proto::jute::{Decode as _, Encode as _};
 use quorate_proto::{
     ErrorCode, MultiHeader, OpCode, SessionId, Txn, TxnEntry, TxnHeader, Zxid, xid,
 };
-use quorate_server::zab::{Entry, Link, Packet, Request};
-
-use super::Ensemble;
-use super::connections::each_frame;
-use super::quorum::Message;
+use quorate_server::zab::{Entry, Packet, Request};
+use quorate_simulation::ensemble::interceptor::{ConnId, Interceptor, each_frame};
 
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecallBug {
+pub(super) enum ReplayBug {
     /// The client replays its writes or missed events from the new server's zxid, which is too
     /// late.
     LooksBehindTheReconnect,
@@ -40,9 +37,9 @@ pub enum RecallBug {
     TellsAnEarlierEnd,
 }
 
-impl RecallBug {
+impl ReplayBug {
     /// All bugs, by name.
-    pub const ALL: [(&str, RecallBug); 9] = [
+    pub(super) const ALL: [(&str, ReplayBug); 9] = [
         ("looks-behind-the-reconnect", Self::LooksBehindTheReconnect),
         ("looks-behind-the-end", Self::LooksBehindTheEnd),
         ("asks-without-transaction", Self::AsksWithoutTransaction),
@@ -55,7 +52,7 @@ impl RecallBug {
     ];
 
     /// Rewrites a client's frames. `shown` is the server's last zxid.
-    pub(super) fn ask(self, frames: &mut [u8], shown: Zxid) {
+    fn ask(self, frames: &mut [u8], shown: Zxid) {
         // A slow network delivers parts of frames, which pass unchanged.
         if !is_whole_requests(frames) {
             return;
@@ -86,32 +83,79 @@ impl RecallBug {
             _ => {}
         }
     }
+}
 
-    /// Returns whether a member forwards this packet. One bug drops the close of an abandoned
-    /// session.
-    pub(super) fn forwards(self, packet: &Packet) -> bool {
-        let Packet::Request(asked) = packet else {
-            return true;
-        };
-        let is_end = asked.op == OpCode::CloseSession.number() && asked.cxid == 0;
-        !(is_end && self == Self::LeavesTheSessionOpen)
+/// A bug, and the state that its emulation needs.
+pub(super) struct Planted {
+    bug: ReplayBug,
+    numbers: BTreeMap<ConnId, Numbers>,
+    begins: Begins,
+    /// The writes that each member has sent to a leader.
+    left_behind: BTreeMap<usize, Vec<Request>>,
+}
+
+impl Planted {
+    pub(super) fn new(bug: ReplayBug) -> Self {
+        let (numbers, begins, left_behind) = Default::default();
+        Planted {
+            bug,
+            numbers,
+            begins,
+            left_behind,
+        }
+    }
+}
+
+impl Interceptor for Planted {
+    fn requests(&mut self, id: ConnId, session: SessionId, shown: Zxid, frames: &mut [u8]) {
+        self.bug.ask(frames, shown);
+        if self.bug == ReplayBug::NumbersAnew {
+            let numbers = self.numbers.entry(id).or_default();
+            numbers.ask(frames, session, &mut self.begins);
+        }
     }
 
-    /// Rewrites a server's frames.
-    pub(super) fn answer(self, frames: &mut [u8]) {
+    fn responses(&self, id: ConnId, frames: &mut [u8]) {
+        if let Some(numbers) = self.numbers.get(&id) {
+            numbers.answer(frames);
+        }
         each_frame(frames, |reply| {
-            if self == Self::TellsAnEarlierEnd && number(reply) == xid::CHANGES {
+            if self.bug == ReplayBug::TellsAnEarlierEnd && number(reply) == xid::CHANGES {
                 reply[4..12].copy_from_slice(&1_i64.to_be_bytes());
             }
         });
     }
 
+    fn forwards(&mut self, member: usize, packet: &Packet) -> bool {
+        let Packet::Request(asked) = packet else {
+            return true;
+        };
+        if self.bug == ReplayBug::SendsWhatWasLeftBehind {
+            self.left_behind
+                .entry(member)
+                .or_default()
+                .push(asked.clone());
+        }
+        let is_end = asked.op == OpCode::CloseSession.number() && asked.cxid == 0;
+        !(is_end && self.bug == ReplayBug::LeavesTheSessionOpen)
+    }
+
+    /// Resends uncommitted writes, even if their clients have left.
+    fn follows(&mut self, member: usize, committed: &[Entry]) -> Vec<Packet> {
+        let writes = self.left_behind.entry(member).or_default();
+        writes.retain(|asked| !committed.iter().any(|entry| is_done(asked, entry)));
+        writes.iter().cloned().map(Packet::Request).collect()
+    }
+
     /// Rewrites a proposal to emulate Apache leaders, which do not log session moves. Only they
     /// need the fencing transaction.
-    pub(super) fn propose(self, entry: &mut Entry) {
+    fn proposal(&self, entry: &mut Entry) {
         /// The error code directly follows the header.
         const CODE: std::ops::Range<usize> = 32..36;
-        let is_needed = matches!(self, Self::AsksWithoutTransaction | Self::SyncsBeforeAsking);
+        let is_needed = matches!(
+            self.bug,
+            ReplayBug::AsksWithoutTransaction | ReplayBug::SyncsBeforeAsking
+        );
         let found = TxnEntry::from_slice(&entry.bytes);
         let is_move = found.is_ok_and(|found| matches!(found.txn, Txn::Error(ErrorCode::OK)));
         if is_needed && is_move {
@@ -122,33 +166,11 @@ impl RecallBug {
     }
 
     /// Rewrites a log read. An empty entry matches no session.
-    pub(super) fn read(self, entries: &mut [Entry], upto: Zxid) {
-        if self == Self::ReadsTheDiskOnly {
+    fn log_read(&self, entries: &mut [Entry], upto: Zxid) {
+        if self.bug == ReplayBug::ReadsTheDiskOnly {
             let unwritten = entries.iter_mut().filter(|entry| entry.zxid.0 + 3 > upto.0);
             unwritten.for_each(|entry| entry.bytes.clear());
         }
-    }
-}
-
-impl Ensemble {
-    /// Records a write that a member sends to its leader.
-    pub(super) fn remember(&mut self, at: usize, packet: &Packet) {
-        if self.profile.recall_bug == Some(RecallBug::SendsWhatWasLeftBehind)
-            && let Packet::Request(asked) = packet
-        {
-            self.members[at].left_behind.push(asked.clone());
-        }
-    }
-
-    /// Resends uncommitted writes to the next leader, even if their clients have left.
-    pub(super) fn ask_again(&mut self, at: usize, link: Link) {
-        let mut left_behind = std::mem::take(&mut self.members[at].left_behind);
-        left_behind.retain(|asked| !self.committed.iter().any(|entry| is_done(asked, entry)));
-        for asked in &left_behind {
-            let packet = Packet::Request(asked.clone());
-            self.send(at, link, Message::Packet(packet));
-        }
-        self.members[at].left_behind = left_behind;
     }
 }
 
@@ -165,11 +187,11 @@ fn is_done(asked: &Request, entry: &Entry) -> bool {
 }
 
 /// The first xid of each connection, by session.
-pub(super) type Begins = BTreeMap<SessionId, Vec<i32>>;
+type Begins = BTreeMap<SessionId, Vec<i32>>;
 
 /// The xid translation for a client that restarts its xids on each connection.
 #[derive(Debug, Default)]
-pub(super) struct Numbers {
+struct Numbers {
     /// The first xid on this connection.
     begin: Option<i32>,
     /// The requests to replay: the xid of the replay request, the translated xid and the real xid.
@@ -178,7 +200,7 @@ pub(super) struct Numbers {
 
 impl Numbers {
     /// Translates the xids in a client's frames. `begins` has the first xid of each connection.
-    pub(super) fn ask(&mut self, frames: &mut [u8], session: SessionId, begins: &mut Begins) {
+    fn ask(&mut self, frames: &mut [u8], session: SessionId, begins: &mut Begins) {
         each_frame(frames, |request| {
             let number = number(request);
             if number > 0 {
@@ -208,7 +230,7 @@ impl Numbers {
     }
 
     /// Translates the xids in a server's frames back.
-    pub(super) fn answer(&self, frames: &mut [u8]) {
+    fn answer(&self, frames: &mut [u8]) {
         each_frame(frames, |reply| {
             let number = number(reply);
             if number > 0 {
