@@ -69,7 +69,7 @@ enum Instead {
     /// Needs root.
     #[cfg(feature = "experiments")]
     Stalls,
-    /// Runs one experiment on failover, recipes or overload.
+    /// Measures masters and workers at scale.
     #[cfg(feature = "experiments")]
     #[command(subcommand)]
     Experiment(experiments::Experiment),
