@@ -177,7 +177,7 @@ impl Connection {
         if self.read_only && !is_read(request.operation) {
             return request.refuse(ErrorCode::NOT_READ_ONLY);
         }
-        // A persistent watch needs the subscription to access changes.
+        // The query also subscribes to ACL changes, which can hide events from a persistent watch.
         if request.operation == OpCode::AddWatch && self.barrier == Barrier::Unknown {
             self.query_extensions();
         }
@@ -446,7 +446,7 @@ impl Connection {
             Role::Heartbeat => self.heartbeats.rejected(expected.sent_at),
             Role::Removal(removal) => removed(&mut self.pipeline, removal, code, registry),
             // If the zxid is unchanged, nothing happened while the server lacked the watch.
-            Role::Renewal(path) if zxid != previous_zxid => registry.miss(&path),
+            Role::Renewal(path) if zxid != previous_zxid => registry.report_missed(&path),
             Role::Renewal(_) => {}
             Role::WatchCheck(path) => self.watch_checks.checked(path, &frame, registry),
             Role::Close => received.closed = !self.requires_auth,

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_extends_once_two_syncs_prove_the_report() {
+    fn lease_extends_only_once_the_follower_must_have_reported_the_heartbeat() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
         let mut lease = SessionLease::new(TIMEOUT, at(0), at(1));

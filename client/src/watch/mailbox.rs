@@ -72,7 +72,7 @@ impl Mailbox {
     }
 
     /// Records that later events may be missing.
-    pub(crate) fn miss(&self) {
+    pub(crate) fn report_missed(&self) {
         self.change(|inner| inner.missed = true);
     }
 

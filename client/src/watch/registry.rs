@@ -108,10 +108,10 @@ impl Registry {
     }
 
     /// Notifies the persistent watches on `path` that they may have missed events.
-    pub(crate) fn miss(&self, path: &str) {
+    pub(crate) fn report_missed(&self, path: &str) {
         let slots = [&self.persistent, &self.recursive].map(|table| table.get(path));
         let streams = slots.into_iter().flatten().flat_map(|slot| &slot.watchers);
-        streams.for_each(|watcher| watcher.mailbox.miss());
+        streams.for_each(|watcher| watcher.mailbox.report_missed());
     }
 
     /// Returns the paths that have a one-shot watch.
@@ -280,7 +280,7 @@ impl Registry {
         let recursive = ancestors.filter_map(|path| self.recursive.get(path));
         let slots = recursive.chain(self.persistent.get(path));
         let streams = slots.flat_map(|slot| &slot.watchers);
-        streams.for_each(|watcher| watcher.mailbox.miss());
+        streams.for_each(|watcher| watcher.mailbox.report_missed());
     }
 
     fn deliver(&mut self, kind: EventKind, path: &str, zxid: Option<i64>) {
@@ -350,7 +350,7 @@ impl Registry {
             self.cursor.skip();
             let slots = self.persistent.values().chain(self.recursive.values());
             let streams = slots.flat_map(|slot| &slot.watchers);
-            streams.for_each(|watcher| watcher.mailbox.miss());
+            streams.for_each(|watcher| watcher.mailbox.report_missed());
         }
     }
 

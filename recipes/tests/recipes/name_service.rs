@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::{Client, Instance, NameService, Pick};
+use quorate_recipes::{Client, Instance, NameService, Pick, Resolver};
 use quorate_testkit::until;
 
 use crate::support::{
@@ -117,44 +117,75 @@ async fn instance_can_be_disabled_by_an_operator() {
     until("an instance", async || mail.pick().is_some()).await;
 }
 
+const PICKS: [Pick; 3] = [Pick::RoundRobin, Pick::Random, Pick::Sticky];
+
+/// Returns a resolver of the instances 1 to 3, a disabled one, and an undecodable znode.
+async fn mail_resolver(client: &Client, pick: Pick) -> Resolver<String> {
+    let path = format!("/{pick:?}");
+    let names = NameService::new(client, &path);
+    let mut disabled = instance("4");
+    disabled.enabled = Some(false);
+    for instance in [instance("1"), instance("2"), instance("3"), disabled] {
+        names.publish(&instance).await.unwrap();
+    }
+    let empty = format!("{path}/mail/empty");
+    client.create(&empty, "", Persistent).await.unwrap();
+    let resolver = names.resolver("mail", pick);
+    resolver.ready().await.unwrap();
+    resolver
+}
+
+fn picked_ids(resolver: &Resolver<String>) -> Vec<String> {
+    (0..60)
+        .map(|_| resolver.pick().unwrap().id.clone())
+        .collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn resolver_picks_healthy_instances() {
     let (_server, client) = one_client().await;
-    let mut registrations = Vec::new();
-    for id in ["1", "2", "3"] {
-        registrations.push(names(&client).register(&instance(id)).await.unwrap());
-    }
-    let mut disabled = instance("4");
-    disabled.enabled = Some(false);
-    registrations.push(names(&client).register(&disabled).await.unwrap());
-    // An undecodable znode is skipped.
-    client
-        .create("/services/mail/empty", "", Persistent)
-        .await
-        .unwrap();
-    for pick in [Pick::RoundRobin, Pick::Random, Pick::Sticky] {
-        let mail = names(&client).resolver::<String>("mail", pick);
-        mail.ready().await.unwrap();
+    for pick in [Pick::RoundRobin, Pick::Random] {
+        let mail = mail_resolver(&client, pick).await;
         assert_eq!(mail.instances().len(), 4);
-        let picked: Vec<_> = (0..60).map(|_| mail.pick().unwrap().id.clone()).collect();
-        let different: BTreeSet<_> = picked.iter().collect();
-        let expected = if pick == Pick::Sticky { 1 } else { 3 };
-        assert_eq!(different.len(), expected, "{pick:?}");
-        if pick == Pick::RoundRobin {
-            assert!(picked.windows(2).all(|pair| pair[0] != pair[1]));
-        }
-        mail.failed(&picked[0]);
-        assert!((0..60).any(|_| mail.pick().unwrap().id == picked[0]));
-        mail.failed(&picked[0]);
-        assert!((0..60).all(|_| mail.pick().unwrap().id != picked[0]));
+        let picked = BTreeSet::from_iter(picked_ids(&mail));
+        assert_eq!(Vec::from_iter(picked), ["1", "2", "3"], "{pick:?}");
     }
-    // Picking does not decode the instance again.
-    let mail = names(&client).resolver::<String>("mail", Pick::Sticky);
-    mail.ready().await.unwrap();
-    assert!(Arc::ptr_eq(&mail.pick().unwrap(), &mail.pick().unwrap()));
-    let none = names(&client).resolver::<String>("nobody", Pick::Random);
-    none.ready().await.unwrap();
-    assert!(none.pick().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn round_robin_never_picks_an_instance_twice_in_a_row() {
+    let (_server, client) = one_client().await;
+    let picked = picked_ids(&mail_resolver(&client, Pick::RoundRobin).await);
+    assert!(picked.windows(2).all(|pair| pair[0] != pair[1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sticky_resolver_returns_one_instance_without_decoding_it_again() {
+    let (_server, client) = one_client().await;
+    let mail = mail_resolver(&client, Pick::Sticky).await;
+    let first = mail.pick().unwrap();
+    assert!((0..60).all(|_| Arc::ptr_eq(&mail.pick().unwrap(), &first)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resolver_skips_an_instance_after_its_second_failure() {
+    let (_server, client) = one_client().await;
+    for pick in PICKS {
+        let mail = mail_resolver(&client, pick).await;
+        let id = mail.pick().unwrap().id.clone();
+        mail.failed(&id);
+        assert!(picked_ids(&mail).contains(&id), "{pick:?}");
+        mail.failed(&id);
+        assert!(!picked_ids(&mail).contains(&id), "{pick:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resolver_of_an_unknown_service_picks_nothing() {
+    let (_server, client) = one_client().await;
+    let unknown = names(&client).resolver::<String>("unknown", Pick::Random);
+    unknown.ready().await.unwrap();
+    assert!(unknown.pick().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,7 +171,7 @@ impl Watches {
         };
         let Some(at) = at else {
             let next = told.and_then(|told| changes.get(told));
-            let what = format!("{host:?} is told {event:?} in place of {next:?}");
+            let what = format!("{host:?} received {event:?} instead of {next:?}");
             return broken("order", what);
         };
         Ok(Some(at + 1))
