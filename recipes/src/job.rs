@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::StreamExt;
 use jiff::Timestamp;
 use quorate_client::{Client, Error as ClientError};
+use quorate_proto::recipes::names;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{info, instrument, warn};
@@ -460,7 +461,7 @@ impl Job {
     }
 
     fn record_path(&self) -> String {
-        join(self.path(), "last_run")
+        join(self.path(), names::LAST_RUN)
     }
 
     fn lock(&self) -> Lock {

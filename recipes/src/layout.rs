@@ -4,6 +4,7 @@
 use std::fmt;
 
 use quorate_client::CreateMode;
+use quorate_proto::recipes::names;
 use uuid::Uuid;
 
 use crate::error::Error;
@@ -41,32 +42,32 @@ impl Layout {
     /// Returns the names of an exclusive lock's contenders.
     pub(crate) fn lock(self) -> Naming {
         self.exclusive(match self {
-            Layout::Curator => &["lock-"],
-            Layout::Kazoo => &["__lock__"],
+            Layout::Curator => &[names::LOCK],
+            Layout::Kazoo => &[names::KAZOO_LOCK],
         })
     }
 
     /// Returns the names of an election's candidates.
     pub(crate) fn candidate(self) -> Naming {
         self.exclusive(match self {
-            Layout::Curator => &["latch-"],
-            Layout::Kazoo => &["__lock__"],
+            Layout::Curator => &[names::CANDIDATE],
+            Layout::Kazoo => &[names::KAZOO_LOCK],
         })
     }
 
     /// Returns the names of the writers of a read-write lock.
     pub(crate) fn writer(self) -> Naming {
         self.exclusive(match self {
-            Layout::Curator => &["__WRIT__", "__READ__"],
-            Layout::Kazoo => &["__lock__", "__rlock__"],
+            Layout::Curator => &[names::WRITER, names::READER],
+            Layout::Kazoo => &[names::KAZOO_LOCK, names::KAZOO_READER],
         })
     }
 
     /// Returns the names of the readers of a read-write lock.
     pub(crate) fn reader(self) -> Naming {
         let (writers, read): (&[_], _) = match self {
-            Layout::Curator => (&["__WRIT__"], "__READ__"),
-            Layout::Kazoo => (&["__lock__"], "__rlock__"),
+            Layout::Curator => (&[names::WRITER], names::READER),
+            Layout::Kazoo => (&[names::KAZOO_LOCK], names::KAZOO_READER),
         };
         Naming {
             marker: read,
@@ -77,7 +78,7 @@ impl Layout {
 
     /// Returns the names of a semaphore's permits, which have no order.
     pub(crate) fn permit(self) -> Naming {
-        let naming = self.exclusive(&["lease-"]);
+        let naming = self.exclusive(&[names::PERMIT]);
         match self {
             Layout::Curator => naming,
             Layout::Kazoo => self.unique(),
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_precedes_every_ambiguous_number() {
+    fn replaced_holder_stays_first_after_sequence_numbers_overflow() {
         let ambiguous = [i32::MAX, i32::MIN, i32::MIN + 1000].map(Sequence);
         for holder in ambiguous {
             let replacement = holder.for_replacement();

@@ -1,8 +1,11 @@
-//! Recognizes recipes by their znodes (spec: recipes, section 1), for the console and the shell.
+//! The znodes of the recipes (spec: recipes, section 1): their names and records, and how the
+//! console and the shell recognize them.
 
 mod model;
-mod names;
+pub mod names;
 mod recognize;
+#[cfg(feature = "serde")]
+pub mod task;
 
 pub use model::{Kind, List, Participant, Recipe, Znode, Znodes, excerpt};
 pub use recognize::recognize;

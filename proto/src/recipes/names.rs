@@ -1,5 +1,82 @@
 //! The names that Curator, kazoo and Quorate give to the znodes of recipes.
 
+// Markers, which precede the sequence number of a contender.
+
+/// A contender for Curator's lock.
+pub const LOCK: &str = "lock-";
+/// A candidate in Curator's election.
+pub const CANDIDATE: &str = "latch-";
+/// A reader of Curator's read-write lock.
+pub const READER: &str = "__READ__";
+/// A writer of that lock.
+pub const WRITER: &str = "__WRIT__";
+/// A permit of Curator's semaphore.
+pub const PERMIT: &str = "lease-";
+/// A contender, writer or candidate in kazoo's layout.
+pub const KAZOO_LOCK: &str = "__lock__";
+/// A reader in kazoo's layout.
+pub const KAZOO_READER: &str = "__rlock__";
+
+// Prefixes.
+
+/// An item of Curator's queues.
+pub const ITEM: &str = "queue-";
+/// An item of kazoo's queue.
+pub const KAZOO_ITEM: &str = "entry-";
+/// A double barrier's member, unless another library has created it.
+pub const OWN_PREFIX: &str = "ffffffff";
+/// The directory of a double barrier's round.
+pub const ROUND_DIRECTORY: &str = "round-";
+/// In that directory, the record of a member that joined late.
+pub const JOINED: &str = "joined-";
+
+// Children of a recipe's path.
+
+/// Its creation wakes the members of a double barrier.
+pub const READY: &str = "ready";
+/// The permits of Curator's semaphore.
+pub const LEASES: &str = "leases";
+/// The lock of Curator's semaphore, or the locks of a partitioner.
+pub const LOCKS: &str = "locks";
+/// The members of a partitioner.
+pub const PARTY: &str = "party";
+/// The items of kazoo's queue.
+pub const ENTRIES: &str = "entries";
+/// The claims of kazoo's queue.
+pub const TAKEN: &str = "taken";
+/// The last run of a job.
+pub const LAST_RUN: &str = "last_run";
+/// The term of a lease.
+pub const LEASE_HOLDER: &str = "lease_holder";
+/// The masters of a cluster.
+pub const ELECTION: &str = "election";
+/// Its workers.
+pub const WORKERS: &str = "workers";
+/// Its tasks.
+pub const TASKS: &str = "tasks";
+/// Its assignments, by worker.
+pub const ASSIGN: &str = "assign";
+/// Its drained worker ids.
+pub const DRAINED: &str = "drained";
+/// Its requested moves.
+pub const MOVES: &str = "moves";
+
+// Suffixes, which turn a recipe's path into that of a sibling.
+
+/// The lock of kazoo's semaphore.
+pub const KAZOO_SEMAPHORE_LOCK: &str = "-__lock__";
+/// The claims of Curator's queues.
+pub const CLAIMS: &str = "-locks";
+/// The waiting consumers of a queue.
+pub const CONSUMERS: &str = "-consumers";
+/// The records of a double barrier.
+pub const FINISHED: &str = "-finished";
+
+/// Returns the id in the name of a worker's znode.
+pub fn worker_id(name: &str) -> &str {
+    name.rsplit_once(',').map_or(name, |(id, _)| id)
+}
+
 /// The width to which servers pad sequence numbers.
 const DIGITS: usize = 10;
 
@@ -17,13 +94,13 @@ pub(super) enum Role {
 
 /// The text before the sequence number, for all roles but items.
 const MARKERS: [(&str, Role); 7] = [
-    ("-latch-", Role::Candidate),
-    ("-__READ__", Role::Reader),
-    ("__rlock__", Role::Reader),
-    ("-__WRIT__", Role::Writer),
-    ("-lock-", Role::Lock),
-    ("__lock__", Role::Lock),
-    ("-lease-", Role::Permit),
+    (CANDIDATE, Role::Candidate),
+    (READER, Role::Reader),
+    (KAZOO_READER, Role::Reader),
+    (WRITER, Role::Writer),
+    (LOCK, Role::Lock),
+    (KAZOO_LOCK, Role::Lock),
+    (PERMIT, Role::Permit),
 ];
 
 /// The name of a sequential znode of a recipe.
@@ -45,9 +122,16 @@ impl<'a> Numbered<'a> {
         });
         let (prefix, number) = signed.or_else(|| split(DIGITS))?;
         let number = number.parse().ok()?;
-        let role = match MARKERS.iter().find(|(marker, _)| prefix.ends_with(marker)) {
+        // Only kazoo has no dash between the id and the marker.
+        let has = |marker: &str| {
+            let is_kazoo = matches!(marker, KAZOO_LOCK | KAZOO_READER);
+            prefix
+                .strip_suffix(marker)
+                .is_some_and(|id| is_kazoo || id.ends_with('-'))
+        };
+        let role = match MARKERS.iter().find(|(marker, _)| has(marker)) {
             Some(&(_, role)) => role,
-            None if prefix.starts_with("queue-") || prefix.starts_with("entry-") => Role::Item,
+            None if prefix.starts_with(ITEM) || prefix.starts_with(KAZOO_ITEM) => Role::Item,
             None => return None,
         };
         Some(Numbered {
@@ -67,10 +151,9 @@ pub(super) fn is_uuid(name: &str) -> bool {
 /// Returns the path of the recipe that `path` would be a part of, judging by its name.
 pub(super) fn owner(path: &str) -> Option<&str> {
     const CHILDREN: [&str; 11] = [
-        "assign", "drained", "election", "entries", "leases", "locks", "moves", "party", "taken",
-        "tasks", "workers",
+        ASSIGN, DRAINED, ELECTION, ENTRIES, LEASES, LOCKS, MOVES, PARTY, TAKEN, TASKS, WORKERS,
     ];
-    const SIBLINGS: [&str; 4] = ["-__lock__", "-consumers", "-finished", "-locks"];
+    const SIBLINGS: [&str; 4] = [KAZOO_SEMAPHORE_LOCK, CONSUMERS, FINISHED, CLAIMS];
     if CHILDREN.contains(&crate::path::name(path)) {
         return crate::path::parent(path);
     }

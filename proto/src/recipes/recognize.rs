@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::model::{Kind, List, Participant, Recipe, Znode, Znodes, excerpt};
-use super::names::{Numbered, Role, is_uuid, owner};
+use super::names::{self, JOINED, Numbered, Role, is_uuid, owner};
 use crate::path::join;
 
 /// The number of children, and of bytes of each, that are searched for a JSON key.
@@ -57,8 +57,10 @@ impl<'a> Site<'a> {
         let contenders = self.contenders(self.path, &self.names);
         let roles = || contenders.iter().map(|(role, _)| *role);
         let (kind, value) = match roles().max() {
-            _ if self.has("last_run") => (Kind::JOB, self.value("Last run", "last_run")),
-            _ if self.has("lease_holder") => (Kind::LEASE, self.value("Term", "lease_holder")),
+            _ if self.has(names::LAST_RUN) => (Kind::JOB, self.value("Last run", names::LAST_RUN)),
+            _ if self.has(names::LEASE_HOLDER) => {
+                (Kind::LEASE, self.value("Term", names::LEASE_HOLDER))
+            }
             Some(Role::Candidate) => (Kind::ELECTION, None),
             Some(Role::Reader | Role::Writer) => (Kind::RW_LOCK, None),
             Some(Role::Lock) => (Kind::LOCK, None),
@@ -83,7 +85,14 @@ impl<'a> Site<'a> {
     }
 
     fn cluster(&self) -> Option<Recipe> {
-        const PARTS: [&str; 6] = ["election", "moves", "workers", "tasks", "assign", "drained"];
+        const PARTS: [&str; 6] = [
+            names::ELECTION,
+            names::MOVES,
+            names::WORKERS,
+            names::TASKS,
+            names::ASSIGN,
+            names::DRAINED,
+        ];
         let holds = |name, keys: [&str; 2]| {
             let parent = self.has(name).then(|| self.child(name))?;
             let names = self.znodes.children(&parent);
@@ -91,13 +100,13 @@ impl<'a> Site<'a> {
             (!names.is_empty()).then_some(has_keys)
         };
         // Other applications use these names too, so the data decides if there is any.
-        let is_cluster = holds("workers", ["\"capacity\"", "\"load\""])
-            .or_else(|| holds("tasks", ["\"epoch\"", "\"worker\""]))
-            .unwrap_or_else(|| self.has("election") && self.has("tasks"));
+        let is_cluster = holds(names::WORKERS, ["\"capacity\"", "\"load\""])
+            .or_else(|| holds(names::TASKS, ["\"epoch\"", "\"worker\""]))
+            .unwrap_or_else(|| self.has(names::ELECTION) && self.has(names::TASKS));
         if !is_cluster {
             return None;
         }
-        let mut masters = self.in_order(&self.child("election")).into_iter();
+        let mut masters = self.in_order(&self.child(names::ELECTION)).into_iter();
         Some(Recipe {
             holders: self.list(masters.next()),
             line: self.list(masters),
@@ -107,10 +116,10 @@ impl<'a> Site<'a> {
     }
 
     fn partitioner(&self) -> Option<Recipe> {
-        if !self.has("party") || !self.has("locks") {
+        if !self.has(names::PARTY) || !self.has(names::LOCKS) {
             return None;
         }
-        let (party, locks) = (self.child("party"), self.child("locks"));
+        let (party, locks) = (self.child(names::PARTY), self.child(names::LOCKS));
         let mut items = self.znodes.children(&locks);
         items.sort_unstable();
         let items = items.into_iter().map(|item| {
@@ -133,11 +142,11 @@ impl<'a> Site<'a> {
 
     /// Recognizes Curator's semaphore. Even the holder of its lock is waiting for a permit.
     fn semaphore(&self) -> Option<Recipe> {
-        let leases = self.has("leases").then(|| self.child("leases"))?;
-        let (permits, locks) = (self.znodes.children(&leases), self.child("locks"));
+        let leases = self.has(names::LEASES).then(|| self.child(names::LEASES))?;
+        let (permits, locks) = (self.znodes.children(&leases), self.child(names::LOCKS));
         let is_permit =
             |name: &&str| Numbered::parse(name).is_some_and(|it| it.role == Role::Permit);
-        let is_unused = permits.is_empty() && self.has("locks") && self.names.len() == 2;
+        let is_unused = permits.is_empty() && self.has(names::LOCKS) && self.names.len() == 2;
         (is_unused || permits.iter().any(is_permit)).then(|| Recipe {
             holders: self.list(self.in_order(&leases)),
             line: self.list(self.in_order(&locks)),
@@ -147,7 +156,7 @@ impl<'a> Site<'a> {
     }
 
     fn kazoo_semaphore(&self) -> Option<Recipe> {
-        let lock = self.sibling("-__lock__");
+        let lock = self.sibling(names::KAZOO_SEMAPHORE_LOCK);
         self.znodes.get(&lock)?;
         Some(Recipe {
             holders: self.by_age(self.read_children().collect()),
@@ -159,16 +168,16 @@ impl<'a> Site<'a> {
     }
 
     fn queue(&self) -> Option<Recipe> {
-        let is_kazoo = self.has("entries");
+        let is_kazoo = self.has(names::ENTRIES);
         let (entries, claims) = if is_kazoo {
-            (self.child("entries"), self.child("taken"))
+            (self.child(names::ENTRIES), self.child(names::TAKEN))
         } else {
-            (self.path.to_owned(), self.sibling("-locks"))
+            (self.path.to_owned(), self.sibling(names::CLAIMS))
         };
         let nested = is_kazoo.then(|| self.znodes.children(&entries));
         let (names, turns) = (
             nested.as_ref().unwrap_or(&self.names),
-            self.sibling("-consumers"),
+            self.sibling(names::CONSUMERS),
         );
         let items = names.iter().filter_map(|name| Numbered::parse(name));
         let items: Vec<_> = items.filter(|item| item.role == Role::Item).collect();
@@ -243,10 +252,10 @@ impl<'a> Site<'a> {
     }
 
     fn double_barrier(&self) -> Option<Recipe> {
-        let (members, records) = (self.members()?, self.sibling("-finished"));
+        let (members, records) = (self.members()?, self.sibling(names::FINISHED));
         let ready = self
             .znodes
-            .get(&self.child("ready"))
+            .get(&self.child(names::READY))
             .filter(|ready| ready.session.is_none());
         let has_opened = ready.is_some() || self.znodes.get(&records).is_some();
         let is_waiting = members
@@ -259,9 +268,9 @@ impl<'a> Site<'a> {
         let is_open =
             ready.is_some_and(|ready| members.iter().any(|(_, it)| it.czxid <= ready.czxid));
         let mut rounds = self.znodes.children(&records);
-        rounds.retain(|name| name.starts_with("round-"));
+        rounds.retain(|name| name.starts_with(names::ROUND_DIRECTORY));
         let (inside, waiting) = members.into_iter().partition(|(name, _)| {
-            let record = |round| format!("{records}/{round}/joined-{name}");
+            let record = |round| format!("{records}/{round}/{JOINED}{name}");
             is_open
                 || rounds
                     .iter()
@@ -289,7 +298,7 @@ impl<'a> Site<'a> {
             let is_unreadable = child.ctime.is_none();
             if child.session.is_some() {
                 members.push((name, child));
-            } else if name != "ready" && !is_unreadable {
+            } else if name != names::READY && !is_unreadable {
                 return None;
             }
         }
@@ -374,7 +383,10 @@ impl<'a> Site<'a> {
 fn is_barrier_member(name: &str, data: &[u8]) -> bool {
     let is_address = || str::from_utf8(data).is_ok_and(|text| text.parse::<IpAddr>().is_ok());
     is_uuid(name)
-        && (name.starts_with("ffffffff") || !name.contains('-') || data.is_empty() || is_address())
+        && (name.starts_with(names::OWN_PREFIX)
+            || !name.contains('-')
+            || data.is_empty()
+            || is_address())
 }
 
 /// Returns the first payload in Curator's frame (spec: recipes, section 3.11).

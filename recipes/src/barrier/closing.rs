@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use futures::TryFutureExt;
 use futures::future::{try_join_all, try_join3};
 use quorate_client::{Error as ClientError, Stat, path};
+use quorate_proto::recipes::names::{JOINED, ROUND_DIRECTORY};
 use tracing::warn;
 
 use super::foreign::{self, is_foreign};
 use super::report::Roster;
-use super::round::{DIRECTORY, JOINED, REPORT, Round};
+use super::round::{REPORT, Round};
 use super::znodes::{Znodes, commit, ignore_conflict, optional};
 use crate::error::Error;
 use crate::internal::backoff::session_retry;
@@ -101,8 +102,9 @@ impl Survey {
     /// Returns whether a small round has only founders of ours that have all finished, and no other
     /// round has left records.
     fn is_regular(&self, round: &Round, roster: &Roster) -> bool {
-        let is_own =
-            |name: &String| !name.starts_with(DIRECTORY) || name == path::name(&round.directory);
+        let is_own = |name: &String| {
+            !name.starts_with(ROUND_DIRECTORY) || name == path::name(&round.directory)
+        };
         let finished = self.records.iter().filter(|name| !is_foreign(name));
         self.records.len() <= MAX_DELETES_IN_FLIGHT
             && finished.eq(roster.names())
@@ -224,7 +226,10 @@ async fn delete_records(
     let path = |name: &String| join(&znodes.records, name);
     let finished = records.iter().filter(|name| !is_foreign(name));
     delete_all(znodes, &Vec::from_iter(finished.map(path))).await?;
-    for name in records.iter().filter(|name| name.starts_with(DIRECTORY)) {
+    for name in records
+        .iter()
+        .filter(|name| name.starts_with(ROUND_DIRECTORY))
+    {
         let directory = path(name);
         let entries = list(znodes.client(), &directory).await?;
         delete_all(znodes, &joined_among(&directory, &entries).1).await?;

@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_proto::recipes::names::OWN_PREFIX;
 use tokio::time::timeout;
 use uuid::{Uuid, Version};
 
 use super::report::Roster;
-use super::znodes::{Member, OWN_PREFIX, Znodes, commit, optional};
+use super::znodes::{Member, Znodes, commit, optional};
 use crate::error::Error;
 use crate::internal::backoff::session_retry;
 use crate::internal::env::unique;

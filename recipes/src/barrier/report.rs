@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_proto::recipes::names::OWN_PREFIX;
 use serde::{Deserialize, Serialize};
 
-use super::znodes::OWN_PREFIX;
 use crate::error::Error;
 use crate::payload::{Json, decode, encode};
 

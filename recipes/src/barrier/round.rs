@@ -19,6 +19,7 @@
 
 use bytes::Bytes;
 use quorate_client::{Acl, Error as ClientError, Stat, Transaction};
+use quorate_proto::recipes::names::{JOINED, ROUND_DIRECTORY};
 use serde::{Deserialize, Serialize};
 
 use super::foreign;
@@ -30,10 +31,6 @@ use crate::internal::paths::join;
 use crate::internal::protect::Protected;
 use crate::payload::{Json, decode, encode};
 
-/// The name prefix of a round's directory.
-pub(super) const DIRECTORY: &str = "round-";
-/// The name prefix, in the directory, of the record of a member that joined.
-pub(super) const JOINED: &str = "joined-";
 /// The name prefix, in the directory, of the znode that keeps the report for a finished member.
 const LEAVING: &str = "leaving-";
 /// The name, in the directory, of the token that exists until the round is closed.
@@ -84,7 +81,7 @@ impl Round {
         directory_acl: &[Acl<'_>],
     ) -> Result<Transaction, Error> {
         let stored = Stored {
-            directory: format!("{DIRECTORY}{}", unique(znodes.client()).simple()),
+            directory: format!("{ROUND_DIRECTORY}{}", unique(znodes.client()).simple()),
             listed,
             has_kazoo: roster.names().any(foreign::is_kazoo),
         };

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_client::{
     Acl, Client, CreateMode, CreateOptions, Error as ClientError, Perms, Stat, Transaction,
 };
+use quorate_proto::recipes::names::{FINISHED, READY};
 
 use crate::error::{Error, LostReason};
 use crate::internal::backoff::session_retry;
@@ -13,12 +14,6 @@ use crate::internal::protect::{NodeSpec, Protected};
 use crate::internal::settings::Settings;
 use crate::internal::watched_read::Found;
 use crate::layout::{is_unique, reject_foreign};
-
-/// The name of the znode whose creation wakes the members.
-const READY: &str = "ready";
-
-/// How the names of our members start, unlike those of [foreign](super::foreign) ones.
-pub(super) const OWN_PREFIX: &str = "ffffffff";
 
 /// The paths of a double barrier, and the reads and writes that its steps share.
 #[derive(Debug)]
@@ -57,7 +52,7 @@ pub(super) struct Member {
 
 impl Znodes {
     pub(super) fn new(settings: Settings) -> Self {
-        let records = format!("{}-finished", settings.path);
+        let records = format!("{}{FINISHED}", settings.path);
         Znodes {
             ready: join(&settings.path, READY),
             round: join(&records, "round"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, Stat};
+use quorate_proto::recipes::names;
 
 use super::model::{Folder, STOP, Task, TaskState, WorkerInfo};
 use super::outcome::{is_committed, is_missing};
@@ -36,7 +37,7 @@ impl Cluster {
 
     /// Returns the election of the active master.
     pub fn election(&self) -> Election {
-        let election = Election::new(self.client(), join(self.path(), "election"));
+        let election = Election::new(self.client(), join(self.path(), names::ELECTION));
         election.acl(self.settings.acl.clone())
     }
 
@@ -185,10 +186,10 @@ impl Cluster {
 
     pub(super) fn folder(&self, folder: Folder) -> String {
         let name = match folder {
-            Folder::Tasks => "tasks",
-            Folder::Workers => "workers",
-            Folder::Drained => "drained",
-            Folder::Moves => "moves",
+            Folder::Tasks => names::TASKS,
+            Folder::Workers => names::WORKERS,
+            Folder::Drained => names::DRAINED,
+            Folder::Moves => names::MOVES,
         };
         join(self.path(), name)
     }
@@ -207,6 +208,6 @@ impl Cluster {
     }
 
     pub(super) fn assignments_root(&self) -> String {
-        join(self.path(), "assign")
+        join(self.path(), names::ASSIGN)
     }
 }

@@ -1,9 +1,10 @@
 //! The data that masters and workers exchange through znodes.
 
 use std::collections::BTreeMap;
-use std::ops::Not;
 
 use quorate_client::Stat;
+pub(super) use quorate_proto::recipes::names::worker_id as id_of;
+use quorate_proto::recipes::task::{FailureRecord, TaskRecord};
 use serde::{Deserialize, Serialize};
 
 use crate::cache::values::decode_or_skip;
@@ -82,22 +83,6 @@ pub struct Task {
     pub fencing_token: Option<FencingToken>,
 }
 
-/// A [`Task`] as its znode stores it, without the fields that have their default.
-#[derive(Serialize, Deserialize)]
-struct StoredTask {
-    state: TaskState,
-    worker: Option<String>,
-    epoch: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    home: Option<String>,
-    #[serde(default, skip_serializing_if = "Not::not")]
-    pinned: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    failure: Option<Failure>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fencing_token: Option<FencingToken>,
-}
-
 /// A failure of a task's [handler](super::Worker::start), or a crash that the task may have caused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -123,14 +108,18 @@ impl Task {
 
     /// Returns the data for the znode at `path`.
     pub(super) fn encode(self, path: &str) -> Result<Vec<u8>, Error> {
-        let stored = StoredTask {
+        let stored = TaskRecord {
             state: self.state,
             worker: self.worker,
             epoch: self.epoch,
             home: self.home,
             pinned: self.pinned,
-            failure: self.failure,
-            fencing_token: self.fencing_token,
+            failure: self.failure.map(|it| FailureRecord {
+                attempts: it.attempts,
+                worker: it.worker,
+                error: it.error,
+            }),
+            fencing_token: self.fencing_token.map(FencingToken::get),
         };
         encode(path, &Json(stored))
     }
@@ -251,11 +240,6 @@ impl WorkerInfo {
         self.capacity = capacity;
         self
     }
-}
-
-/// Returns the id in the name of a worker's znode.
-pub(super) fn id_of(worker: &str) -> &str {
-    worker.rsplit_once(',').map_or(worker, |(id, _)| id)
 }
 
 /// Returns the last component of a path.

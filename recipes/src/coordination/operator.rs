@@ -1,6 +1,7 @@
 //! What an operator can ask of a cluster: draining workers and moving tasks.
 
 use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
+use quorate_proto::recipes::names;
 
 use super::cluster::Cluster;
 use super::model::{Folder, WorkerInfo};
@@ -98,7 +99,12 @@ impl Cluster {
 
     async fn require_cluster(&self) -> Result<(), Error> {
         let names = list_synced(self.client(), self.path()).await?;
-        let is_part = |name: &String| matches!(name.as_str(), "tasks" | "workers" | "election");
+        let is_part = |name: &String| {
+            matches!(
+                name.as_str(),
+                names::TASKS | names::WORKERS | names::ELECTION
+            )
+        };
         if names.iter().any(is_part) {
             Ok(())
         } else {

@@ -6,6 +6,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Unit};
 use quorate_client::Client;
+use quorate_proto::recipes::names;
 use serde::{Deserialize, Serialize};
 use tracing::instrument;
 
@@ -141,7 +142,7 @@ impl Lease {
     }
 
     fn record(&self) -> String {
-        join(self.path(), "lease_holder")
+        join(self.path(), names::LEASE_HOLDER)
     }
 
     async fn read(&self) -> Result<Option<LeaseTerm>, Error> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{Either, select, select_all, try_join};
 use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, path};
+use quorate_proto::recipes::names;
 use tokio::time::{Instant, timeout};
 use tracing::instrument;
 
@@ -214,8 +215,8 @@ impl Semaphore {
     fn turns(&self) -> Settings {
         let Settings { path, layout, .. } = &self.settings;
         let path = match layout {
-            Layout::Curator => join(path, "locks"),
-            Layout::Kazoo => format!("{path}-__lock__"),
+            Layout::Curator => join(path, names::LOCKS),
+            Layout::Kazoo => format!("{path}{}", names::KAZOO_SEMAPHORE_LOCK),
         };
         self.at(path)
     }
@@ -224,7 +225,7 @@ impl Semaphore {
     fn permits(&self) -> Settings {
         let Settings { path, layout, .. } = &self.settings;
         let path = match layout {
-            Layout::Curator => join(path, "leases"),
+            Layout::Curator => join(path, names::LEASES),
             Layout::Kazoo => path.clone(),
         };
         self.at(path)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
 use quorate_client::{Client, Error as ClientError, path};
+use quorate_proto::recipes::names;
 use tokio::sync::watch;
 use tracing::instrument;
 
@@ -117,7 +118,7 @@ impl Partitioner {
 
     /// Returns the path of the lock that guards an item.
     fn lock_path(&self, item: &str) -> String {
-        join(&join(self.path(), "locks"), item)
+        join(&join(self.path(), names::LOCKS), item)
     }
 }
 

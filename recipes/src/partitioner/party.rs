@@ -6,6 +6,7 @@ use async_stream::try_stream;
 use futures::Stream;
 use futures::future::select_all;
 use quorate_client::{Error as ClientError, OneshotWatch};
+use quorate_proto::recipes::names;
 use tracing::warn;
 
 use super::hashing::{DIVIDES_EVENLY, share, weight};
@@ -44,7 +45,7 @@ pub(super) struct Party {
 
 impl Party {
     pub(super) fn new(settings: &Settings, id: &str, items: &Items) -> Result<Self, Error> {
-        let path = join(&settings.path, "party");
+        let path = join(&settings.path, names::PARTY);
         let mut data = encode(&path, &Json(items.clone()))?;
         let id = if data.len() <= MAX_SET_BYTES {
             let hash = weight("", &String::from_utf8_lossy(&data));

@@ -2,6 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_proto::recipes::names::{ITEM, KAZOO_ITEM};
+
 use crate::layout::{Layout, Sequence};
 
 /// The rank of a FIFO queue's items: kazoo's default priority. Curator's names omit it.
@@ -19,15 +21,15 @@ impl Order {
     /// Returns the name of an item of this rank, without the sequence number.
     pub(super) fn prefix(self, layout: Layout, rank: i64) -> String {
         match (layout, self) {
-            (Layout::Kazoo, _) => format!("entry-{rank:03}-"),
-            (Layout::Curator, Order::Arrival) => "queue-".to_owned(),
+            (Layout::Kazoo, _) => format!("{KAZOO_ITEM}{rank:03}-"),
+            (Layout::Curator, Order::Arrival) => ITEM.to_owned(),
             (Layout::Curator, Order::Priority) => {
                 // The sign digit makes names sort numerically, negative priorities first.
                 let sign = u8::from(rank >= 0);
                 let number = i32::try_from(rank).unwrap_or(i32::MIN);
-                format!("queue-{sign}{number:08X}")
+                format!("{ITEM}{sign}{number:08X}")
             }
-            (Layout::Curator, Order::Delay) => format!("queue-|{rank:08X}|"),
+            (Layout::Curator, Order::Delay) => format!("{ITEM}|{rank:08X}|"),
         }
     }
 
@@ -35,12 +37,12 @@ impl Order {
     pub(super) fn parse(self, layout: Layout, name: &str) -> Option<(i64, Sequence)> {
         let (rank, number) = match (layout, self) {
             (Layout::Kazoo, _) => {
-                let (rank, number) = name.strip_prefix("entry-")?.split_once('-')?;
+                let (rank, number) = name.strip_prefix(KAZOO_ITEM)?.split_once('-')?;
                 (rank.parse().ok()?, number)
             }
-            (Layout::Curator, Order::Arrival) => (0, name.strip_prefix("queue-")?),
+            (Layout::Curator, Order::Arrival) => (0, name.strip_prefix(ITEM)?),
             (Layout::Curator, Order::Priority) => {
-                let text = name.strip_prefix("queue-")?;
+                let text = name.strip_prefix(ITEM)?;
                 // Items that Curator re-queues lose their priority, and come first.
                 match text
                     .split_at_checked(9)
@@ -54,12 +56,12 @@ impl Order {
                     Some(_) => (i64::MIN, text),
                 }
             }
-            (Layout::Curator, Order::Delay) => match name.strip_prefix("queue-|") {
+            (Layout::Curator, Order::Delay) => match name.strip_prefix(ITEM)?.strip_prefix('|') {
                 Some(text) => {
                     let (due, number) = text.split_once('|')?;
                     (i64::from_str_radix(due, 16).ok()?, number)
                 }
-                None => (0, name.strip_prefix("queue-")?),
+                None => (0, name.strip_prefix(ITEM)?),
             },
         };
         Some((rank, Sequence::parse(number)?))

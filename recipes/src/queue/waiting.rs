@@ -5,6 +5,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::future::try_join;
+use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::claiming::Search;
@@ -55,7 +56,7 @@ impl<T: Payload> Items<T> {
     /// Returns the lock that orders waiting consumers. Only its holder is woken by items.
     pub(super) fn turn_lock(&self) -> Lock {
         Lock::with_settings(Settings {
-            path: format!("{}-consumers", self.path()),
+            path: format!("{}{}", self.path(), names::CONSUMERS),
             ..self.znodes.settings.clone()
         })
     }

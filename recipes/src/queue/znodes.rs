@@ -1,5 +1,7 @@
 //! The paths of a queue's znodes.
 
+use quorate_proto::recipes::names;
+
 use super::order::Order;
 use crate::internal::paths::join;
 use crate::internal::settings::Settings;
@@ -19,7 +21,7 @@ impl Znodes {
     pub(super) fn entries(&self) -> String {
         match self.settings.layout {
             Layout::Curator => self.settings.path.clone(),
-            Layout::Kazoo => join(&self.settings.path, "entries"),
+            Layout::Kazoo => join(&self.settings.path, names::ENTRIES),
         }
     }
 
@@ -38,8 +40,8 @@ impl Znodes {
         let path = &self.settings.path;
         match (&self.claims, self.settings.layout) {
             (Some(claims), _) => claims.clone(),
-            (None, Layout::Curator) => format!("{path}-locks"),
-            (None, Layout::Kazoo) => join(path, "taken"),
+            (None, Layout::Curator) => format!("{path}{}", names::CLAIMS),
+            (None, Layout::Kazoo) => join(path, names::TAKEN),
         }
     }
 

@@ -5,6 +5,7 @@ mod readable;
 
 use std::collections::{HashSet, VecDeque};
 
+use quorate_proto::recipes::names::READY;
 use quorate_proto::recipes::{Kind, List, Participant, Recipe, recognize};
 use quorate_proto::{Id, path};
 
@@ -103,7 +104,10 @@ impl Search<'_> {
             let is_barrier = znodes.node(&watched).is_some_and(|node| {
                 let is_empty =
                     node.child_count() == 0 && node.data().unwrap_or_default().is_empty();
-                let recipe = watched.strip_suffix("/ready").unwrap_or(&watched);
+                let recipe = watched
+                    .strip_suffix(READY)
+                    .and_then(|it| it.strip_suffix('/'))
+                    .unwrap_or(&watched);
                 is_empty && !Tree::is_ephemeral(node) && !self.is_known(recipe)
             });
             let is_wanted = watched == path || watched.starts_with(&below);

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use quorate_proto::recipes::names::{DRAINED, TASKS, WORKERS, worker_id};
+use quorate_proto::recipes::task::TaskRecord;
 use quorate_proto::recipes::{Znode, Znodes, excerpt};
 use quorate_proto::{Id, SessionId, path};
 use serde_json::Value;
@@ -20,23 +22,21 @@ const MAX_RECORD_BYTES: usize = 16 << 10;
 pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Json {
     let cluster = Cluster { service, ids, path };
     let mut states = BTreeMap::<&str, usize>::new();
-    let live = cluster.names("workers").into_iter();
+    let live = cluster.names(WORKERS).into_iter();
     let mut assigned: HashMap<_, usize> = live.map(|name| (name, 0)).collect();
     let mut first = BTreeMap::new();
-    cluster.for_each("tasks", |name, task, meta| {
-        let state = STATES.into_iter().find(|state| task["state"] == *state);
+    cluster.for_each(TASKS, |name, data, meta| {
+        let task: TaskRecord<String> = serde_json::from_slice(data).unwrap_or_default();
+        let state = STATES.into_iter().find(|state| task.state == *state);
         let mut state = state.unwrap_or("unreadable");
-        match task["worker"]
-            .as_str()
-            .and_then(|name| assigned.get_mut(name))
-        {
+        match task.worker.as_ref().and_then(|name| assigned.get_mut(name)) {
             Some(count) => *count += 1,
             None if state == "open" => state = "orphaned",
             None => {}
         }
         *states.entry(state).or_default() += 1;
         // The tasks that need attention come first.
-        let rank = (state == "open", task["failure"].is_null(), name.to_owned());
+        let rank = (state == "open", task.failure.is_none(), name.to_owned());
         first.insert(rank, (state, task, meta.mtime));
         if first.len() > MAX_SHOWN {
             first.pop_last();
@@ -46,11 +46,11 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
         object! {
             "name": name,
             "state": state,
-            "worker": task["worker"].as_str().map(worker_id),
+            "worker": task.worker.as_deref().map(worker_id),
             "since": since,
-            "pinned_to": text(&task["home"]).filter(|_| task["pinned"] == true),
-            "attempts": task["failure"]["attempts"].as_u64(),
-            "error": text(&task["failure"]["error"]),
+            "pinned_to": task.home.as_deref().filter(|_| task.pinned).map(text),
+            "attempts": task.failure.as_ref().map(|it| u64::from(it.attempts)),
+            "error": task.failure.as_ref().map(|it| text(&it.error)),
         }
     });
     let workers = cluster.workers(&assigned);
@@ -78,7 +78,7 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Returns the live workers and the absent ones that are drained, by name.
     fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<String, Json> {
-        let drained = BTreeSet::from_iter(self.names("drained"));
+        let drained = BTreeSet::from_iter(self.names(DRAINED));
         let absent = |id: &String| {
             (
                 id.clone(),
@@ -86,13 +86,14 @@ impl Cluster<'_> {
             )
         };
         let mut workers: BTreeMap<_, _> = drained.iter().map(absent).collect();
-        self.for_each("workers", |name, worker, meta| {
+        self.for_each(WORKERS, |name, data, meta| {
+            let worker: Value = serde_json::from_slice(data).unwrap_or_default();
             let id = worker_id(name);
             let row = object! {
                 "id": id,
                 "state": if drained.contains(id) { "drained" } else { "live" },
                 "session": meta.session.map(|session| session.to_string()),
-                "address": text(&worker["address"]),
+                "address": worker["address"].as_str().map(text),
                 "capacity": worker["capacity"].as_u64(),
                 "load": worker["load"].as_u64(),
                 "tasks": assigned.get(name).copied().unwrap_or(0),
@@ -109,9 +110,8 @@ impl Cluster<'_> {
         names.into_iter().map(str::to_owned).collect()
     }
 
-    /// Visits the children of a directory with their JSON, or null if that is unreadable. Decodes
-    /// without the tree lock.
-    fn for_each(&self, directory: &str, mut visit: impl FnMut(&str, Value, Meta)) {
+    /// Visits the children of a directory with their data, without holding the tree lock.
+    fn for_each(&self, directory: &str, mut visit: impl FnMut(&str, &[u8], Meta)) {
         let parent = path::join(self.path, directory);
         for names in self.names(directory).chunks(ZNODES_PER_TREE_LOCK) {
             let znodes = Readable::lock(self.service, self.ids);
@@ -128,21 +128,12 @@ impl Cluster<'_> {
             let records: Vec<_> = records.collect();
             drop(znodes);
             for (name, data, meta) in records {
-                visit(
-                    name,
-                    serde_json::from_slice(&data).unwrap_or_default(),
-                    meta,
-                );
+                visit(name, &data, meta);
             }
         }
     }
 }
 
-/// Returns the id in the name of a worker's znode.
-fn worker_id(name: &str) -> &str {
-    name.rsplit_once(',').map_or(name, |(id, _)| id)
-}
-
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(|text| excerpt(text.as_bytes()))
+fn text(text: &str) -> String {
+    excerpt(text.as_bytes())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use quorate_client::{Client, Stat};
-use quorate_proto::recipes::excerpt;
+use quorate_proto::recipes::{excerpt, names};
 use quorate_proto::{SessionId, path};
 use quorate_recipes::Error;
 use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState};
@@ -59,8 +59,8 @@ pub(super) async fn describe(
     let (members, shown) = call(shell, path, async |_| {
         let members = overview.workers.keys().cloned().collect();
         Ok(tokio::join!(
-            stats(&client, path::join(path, "workers"), members),
-            stats(&client, path::join(path, "tasks"), shown),
+            stats(&client, path::join(path, names::WORKERS), members),
+            stats(&client, path::join(path, names::TASKS), shown),
         ))
     })
     .await?;
@@ -182,7 +182,7 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         [
             name.clone(),
             state(overview, task),
-            cell(worker.map(|name| name.rsplit_once(',').map_or(name, |(id, _)| id))),
+            cell(worker.map(names::worker_id)),
             cell(stat.map(|stat| format!("{:#}", age(stat)))),
             cell(task.home.as_ref().filter(|_| task.pinned)),
             cell(failure.map(|failure| failure.attempts)),

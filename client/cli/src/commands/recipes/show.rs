@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use quorate_client::Error;
 use quorate_proto::path;
+use quorate_proto::recipes::names::ELECTION;
 use quorate_proto::recipes::{Kind, List, Participant, Recipe, Znodes, excerpt, recognize};
 use serde_json::{Value, json};
 
@@ -63,7 +64,7 @@ fn find(znodes: &Snapshot, path: &str, limit: usize) -> Option<Recipe> {
     recognize(znodes, path, limit).or_else(|| match znodes.children(path)[..] {
         [] | [".keep"] => single_znode(znodes, path),
         // A cluster that has only masters so far.
-        ["election"] => recognize(znodes, &path::join(path, "election"), limit),
+        [ELECTION] => recognize(znodes, &path::join(path, ELECTION), limit),
         _ => None,
     })
 }

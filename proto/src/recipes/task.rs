@@ -1,0 +1,39 @@
+//! The JSON in the znode of a cluster's task (spec: recipes, section 3.14).
+
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+
+/// A task, whose state is an `S`. The fields that have their default are not stored.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct TaskRecord<S> {
+    /// The state.
+    pub state: S,
+    /// The name of the worker's znode.
+    pub worker: Option<String>,
+    /// The number of the assignment.
+    pub epoch: u64,
+    /// The id of the worker to which the task returns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// Whether an operator has chosen the home.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub pinned: bool,
+    /// The last failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FailureRecord>,
+    /// The token of the assignment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fencing_token: Option<i64>,
+}
+
+/// The last failure of a task.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FailureRecord {
+    /// The number of consecutive failures.
+    pub attempts: u32,
+    /// The name of the worker's znode.
+    pub worker: String,
+    /// The start of the error message.
+    pub error: String,
+}
