@@ -12,15 +12,15 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
-use crate::internal::background::RetryLoop;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::if_version::IfVersion;
-use crate::internal::session::require_writable;
-use crate::internal::settings::{Settings, setters};
-use crate::internal::stored::{self, is_empty_parent};
-use crate::internal::watched_read::{
+use crate::internal::reads::watched_read::{
     Found, is_unbroken, read_synced, watch_node, watch_node_and_connection,
 };
+use crate::internal::runtime::background::RetryLoop;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::session::require_writable;
+use crate::internal::settings::{Settings, setters};
+use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::stored::{self, is_empty_parent};
 use crate::payload::{Payload, decode, encode};
 
 /// Backoff bounds for conflicting concurrent updates.

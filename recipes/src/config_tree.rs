@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::cache::{Cache, CacheEvent};
 use crate::error::Error;
 use crate::internal::paths::join;
-use crate::internal::stored;
+use crate::internal::writes::stored;
 use crate::payload::{Payload, decode};
 
 /// A locally cached tree of configuration values, one per znode.

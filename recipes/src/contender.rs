@@ -7,8 +7,8 @@ use quorate_client::{Client, Error as ClientError, SessionId, Stat};
 
 use crate::error::Error;
 use crate::fencing::FencingToken;
-use crate::internal::backoff::session_retry;
-use crate::internal::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::runtime::backoff::session_retry;
 use crate::payload::{Payload, decode};
 
 /// A holder of or waiter for a lock, permit, leadership or claim.

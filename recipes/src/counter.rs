@@ -10,8 +10,8 @@ use tokio::sync::Mutex;
 
 use crate::config::{Config, Versioned};
 use crate::error::Error;
-use crate::internal::backoff::Backoff;
-use crate::internal::batches::{Batch, Batches, Call};
+use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::batches::{Batch, Batches, Call};
 use crate::payload::{Payload, excerpt};
 
 /// A distributed atomic counter. Each update is applied exactly once, even across a connection

@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::if_version::ANY_VERSION;
-use crate::internal::path_creation::CreatePath;
 use crate::internal::paths::{create_parents, join};
-use crate::internal::protect::{DetachedNode, NodeSpec, Protected};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
 use crate::internal::session::require_writable;
+use crate::internal::writes::if_version::ANY_VERSION;
+use crate::internal::writes::path_creation::CreatePath;
+use crate::internal::writes::protect::{DetachedNode, NodeSpec, Protected};
 use crate::layout::Layout;
 
 /// The parent of the receipts, relative to the root or, without permission there, to a deeper

@@ -11,8 +11,8 @@ use quorate_client::{
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, LostReason};
-use crate::internal::hold::{Hold, HoldState};
-use crate::internal::if_version::IfVersion;
+use crate::internal::grants::hold::{Hold, HoldState};
+use crate::internal::writes::if_version::IfVersion;
 
 /// A number that orders the grants of a recipe: a later holder always has a larger token.
 ///

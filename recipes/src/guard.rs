@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use crate::error::{Error, LostReason};
 use crate::fencing::{FencedTransaction, FencingToken};
-use crate::internal::backoff::session_retry;
-use crate::internal::hold::{Hold, HoldState, servers_unreachable};
-use crate::internal::poll_watchdog::with_watchdog;
-use crate::internal::protect::Protected;
+use crate::internal::grants::hold::{Hold, HoldState, servers_unreachable};
+use crate::internal::grants::poll_watchdog::with_watchdog;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::protect::Protected;
 
 /// An RAII guard for a distributed resource, such as a [`Lock`](crate::Lock).
 ///

@@ -179,7 +179,7 @@ pub use exactly_once::ExactlyOnce;
 pub use fencing::{FencedTransaction, FencingToken};
 pub use group::{Group, GroupEvent, Membership};
 pub use guard::{Guard, MultiGuard};
-pub use internal::hold::HoldState;
+pub use internal::grants::hold::HoldState;
 pub use job::{Job, JobRun};
 pub use layout::Layout;
 pub use lock::{

@@ -13,16 +13,16 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::error::Error;
-use crate::internal::background::{RetryLoop, wait_for_outcome};
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::cleanup::{CleanupOnDrop, TaskCleanup};
-use crate::internal::deletion::{delete_created, fence_earlier_requests, retry_delete};
-use crate::internal::hold::unless_unreachable;
-use crate::internal::if_version::set_data_if;
+use crate::internal::grants::hold::unless_unreachable;
 use crate::internal::paths::{create_parents, server_path};
+use crate::internal::reads::synced::synced;
+use crate::internal::reads::watched_read::{Found, read_watched};
+use crate::internal::runtime::background::{RetryLoop, wait_for_outcome};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
 use crate::internal::session::is_own;
-use crate::internal::synced::synced;
-use crate::internal::watched_read::{Found, read_watched};
+use crate::internal::writes::cleanup::{CleanupOnDrop, TaskCleanup};
+use crate::internal::writes::deletion::{delete_created, fence_earlier_requests, retry_delete};
+use crate::internal::writes::if_version::set_data_if;
 
 /// An ephemeral znode that is kept alive for the lifetime of this value.
 ///

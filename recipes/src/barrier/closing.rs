@@ -13,12 +13,12 @@ use super::report::Roster;
 use super::round::{REPORT, Round};
 use super::znodes::{Znodes, commit, ignore_conflict, optional};
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
-use crate::internal::deletion::delete_created;
+use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
-use crate::internal::protect::Protected;
-use crate::internal::shared_listing::list;
-use crate::internal::wait_queue::deleted;
+use crate::internal::reads::shared_listing::list;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::deletion::delete_created;
+use crate::internal::writes::protect::Protected;
 
 /// The maximum number of deletes in flight.
 const MAX_DELETES_IN_FLIGHT: usize = 256;

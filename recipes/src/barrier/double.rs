@@ -17,13 +17,13 @@ use super::znodes::Znodes;
 use crate::contender::{Contender, read_contenders};
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::background::in_any_session;
-use crate::internal::cleanup::Cleanup;
-use crate::internal::hold::unless_unreachable;
+use crate::internal::grants::hold::unless_unreachable;
 use crate::internal::paths::join;
+use crate::internal::reads::watched_read::list_synced;
+use crate::internal::runtime::background::in_any_session;
+use crate::internal::runtime::timeout::{blocked, within};
 use crate::internal::settings::{Settings, setters};
-use crate::internal::timeout::{blocked, within};
-use crate::internal::watched_read::list_synced;
+use crate::internal::writes::cleanup::Cleanup;
 
 /// A barrier that lets a group of processes start and finish a step together.
 ///

@@ -17,11 +17,11 @@ use super::round::Round;
 use super::znodes::{Listing, Member, State, Znodes, commit, ignore_conflict};
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::hold::{Hold, confirm_created};
-use crate::internal::protect::Protected;
-use crate::internal::timeout::blocked;
-use crate::internal::watched_read::{Found, is_unbroken};
+use crate::internal::grants::hold::{Hold, confirm_created};
+use crate::internal::reads::watched_read::{Found, is_unbroken};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::timeout::blocked;
+use crate::internal::writes::protect::Protected;
 
 /// How long, per member, the others leave it to the last arrival to open a round. Opening reads all
 /// members, so it would be costly if all that arrive together tried it.

@@ -13,12 +13,12 @@ use uuid::{Uuid, Version};
 use super::report::Roster;
 use super::znodes::{Member, Znodes, commit, optional};
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
-use crate::internal::env::unique;
+use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::runtime::env::unique;
+use crate::internal::runtime::timeout::blocked;
 use crate::internal::settings::Settings;
-use crate::internal::timeout::blocked;
-use crate::internal::wait_queue::deleted;
 use crate::payload::{Json, decode};
 
 /// How long to wait for a foreign member before checking whether it is still inside.

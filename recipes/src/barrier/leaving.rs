@@ -10,11 +10,11 @@ use super::presence::Presence;
 use super::round::Round;
 use super::znodes::{Znodes, optional};
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
-use crate::internal::cleanup::Cleanup;
 use crate::internal::paths::join;
-use crate::internal::protect::Protected;
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::protect::Protected;
 
 /// The name, in a round's directory, of the znode of the finished member that watches the others.
 /// It only saves requests: the protocol is correct with any number of closers.

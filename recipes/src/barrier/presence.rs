@@ -13,8 +13,8 @@ use super::foreign;
 use super::round::Round;
 use super::znodes::Znodes;
 use crate::error::Error;
-use crate::internal::cleanup::after_all_cleanups;
 use crate::internal::paths::server_path;
+use crate::internal::writes::cleanup::after_all_cleanups;
 
 /// A member, from before its znode is created until it has left. It must be dropped after the znode.
 #[derive(Debug)]

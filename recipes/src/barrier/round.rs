@@ -26,9 +26,9 @@ use super::foreign;
 use super::report::Roster;
 use super::znodes::{Member, Znodes, commit};
 use crate::error::Error;
-use crate::internal::env::unique;
 use crate::internal::paths::join;
-use crate::internal::protect::Protected;
+use crate::internal::runtime::env::unique;
+use crate::internal::writes::protect::Protected;
 use crate::payload::{Json, decode, encode};
 
 /// The name prefix, in the directory, of the znode that keeps the report for a finished member.

@@ -8,14 +8,14 @@ use tracing::instrument;
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
-use crate::internal::background::in_any_session;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::cleanup::{after_all_cleanups, after_cleanups};
+use crate::internal::grants::wait_queue::deleted;
+use crate::internal::reads::synced::synced;
+use crate::internal::runtime::background::in_any_session;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::timeout::within;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::stored::{self, is_empty_parent};
-use crate::internal::synced::synced;
-use crate::internal::timeout::within;
-use crate::internal::wait_queue::deleted;
+use crate::internal::writes::cleanup::{after_all_cleanups, after_cleanups};
+use crate::internal::writes::stored::{self, is_empty_parent};
 use crate::lock::SimpleLock;
 
 /// A barrier that blocks all waiters until it is opened.

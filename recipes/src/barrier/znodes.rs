@@ -7,12 +7,12 @@ use quorate_client::{
 use quorate_proto::recipes::names::{FINISHED, READY};
 
 use crate::error::{Error, LostReason};
-use crate::internal::backoff::session_retry;
-use crate::internal::batch_read::BatchReader;
 use crate::internal::paths::{create_parents, join};
-use crate::internal::protect::{NodeSpec, Protected};
+use crate::internal::reads::batch_read::BatchReader;
+use crate::internal::reads::watched_read::Found;
+use crate::internal::runtime::backoff::session_retry;
 use crate::internal::settings::Settings;
-use crate::internal::watched_read::Found;
+use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::{is_unique, reject_foreign};
 
 /// The paths of a double barrier, and the reads and writes that its steps share.

@@ -12,8 +12,8 @@ use tracing::warn;
 use super::event::CachedNode;
 use super::state::{Flaws, Shared};
 use super::update::Staged;
-use crate::internal::batch_read::{BatchReader, Sample};
 use crate::internal::paths::join;
+use crate::internal::reads::batch_read::{BatchReader, Sample};
 
 /// Collects the next update of a cache.
 pub(super) struct Loader {

@@ -14,7 +14,7 @@ use super::backlog::Backlog;
 use super::event::{CacheEvent, CachedNode};
 use super::update::{Staged, changes};
 use crate::error::Error;
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::reads::watched_read::is_unbroken;
 
 /// How long a reported change may stay invisible in a cache that is current.
 const MAX_LAG: Duration = Duration::from_secs(1);

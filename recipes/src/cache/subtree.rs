@@ -15,8 +15,8 @@ use super::event::{CacheEvent, CachedNode};
 use super::state::{Progress, Reader, Shared, Validator};
 use super::task::CacheTask;
 use crate::error::Error;
-use crate::internal::background::wait_for_outcome;
 use crate::internal::paths::join;
+use crate::internal::runtime::background::wait_for_outcome;
 
 /// A local copy of a subtree, kept up to date with a persistent recursive watch.
 ///

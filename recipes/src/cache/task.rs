@@ -18,10 +18,10 @@ use super::loader::Loader;
 use super::state::{Progress, Shared};
 use super::update::is_snapshot;
 use crate::error::Error;
-use crate::internal::background::RetryLoop;
-use crate::internal::backoff::session_retry;
-use crate::internal::optional::confirm_support;
-use crate::internal::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::reads::optional::confirm_support;
+use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::runtime::background::RetryLoop;
+use crate::internal::runtime::backoff::session_retry;
 
 /// The maximum jitter before a full resync, so that caches do not all reload together after a
 /// reconnect.

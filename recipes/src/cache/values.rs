@@ -10,7 +10,7 @@ use super::event::CacheEvent;
 use super::subtree::Cache;
 use crate::error::Error;
 use crate::internal::paths::join;
-use crate::internal::watched_read::read_children;
+use crate::internal::reads::watched_read::read_children;
 use crate::payload::{Json, Payload, decode};
 
 /// Returns the current children of a znode, decoded from JSON, by name. Logs and skips those that

@@ -12,8 +12,8 @@ use super::model::STOP;
 use super::tenure::{Membership, Tenure};
 use crate::cache::{Cache, CacheEvent};
 use crate::error::Error;
-use crate::internal::future_set::FutureSet;
 use crate::internal::paths::join;
+use crate::internal::runtime::future_set::FutureSet;
 
 /// The assignments of one membership. A task has at most one tenure at a time.
 pub(super) struct Assignments {

@@ -10,11 +10,11 @@ use super::outcome::{is_committed, is_missing};
 use crate::cache::values::read_values;
 use crate::election::Election;
 use crate::error::Error;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::if_version::IfVersion;
 use crate::internal::paths::{child, create_parents, join};
+use crate::internal::reads::watched_read::{read_synced, read_watched};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
 use crate::internal::settings::{Settings, setters};
-use crate::internal::watched_read::{read_synced, read_watched};
+use crate::internal::writes::if_version::IfVersion;
 use crate::payload::{Json, decode};
 
 /// A set of tasks, with the masters that assign them and the workers that serve them.

@@ -15,10 +15,10 @@ use super::step::{Action, Step};
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
-use crate::internal::backoff::session_retry;
-use crate::internal::if_version::IfVersion;
 use crate::internal::paths::{create_parents, join};
-use crate::internal::watched_read::read_synced;
+use crate::internal::reads::watched_read::read_synced;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::if_version::IfVersion;
 
 /// Executes steps that were planned from `board`. A step fails if its znodes have changed since.
 pub(super) struct Executor<'a> {

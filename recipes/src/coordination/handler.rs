@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::served_task::ServedTask;
-use crate::internal::env::spawn_on;
+use crate::internal::runtime::env::spawn_on;
 
 /// How a worker passes its tasks to the application.
 #[derive(Debug, Clone, Default)]

@@ -11,7 +11,7 @@ use super::scheduler::{Policy, Scheduler};
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencingToken;
-use crate::internal::background::RetryLoop;
+use crate::internal::runtime::background::RetryLoop;
 
 /// A candidate for the active master of a [`Cluster`], created by [`Cluster::master`].
 ///

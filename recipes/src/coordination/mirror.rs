@@ -21,12 +21,12 @@ use super::cluster::Cluster;
 use super::model::Folder;
 use super::outcome::RETRY_AFTER;
 use crate::error::Error;
-use crate::internal::background::RetryLoop;
-use crate::internal::backoff::session_retry;
-use crate::internal::batch_read::BatchReader;
-use crate::internal::optional::confirm_support;
 use crate::internal::paths::join;
-use crate::internal::watched_read::{Found, list_synced};
+use crate::internal::reads::batch_read::BatchReader;
+use crate::internal::reads::optional::confirm_support;
+use crate::internal::reads::watched_read::{Found, list_synced};
+use crate::internal::runtime::background::RetryLoop;
+use crate::internal::runtime::backoff::session_retry;
 
 /// The number of znodes that are applied without yielding.
 const BATCH: usize = 500;

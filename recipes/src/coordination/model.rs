@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
 use crate::fencing::{FencedTransaction, FencingToken};
-use crate::internal::if_version::IfVersion;
-use crate::internal::watched_read::Found;
+use crate::internal::reads::watched_read::Found;
+use crate::internal::writes::if_version::IfVersion;
 use crate::payload::{Json, Payload, encode};
 
 /// The number of characters of an error that a task stores.

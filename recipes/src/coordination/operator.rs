@@ -7,9 +7,9 @@ use super::cluster::Cluster;
 use super::model::{Folder, WorkerInfo};
 use super::overview::Overview;
 use crate::error::Error;
-use crate::internal::backoff::{Backoff, session_retry};
 use crate::internal::paths::{child, create_parents};
-use crate::internal::watched_read::{list_synced, read_synced};
+use crate::internal::reads::watched_read::{list_synced, read_synced};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
 
 impl Cluster {
     /// Reads the masters, workers and tasks once. Syncs with the leader before reading.

@@ -11,8 +11,8 @@ use super::mirror::{Mirror, Replica};
 use super::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
 use crate::cache::Cache;
 use crate::error::Error;
-use crate::internal::background::in_any_session;
-use crate::internal::watched_read::{Found, changed, children};
+use crate::internal::reads::watched_read::{Found, changed, children};
+use crate::internal::runtime::background::in_any_session;
 
 /// The state of a [`Cluster`], from [`Cluster::overview`] or [`Cluster::observe`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,10 +23,10 @@ use super::step::{Action, MAX_STEPS, Step};
 use super::task_table::Timer;
 use crate::election::Leadership;
 use crate::error::Error;
-use crate::internal::background::in_any_session;
 use crate::internal::metrics::ClusterMeter;
 use crate::internal::paths::join;
-use crate::internal::watched_read::{read_synced, watch_children};
+use crate::internal::reads::watched_read::{read_synced, watch_children};
+use crate::internal::runtime::background::in_any_session;
 
 /// The delay before a task is replanned after a conflict or a lost reply, unless it changes first.
 const REPLAN_AFTER: Duration = Duration::from_millis(100);

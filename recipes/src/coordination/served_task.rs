@@ -13,7 +13,7 @@ use super::model::name_of;
 use crate::error::LostReason;
 use crate::fencing::{FencedTransaction, FencingToken};
 use crate::guard::Guard;
-use crate::internal::hold::HoldState;
+use crate::internal::grants::hold::HoldState;
 
 /// The served tasks by name.
 pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;

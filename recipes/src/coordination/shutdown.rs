@@ -10,8 +10,8 @@ use super::handler::Delivery;
 use super::model::Folder;
 use super::worker::Worker;
 use crate::error::{Error, LostReason};
-use crate::internal::hold::HoldState;
-use crate::internal::watched_read::list_synced;
+use crate::internal::grants::hold::HoldState;
+use crate::internal::reads::watched_read::list_synced;
 
 /// The time between two checks that the tasks can still move.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -21,8 +21,8 @@ use super::served_task::{Grant, Served, ServedTask};
 use crate::error::Error;
 use crate::fencing::FencingToken;
 use crate::guard::Guard;
-use crate::internal::backoff::Backoff;
-use crate::internal::watched_read::{Found, MAX_READS_IN_FLIGHT, read_synced, read_watched};
+use crate::internal::reads::watched_read::{Found, MAX_READS_IN_FLIGHT, read_synced, read_watched};
+use crate::internal::runtime::backoff::Backoff;
 
 /// The delay before a failed task is returned. A master of release 0.2.0 has no backoff.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);

@@ -21,8 +21,8 @@ use super::model::{WorkerInfo, name_of};
 use super::served_task::{Served, ServedTask};
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::hold::HoldState;
-use crate::internal::watched_read::watch_children;
+use crate::internal::grants::hold::HoldState;
+use crate::internal::reads::watched_read::watch_children;
 
 /// The minimum time between two listings of a draining worker's assignments.
 const LISTING_INTERVAL: Duration = Duration::from_millis(20);

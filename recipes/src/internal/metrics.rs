@@ -10,7 +10,7 @@ mod inner {
     use tokio::time::Instant;
 
     use crate::error::LostReason;
-    use crate::internal::role::Role;
+    use crate::internal::grants::role::Role;
 
     /// Returns the value of the label `recipe`; `None` for a grant that applications never see.
     fn recipe(role: Role) -> Option<&'static str> {
@@ -131,7 +131,7 @@ mod inner {
     use tokio::time::Instant;
 
     use crate::error::LostReason;
-    use crate::internal::role::Role;
+    use crate::internal::grants::role::Role;
 
     pub(crate) fn granted_after(_: Role, _: Instant) {}
 

@@ -5,8 +5,8 @@ use std::iter::{once, successors};
 use futures::future::join_all;
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error, ErrorCode, path};
 
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::synced::synced;
+use crate::internal::reads::synced::synced;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
 
 /// Returns the path as the servers see it, including the client's chroot.
 pub(crate) fn server_path(client: &Client, path: &str) -> String {

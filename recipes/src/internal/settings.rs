@@ -2,8 +2,8 @@
 
 use quorate_client::{Acl, Client, OPEN_ACL};
 
-use crate::internal::path_creation::CreatePath;
-use crate::internal::protect::NodeSpec;
+use crate::internal::writes::path_creation::CreatePath;
+use crate::internal::writes::protect::NodeSpec;
 use crate::layout::{Layout, Naming};
 
 /// The path of a recipe, and how it creates znodes.

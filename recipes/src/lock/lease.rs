@@ -13,11 +13,11 @@ use tracing::instrument;
 use super::mutex::Lock;
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::backoff::Backoff;
-use crate::internal::env;
 use crate::internal::paths::join;
+use crate::internal::reads::watched_read::read_synced;
+use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::watched_read::read_synced;
 use crate::layout::Layout;
 use crate::payload::{Json, decode, encode};
 

@@ -8,13 +8,13 @@ use tracing::instrument;
 use crate::contender::Contender;
 use crate::error::Error;
 use crate::guard::{Guard, MultiGuard};
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::hold::REVOKE_DATA;
+use crate::internal::grants::hold::REVOKE_DATA;
+use crate::internal::grants::role::Role;
+use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::paths::server_path;
-use crate::internal::role::Role;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::timeout::within_or_try;
-use crate::internal::wait_queue::WaitQueue;
 
 /// A fair, distributed mutual exclusion lock, shared by all processes that use the same path.
 ///

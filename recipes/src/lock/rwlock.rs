@@ -9,13 +9,13 @@ use tracing::instrument;
 use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::env::unique;
-use crate::internal::hold::{Hold, confirm};
-use crate::internal::protect::Protected;
-use crate::internal::role::Role;
+use crate::internal::grants::hold::{Hold, confirm};
+use crate::internal::grants::role::Role;
+use crate::internal::grants::wait_queue::WaitQueue;
+use crate::internal::runtime::env::unique;
+use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::timeout::within_or_try;
-use crate::internal::wait_queue::WaitQueue;
+use crate::internal::writes::protect::Protected;
 use crate::layout::Child;
 
 /// A fair, distributed read-write lock, held by any number of readers or by one writer.

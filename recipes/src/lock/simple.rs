@@ -8,15 +8,15 @@ use tracing::instrument;
 
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::background::in_any_session;
-use crate::internal::cleanup::after_cleanups;
-use crate::internal::env::unique;
-use crate::internal::hold::{Hold, confirm_created};
+use crate::internal::grants::hold::{Hold, confirm_created};
+use crate::internal::grants::role::Role;
+use crate::internal::grants::wait_queue::deleted;
 use crate::internal::metrics::granted_after;
-use crate::internal::role::Role;
+use crate::internal::runtime::background::in_any_session;
+use crate::internal::runtime::env::unique;
+use crate::internal::runtime::timeout::within;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::timeout::within;
-use crate::internal::wait_queue::deleted;
+use crate::internal::writes::cleanup::after_cleanups;
 use crate::layout::Layout;
 
 /// An unfair lock that consists of one ephemeral znode: its creator holds the lock until the znode

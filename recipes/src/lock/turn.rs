@@ -4,11 +4,11 @@ use futures::future::OptionFuture;
 use quorate_client::Error as ClientError;
 
 use crate::guard::Guard;
-use crate::internal::path_creation::CreatePath;
-use crate::internal::protect::{NodeSpec, Protected};
-use crate::internal::role::Role;
+use crate::internal::grants::role::Role;
+use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::settings::Settings;
-use crate::internal::wait_queue::WaitQueue;
+use crate::internal::writes::path_creation::CreatePath;
+use crate::internal::writes::protect::{NodeSpec, Protected};
 
 /// The exclusive right to add permits.
 pub(super) struct Turn {

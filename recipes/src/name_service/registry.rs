@@ -16,8 +16,8 @@ use crate::cache::{Cache, CacheEvent};
 use crate::config::Config;
 use crate::error::Error;
 use crate::internal::paths::{child, join};
+use crate::internal::reads::watched_read::list_synced;
 use crate::internal::settings::{Settings, setters};
-use crate::internal::watched_read::list_synced;
 use crate::payload::{Json, encode};
 use crate::persistent_node::{NodeOptions, PersistentNode};
 

@@ -14,12 +14,12 @@ use super::plan::{Items, Plan, rebalance};
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
 use crate::group::{Group, Membership};
-use crate::internal::background::RetryLoop;
-use crate::internal::backoff::session_retry;
-use crate::internal::if_version::set_data_if;
 use crate::internal::paths::join;
+use crate::internal::reads::watched_read::{Found, children, read_synced, read_watched};
+use crate::internal::runtime::background::RetryLoop;
+use crate::internal::runtime::backoff::session_retry;
 use crate::internal::settings::Settings;
-use crate::internal::watched_read::{Found, children, read_synced, read_watched};
+use crate::internal::writes::if_version::set_data_if;
 use crate::layout::Layout;
 use crate::payload::{Json, Payload as _, encode};
 

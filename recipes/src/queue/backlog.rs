@@ -19,8 +19,8 @@ use super::flight::Flights;
 use super::listing::{Drift, Entry, Listing};
 use super::view::{FOLLOWED_FROM, View};
 use super::znodes::Znodes;
-use crate::internal::backoff::session_retry;
-use crate::internal::optional::{if_supported, is_suspended};
+use crate::internal::reads::optional::{if_supported, is_suspended};
+use crate::internal::runtime::backoff::session_retry;
 
 /// The maximum number of items that one request probes.
 const MAX_PROBES: usize = 128;

@@ -10,11 +10,11 @@ use quorate_client::{
 
 use super::reading::Unchanged;
 use super::znodes::Znodes;
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::deletion::fence_earlier_requests;
-use crate::internal::if_version::IfVersion;
 use crate::internal::paths::{create_parents, server_path};
-use crate::internal::protect::Protected;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::writes::deletion::fence_earlier_requests;
+use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::protect::Protected;
 
 /// The end of a claim.
 pub(super) struct Completion {

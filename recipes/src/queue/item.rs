@@ -14,8 +14,8 @@ use super::view::View;
 use super::znodes::Znodes;
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::cleanup::Cleanup;
-use crate::internal::hold::unless_unreachable;
+use crate::internal::grants::hold::unless_unreachable;
+use crate::internal::writes::cleanup::Cleanup;
 
 /// A queue item claimed by this consumer. It dereferences to the [`Guard`] of the claim, and
 /// dropping it returns the item to the queue.

@@ -8,7 +8,7 @@ use quorate_client::Client;
 use super::items::Items;
 use super::order::{DEFAULT_RANK, Order, milliseconds};
 use crate::error::Error;
-use crate::internal::env::now;
+use crate::internal::runtime::env::now;
 use crate::layout::Layout;
 use crate::payload::Payload;
 

@@ -8,7 +8,7 @@ use super::item::{Item, Source};
 use super::kinds::Queue;
 use super::order::{DEFAULT_RANK, Order, milliseconds};
 use crate::error::Error;
-use crate::internal::env::now;
+use crate::internal::runtime::env::now;
 
 impl<T> Item<T> {
     /// Moves the item to the tail of its queue, so that the items behind it are delivered first.

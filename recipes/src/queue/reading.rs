@@ -8,7 +8,7 @@ use quorate_client::{Client, OneshotWatch, Stat, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::reads::watched_read::is_unbroken;
 
 /// How long the absence of an event is relied on. A stalled process may not have read its events.
 const MAX_AGE: Duration = Duration::from_secs(1);

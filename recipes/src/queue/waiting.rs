@@ -14,12 +14,12 @@ use super::items::Items;
 use super::listing::Listing;
 use super::order::milliseconds;
 use crate::error::Error;
-use crate::internal::backoff::Backoff;
-use crate::internal::cleanup::after_cleanups;
-use crate::internal::env::now;
+use crate::internal::reads::watched_read::children;
+use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::env::now;
+use crate::internal::runtime::timeout::blocked;
 use crate::internal::settings::Settings;
-use crate::internal::timeout::blocked;
-use crate::internal::watched_read::children;
+use crate::internal::writes::cleanup::after_cleanups;
 use crate::lock::Lock;
 use crate::payload::Payload;
 

@@ -2,7 +2,7 @@
 
 use quorate_client::{Client, Error as ClientError};
 
-use crate::internal::backoff::session_retry;
+use crate::internal::runtime::backoff::session_retry;
 
 /// Sends `read` right behind a sync with the leader, so that it sees every acknowledged write.
 /// Retries both across reconnects.

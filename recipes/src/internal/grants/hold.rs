@@ -19,15 +19,15 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 
 use crate::error::{Error, LostReason};
-use crate::internal::background::detaching;
-use crate::internal::backoff::session_retry;
-use crate::internal::cleanup::Cleanup;
+use crate::internal::grants::role::Role;
 use crate::internal::metrics::GuardMeter;
-use crate::internal::node_watch::{Change, NodeWatch};
-use crate::internal::protect::Protected;
-use crate::internal::role::Role;
+use crate::internal::reads::node_watch::{Change, NodeWatch};
+use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::runtime::background::detaching;
+use crate::internal::runtime::backoff::session_retry;
 use crate::internal::session::is_own;
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::protect::Protected;
 
 /// The safety margin for clock drift and late timers, as a divisor of the session timeout.
 const RESERVE_DIVISOR: u32 = 100;

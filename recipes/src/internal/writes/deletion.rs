@@ -8,19 +8,19 @@ use quorate_client::{Client, Error, Outcome, Transaction};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::internal::background::RetryLoop;
-use crate::internal::backoff::session_retry;
-use crate::internal::cleanup::Cleanup;
+use crate::internal::runtime::background::RetryLoop;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::cleanup::Cleanup;
 
 /// How long a rejected delete of an unused znode is retried.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The error of an attempt whose reply was lost, and which may have taken effect.
 #[derive(Debug, Default)]
-pub(super) struct InDoubt(Mutex<Option<Error>>);
+pub(in crate::internal) struct InDoubt(Mutex<Option<Error>>);
 
 impl InDoubt {
-    pub(super) async fn note<T>(
+    pub(in crate::internal) async fn note<T>(
         &self,
         attempt: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
@@ -31,13 +31,13 @@ impl InDoubt {
         })
     }
 
-    pub(super) fn any(&self) -> bool {
+    pub(in crate::internal) fn any(&self) -> bool {
         self.0.lock().is_some()
     }
 }
 
 /// Runs a cleanup in the background, with [retries](retry_delete).
-pub(super) fn clean_up<F>(
+pub(in crate::internal) fn clean_up<F>(
     client: &Client,
     path: &str,
     cleanup: Cleanup,
@@ -90,7 +90,7 @@ pub(crate) async fn retry_delete<F>(
 ///
 /// If given, `release` is that attempt. Any failure of it falls back to a plain delete, which an
 /// exhausted quota or a missing permission to create cannot prevent.
-pub(super) fn delete_own(
+pub(in crate::internal) fn delete_own(
     client: &Client,
     path: &str,
     release: Option<Transaction>,

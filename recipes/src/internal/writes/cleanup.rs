@@ -10,7 +10,7 @@ use quorate_client::{Client, path};
 use tokio::sync::{oneshot, watch};
 
 use crate::internal::paths::server_path;
-use crate::internal::timeout::blocked;
+use crate::internal::runtime::timeout::blocked;
 
 /// Waits for the cleanups of `path` and its children that the client has begun so far, except for
 /// those that a server has rejected: a rejection can last until an operator intervenes.

@@ -5,9 +5,9 @@ use futures::future::join_all;
 use quorate_client::{Client, Error, ReadResult, Reply, Stat};
 use tracing::debug;
 
-use crate::internal::backoff::session_retry;
-use crate::internal::optional::try_optional;
-use crate::internal::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::reads::optional::try_optional;
+use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::runtime::backoff::session_retry;
 
 /// The maximum number of znodes in one request. Any znode may have grown to the servers' limit, by
 /// default a megabyte, so earlier replies never justify more.

@@ -4,7 +4,7 @@
 use futures::future::OptionFuture;
 use quorate_client::Error;
 
-use crate::internal::backoff::Backoff;
+use crate::internal::runtime::backoff::Backoff;
 
 /// When the path of a znode is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(crate) enum CreatePath {
 
 /// The state of the path during the attempts to create a znode.
 #[derive(Debug)]
-pub(super) struct PathCreation {
+pub(in crate::internal) struct PathCreation {
     when: CreatePath,
     /// The result of creating the path, if the last attempt included that.
     outcome: Option<Result<(), Error>>,
@@ -27,7 +27,7 @@ pub(super) struct PathCreation {
 }
 
 impl PathCreation {
-    pub(super) fn new(when: CreatePath) -> Self {
+    pub(in crate::internal) fn new(when: CreatePath) -> Self {
         PathCreation {
             when,
             outcome: None,
@@ -36,7 +36,7 @@ impl PathCreation {
     }
 
     /// Runs `create`, right behind `create_path` if that is due.
-    pub(super) async fn attempt<T, F>(
+    pub(in crate::internal) async fn attempt<T, F>(
         &mut self,
         create_path: impl FnOnce() -> F,
         create: impl Future<Output = T>,
@@ -54,7 +54,7 @@ impl PathCreation {
     }
 
     /// Prepares the next attempt after one that lacked the path, and so failed with `error`.
-    pub(super) async fn on_missing(&mut self, error: Error) -> Result<(), Error> {
+    pub(in crate::internal) async fn on_missing(&mut self, error: Error) -> Result<(), Error> {
         match self.outcome.take() {
             // The path was rejected, or took several round trips.
             Some(outcome) => outcome,

@@ -17,9 +17,9 @@ use quorate_client::{
 };
 use tracing::warn;
 
-use crate::internal::backoff::session_retry;
-use crate::internal::role::Role;
-use crate::internal::timeout::blocked;
+use crate::internal::grants::role::Role;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::runtime::timeout::blocked;
 use crate::layout::Sequence;
 
 /// Returns whether a holder creates a marker when it releases. A writer that downgrades never does.

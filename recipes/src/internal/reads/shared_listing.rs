@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use quorate_client::{Client, Error as ClientError};
 use tokio::sync::watch;
 
-use crate::internal::backoff::session_retry;
 use crate::internal::paths::server_path;
+use crate::internal::runtime::backoff::session_retry;
 
 /// Up to this many concurrent requesters list separately, which has lower latency.
 const MAX_UNSHARED: usize = 8;

@@ -10,10 +10,10 @@ use quorate_client::{
 };
 
 use crate::error::{Error, session_was_renewed};
-use crate::internal::backoff::session_retry;
-use crate::internal::optional::{is_suspended, try_optional};
-use crate::internal::shared_listing::list;
-use crate::internal::watched_read::watch_children;
+use crate::internal::reads::optional::{is_suspended, try_optional};
+use crate::internal::reads::shared_listing::list;
+use crate::internal::reads::watched_read::watch_children;
+use crate::internal::runtime::backoff::session_retry;
 
 /// Like [`watch_children`], but a change costs two events and no request.
 pub(crate) fn follow_children(

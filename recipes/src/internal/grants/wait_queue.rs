@@ -13,24 +13,24 @@ use tracing::warn;
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::background::{detaching, in_any_session};
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::cleanup::after_cleanups;
-use crate::internal::env::unique;
-use crate::internal::handover::{
+use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, deletion, is_announced, proof,
 };
-use crate::internal::hold::{Confirmed, Hold, confirm_created, reconfirm};
+use crate::internal::grants::hold::{Confirmed, Hold, confirm_created, reconfirm};
+use crate::internal::grants::poll_watchdog::with_watchdog;
+use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
-use crate::internal::poll_watchdog::with_watchdog;
-use crate::internal::protect::{NodeSpec, Protected, delete_planned};
-use crate::internal::role::Role;
+use crate::internal::reads::shared_listing::{SharedListing, list};
+use crate::internal::reads::synced::synced;
+use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::runtime::background::{detaching, in_any_session};
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::env::unique;
+use crate::internal::runtime::timeout::blocked;
 use crate::internal::session::require_writable;
-use crate::internal::shared_listing::{SharedListing, list};
-use crate::internal::synced::synced;
-use crate::internal::timeout::blocked;
-use crate::internal::watched_read::is_unbroken;
+use crate::internal::writes::cleanup::after_cleanups;
+use crate::internal::writes::protect::{NodeSpec, Protected, delete_planned};
 use crate::layout::{Child, Sequence};
 
 /// The queue of contenders below one path, as seen by contenders in one role.

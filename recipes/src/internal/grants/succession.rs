@@ -6,8 +6,8 @@ use quorate_client::{Error as ClientError, OneshotWatch};
 
 use crate::contender::Contender;
 use crate::error::Error;
-use crate::internal::backoff::session_retry;
-use crate::internal::wait_queue::WaitQueue;
+use crate::internal::grants::wait_queue::WaitQueue;
+use crate::internal::runtime::backoff::session_retry;
 
 /// After this many departed contenders in a row, a listing is faster than reading one by one.
 const MAX_MISSES: usize = 4;

@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::error::{Error, session_was_renewed};
-use crate::internal::backoff::session_retry;
-use crate::internal::cleanup::after_cleanups;
 use crate::internal::paths::join;
-use crate::internal::synced::synced;
+use crate::internal::reads::synced::synced;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::writes::cleanup::after_cleanups;
 
 /// The maximum number of reads in flight. A server may hold all their replies in memory.
 pub(crate) const MAX_READS_IN_FLIGHT: usize = 60;

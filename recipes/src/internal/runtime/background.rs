@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use crate::error::{Error, session_was_renewed};
-use crate::internal::backoff::Backoff;
+use crate::internal::runtime::backoff::Backoff;
 
 /// Backoff bounds: short for brief glitches, long for errors that an operator has to fix.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);

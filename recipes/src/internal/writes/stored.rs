@@ -10,9 +10,9 @@ use quorate_client::{
 };
 use tracing::warn;
 
-use crate::internal::backoff::{Backoff, session_retry};
-use crate::internal::deletion::delete_once;
 use crate::internal::paths::join;
+use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::writes::deletion::delete_once;
 
 /// The name of the child that keeps a container parent alive.
 pub(crate) const KEEPER: &str = ".keep";

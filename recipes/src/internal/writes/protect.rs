@@ -10,14 +10,16 @@ use quorate_client::{
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::internal::backoff::session_retry;
-use crate::internal::cleanup::Cleanup;
-use crate::internal::deletion::{clean_up, delete_created, delete_own, fence_earlier_requests};
-use crate::internal::env::unique;
-use crate::internal::node_watch::NodeWatch;
-use crate::internal::path_creation::{CreatePath, PathCreation};
 use crate::internal::paths::{create_parents, join, server_path};
+use crate::internal::reads::node_watch::NodeWatch;
+use crate::internal::runtime::backoff::session_retry;
+use crate::internal::runtime::env::unique;
 use crate::internal::session::{is_own, require_writable};
+use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::deletion::{
+    clean_up, delete_created, delete_own, fence_earlier_requests,
+};
+use crate::internal::writes::path_creation::{CreatePath, PathCreation};
 use crate::layout::Naming;
 
 /// Where and how a recipe creates its znodes.
@@ -426,7 +428,7 @@ impl Protected {
     }
 
     /// Deletes the znode in the background, and then ends `cleanup`.
-    pub(super) fn abandon(&mut self, cleanup: Cleanup) {
+    pub(in crate::internal) fn abandon(&mut self, cleanup: Cleanup) {
         let existence = std::mem::replace(&mut self.existence, Existence::No);
         let (client, parent) = (self.client.clone(), self.parent.clone());
         let prefix = std::mem::take(&mut self.prefix);

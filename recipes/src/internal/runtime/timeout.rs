@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::internal::background::in_any_session;
+use crate::internal::runtime::background::in_any_session;
 
 /// The time that the servers have to respond, however short the timeout is.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);

@@ -1,0 +1,8 @@
+//! How a contender waits for a resource, holds it, and hands it over.
+
+pub(crate) mod handover;
+pub(crate) mod hold;
+pub(crate) mod poll_watchdog;
+pub(crate) mod role;
+pub(crate) mod succession;
+pub(crate) mod wait_queue;

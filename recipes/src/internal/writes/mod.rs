@@ -1,0 +1,8 @@
+//! Writes that are safe after a lost reply or a cancellation.
+
+pub(crate) mod cleanup;
+pub(crate) mod deletion;
+pub(crate) mod if_version;
+pub(crate) mod path_creation;
+pub(crate) mod protect;
+pub(crate) mod stored;
