@@ -13,3 +13,6 @@
 #![doc = include_str!("guide/workers.md")]
 //!
 #![doc = include_str!("guide/testing.md")]
+//!
+// Its example needs the simulator, which depends on this crate, so `quorate-tests` runs it.
+#![cfg_attr(not(doctest), doc = include_str!("guide/own_recipe.md"))]

@@ -11,6 +11,11 @@
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
+// Runs the simulation test of the guide's chapter on writing a recipe.
+#[cfg(doctest)]
+#[doc = include_str!("../../recipes/src/guide/own_recipe.md")]
+struct OwnRecipe;
+
 pub mod differential;
 pub mod foreign;
 pub mod history;
