@@ -213,7 +213,7 @@ async fn trusted_end_entity_cannot_issue_certificates() {
         let forged = Relay::with_tls(address, &host.issue("localhost"), None);
         assert_says(
             &refusal(forged.address(), trusted(&host)).await,
-            &["TrustedIssuerIsNoCa", "or its CA"],
+            &["lacks CA:TRUE or keyCertSign", "reissue it"],
         );
     }
 }

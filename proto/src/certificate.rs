@@ -8,13 +8,17 @@
 mod constraints;
 mod ecdsa;
 mod fields;
+mod hosts;
 mod policies;
+mod rejection;
 mod rewritten;
 mod trust_store;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::net::IpAddr;
+use std::fmt;
+use std::panic::RefUnwindSafe;
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -27,6 +31,10 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 pub use self::ecdsa::provider;
 use self::fields::Fields;
+#[doc(hidden)]
+pub use self::hosts::{hosts, verify_host};
+#[doc(hidden)]
+pub use self::rejection::describe;
 use self::rewritten::{OriginalBytesVerifier, Position, Rewritten, is_version_1, original};
 #[doc(hidden)]
 pub use self::trust_store::TrustStore;
@@ -148,17 +156,12 @@ impl Authorities {
 }
 
 /// Returns whether the certificate has no subject alternative names and its common name matches
-/// `server`. The subject is used only in that case (RFC 2818, section 3.1).
+/// `server`. A wildcard needs a name of at least three labels.
 pub fn is_subject(certificate: &CertificateDer<'_>, server: &ServerName<'_>) -> bool {
-    let readable = readable(certificate);
-    let Ok(parsed) = EndEntityCert::try_from(&*readable) else {
-        return false;
-    };
-    let is_nameless = matches!(
-        parsed.verify_is_valid_for_subject_name(server),
-        Err(webpki::Error::CertNotValidForName(context)) if context.presented.is_empty()
-    );
-    is_nameless && common_name(certificate).is_some_and(|name| matches_server(&name, server))
+    let is_specific = |name: String| !name.contains('*') || name.split('.').count() >= 3;
+    Fields::of(certificate).is_some_and(|fields| fields.alternative_names().next().is_none())
+        && common_name(certificate).is_some_and(is_specific)
+        && verify_host(certificate, server).is_ok()
 }
 
 /// Returns the most specific common name. Name constraints ignore the others, so only this one may
@@ -166,6 +169,20 @@ pub fn is_subject(certificate: &CertificateDer<'_>, server: &ServerName<'_>) -> 
 #[doc(hidden)]
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     Fields::of(certificate)?.common_name()
+}
+
+/// Reads a client's files in other formats than PEM. The shell implements it, so that applications
+/// need not compile those parsers.
+#[doc(hidden)]
+pub trait StoreReader: fmt::Debug + Send + Sync + RefUnwindSafe {
+    /// Returns the trusted certificates, or the reason why the file is unusable.
+    fn authorities(&self, file: &Path) -> Result<Vec<CertificateDer<'static>>, String>;
+
+    /// Returns a key with its chain, or the reason why the file is unusable.
+    fn identity(
+        &self,
+        file: &Path,
+    ) -> Result<(PrivateKeyDer<'static>, Vec<CertificateDer<'static>>), String>;
 }
 
 /// Combines a certificate chain and its private key into an identity to present to the peer.
@@ -239,22 +256,4 @@ fn with_fields(
     });
     let fields: Option<Vec<_>> = fields.collect();
     check(path, &fields.ok_or(CertificateError::BadEncoding)?)
-}
-
-/// Returns whether `name` matches the server. A leading `*` matches the first DNS label.
-fn matches_server(name: &str, server: &ServerName<'_>) -> bool {
-    match server {
-        ServerName::DnsName(host) => {
-            let host = host.as_ref();
-            let (name, host) = match (name.strip_prefix("*."), host.split_once('.')) {
-                (Some(domain), Some((_, parent))) if domain.contains('.') => (domain, parent),
-                _ => (name, host),
-            };
-            name.eq_ignore_ascii_case(host)
-        }
-        ServerName::IpAddress(address) => name
-            .parse::<IpAddr>()
-            .is_ok_and(|name| name == IpAddr::from(*address)),
-        _ => false,
-    }
 }

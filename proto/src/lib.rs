@@ -27,8 +27,13 @@ mod code;
 pub mod der;
 pub mod frame;
 #[doc(hidden)]
+pub mod host_name;
+#[doc(hidden)]
 pub mod java;
 pub mod jute;
+#[cfg(feature = "key-stores")]
+#[doc(hidden)]
+pub mod key_store;
 mod multi;
 pub mod path;
 #[doc(hidden)]

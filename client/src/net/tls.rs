@@ -5,21 +5,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_proto::certificate::{Shown, TrustStore, identity, is_subject, provider, readable};
+use quorate_proto::certificate::{
+    Shown, StoreReader, TrustStore, describe, identity, provider, readable, verify_host,
+};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{Resumption, verify_server_name};
 use tokio_rustls::rustls::crypto::{
     CryptoProvider, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
     self, AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
 };
@@ -53,6 +54,8 @@ pub struct TlsOptions {
     /// The files of the certificate chain and its key.
     certificate: Option<(PathBuf, PathBuf)>,
     verify_host_name: bool,
+    /// Replaces the PEM parser.
+    reader: Option<Arc<dyn StoreReader>>,
 }
 
 impl TlsOptions {
@@ -63,6 +66,7 @@ impl TlsOptions {
             authorities: vec![path.into()],
             certificate: None,
             verify_host_name: true,
+            reader: None,
         }
     }
 
@@ -94,6 +98,13 @@ impl TlsOptions {
         self
     }
 
+    /// Reads the files with `reader`, which finds the key in the file of the client certificate.
+    #[doc(hidden)]
+    pub fn read_with(mut self, reader: Arc<dyn StoreReader>) -> Self {
+        self.reader = Some(reader);
+        self
+    }
+
     /// Builds a `rustls` configuration from the current contents of the files.
     ///
     /// # Errors
@@ -117,13 +128,25 @@ impl TlsOptions {
         let Some((certificate, key)) = &self.certificate else {
             return Ok(config);
         };
-        let identity = identity(certificates(certificate)?, private_key(key)?, &provider);
+        let (private, chain) = match &self.reader {
+            Some(reader) => reader
+                .identity(certificate)
+                .map_err(|reason| unusable(certificate, &reason))?,
+            None => {
+                let chain = certificates(certificate)?;
+                (private_key(key)?, chain)
+            }
+        };
+        let identity = identity(chain, private, &provider);
         let identity = identity.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 let certificate = certificate.display();
                 unusable(key, &format!("the key does not match {certificate}"))
             }
-            rustls::Error::InvalidCertificate(_) => unusable(certificate, &error),
+            rustls::Error::InvalidCertificate(error) => unusable(
+                certificate,
+                &format!("the certificate {}", describe(&error)),
+            ),
             rustls::Error::General(reason) => unusable(key, &reason),
             error => unusable(key, &error),
         })?;
@@ -134,7 +157,13 @@ impl TlsOptions {
     fn load_trust_store(&self, provider: &CryptoProvider) -> Result<TrustStore, Error> {
         let mut trusted = TrustStore::new(provider.signature_verification_algorithms);
         for file in &self.authorities {
-            for certificate in certificates(file)? {
+            let found = match &self.reader {
+                Some(reader) => reader
+                    .authorities(file)
+                    .map_err(|reason| unusable(file, &reason))?,
+                None => certificates(file)?,
+            };
+            for certificate in found {
                 trusted
                     .add(certificate)
                     .map_err(|error| unusable(file, &error))?;
@@ -233,10 +262,18 @@ fn no_tls(server: &Server, error: &dyn fmt::Display) -> io::Error {
 /// Adds the server's name and a remedy to a TLS error.
 pub(crate) fn explain(server: &Server, error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let failed = |reason: String| {
+        io::Error::new(
+            error.kind(),
+            format!("TLS handshake with {server} failed: {reason}"),
+        )
+    };
     let advice = match cause {
         None => return error,
         Some(rustls::Error::InvalidMessage(_)) => return no_tls(server, &error),
-        Some(rustls::Error::InvalidCertificate(certificate)) => advice_on(certificate),
+        Some(rustls::Error::InvalidCertificate(certificate)) => {
+            return failed(rejection(certificate));
+        }
         Some(rustls::Error::AlertReceived(alert)) => match alert {
             AlertDescription::CertificateRequired
             | AlertDescription::BadCertificate
@@ -253,14 +290,12 @@ pub(crate) fn explain(server: &Server, error: io::Error) -> io::Error {
         },
         Some(_) => "the TLS settings of the server and the client are incompatible",
     };
-    io::Error::new(
-        error.kind(),
-        format!("TLS handshake with {server} failed: {error}; {advice}"),
-    )
+    failed(format!("{error}; {advice}"))
 }
 
-fn advice_on(error: &CertificateError) -> &'static str {
-    match error {
+/// Returns why the server's certificate was rejected, and the remedy.
+fn rejection(error: &CertificateError) -> String {
+    let advice = match error {
         // A CA that was recreated under the same name has a different key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "add the CA that signed the server's certificate to the CA file"
@@ -274,11 +309,10 @@ fn advice_on(error: &CertificateError) -> &'static str {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "connect with a host name that the certificate lists, or turn off `verify_host_name`"
         }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
-            "sign the server's certificate with SHA-256, SHA-384 or SHA-512"
-        }
-        _ => "reissue the server's certificate or its CA",
-    }
+        // `rustls` has no messages for the others.
+        _ => return format!("the server's certificate {}", describe(error)),
+    };
+    format!("invalid peer certificate: {error}; {advice}")
 }
 
 /// Verifies server certificates as Java does, which also accepts X.509 version 1 certificates and
@@ -300,9 +334,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         self.trust_store
             .verify(end_entity, Shown::ByServer, intermediates, now, |_| Ok(()))?;
-        if self.verify_host_name && !is_subject(end_entity, server) {
-            let readable = readable(end_entity);
-            verify_server_name(&ParsedCertificate::try_from(&*readable)?, server)?;
+        if self.verify_host_name {
+            verify_host(end_entity, server)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -6,19 +6,15 @@ use std::sync::Arc;
 use rustls::{CertificateError, OtherError};
 use thiserror::Error;
 
-use super::fields::{ALTERNATIVE_NAMES, Fields, KEY_USAGE};
+use super::fields::{ALTERNATIVE_NAMES, DNS, EMAIL, Fields, IP, KEY_USAGE};
 use super::{Shown, policies};
-use crate::der::{self, SEQUENCE, content_of, contents_of};
+use crate::der::{SEQUENCE, content_of, contents_of};
+use crate::host_name::{is_dns_name, matches_label};
 
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 29, 30];
 const DISTRIBUTION_POINTS: &[u8] = &[0x55, 29, 31];
 const NETSCAPE_TYPE: &[u8] = &[0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 1, 1];
 const EMAIL_ADDRESS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
-
-// The tags of general names.
-const EMAIL: u8 = 0x81;
-const DNS: u8 = 0x82;
-const IP: u8 = 0x87;
 
 /// The reason for rejecting a path.
 #[derive(Debug, Error)]
@@ -131,27 +127,27 @@ fn names_in_subject(certificate: &Fields<'_>) -> Vec<(u8, Vec<u8>)> {
                 is_dns_name(&name).then(|| (DNS, name.trim_end_matches('.').as_bytes().to_vec()))
             }
         });
-    let Some(mut alternatives) = certificate.extension(ALTERNATIVE_NAMES, SEQUENCE) else {
+    if certificate.extension(ALTERNATIVE_NAMES, SEQUENCE).is_none() {
         let addresses = certificate.attributes(EMAIL_ADDRESS);
         return addresses
             .map(|address| (EMAIL, address.into_bytes()))
             .chain(host)
             .collect();
-    };
-    let mut alternatives = std::iter::from_fn(|| der::next(&mut alternatives));
-    Vec::from_iter(host.filter(|(kind, _)| alternatives.all(|(other, _)| other != *kind)))
+    }
+    Vec::from_iter(host.filter(|(kind, _)| !certificate.has_alternative(*kind)))
 }
 
-/// Returns whether a common name could match a host name.
-fn is_dns_name(name: &str) -> bool {
-    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
-    !name.is_empty() && name.bytes().all(is_valid)
-}
-
-fn is_wildcard_for(name: &[u8], host: &[u8]) -> bool {
-    let parent = host.splitn(2, |byte| *byte == b'.').nth(1);
-    let domains = name.strip_prefix(b"*.").zip(parent);
-    domains.is_some_and(|(domain, parent)| domain.eq_ignore_ascii_case(parent))
+/// Returns whether the wildcards of a name can match a host in the subtree of `base`.
+fn is_wildcard_for(name: &[u8], base: &[u8]) -> bool {
+    let (name, base) = (String::from_utf8_lossy(name), String::from_utf8_lossy(base));
+    let mut patterns = name.rsplit('.');
+    // A leading dot stands for any label.
+    name.contains('*')
+        && base.rsplit('.').all(|label| {
+            patterns
+                .next()
+                .is_some_and(|pattern| label.is_empty() || matches_label(pattern, label))
+        })
 }
 
 /// Returns whether a name is in the subtree of `base` (RFC 5280, section 4.2.1.10).

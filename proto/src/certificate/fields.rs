@@ -17,6 +17,11 @@ pub(super) const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
 pub(super) const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
+// The tags of general names.
+pub(super) const EMAIL: u8 = 0x81;
+pub(super) const DNS: u8 = 0x82;
+pub(super) const IP: u8 = 0x87;
+
 /// The names and extensions of a certificate.
 pub(super) struct Fields<'a> {
     issuer: &'a [u8],
@@ -38,7 +43,9 @@ impl<'a> Fields<'a> {
         let [_algorithm, issuer, _validity, subject, _key] =
             std::array::from_fn(|_| content_of(SEQUENCE, &mut rest));
         let mut extensions = BTreeMap::new();
-        if let Some(mut tagged) = content_of(EXTENSIONS, &mut rest) {
+        // Unique identifiers may precede the extensions.
+        let mut optional = std::iter::from_fn(|| der::next(&mut rest));
+        if let Some((_, mut tagged)) = optional.find(|(tag, _)| *tag == EXTENSIONS) {
             let mut unread = content_of(SEQUENCE, &mut tagged)?;
             while !unread.is_empty() {
                 let extension = Extension::next(&mut unread)?;
@@ -82,6 +89,18 @@ impl<'a> Fields<'a> {
 
     pub(super) fn is_self_issued(&self) -> bool {
         self.subject == self.issuer
+    }
+
+    /// Returns the subject alternative names, each with its tag.
+    pub(super) fn alternative_names(&self) -> impl Iterator<Item = (u8, &'a [u8])> {
+        let mut names = self
+            .extension(ALTERNATIVE_NAMES, SEQUENCE)
+            .unwrap_or_default();
+        std::iter::from_fn(move || der::next(&mut names))
+    }
+
+    pub(super) fn has_alternative(&self, kind: u8) -> bool {
+        self.alternative_names().any(|(found, _)| found == kind)
     }
 
     /// Returns the most specific common name.

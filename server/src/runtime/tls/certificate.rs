@@ -1,11 +1,10 @@
 //! Parses the subject, host names, validity and key usages of a certificate.
 
 use std::fmt::Write as _;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use quorate_proto::certificate::common_name;
+use quorate_proto::certificate::hosts;
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
@@ -20,15 +19,11 @@ use crate::config::file_url;
 /// Parses a certificate; `None` if it is malformed.
 pub(super) fn read(encoded: &CertificateDer<'_>) -> Option<Certificate> {
     let (_, certificate) = parse_x509_certificate(encoded).ok()?;
-    let mut hosts = alternative_hosts(&certificate);
-    if hosts.is_empty() {
-        hosts.extend(common_name(encoded));
-    }
     let usages = certificate.extended_key_usage().ok().flatten();
     let usages = usages.map(|usages| usages.value);
     Some(Certificate {
         subject: distinguished_name(certificate.subject()),
-        hosts,
+        hosts: hosts(encoded),
         valid_from: time(certificate.validity().not_before),
         valid_until: time(certificate.validity().not_after),
         for_servers: usages.is_none_or(|usages| usages.any || usages.server_auth),
@@ -92,28 +87,6 @@ pub(super) fn full_names<'a>(
 
 fn time(time: ASN1Time) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.timestamp().max(0).cast_unsigned())
-}
-
-/// Returns the DNS names and addresses among the subject alternative names.
-fn alternative_hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let alternatives = certificate.subject_alternative_name().ok().flatten();
-    let names = alternatives
-        .iter()
-        .flat_map(|names| &names.value.general_names);
-    names
-        .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some((*name).to_owned()),
-            GeneralName::IPAddress(bytes) => address(bytes).map(|address| address.to_string()),
-            _ => None,
-        })
-        .collect()
-}
-
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        _ => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
-    }
 }
 
 /// The attributes that have a keyword.
@@ -216,7 +189,21 @@ fn encoded(attribute: &AttributeTypeAndValue<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_testkit::damage::damaged;
+    use quorate_testkit::tls::Authority;
+    use rustls::pki_types::pem::PemObject;
+
     use super::*;
+
+    #[test]
+    fn corrupt_certificates_never_panic() {
+        let authority = Authority::new();
+        let certificate = CertificateDer::from_pem_file(authority.issue("zk1").chain).unwrap();
+        assert!(read(&certificate).unwrap().covers("zk1"));
+        damaged(&[certificate.to_vec()], |_, bytes| {
+            read(&bytes.into());
+        });
+    }
 
     #[test]
     fn distinguished_name_escapes_special_characters() {

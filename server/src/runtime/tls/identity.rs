@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use quorate_proto::host_name;
 use thiserror::Error;
 
 /// The expiry times of the certificates in use, by settings prefix.
@@ -75,37 +76,8 @@ impl Certificate {
         }
     }
 
-    /// Returns true if the certificate is valid for the host. A `*` matches one DNS label.
+    /// Returns true if the certificate is valid for the host.
     pub fn covers(&self, host: &str) -> bool {
-        self.hosts.iter().any(|name| match name.strip_prefix("*.") {
-            Some(domain) => host
-                .split_once('.')
-                .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
-            None => name.eq_ignore_ascii_case(host),
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wildcard_matches_exactly_one_label() {
-        let names = Certificate {
-            subject: String::new(),
-            hosts: vec!["*.Example.org".to_owned(), "10.0.0.7".to_owned()],
-            valid_from: SystemTime::UNIX_EPOCH,
-            valid_until: SystemTime::UNIX_EPOCH,
-            for_servers: true,
-            for_clients: true,
-            is_trusted_here: true,
-            is_beside_authority: true,
-            rejection: None,
-        };
-        assert!(names.covers("zk1.example.org"));
-        assert!(names.covers("10.0.0.7"));
-        assert!(!names.covers("example.org"));
-        assert!(!names.covers("a.zk1.example.org"));
+        self.hosts.iter().any(|name| host_name::matches(name, host))
     }
 }

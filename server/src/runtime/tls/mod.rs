@@ -15,15 +15,9 @@ mod handshake_tests;
 mod host_name;
 mod identity;
 #[cfg(feature = "tls")]
-mod jks;
-#[cfg(feature = "tls")]
-mod pem;
-#[cfg(feature = "tls")]
 mod revocation;
 #[cfg(feature = "tls")]
 mod session;
-#[cfg(feature = "tls")]
-mod store_contents;
 #[cfg(feature = "tls")]
 mod stores;
 #[cfg(feature = "tls")]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_proto::der::{SEQUENCE, element};
+use quorate_proto::key_store::pem;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
@@ -17,7 +18,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
 use super::crl::Crl;
-use super::{TlsError, certificate, pem};
+use super::{TlsError, certificate};
 use crate::config::TlsSettings;
 
 /// How far in the future a list may be dated, as in Java.

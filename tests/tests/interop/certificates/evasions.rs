@@ -1,49 +1,85 @@
 //! Chains that the server must reject, whatever Java does.
 
-use super::cases::Position::{Intermediate, Leaf};
-use super::cases::Shape::{Pinned, Plain};
-use super::cases::{Plan, build};
+use super::cases::Position::{self, Intermediate, Leaf};
+use super::cases::Shape::{self, Pinned, Plain};
+use super::cases::build;
 use super::handshakes::{Stores, server_verdicts};
 use super::variations::{
-    CRLS, HIDDEN_REVOCATIONS, HOST_CONSTRAINTS, NAME_CONSTRAINTS, ORDINARY, OTHER_PARTITION,
-    OWN_PARTITION, REVOKED, UNUSUAL_HOSTS,
+    CRLS, HIDDEN_REVOCATIONS, HOST_CONSTRAINTS, NAME_CONSTRAINTS, OTHER_PARTITION, OWN_PARTITION,
+    REVOKED, UNUSUAL_HOSTS, UNUSUAL_WILDCARDS, Variation,
 };
 
 #[test]
 fn valid_crl_does_not_hide_a_revocation_in_another() {
-    let plans = HIDDEN_REVOCATIONS
+    let chains = HIDDEN_REVOCATIONS
         .iter()
-        .map(|&one| ((Plain, vec![(Leaf, one)]), false));
-    assert_verdicts(plans, Lists::Configured);
+        .map(|&revocation| rejected(Plain).with(Leaf, revocation));
+    assert_verdicts(chains, Lists::Configured);
 }
 
 #[test]
 fn crl_covers_only_its_own_partition() {
-    let plans = [(OWN_PARTITION, true), (OTHER_PARTITION, false)];
-    let plans = plans.map(|(one, is_valid)| ((Plain, vec![(Leaf, one)]), is_valid));
-    assert_verdicts(plans, Lists::Configured);
+    let chains = [
+        accepted(Plain).with(Leaf, OWN_PARTITION),
+        rejected(Plain).with(Leaf, OTHER_PARTITION),
+    ];
+    assert_verdicts(chains, Lists::Configured);
 }
 
 #[test]
 fn pinned_certificate_is_revoked_below_a_ca_of_unknown_status() {
     for lists in [Lists::Distributed, Lists::Configured] {
-        let plans = CRLS.iter().flat_map(|&crl| {
-            let plan = |status| (Pinned, vec![(Intermediate, crl), (Leaf, status)]);
-            [(plan(ORDINARY), true), (plan(REVOKED), false)]
-        });
-        assert_verdicts(plans, lists);
+        let mut chains = Vec::new();
+        for &crl in CRLS {
+            chains.push(accepted(Pinned).with(Intermediate, crl));
+            chains.push(rejected(Pinned).with(Intermediate, crl).with(Leaf, REVOKED));
+        }
+        assert_verdicts(chains, lists);
     }
 }
 
 #[test]
 fn name_constraints_apply_to_unusual_host_names() {
-    let mut plans = Vec::new();
+    let mut chains = Vec::new();
     for &host in UNUSUAL_HOSTS {
-        let plan = |limit| (Plain, vec![(Intermediate, limit), (Leaf, host)]);
-        plans.push((plan(NAME_CONSTRAINTS[0]), true));
-        plans.extend(HOST_CONSTRAINTS.iter().map(|&limit| (plan(limit), false)));
+        let permit = NAME_CONSTRAINTS[0];
+        chains.push(accepted(Plain).with(Intermediate, permit).with(Leaf, host));
     }
-    assert_verdicts(plans, Lists::Configured);
+    for &host in UNUSUAL_HOSTS.iter().chain(UNUSUAL_WILDCARDS) {
+        for &limit in HOST_CONSTRAINTS {
+            chains.push(rejected(Plain).with(Intermediate, limit).with(Leaf, host));
+        }
+    }
+    assert_verdicts(chains, Lists::Configured);
+}
+
+/// A chain, and the expected verdict.
+struct Chain {
+    shape: Shape,
+    variations: Vec<(Position, Variation)>,
+    is_valid: bool,
+}
+
+impl Chain {
+    fn with(mut self, position: Position, variation: Variation) -> Self {
+        self.variations.push((position, variation));
+        self
+    }
+}
+
+fn accepted(shape: Shape) -> Chain {
+    Chain {
+        shape,
+        variations: Vec::new(),
+        is_valid: true,
+    }
+}
+
+fn rejected(shape: Shape) -> Chain {
+    Chain {
+        is_valid: false,
+        ..accepted(shape)
+    }
 }
 
 /// Where the server finds the CRLs.
@@ -53,13 +89,15 @@ enum Lists {
     Distributed,
 }
 
-fn assert_verdicts(plans: impl IntoIterator<Item = (Plan, bool)>, lists: Lists) {
+fn assert_verdicts(chains: impl IntoIterator<Item = Chain>, lists: Lists) {
     let directory = tempfile::tempdir().unwrap();
-    let server = ((Plain, Vec::new()), true);
-    let plans = std::iter::once(server).chain(plans).enumerate();
-    let (cases, expected): (Vec<_>, Vec<_>) = plans
-        .map(|(number, (plan, is_valid))| (build(directory.path(), number, &plan), is_valid))
-        .unzip();
+    let (mut cases, mut expected) = (Vec::new(), Vec::new());
+    // The first chain is the server's own.
+    for chain in std::iter::once(accepted(Plain)).chain(chains) {
+        let plan = (chain.shape, chain.variations);
+        cases.push(build(directory.path(), cases.len(), &plan));
+        expected.push(chain.is_valid);
+    }
     let stores = Stores::write(directory.path(), &cases);
     let mut settings = vec![("ssl.crl", "true")];
     if lists == Lists::Configured {

@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use quorate_proto::certificate::is_subject;
+use quorate_proto::certificate::{is_subject, verify_host};
 use quorate_testkit::program::Said;
 use quorate_tests::foreign;
 
 use self::cases::Case;
 use self::handshakes::{Stores, client_verdicts, server_verdicts};
 use self::template::Template;
+use self::variations::{DNS, EMAIL, IP, alternative};
 
 /// The cases that only we may reject, and the words for them in the compatibility page.
 const STRICTER: &[(&str, &str)] = &[
@@ -151,4 +152,20 @@ fn only_the_last_common_name_identifies_a_host() {
     let certificate = template.signed_by(&template).into();
     let is_host = |host: &str| is_subject(&certificate, &host.try_into().unwrap());
     assert_eq!(["first.test", "last.test"].map(is_host), [false, true]);
+}
+
+#[test]
+fn common_name_identifies_a_host_unless_an_alternative_name_replaces_it() {
+    let is_valid = |host: &str, kind, name: &[u8]| {
+        let mut template = Template::end_entity("team".to_owned(), "file:///unused".to_owned());
+        template.add_name(host);
+        alternative(&mut template, kind, name);
+        let certificate = template.signed_by(&template).into();
+        verify_host(&certificate, &host.try_into().unwrap()).is_ok()
+    };
+    assert!(is_valid("zk.test", IP, &[10, 0, 0, 1]));
+    assert!(is_valid("zk.test", EMAIL, b"jo@a.test"));
+    assert!(!is_valid("zk.test", DNS, b"other.test"));
+    assert!(!is_valid("10.0.0.2", IP, &[10, 0, 0, 1]));
+    assert!(!is_valid("10.0.0.2", DNS, b"10.0.0.2"));
 }

@@ -101,11 +101,27 @@ pub(super) const HIDDEN_REVOCATIONS: &[Variation] = &[
 pub(super) const OWN_PARTITION: Variation = ("own partition", |it| partition(it, "own"));
 pub(super) const OTHER_PARTITION: Variation = ("other partition", |it| partition(it, "other"));
 
-/// Common names that can match a host in `a.test`, but are not DNS names to Java.
+/// Common names that can match a host in `a.test` in an unusual way.
 pub(super) const UNUSUAL_HOSTS: &[Variation] = &[
     ("CN with wildcard", |it| it.add_name("*.a.test")),
     ("CN with underscore", |it| it.add_name("_1.zk.a.test")),
     ("CN with final dot", |it| it.add_name("zk.a.test.")),
+    ("CN with partial wildcard", |it| it.add_name("z*.a.test")),
+    ("CN beside an address", |it| {
+        it.add_name("zk.a.test");
+        alternative(it, IP, &[10, 1, 2, 3]);
+    }),
+];
+
+/// Names that match `zk.a.test`, but that not even a constraint to `a.test` permits.
+pub(super) const UNUSUAL_WILDCARDS: &[Variation] = &[
+    ("CN with inner wildcard", |it| it.add_name("zk.*.test")),
+    ("SAN with inner wildcard", |it| {
+        alternative(it, DNS, b"zk.*.test");
+    }),
+    ("SAN with partial wildcard", |it| {
+        alternative(it, DNS, b"z*.a.test");
+    }),
 ];
 
 /// Constraints that all [`UNUSUAL_HOSTS`] violate.
@@ -188,10 +204,10 @@ const PRINTABLE: u8 = 0x13;
 const IA5: u8 = 0x16;
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
-const EMAIL: u8 = 0x81;
-const DNS: u8 = 0x82;
+pub(super) const EMAIL: u8 = 0x81;
+pub(super) const DNS: u8 = 0x82;
 const DIRECTORY: u8 = 0xa4;
-const IP: u8 = 0x87;
+pub(super) const IP: u8 = 0x87;
 const NETWORK: &[u8] = &[10, 0, 0, 0, 255, 0, 0, 0];
 const NETSCAPE_TYPE: &[u8] = &[0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 1, 1];
 const ANY_POLICY: &[u8] = &[0x55, 29, 32, 0];
@@ -238,7 +254,7 @@ fn email(template: &mut Template, address: &str) {
     template.subject.push((id, address.to_owned()));
 }
 
-fn alternative(template: &mut Template, kind: u8, name: &[u8]) {
+pub(super) fn alternative(template: &mut Template, kind: u8, name: &[u8]) {
     template.set(&[0x55, 29, 17], &[&element(kind, &[name])]);
 }
 

@@ -4,20 +4,20 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The contents of a key store or trust store.
 #[derive(Debug, Default)]
-pub(super) struct Store {
+pub struct Store {
     /// Private keys, each with its certificate chain.
-    pub(super) keys: Vec<(PrivateKeyDer<'static>, Vec<CertificateDer<'static>>)>,
+    pub keys: Vec<(PrivateKeyDer<'static>, Vec<CertificateDer<'static>>)>,
     /// All certificates, including those of the keys.
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+    pub certificates: Vec<CertificateDer<'static>>,
     /// The certificate entries of a JKS or PKCS12 file, or all certificates of a PEM file.
-    pub(super) trusted: Vec<CertificateDer<'static>>,
+    pub trusted: Vec<CertificateDer<'static>>,
 }
 
 impl Store {
     /// Returns the certificates to trust if this is a trust store (spec: operations, section 1.2).
     ///
     /// Apache ZooKeeper trusts only certificate entries, and cannot use a store that has none.
-    pub(super) fn into_authorities(self) -> Vec<CertificateDer<'static>> {
+    pub fn into_authorities(self) -> Vec<CertificateDer<'static>> {
         if !self.trusted.is_empty() {
             return self.trusted;
         }

@@ -15,7 +15,7 @@ use pkcs8::der::{Decode, Reader, SliceReader};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use sha1::{Digest, Sha1};
 
-use super::store_contents::Store;
+use super::contents::Store;
 
 /// The first bytes of a file in this format.
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];

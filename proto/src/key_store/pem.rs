@@ -5,15 +5,15 @@ use base64::engine::general_purpose::STANDARD;
 use p12_keystore::Pkcs12Archive;
 use pkcs8::EncryptedPrivateKeyInfoRef;
 use pkcs8::pkcs5::{EncryptionScheme, pbes2::Kdf};
-use quorate_proto::der::{INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, content_of, element};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use super::store_contents::Store;
+use super::contents::Store;
+use crate::der::{INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, content_of, element};
 
 /// Removes what editors and `cat` add: byte order marks, indentation, and a missing line break
 /// between two files.
-pub(super) fn normalize(data: &[u8]) -> String {
+pub fn normalize(data: &[u8]) -> String {
     let text = String::from_utf8_lossy(data).replace('\u{feff}', "");
     let text = text.replace("----------", "-----\n-----");
     let lines = text.split(['\r', '\n']).map(str::trim);
@@ -21,7 +21,7 @@ pub(super) fn normalize(data: &[u8]) -> String {
 }
 
 /// Reads all certificates, and the first key.
-pub(super) fn read(data: &[u8], password: &str) -> Result<Store, String> {
+pub fn read(data: &[u8], password: &str) -> Result<Store, String> {
     /// The header of keys in OpenSSL's legacy (pre-PKCS#8) encryption.
     const OLD_ENCRYPTION: &str = "Proc-Type: 4,ENCRYPTED";
     let text = normalize(data);
