@@ -333,6 +333,8 @@ fn print_paths(line: &str) -> Result<ExitCode, Box<dyn Error>> {
         return Ok(ExitCode::FAILURE);
     }
     options.complete()?;
+    // The session timeout also limits the wait for a KDC.
+    options.timeout = Some((2 * TIMEOUT).as_millis().try_into()?);
     with_shell(&options, |shell, runtime| {
         let found = runtime.block_on(tokio::time::timeout(TIMEOUT, shell.paths(prefix.text)));
         for path in found.unwrap_or_default() {
@@ -416,13 +418,15 @@ fn with_shell(
         .max_reply(usize::MAX)
         .session_timeout(session_timeout)
         .read_only(options.read_only);
-    let (client, login_hint) = options.secure.apply(client)?;
+    let mut secure = options.secure.clone();
+    runtime.block_on(secure.drop_unusable_login(options.servers(), session_timeout / 2));
+    let (client, login_hint) = secure.apply(client)?;
     let settings = Settings {
         servers: options.servers().to_owned(),
         session_timeout,
         connect_timeout: session_timeout,
-        tls: options.secure.tls(),
-        uses_kerberos: options.secure.uses_kerberos(),
+        tls: secure.tls(),
+        uses_kerberos: secure.uses_kerberos(),
         // An interactive user can start the missing server, so fail early.
         waits: options.waitforconnection || !io::stderr().is_terminal(),
         connects_first: options.waitforconnection,

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use quorate_client::rustls::pki_types::ServerName;
 use quorate_client::rustls::{self, ClientConfig, ClientConnection};
 
+use crate::connect::probe::explain_tls;
+
 /// The servers under load.
 pub(super) struct Servers {
     pub(super) addresses: Vec<SocketAddr>,
@@ -52,7 +54,9 @@ impl<S: Read + Write> Read for Stream<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.tls {
             None => self.socket.read(buffer),
-            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).read(buffer),
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket)
+                .read(buffer)
+                .map_err(explain_tls),
         }
     }
 }
@@ -61,14 +65,18 @@ impl<S: Read + Write> Write for Stream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
             None => self.socket.write(bytes),
-            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).write(bytes),
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket)
+                .write(bytes)
+                .map_err(explain_tls),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match &mut self.tls {
             None => self.socket.flush(),
-            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).flush(),
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket)
+                .flush()
+                .map_err(explain_tls),
         }
     }
 }

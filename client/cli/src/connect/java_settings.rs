@@ -2,28 +2,21 @@
 //! `-client-configuration`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::env;
+use std::path::Path;
+use std::sync::Arc;
 
+use quorate_client::TlsOptions;
 use quorate_proto::java::options::{self, AFTER_COMMAND_LINE, BEFORE_COMMAND_LINE};
 use quorate_proto::java::properties::{self, Property};
 use quorate_proto::java::tls::{self, SECURITY_FILE};
 
+use crate::connect::java_stores::{JavaStores, Password};
 use crate::syntax::text;
 
 /// Java properties, each with its value and the variable or file that sets it.
 #[derive(Default)]
 pub(super) struct JavaSettings(BTreeMap<String, (String, String)>);
-
-/// The TLS settings among them.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TlsFiles {
-    /// The trust store, with the CAs that sign the server certificates.
-    pub(crate) trusted: PathBuf,
-    /// The key store, with the client certificate and its key.
-    pub(crate) own: Option<PathBuf>,
-    pub(crate) any_host: bool,
-}
 
 impl JavaSettings {
     /// Reads the JVM options in the environment.
@@ -75,7 +68,7 @@ impl JavaSettings {
     }
 
     /// Returns the TLS settings, or `None` if TLS is not enabled.
-    pub(super) fn tls(&self) -> Result<Option<TlsFiles>, String> {
+    pub(super) fn tls(&self) -> Result<Option<TlsOptions>, String> {
         const SECURE: &str = "zookeeper.client.secure";
         const TRUST_STORE: &str = "zookeeper.ssl.trustStore.location";
         if self.switch(SECURE) != Some(true) {
@@ -87,13 +80,31 @@ impl JavaSettings {
                 "the shell cannot enforce {name}; remove it, or use --tls-ca"
             )));
         }
-        let store = |key| self.get(key).map(PathBuf::from).map(in_pem).transpose();
-        let trusted = store(TRUST_STORE).map_err(failed)?;
-        Ok(Some(TlsFiles {
-            trusted: trusted.ok_or_else(|| failed(format!("{TRUST_STORE} is not set")))?,
-            own: store("zookeeper.ssl.keyStore.location").map_err(failed)?,
-            any_host: self.get("zookeeper.ssl.hostnameVerification") == Some("false"),
+        let trusted = self.file(TRUST_STORE);
+        let trusted = trusted.ok_or_else(|| failed(format!("{TRUST_STORE} is not set")))?;
+        let options = TlsOptions::ca_file(trusted)
+            .verify_host_name(self.get("zookeeper.ssl.hostnameVerification") != Some("false"))
+            .read_with(Arc::new(JavaStores {
+                trust_store: self.password("trustStore"),
+                key_store: self.password("keyStore"),
+            }));
+        Ok(Some(match self.file("zookeeper.ssl.keyStore.location") {
+            Some(own) => options.client_certificate(own, own),
+            None => options,
         }))
+    }
+
+    /// Returns the file in a ZooKeeper property, for which an empty value counts as unset.
+    fn file(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|file| !file.is_empty())
+    }
+
+    fn password(&self, store: &str) -> Password {
+        let name = format!("zookeeper.ssl.{store}.password");
+        match self.file(&format!("{name}Path")) {
+            Some(file) => Password::File(file.into()),
+            None => Password::Text(self.get(&name).unwrap_or_default().to_owned()),
+        }
     }
 
     /// Returns the name of a property with which Java would be stricter about TLS.
@@ -113,54 +124,4 @@ impl JavaSettings {
 fn read_properties(file: &Path) -> Result<Vec<Property>, String> {
     let text = text::read_file(file).map_err(|error| format!("{}: {error}", file.display()))?;
     properties::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
-}
-
-/// Fails if the file is not in PEM format, such as a JKS or PKCS#12 store.
-fn in_pem(file: PathBuf) -> Result<PathBuf, String> {
-    let shown = file.display();
-    let content = fs::read(&file).map_err(|error| format!("{shown}: {error}"))?;
-    if content.windows(10).any(|part| part == b"-----BEGIN") {
-        return Ok(file);
-    }
-    Err(format!(
-        "{shown} is not in PEM format. Convert it with `keytool -importkeystore -srckeystore \
-         {shown} -destkeystore {shown}.p12 -deststoretype PKCS12` and `openssl pkcs12 -nodes -in \
-         {shown}.p12 -out {shown}.pem`, and use the .pem file"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pem_stores_are_used_and_other_formats_explained() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = |name: &str| dir.path().join(name);
-        fs::write(path("ca.pem"), "-----BEGIN CERTIFICATE-----").unwrap();
-        fs::write(path("client.jks"), [0xfe, 0xed]).unwrap();
-        let read = |lines: &str| {
-            let text = lines.replace("DIR", dir.path().to_str().unwrap());
-            fs::write(path("client.properties"), text).unwrap();
-            let mut settings = JavaSettings::default();
-            settings.add_file(&path("client.properties"))?;
-            settings.tls()
-        };
-        assert_eq!(read("# none\nzookeeper.client.secure=false"), Ok(None));
-        let secure = "\u{feff}zookeeper.client.secure = True\nzookeeper.ssl.trustStore.location=DIR/ca.pem\n";
-        let files = TlsFiles {
-            trusted: path("ca.pem"),
-            own: None,
-            any_host: true,
-        };
-        let any_host = format!("{secure}zookeeper.ssl.hostnameVerification=false");
-        assert_eq!(read(&any_host), Ok(Some(files)));
-        let java = format!("{secure}zookeeper.ssl.keyStore.location=DIR/client.jks");
-        assert!(read(&java).unwrap_err().contains("keytool -importkeystore"));
-        assert!(
-            read("zookeeper.client.secure=true")
-                .unwrap_err()
-                .contains("trustStore")
-        );
-    }
 }

@@ -2,6 +2,7 @@
 
 mod jaas;
 mod java_settings;
+mod java_stores;
 pub(crate) mod load;
 pub(crate) mod lookup;
 pub(crate) mod probe;

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::rustls::ClientConfig;
 use quorate_client::rustls::pki_types::{CertificateDer, ServerName};
+use quorate_client::rustls::{self, CertificateError, ClientConfig};
 use quorate_client::{ConnectString, Error, TlsOptions};
+use quorate_proto::certificate::describe;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -122,6 +123,20 @@ async fn secure(
     TlsConnector::from(Arc::clone(tls))
         .connect(name, stream)
         .await
+        .map_err(explain_tls)
+}
+
+/// Describes the rejections of a certificate for which `rustls` has no message.
+pub(crate) fn explain_tls(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(cause @ CertificateError::Other(_))) => {
+            io::Error::new(
+                error.kind(),
+                format!("the server's certificate {}", describe(cause)),
+            )
+        }
+        _ => error,
+    }
 }
 
 async fn send(

@@ -3,6 +3,7 @@
 use std::env;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{ClientBuilder, KerberosOptions, TlsOptions};
@@ -36,8 +37,7 @@ pub(crate) struct SecureArgs {
     /// Skips host name verification of server certificates
     #[arg(long, global = true, requires = "tls_ca")]
     tls_any_host: bool,
-    /// Reads TLS settings from a zkCli.sh properties file with PEM stores. Alias:
-    /// -client-configuration
+    /// Reads TLS settings from a zkCli.sh properties file. Alias: -client-configuration
     #[arg(long, global = true, value_name = "FILE", conflicts_with = "tls_ca")]
     client_configuration: Option<PathBuf>,
     /// Authenticates with SASL DIGEST-MD5. The password is read from $QUORATE_SASL_PASSWORD,
@@ -66,6 +66,8 @@ pub(crate) struct SecureArgs {
     kerberos_service: Option<String>,
     #[arg(skip)]
     jaas: Option<JaasLogin>,
+    #[arg(skip)]
+    java_tls: Option<TlsOptions>,
 }
 
 impl SecureArgs {
@@ -97,22 +99,26 @@ impl SecureArgs {
             java.add_file(file)?;
         }
         if self.sasl_user.is_none() && !self.uses_kerberos() {
-            self.jaas = JaasLogin::find(&java)?;
+            self.jaas = JaasLogin::find(&java);
         }
-        if self.tls_ca.is_empty()
-            && let Some(files) = java.tls()?
-        {
-            self.tls_ca = vec![files.trusted];
-            self.tls_cert.clone_from(&files.own);
-            self.tls_key = files.own;
-            self.tls_any_host = files.any_host;
+        if self.tls_ca.is_empty() {
+            self.java_tls = java.tls()?;
         }
         Ok(())
     }
 
+    /// Drops the login from a JAAS file, with a warning, if it has no credential.
+    pub(crate) async fn drop_unusable_login(&mut self, servers: &str, time_limit: Duration) {
+        if let Some(login) = self.jaas.take() {
+            self.jaas = login.if_usable(servers, time_limit).await;
+        }
+    }
+
     /// Returns the TLS options, if TLS is requested.
     pub(crate) fn tls(&self) -> Option<TlsOptions> {
-        let (first, others) = self.tls_ca.split_first()?;
+        let Some((first, others)) = self.tls_ca.split_first() else {
+            return self.java_tls.clone();
+        };
         let mut tls = TlsOptions::ca_file(first).verify_host_name(!self.tls_any_host);
         for file in others {
             tls = tls.and_ca_file(file);

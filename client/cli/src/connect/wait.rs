@@ -37,6 +37,8 @@ enum ProbeResult {
     TimedOut,
     /// The port accepts connections, but does not respond.
     Stalled,
+    /// The port closes connections before it has received anything.
+    Closed,
     /// The server has no leader. Contains its reason, if it reported one.
     NoLeader(String),
     /// The port does not speak the client protocol.
@@ -72,6 +74,10 @@ impl ProbeResult {
             ProbeResult::Stalled => {
                 "The server may be overloaded or suspended; check its process and its log"
             }
+            ProbeResult::Closed => {
+                "The server may have too many connections from this host (`maxClientCnxns`) or in \
+                 total (`maxCnxns`); check its log, and that this is its `clientPort`"
+            }
             ProbeResult::NoLeader(_) => {
                 "A majority of the servers must be running and able to reach each other; \
                  `quorate-cli doctor` shows which are not"
@@ -96,6 +102,7 @@ impl fmt::Display for ProbeResult {
             ProbeResult::SlowLookup => f.write_str("the name lookup has not finished"),
             ProbeResult::TimedOut => f.write_str("no response"),
             ProbeResult::Stalled => f.write_str("accepts connections, but does not respond"),
+            ProbeResult::Closed => f.write_str("accepts connections, but closes them immediately"),
             ProbeResult::NoLeader(reason) if reason.is_empty() => {
                 f.write_str("running, but has no leader: there is no quorum")
             }
@@ -120,6 +127,9 @@ async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             return ProbeResult::Refused;
         }
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => {
+            return ProbeResult::Closed;
+        }
         Ok(Err(error)) => return ProbeResult::Unreachable(error),
         Ok(Ok(_)) => {}
     }
@@ -130,8 +140,16 @@ async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
         Err(_) if prober.has_tls() || !closes_without_response(&found).await => {
             ProbeResult::Stalled
         }
+        _ if closes_without_request(&found).await => ProbeResult::Closed,
         _ => ProbeResult::WrongProtocol,
     }
+}
+
+/// Distinguishes a server at its connection limit from another protocol's port, which waits for a
+/// request or sends a greeting.
+async fn closes_without_request(addresses: &[SocketAddr]) -> bool {
+    let greeting = async { TcpStream::connect(addresses).await?.read_u8().await };
+    matches!(timeout(PROBE_TIMEOUT, greeting).await, Ok(Err(_)))
 }
 
 /// Distinguishes a stalled server from another protocol's port, which is only waiting for a longer

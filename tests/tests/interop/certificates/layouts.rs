@@ -1,10 +1,13 @@
-//! Compares which entries of a trust store our server and Apache ZooKeeper trust.
+//! Compares which entries of a trust store our programs and Apache ZooKeeper trust.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_testkit::ours::{Quorate, programs};
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::program::Said;
 use quorate_tests::foreign;
 
@@ -50,7 +53,7 @@ const ONLY_OURS: [(&str, &str); 4] = [
 ];
 
 #[test]
-fn server_trusts_the_same_store_entries_as_java() {
+fn server_and_shell_trust_the_same_store_entries_as_java() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     let peers = issue(directory);
@@ -92,6 +95,40 @@ fn server_trusts_the_same_store_entries_as_java() {
     for (file, accepted) in ONLY_OURS {
         assert_eq!(ours(file), format!("{file}: {accepted}"));
     }
+    assert_shell_reads_stores(directory);
+}
+
+/// Connects the shell with the stores that Java has written, to a server that requires its key.
+fn assert_shell_reads_stores(directory: &Path) {
+    let port = free_port();
+    let identity = directory.join("identity.pem");
+    let settings = Settings::default()
+        .with("secureClientPort", port)
+        .with("secureClientPortAddress", "127.0.0.1")
+        .with("ssl.keyStore.location", identity.display())
+        .with("ssl.trustStore.location", identity.display());
+    let _server = ServerProcess::start(Quorate::from_env(), settings);
+    fs::write(directory.join("password"), "secret\n").unwrap();
+    let whoami = |store: &str, password: &str| {
+        let properties = format!(
+            "zookeeper.client.secure=true\nzookeeper.ssl.hostnameVerification=false\n\
+             zookeeper.ssl.keyStore.location={store}\nzookeeper.ssl.keyStore.password={password}\n\
+             zookeeper.ssl.trustStore.location={store}\nzookeeper.ssl.trustStore.passwordPath=password"
+        );
+        fs::write(directory.join("client"), properties).unwrap();
+        let line = format!("-server 127.0.0.1:{port} -client-configuration client whoami");
+        let mut shell = Command::new(programs().join("quorate-cli"));
+        Said::by(shell.args(line.split(' ')).current_dir(directory))
+    };
+    for store in ["key-server+company.jks", "key-server+company.p12"] {
+        whoami(store, "secret").ends_with(0).has("x509: O=server");
+    }
+    whoami("key-server+company.jks", "other")
+        .ends_with(1)
+        .has("the password is wrong");
+    whoami("key-server+clients.jks", "secret")
+        .ends_with(1)
+        .has("add the CA");
 }
 
 /// Writes all chains and keys, and returns the peers.
