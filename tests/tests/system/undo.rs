@@ -91,6 +91,44 @@ fn undo_deletes_only_the_announced_surplus_if_another_subtree_fills_the_memory()
 }
 
 #[test]
+fn repeated_undo_deletes_nothing_that_it_has_restored() {
+    let mut site = Site::start(60_000);
+    for path in ["/a", "/a/free", "/a/pinned", "/a/free/x", "/a/pinned/x"] {
+        site.client.create(path, b"", PERSISTENT);
+    }
+    let expected = site.subtree();
+    let (next, _) = site
+        .client
+        .call(OpCode::Create, &znode("/b", b"", PERSISTENT));
+    site.tool(&format!("export /a undo --before {:#x}", next.zxid))
+        .ends_with(0);
+    for path in ["/a/free/x", "/a/pinned/x", "/a/free", "/a/pinned"] {
+        site.client.delete(path);
+    }
+    site.client
+        .ask(OpCode::CreateContainer, &znode("/a/pinned", b"", CONTAINER));
+    site.client.create("/a/pinned/live", b"", EPHEMERAL);
+    site.shell("import -replace undo")
+        .ends_with(1)
+        .has("such as /a/pinned/x");
+    assert!(site.client.exists("/a/free/x"));
+
+    site.client.delete("/a/pinned/live");
+    for _ in 0..2 {
+        site.shell("import -replace undo").ends_with(0);
+        assert_eq!(site.subtree(), expected);
+    }
+    let history = site.tool("history /a").out;
+    for path in ["/a/free", "/a/free/x", "/a/pinned/x"] {
+        let deletes = history.lines().filter(|line| line.contains(" delete "));
+        let count = deletes
+            .filter(|line| line.split(' ').any(|word| word == path))
+            .count();
+        assert_eq!(count, 1, "{path}: {history}");
+    }
+}
+
+#[test]
 fn undo_restores_a_value_of_the_maximum_size() {
     let mut site = Site::start(10_000_000);
     let data = vec![b'x'; 0xf_ffff - 22];

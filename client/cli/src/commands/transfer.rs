@@ -170,6 +170,7 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         from,
         existing,
         dry_run: args.has(DRY_RUN.name),
+        is_undo: false,
     };
     let done = if args.has(REPLACE.name) {
         replace(&target, &mut file).await?
@@ -211,6 +212,7 @@ async fn copy(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> 
         to: target.chroot().to_owned(),
         existing,
         dry_run: args.has(DRY_RUN.name),
+        is_undo: false,
     };
     let mut done = target.receive(&mut subtree).await;
     done.ephemerals += subtree.left_out;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quorate_client::{Client, CreateMode, Data, Error, path};
 use quorate_proto::ErrorCode;
 
+use super::export::Znode;
 use super::source::{Failures, next_number, number};
 use crate::output::console::note;
 use crate::output::result::Failure;
@@ -12,6 +13,9 @@ use crate::output::result::Failure;
 /// The most sequence numbers that one transfer consumes, regardless of the values in the export.
 /// This is about a minute of work for the servers.
 pub(super) const BUDGET: u32 = 1_000_000;
+
+/// The most counters that get a warning of their own.
+const MAX_WARNINGS: usize = 10;
 
 /// The child that consumes a number. `quorate-server history` omits it by this name.
 const CHILD: &str = "quorate-cli-counts";
@@ -24,15 +28,35 @@ pub(super) enum Required {
     InUse,
 }
 
-/// Paths, each with the lowest number that its next sequential child may get.
+/// The counters to advance, by path.
 #[derive(Debug, Default)]
-pub(super) struct Counters(BTreeMap<String, u32>);
+pub(super) struct Counters(BTreeMap<String, Counter>);
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Counter {
+    /// The lowest number that the next sequential child may get.
+    next: u32,
+    /// Whether a transferred child has a number from this counter.
+    is_in_use: bool,
+}
 
 impl Counters {
+    /// Records the counter of a znode, and its use of the counter of its parent, which comes first.
+    pub(super) fn record(&mut self, znode: &Znode) {
+        if let Some(next) = znode.next_number {
+            self.raise(&znode.path, next);
+        }
+        if let Some(number) = number(&znode.path)
+            && let Some(counter) = path::parent(&znode.path).and_then(|path| self.0.get_mut(path))
+        {
+            counter.is_in_use |= number < counter.next;
+        }
+    }
+
     /// Requires the counter of `path` to reach at least `next`.
     pub(super) fn raise(&mut self, path: &str, next: u32) {
-        let wanted = self.0.entry(path.to_owned()).or_default();
-        *wanted = next.max(*wanted);
+        let counter = self.0.entry(path.to_owned()).or_default();
+        counter.next = next.max(counter.next);
     }
 
     /// Advances the counters on the servers. Consumes at most `left` numbers.
@@ -44,9 +68,10 @@ impl Counters {
         failures: &mut Failures,
     ) -> Result<(), Failure> {
         let mut counters = Vec::from_iter(&self.0);
-        // Lowest first, so that one high counter cannot use up the budget of the others.
-        counters.sort_by_key(|(_, next)| **next);
-        for (path, &next) in counters {
+        // Neither unused counters nor one high counter may use up the budget of the others.
+        counters.sort_by_key(|(_, counter)| (!counter.is_in_use, counter.next));
+        let mut warnings = 0;
+        for (path, &Counter { next, is_in_use }) in counters {
             let reason = match advance_one(client, path, next, &mut left).await {
                 Ok(0) => continue,
                 Ok(missing) => format!(
@@ -60,12 +85,19 @@ impl Counters {
                      creating and deleting a child: {error}"
                 ),
             };
-            let is_unused = |names: Vec<String>| names.iter().all(|name| number(name).is_none());
-            if required == Required::InUse && client.get_children(path).await.is_ok_and(is_unused) {
-                note(format!("warning: {reason}"));
-            } else {
+            if is_in_use || required == Required::All {
                 failures.add(Failure::Refused(reason))?;
+                continue;
             }
+            warnings += 1;
+            if warnings <= MAX_WARNINGS {
+                note(format!("warning: {reason}"));
+            }
+        }
+        if warnings > MAX_WARNINGS {
+            note(format!(
+                "warning: {warnings} sequence counters without sequential children are behind"
+            ));
         }
         Ok(())
     }
@@ -112,7 +144,43 @@ fn is_over_a_limit(error: &Error) -> bool {
 mod tests {
     use quorate_server::Server;
 
+    use super::super::export::Kind;
     use super::*;
+
+    #[tokio::test]
+    async fn counter_in_use_gets_the_budget_before_a_lower_unused_one() {
+        let server = Server::builder().start().await.unwrap();
+        let address = server.client_addr().unwrap().to_string();
+        let client = Client::connect(&address).await.unwrap();
+        let mut counters = Counters::default();
+        for (path, next_number) in [
+            ("/lock", Some(8)),
+            ("/queue", Some(10)),
+            ("/queue/item-0000000009", None),
+        ] {
+            client
+                .create(path, "", CreateMode::Persistent)
+                .await
+                .unwrap();
+            counters.record(&Znode {
+                path: path.to_owned(),
+                kind: Kind::Persistent,
+                data: None,
+                acl: Vec::new(),
+                next_number,
+            });
+        }
+        let mut failures = Failures::default();
+        counters
+            .advance(&client, 12, Required::InUse, &mut failures)
+            .await
+            .unwrap();
+        assert!(failures.0.is_empty(), "{failures:?}");
+        let next = async |path| next_number(&client.exists(path).await.unwrap().unwrap());
+        assert_eq!((next("/queue").await, next("/lock").await), (10, 3));
+        client.close().await.unwrap();
+        server.shutdown().await.unwrap();
+    }
 
     #[tokio::test]
     async fn sequence_counters_advance_within_the_write_budget() {
@@ -123,7 +191,9 @@ mod tests {
             let created = client.create(path, "", CreateMode::Persistent);
             created.await.unwrap();
         }
-        let counters = Counters([("/hostile".into(), 20), ("/honest".into(), 3)].into());
+        let mut counters = Counters::default();
+        counters.raise("/hostile", 20);
+        counters.raise("/honest", 3);
         for (left, reached) in [(10, 7), (7, 14), (7, 20)] {
             let mut failures = Failures::default();
             counters

@@ -10,7 +10,7 @@ use quorate_client::{CreateMode, Error, path};
 use quorate_proto::ErrorCode;
 
 use super::counters::{self, Required};
-use super::export::{ExportFile, Znode, moved};
+use super::export::{ExportFile, Kind, Znode, moved};
 use super::source::IN_FLIGHT;
 use super::survey::Survey;
 use super::target::{Done, Target};
@@ -41,6 +41,7 @@ pub(crate) async fn replace(target: &Target, file: &mut ExportFile) -> Result<Do
     let mut replacement = Replacement {
         target: Target {
             from: to.clone(),
+            is_undo: file.zxid.is_some(),
             ..target.clone()
         },
         exported: znodes.iter().map(|znode| (&*znode.path, znode)).collect(),
@@ -49,6 +50,10 @@ pub(crate) async fn replace(target: &Target, file: &mut ExportFile) -> Result<Do
             ..Done::default()
         },
     };
+    // Those that need no write may still lack their counters.
+    for znode in znodes.iter().filter(|znode| znode.kind != Kind::Ephemeral) {
+        replacement.done.counters.record(znode);
+    }
     if let Err(failure) = replacement.run(&znodes, file).await {
         replacement.done.failures.0.push(failure);
     }
@@ -72,6 +77,9 @@ impl<'a> Replacement<'a> {
             survey = Survey::take(&self.target, &self.exported, file.zxid).await;
         }
         self.done.failures.0.append(&mut survey.unread);
+        let count = pending.len();
+        pending.retain(|znode| !survey.restored.contains(&znode.path));
+        self.done.skipped += (count - pending.len()) as u64;
         // Overwriting a substitute tests the permissions, and may free space.
         let (first, last): (Vec<_>, Vec<_>) = pending.into_iter().partition(|znode| {
             survey.substitutes.contains_key(&znode.path) || !survey.is_below_substitute(&znode.path)
@@ -84,19 +92,36 @@ impl<'a> Replacement<'a> {
             self.delete_surplus(&survey.surplus, is_early).await?;
         }
         self.write(postponed).await?;
-        self.done.failures.0.append(&mut survey.pinned);
-        if self.done.failures.0.is_empty() && file.unread == 0 {
+        self.done.failures.0.extend(survey.pinned.into_values());
+        if file.unread > 0 {
+            self.write(last).await?;
+        } else if self.done.failures.0.is_empty() {
             self.recreate(&survey.substitutes).await?;
+            self.write(last).await?;
+        } else if let Some(Znode { path, .. }) = last.first() {
+            // The repeated command would have to delete them again.
+            note(format!(
+                "Skipped the missing znodes below those that must be re-created, such as {path}; \
+                 -skip restores them without that step"
+            ));
         }
-        self.write(last).await?;
+        self.advance_counters().await
+    }
+
+    async fn advance_counters(&mut self) -> Result<(), Failure> {
         if self.target.dry_run {
             return Ok(());
         }
+        let required = if self.target.is_undo {
+            Required::All
+        } else {
+            Required::InUse
+        };
         let Done {
             counters, failures, ..
         } = &mut self.done;
         counters
-            .advance(&self.target.client, BUDGET, Required::All, failures)
+            .advance(&self.target.client, BUDGET, required, failures)
             .await
     }
 

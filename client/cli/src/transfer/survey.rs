@@ -1,16 +1,16 @@
 //! For `import -replace`: compares the destination with the export.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::successors;
 
 use quorate_client::{Stat, path};
 
 use super::export::{Kind, Znode, moved};
 use super::source::{Subtree, next_number};
-use super::target::Target;
+use super::target::{Target, is_restored};
 use crate::output::result::Failure;
 
-/// The znodes of the destination that overwriting cannot restore.
+/// The znodes of the destination that need more or less than overwriting.
 #[derive(Default)]
 pub(super) struct Survey {
     /// The znodes that the export lacks, parents first. Ephemeral ones belong to live sessions, and
@@ -19,8 +19,10 @@ pub(super) struct Survey {
     /// The znodes that have taken the path of an exported one, with their sequence counters. Servers
     /// do not report whether they are containers or have a TTL, so they must be re-created.
     pub(super) substitutes: BTreeMap<String, u32>,
-    /// The failures of substitutes that cannot be deleted.
-    pub(super) pinned: Vec<Failure>,
+    /// The znodes that an earlier run of the undo has created, which need no write.
+    pub(super) restored: HashSet<String>,
+    /// The substitutes that cannot be deleted, with the reason.
+    pub(super) pinned: BTreeMap<String, Failure>,
     /// The failures of reading the destination.
     pub(super) unread: Vec<Failure>,
 }
@@ -55,22 +57,24 @@ impl Survey {
             return Ok(());
         }
         let mut present = Subtree::new(&target.client, &target.to, true);
-        let mut ephemerals = Vec::new();
-        while let Some((Znode { path, kind, .. }, stat)) = present.next_with_stat().await? {
-            if kind == Kind::Ephemeral {
-                ephemerals.push((path, stat.ephemeral_owner));
-            } else if let Some(original) = exported.get(&*path) {
-                let is_newer =
-                    is_substitute(&stat, original, zxid) || self.is_below_substitute(&path);
-                if is_newer && original.kind != Kind::Ephemeral {
-                    self.substitutes.insert(path, next_number(&stat));
+        while let Some((znode, stat)) = present.next_with_stat().await? {
+            if znode.kind == Kind::Ephemeral {
+                self.pin_ancestors(&znode.path, stat.ephemeral_owner);
+            } else if let Some(original) = exported.get(&*znode.path) {
+                let is_below = self.is_below_substitute(&znode.path);
+                if original.kind == Kind::Ephemeral
+                    || !(is_below || is_newer(&stat, original, zxid))
+                {
+                    continue;
                 }
-            } else if path != target.to {
-                self.surplus.push(path);
+                if !is_below && is_restored(&znode, &stat, original) {
+                    self.restored.insert(znode.path);
+                } else {
+                    self.substitutes.insert(znode.path, next_number(&stat));
+                }
+            } else if znode.path != target.to {
+                self.surplus.push(znode.path);
             }
-        }
-        for (path, session) in ephemerals {
-            self.pin_ancestors(&path, session);
         }
         self.unread = present.failures.0;
         Ok(())
@@ -82,19 +86,21 @@ impl Survey {
 
     fn pin_ancestors(&mut self, ephemeral: &str, session: i64) {
         for path in ancestors(ephemeral) {
-            if self.substitutes.remove(path).is_some() {
-                self.pinned.push(Failure::Refused(format!(
+            if self.substitutes.contains_key(path) && !self.pinned.contains_key(path) {
+                let reason = format!(
                     "cannot re-create {path}, which is newer than the export and may be a \
                      container or have a TTL: {ephemeral} is an ephemeral znode of session \
                      {session:#x}; stop that client, and repeat the command"
-                )));
+                );
+                self.pinned
+                    .insert(path.to_owned(), Failure::Refused(reason));
             }
         }
     }
 }
 
 /// Returns whether the znode with this stat is known not to be the one that was exported.
-fn is_substitute(stat: &Stat, original: &Znode, zxid: Option<i64>) -> bool {
+fn is_newer(stat: &Stat, original: &Znode, zxid: Option<i64>) -> bool {
     let is_reserved = original.path == "/" || moved(&original.path, "/zookeeper", "/").is_some();
     !is_reserved && zxid.is_some_and(|zxid| stat.czxid > zxid)
 }

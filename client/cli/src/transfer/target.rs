@@ -34,6 +34,8 @@ pub(crate) struct Target {
     pub(crate) existing: Existing,
     /// Whether to only report the changes, without making them.
     pub(crate) dry_run: bool,
+    /// Whether to mark the created znodes for [`is_restored`].
+    pub(crate) is_undo: bool,
 }
 
 /// The outcome of writing a znode.
@@ -140,9 +142,7 @@ impl Target {
                 done.ephemerals += 1;
             } else if let Some(path) = moved(&znode.path, &self.from, &self.to) {
                 znode.path = path;
-                if let Some(next) = znode.next_number {
-                    done.counters.raise(&znode.path, next);
-                }
+                done.counters.record(&znode);
                 return Ok(Some(znode));
             }
         }
@@ -166,6 +166,10 @@ impl Target {
         let created = self.create(&znode, znode.data.as_deref());
         Box::pin(async move {
             let written = self.finish(created, &znode).await;
+            if self.is_undo && matches!(written, Ok(Written::Created)) {
+                // If this fails, the only effect is that a repeated undo re-creates the znode.
+                let _ = self.client.set_acl(&znode.path, &znode.acl, 0).await;
+            }
             (znode, written)
         })
     }
@@ -292,6 +296,16 @@ impl Target {
         }
         done.record(znode, written)
     }
+}
+
+/// Returns whether an undo has created a znode from `original`, and no client has changed it since.
+///
+/// The undo marks a znode by setting its ACL once more, which triggers no watch. Overwriting a znode
+/// raises both versions.
+pub(super) fn is_restored(znode: &Znode, stat: &Stat, original: &Znode) -> bool {
+    (stat.version, stat.aversion) == (0, 1)
+        && znode.data == original.data
+        && znode.acl == original.acl
 }
 
 fn uncreated(source: Error) -> Failure {

@@ -350,3 +350,23 @@ async fn commands_about_the_past_point_to_the_server() {
         assert!(ran.code == Some(1) && ran.err.contains(advice), "{ran:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_requires_an_unused_counter_only_in_an_undo() {
+    let cli = Cli::start().await;
+    let script = "create /a\ncreate /a/x\ndelete /a/x\nsetAcl /a world:anyone:rwa\n";
+    cli.run_with_input(&[], script).await;
+    let plain = cli.ok(&["export", "/a"]).await;
+    let undo = plain.replacen('}', r#","zxid":"0x1"}"#, 1);
+    for (flag, export, code) in [
+        ("-skip", &plain, 0),
+        ("-replace", &plain, 0),
+        ("-replace", &undo, 1),
+    ] {
+        cli.ok(&["delete", "/a"]).await;
+        let ran = cli.run_with_input(&["import", flag, "-"], export).await;
+        assert_eq!(ran.code, Some(code), "{ran:?}");
+        assert!(ran.err.contains("sequence counter of /a"), "{ran:?}");
+    }
+    cli.stop().await;
+}
