@@ -51,6 +51,13 @@ pub(crate) fn has_full_access(service: &Service, ids: &[Id<'static>]) -> bool {
     !named.is_empty() && every.iter().all(|perm| permits(&named, *perm, ids))
 }
 
+/// Returns whether these identities include the login that the client port requires, if any. The
+/// superuser needs none, because HTTP has no SASL login.
+pub(crate) fn has_required_login(config: &Config, ids: &[Id<'static>]) -> bool {
+    let is_login = |id: &Id<'_>| id.scheme == "super" || config.accepts_login_by(&id.scheme);
+    !config.demands_login() || ids.iter().any(is_login)
+}
+
 /// Returns whether these identities may read a znode's data and list its children.
 pub(super) fn may_read(service: &Service, tree: &Tree, node: &Node, ids: &[Id<'static>]) -> bool {
     service.config.skip_acl || tree.acl(node).permits(Perms::READ, ids)

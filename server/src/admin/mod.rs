@@ -22,5 +22,5 @@ pub(crate) mod session_watches;
 pub mod srvr;
 
 #[cfg(feature = "http")]
-pub(crate) use access::{has_full_access, identify};
+pub(crate) use access::{has_full_access, has_required_login, identify};
 pub use four_letter_words::is_known as is_four_letter_word;

@@ -22,7 +22,7 @@ use super::shedding;
 use super::snapshots::Snapshots;
 use super::znode_writes;
 use crate::admin::commands::{self, COMMANDS};
-use crate::admin::{has_full_access, identify};
+use crate::admin::{has_full_access, has_required_login, identify};
 use crate::pipeline::{Service, admin_requests};
 use crate::runtime::standalone::LoggerWaker;
 use crate::storage::Storage;
@@ -132,19 +132,19 @@ impl Admin {
             }
             path if config.admin_console_enabled && path.starts_with("/console") => {
                 if path == "/console/data/znode" && CHANGES.contains(&head.method) {
-                    let ids = self.authorize("console", head, caller)?;
+                    let ids = self.authorize(CONSOLE, head, caller)?;
                     return znode_writes::change(&self.service, head, body, &ids, caller).await;
                 }
                 // The console does not know `admin.commandURL`, so it has a route of its own.
                 if path == "/console/data/session" && head.method == Method::DELETE {
-                    self.authorize("close_session", head, caller)?;
+                    self.authorize(CONSOLE, head, caller)?;
                     return close_session::close(&self.service, head, caller).await;
                 }
                 allow(head, &Method::GET)?;
                 if let Some(page) = console::page(path) {
                     return Ok(page);
                 }
-                let ids = self.authorize("console", head, caller)?;
+                let ids = self.authorize(CONSOLE, head, caller)?;
                 console::answer(&self.service, &self.history, head, ids).await
             }
             _ => {
@@ -215,7 +215,8 @@ impl Admin {
     }
 
     /// Authenticates the caller and returns its identities. The caller needs all permissions,
-    /// granted by something other than `world:anyone`.
+    /// granted by something other than `world:anyone`. The console acts as a client, so it also
+    /// needs the login that clients need.
     fn authorize(
         &self,
         command: &str,
@@ -239,6 +240,14 @@ impl Admin {
                 tracing::warn!(%address, command, "admin request denied: not authorized");
             }
             return Err(refuse(StatusCode::FORBIDDEN, "Not authorized"));
+        }
+        if command == CONSOLE && !has_required_login(config, &ids) {
+            let why =
+                "the server requires clients to log in with another scheme; use the superuser";
+            if self.service.limits.may_warn() {
+                tracing::warn!(%address, command, "admin request denied: {why}");
+            }
+            return Err(refuse(StatusCode::UNAUTHORIZED, why));
         }
         caller.is_authenticated.store(true, Relaxed);
         Ok(ids)
@@ -271,6 +280,9 @@ impl Admin {
         text(StatusCode::SERVICE_UNAVAILABLE, why)
     }
 }
+
+/// The command name of all requests of the console.
+const CONSOLE: &str = "console";
 
 /// The methods that change a znode.
 const CHANGES: [Method; 3] = [Method::POST, Method::PUT, Method::DELETE];

@@ -143,7 +143,8 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
         host => host,
     };
     let stream = connect(host, client.port).await?;
-    // If every member binds its client port to loopback, the entry leads back to this server.
+    // Another member's `127.0.0.1:2181` reaches this server's own client port, whose response
+    // would be shown as that member's.
     if Some(stream.peer_addr()?) == *own {
         return Ok(None);
     }

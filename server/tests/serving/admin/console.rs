@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use quorate_proto::{AddWatchMode, OpCode, SetAclRequest, WatchRequest};
+use quorate_proto::{Acl, AddWatchMode, OpCode, Perms, SetAclRequest, WatchRequest};
 use quorate_server::Ensemble;
 use quorate_server::config::{Config, FourLetterWords, Secret};
 use quorate_testkit::eventually;
@@ -170,4 +170,54 @@ fn console_does_not_show_receipts_as_a_group() {
     let paths = found["recipes"].as_array().unwrap().iter();
     let paths: Vec<_> = paths.map(|recipe| &recipe["path"]).collect();
     assert_eq!(paths, ["/workers"]);
+}
+
+#[test]
+fn console_requires_the_login_that_clients_need() {
+    let (_server, clients, admin) = server_with_admin(|config| {
+        with_console(config);
+        config.enforce_auth_enabled = true;
+        config.enforce_auth_schemes = vec!["digest".to_owned()];
+    });
+    let mut client = connect(clients);
+    assert_eq!(client.authenticate("digest", b"ann:secret"), OK);
+    let acl = Some(vec![Acl::new(Perms::ALL, "ip", "127.0.0.1")]);
+    assert_eq!(
+        client.ask(
+            OpCode::SetAcl,
+            &SetAclRequest {
+                path: "/",
+                acl,
+                version: -1
+            }
+        ),
+        OK
+    );
+    let session = format!("session?session={:#x}", client.session().id);
+    for (method, what) in [
+        ("GET", "znode?path=/"),
+        ("POST", "znode?path=/a"),
+        ("DELETE", &session),
+    ] {
+        let path = format!("/console/data/{what}");
+        ask(admin, method, &path, "Authorization: ip\r\n", b"").is(401);
+        ask(
+            admin,
+            method,
+            &path,
+            "Authorization: digest ann:secret\r\n",
+            b"",
+        )
+        .is(200);
+    }
+}
+
+#[test]
+fn console_admits_the_superuser_if_clients_need_sasl() {
+    let (_server, _, admin) = server_with_admin(|config| {
+        with_console(config);
+        config.require_sasl = true;
+        config.sasl_users.add("ann", "secret");
+    });
+    get_as_operator(admin, "/console/data/znode?path=/").is(200);
 }
