@@ -40,13 +40,18 @@ fn statistics_count_requests() {
 }
 
 #[test]
-fn whitelist_defaults_to_srvr() {
-    let settings = Settings::default().with("4lw.commands.whitelist", "");
-    let server = ServerProcess::start(Quorate::from_env(), settings);
-    let ask = |name: &str| word(server.address(), name).unwrap();
-    assert!(ask("srvr").contains("Mode: standalone"));
-    assert_eq!(
-        ask("ruok"),
-        "ruok is not executed because it is not in the whitelist.\n"
-    );
+fn whitelist_has_only_srvr_if_unset_or_empty() {
+    const KEY: &str = "4lw.commands.whitelist";
+    for settings in [
+        Settings::default().without(KEY),
+        Settings::default().with(KEY, ""),
+    ] {
+        let server = ServerProcess::start(Quorate::from_env(), settings);
+        let ask = |name: &str| word(server.address(), name).unwrap();
+        assert!(ask("srvr").contains("Mode: standalone"));
+        assert_eq!(
+            ask("ruok"),
+            "ruok is not executed because it is not in the whitelist.\n"
+        );
+    }
 }

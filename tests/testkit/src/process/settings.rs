@@ -40,6 +40,13 @@ impl Settings {
         self
     }
 
+    /// The same settings with the server's default for `key`.
+    #[must_use]
+    pub fn without(mut self, key: &str) -> Self {
+        self.0.remove(key);
+        self
+    }
+
     /// The same settings with these lines of `zoo.cfg`.
     #[must_use]
     pub fn with_lines(self, lines: &str) -> Self {
