@@ -222,7 +222,8 @@ impl Net {
     /// Returns the vote that a member sends in response to a probe.
     fn vote_of(&mut self, sid: i64) -> Notification {
         let mut out = Vec::new();
-        let asking = vote(Role::Looking, i64::MIN, i64::MIN, 0, i64::MIN);
+        let asking =
+            vote!(Role::Looking, leader: i64::MIN, zxid: i64::MIN, round: 0, epoch: i64::MIN);
         let now = self.now;
         self.member(sid)
             .receive(now, ServerId(99), &asking, &mut out);
@@ -244,7 +245,11 @@ fn vote_does_not_claim_history_lost_in_a_crash() {
     net.start(1, having(100, 1));
     net.queue.clear();
     for round in [2, 2, 3] {
-        net.give(1, 2, &vote(Role::Looking, 1, 102, round, 1));
+        net.give(
+            1,
+            2,
+            &vote!(Role::Looking, leader: 1, zxid: 102, round: round, epoch: 1),
+        );
     }
     assert!(!net.queue.is_empty());
     for (_, _, vote) in &net.queue {
@@ -253,7 +258,11 @@ fn vote_does_not_claim_history_lost_in_a_crash() {
     net.pass(WAIT);
     assert_eq!(net.leader(1), None, "the voter may have those transactions");
     let round = net.member(1).view.round;
-    net.give(1, 2, &vote(Role::Looking, 1, 100, round, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 1, zxid: 100, round: round, epoch: 1),
+    );
     net.pass(WAIT);
     assert_eq!(net.leader(1), Some(1));
 }
@@ -263,7 +272,11 @@ fn vote_does_not_claim_history_lost_in_a_crash() {
 fn empty_member_does_not_claim_its_former_history() {
     let mut net = Net::started(&ensemble(3, &[]), [3]);
     for from in [1, 2] {
-        net.give(3, from, &vote(Role::Looking, 3, 102, 1, 1));
+        net.give(
+            3,
+            from,
+            &vote!(Role::Looking, leader: 3, zxid: 102, round: 1, epoch: 1),
+        );
     }
     assert!(!net.queue.is_empty());
     for (_, _, vote) in &net.queue {
@@ -325,7 +338,11 @@ fn quorum_waits_for_a_voter_that_may_be_up() {
     assert_eq!(net.leaders(), [(1, None), (2, None)]);
     assert_eq!(net.members[&2].deadline(), Some(WAIT));
     // Server 3 is up and has a better vote.
-    net.give(1, 3, &vote(Role::Looking, 3, 5, 1, 0));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: 5, round: 1, epoch: 0),
+    );
     assert_eq!(net.leader(1), None);
     assert_eq!(net.search(1).proposal.leader, ServerId(3));
     // Server 3 does not respond.
@@ -343,7 +360,11 @@ fn unreachable_voter_is_not_awaited() {
             net.report(2, 3, false);
             net.now = WAIT;
         }
-        net.give(2, 1, &vote(Role::Looking, 2, 0, 1, 0));
+        net.give(
+            2,
+            1,
+            &vote!(Role::Looking, leader: 2, zxid: 0, round: 1, epoch: 0),
+        );
         assert_eq!(net.leader(2), None, "{was_gone_before}");
         net.report(2, 3, false);
         assert_eq!(net.leader(2), Some(2), "{was_gone_before}");
@@ -441,20 +462,48 @@ fn joining_requires_a_leading_vote_and_a_quorum() {
     let config = ensemble(5, &[]);
     let mut net = Net::started(&config, [1]);
     for from in 2..=4 {
-        net.give(1, from, &vote(Role::Following, 5, 9, 3, 1));
+        net.give(
+            1,
+            from,
+            &vote!(Role::Following, leader: 5, zxid: 9, round: 3, epoch: 1),
+        );
     }
     assert_eq!(net.leader(1), None, "server 5 has not reported LEADING");
-    net.give(1, 5, &vote(Role::Observing, 5, 9, 3, 1));
+    net.give(
+        1,
+        5,
+        &vote!(Role::Observing, leader: 5, zxid: 9, round: 3, epoch: 1),
+    );
     assert_eq!(net.leader(1), None);
-    net.give(1, 5, &vote(Role::Leading, 5, 9, 3, 1));
+    net.give(
+        1,
+        5,
+        &vote!(Role::Leading, leader: 5, zxid: 9, round: 3, epoch: 1),
+    );
     assert_eq!(net.leader(1), Some(5));
 
     let mut net = Net::started(&config, [1]);
-    net.give(1, 5, &vote(Role::Leading, 5, 9, 3, 1));
-    net.give(1, 4, &vote(Role::Following, 5, 9, 3, 1));
-    net.give(1, 3, &vote(Role::Following, 5, 9, 3, 0));
+    net.give(
+        1,
+        5,
+        &vote!(Role::Leading, leader: 5, zxid: 9, round: 3, epoch: 1),
+    );
+    net.give(
+        1,
+        4,
+        &vote!(Role::Following, leader: 5, zxid: 9, round: 3, epoch: 1),
+    );
+    net.give(
+        1,
+        3,
+        &vote!(Role::Following, leader: 5, zxid: 9, round: 3, epoch: 0),
+    );
     assert_eq!(net.leader(1), None, "3 follows in another epoch");
-    net.give(1, 3, &vote(Role::Following, 5, 2, 8, 1));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Following, leader: 5, zxid: 2, round: 8, epoch: 1),
+    );
     assert_eq!(
         net.leader(1),
         Some(5),
@@ -465,11 +514,23 @@ fn joining_requires_a_leading_vote_and_a_quorum() {
 #[test]
 fn following_and_looking_votes_add_up_within_a_round() {
     let mut net = Net::started(&ensemble(5, &[]), [1]);
-    net.give(1, 2, &vote(Role::Looking, 5, 9, 1, 0));
-    net.give(1, 3, &vote(Role::Following, 5, 9, 1, 0));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 5, zxid: 9, round: 1, epoch: 0),
+    );
+    net.give(
+        1,
+        3,
+        &vote!(Role::Following, leader: 5, zxid: 9, round: 1, epoch: 0),
+    );
     assert_eq!(net.leader(1), None);
     // Servers 1, 2 and 5 vote for 5, and so does 3, whose epoch is not compared.
-    net.give(1, 5, &vote(Role::Leading, 5, 9, 1, 0));
+    net.give(
+        1,
+        5,
+        &vote!(Role::Leading, leader: 5, zxid: 9, round: 1, epoch: 0),
+    );
     assert_eq!(net.leader(1), Some(5));
 }
 
@@ -478,18 +539,26 @@ fn restarted_leader_ignores_followers_of_another_round() {
     let mut net = Net::of(&ensemble(3, &[]), [3]);
     net.start(3, having(9, 1));
     for from in 1..=2 {
-        net.give(3, from, &vote(Role::Following, 3, 9, 7, 1));
+        net.give(
+            3,
+            from,
+            &vote!(Role::Following, leader: 3, zxid: 9, round: 7, epoch: 1),
+        );
     }
     assert_eq!(net.leader(3), None);
     for from in 1..=2 {
-        net.give(3, from, &vote(Role::Following, 3, 9, 1, 1));
+        net.give(
+            3,
+            from,
+            &vote!(Role::Following, leader: 3, zxid: 9, round: 1, epoch: 1),
+        );
     }
     assert_eq!((net.leader(3), net.role(3)), (Some(3), Role::Leading));
 }
 
 #[test]
 fn votes_of_old_formats_count() {
-    let new = vote(Role::Looking, 2, Zxid::new(3, 9).0, 1, 3);
+    let new = vote!(Role::Looking, leader: 2, zxid: Zxid::new(3, 9).0, round: 1, epoch: 3);
     let bytes = new.encode();
     let of_28 = Notification::decode(bytes.slice(..28)).unwrap();
     assert_eq!((of_28.epoch, of_28.format), (3, 0));
@@ -504,10 +573,14 @@ fn votes_of_old_formats_count() {
 
     // With a vote in an old format, only the leaders are compared.
     net.start_new([1]);
-    let mut following = vote(Role::Following, 3, 9, 5, 1);
+    let mut following = vote!(Role::Following, leader: 3, zxid: 9, round: 5, epoch: 1);
     following.format = 0;
     net.give_as_it_is(1, 2, &following);
-    net.give(1, 3, &vote(Role::Leading, 3, 9, 5, 2));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Leading, leader: 3, zxid: 9, round: 5, epoch: 2),
+    );
     assert_eq!(net.leader(1), Some(3));
 }
 
@@ -525,7 +598,11 @@ fn duplicate_votes_are_idempotent() {
     // A vote from a finished round gets a response, but does not count in the next round.
     net.start_new([1, 2]);
     net.queue.clear();
-    net.give(1, 3, &vote(Role::Looking, 3, 0, 1, 0));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: 0, round: 1, epoch: 0),
+    );
     assert!(
         net.members[&1].view.voters[ServerId(3)]
             .report
@@ -540,7 +617,11 @@ fn observers_follow_and_are_never_counted() {
     let mut net = Net::of(&ensemble(3, &[4, 5]), 1..=5);
     net.start_new(1..=3);
     for to in 1..=3 {
-        net.give(to, 4, &vote(Role::Looking, i64::MIN, i64::MIN, 1, i64::MIN));
+        net.give(
+            to,
+            4,
+            &vote!(Role::Looking, leader: i64::MIN, zxid: i64::MIN, round: 1, epoch: i64::MIN),
+        );
     }
     net.start(4, having(1000, 9));
     net.queue.retain(|(from, ..)| *from != 4);
@@ -582,8 +663,16 @@ fn probe_gets_a_response_on_each_connection() {
 #[test]
 fn votes_for_non_voters_are_ignored() {
     let mut net = Net::started(&ensemble(3, &[4]), [1]);
-    net.give(1, 2, &vote(Role::Looking, 4, 99, 5, 9));
-    net.give(1, 3, &vote(Role::Leading, 9, 99, 1, 9));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 4, zxid: 99, round: 5, epoch: 9),
+    );
+    net.give(
+        1,
+        3,
+        &vote!(Role::Leading, leader: 9, zxid: 99, round: 1, epoch: 9),
+    );
     assert_eq!(net.members[&1].view.round, 1);
     assert_eq!(net.search(1).proposal.leader, ServerId(1));
 }
@@ -594,7 +683,7 @@ fn disjoint_ensembles_do_not_exchange_votes_forever() {
     net.add(1, &membership("server.1=h:1:2\nserver.2=h:1:2"));
     net.add(5, &membership("server.5=h:1:2\nserver.6=h:1:2"));
     net.start_new([1, 5]);
-    let asking = vote(Role::Looking, 5, 0, 1, 0);
+    let asking = vote!(Role::Looking, leader: 5, zxid: 0, round: 1, epoch: 0);
     net.give(1, 5, &asking);
     net.settle();
 }
@@ -754,7 +843,7 @@ fn voter_unaware_of_a_reconfiguration_votes_for_the_nominee() {
     }
     let carrying = |leader, zxid| Notification {
         proposed: Bytes::from(proposed.to_string()),
-        ..vote(Role::Looking, leader, zxid, 1, 0)
+        ..vote!(Role::Looking, leader: leader, zxid: zxid, round: 1, epoch: 0)
     };
     // The receiver may itself be a new voter, and there may be older votes for it.
     let mut net = Net::of(&ensemble(2, &[3]), [3]);
@@ -781,7 +870,7 @@ fn newer_configuration_is_adopted_and_reported() {
     let mut newer = versioned(0x1_0000_0000, ensemble(3, &[]));
     let mut net = Net::started(&ensemble(4, &[]), [1]);
     net.queue.clear();
-    let mut carrying = vote(Role::Looking, 2, 0, 1, 0);
+    let mut carrying = vote!(Role::Looking, leader: 2, zxid: 0, round: 1, epoch: 0);
     carrying.config = Bytes::from("server.2=h:1:2:observer\nversion=5");
     net.give(1, 2, &carrying);
     assert_eq!(net.decided.get(&1), None, "no participant is in it");
@@ -802,8 +891,16 @@ fn newer_configuration_is_adopted_and_reported() {
     carrying.config = Bytes::from(ensemble(2, &[]).to_string());
     net.give(1, 2, &carrying);
     assert_eq!(net.decided.get(&1), None);
-    net.give(1, 2, &vote(Role::Following, 3, 0, 9, 0));
-    net.give(1, 3, &vote(Role::Leading, 3, 0, 9, 0));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Following, leader: 3, zxid: 0, round: 9, epoch: 0),
+    );
+    net.give(
+        1,
+        3,
+        &vote!(Role::Leading, leader: 3, zxid: 0, round: 9, epoch: 0),
+    );
     assert_eq!(net.leader(1), Some(3));
     newer.version.0 += 1;
     carrying.config = Bytes::from(newer.to_string());
@@ -815,9 +912,17 @@ fn newer_configuration_is_adopted_and_reported() {
 fn follower_responds_only_to_looking_servers() {
     let mut net = Net::settled([having(8, 1); 3]);
     net.member(1).serve(having(8, 2), &mut Vec::new());
-    net.give(1, 2, &vote(Role::Following, 3, Zxid(8).0, 1, 2));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Following, leader: 3, zxid: Zxid(8).0, round: 1, epoch: 2),
+    );
     assert!(net.queue.is_empty());
-    net.give(1, 2, &vote(Role::Looking, 2, 8, 4, 2));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: 8, round: 4, epoch: 2),
+    );
     let (from, to, answer) = net.queue.pop_front().unwrap();
     assert_eq!((from, to), (1, 2));
     assert_eq!((answer.state, answer.leader.0), (Role::Following, 3));
@@ -832,8 +937,16 @@ fn follower_responds_only_to_looking_servers() {
     assert_eq!(net.vote_of(1).leader, ServerId(2));
     // A stopped election does not respond.
     net.member(1).stop();
-    net.give(1, 2, &vote(Role::Looking, 2, 8, 4, 2));
-    net.give(1, 9, &vote(Role::Looking, 2, 8, 4, 2));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: 8, round: 4, epoch: 2),
+    );
+    net.give(
+        1,
+        9,
+        &vote!(Role::Looking, leader: 2, zxid: 8, round: 4, epoch: 2),
+    );
     assert!(net.queue.is_empty());
 }
 
@@ -854,7 +967,7 @@ fn votes_are_resent_with_exponential_backoff() {
 
 #[test]
 fn malformed_notifications_are_rejected() {
-    let mut whole = vote(Role::Leading, 1, 2, 3, 4);
+    let mut whole = vote!(Role::Leading, leader: 1, zxid: 2, round: 3, epoch: 4);
     whole.config = Bytes::from_static(b"server.1=h:1:2");
     let bytes = whole.encode();
     assert_eq!(Notification::decode(bytes.clone()).unwrap(), whole);

@@ -10,7 +10,6 @@ use super::around::{Action, MockEnv};
 use crate::member::{DiskWork, MemberDriver};
 use crate::membership::PeerType;
 use crate::storage::epoch::{EpochFile, Epochs};
-use crate::zab::election::Notification;
 use crate::zab::*;
 
 /// One member and the state that a test can inspect and change.
@@ -131,28 +130,26 @@ pub(super) fn config(roles: &str, version: Zxid) -> Membership {
     text.parse().unwrap()
 }
 
-pub(in crate::zab) fn vote(
-    state: Role,
-    leader: i64,
-    zxid: i64,
-    round: i64,
-    epoch: i64,
-) -> Notification {
-    Notification {
-        state,
-        leader: ServerId(leader),
-        zxid: Zxid(zxid),
-        round,
-        epoch,
-        format: 2,
-        config: Bytes::new(),
-        proposed: Bytes::new(),
-        features: Features::ALL,
-        is_serving: false,
-        is_founding: false,
-        awaited: Vec::new(),
-    }
+/// Builds the vote of a Quorate server, without a configuration.
+macro_rules! vote {
+    ($state:expr, leader: $leader:expr, zxid: $zxid:expr, round: $round:expr, epoch: $epoch:expr) => {
+        $crate::zab::election::Notification {
+            state: $state,
+            leader: $crate::zab::ServerId($leader),
+            zxid: quorate_proto::Zxid($zxid),
+            round: $round,
+            epoch: $epoch,
+            format: 2,
+            config: bytes::Bytes::new(),
+            proposed: bytes::Bytes::new(),
+            features: $crate::zab::Features::ALL,
+            is_serving: false,
+            is_founding: false,
+            awaited: Vec::new(),
+        }
+    };
 }
+pub(in crate::zab) use vote;
 
 /// Returns the other two voters of an ensemble of three.
 pub(super) fn others(than: i64) -> Vec<i64> {

@@ -124,7 +124,7 @@ fn leader_steps_down_promptly_if_its_voters_elect_another() {
     cluster.run();
     let vote_in = |round, from, leader| Input::Notified {
         from: ServerId(from),
-        notification: vote(Role::Looking, leader, 0, round, 0),
+        notification: vote!(Role::Looking, leader: leader, zxid: 0, round: round, epoch: 0),
     };
     let vote = |from, leader| vote_in(1, from, leader);
     let role = |cluster: &Cluster| cluster.nodes[&2].role();
@@ -158,7 +158,7 @@ fn leader_waits_longer_each_time_its_voters_do_not_connect() {
     let mut cluster = Cluster::second_alone();
     let vote_in = |round, leader| Input::Notified {
         from: ServerId(1),
-        notification: vote(Role::Looking, leader, 0, round, 0),
+        notification: vote!(Role::Looking, leader: leader, zxid: 0, round: round, epoch: 0),
     };
     let role = |cluster: &Cluster| cluster.nodes[&2].role();
     for (round, timeout) in (1..).zip([200, 400, 800, 1_600, 3_200, 6_400, 6_400]) {

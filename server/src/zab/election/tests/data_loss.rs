@@ -48,10 +48,26 @@ fn new_connection_carries_the_current_vote() {
 #[test]
 fn abstention_outlasts_a_looking_vote_that_an_older_version_replays() {
     let mut net = first_of_three(restarted(0, 0));
-    net.give(1, 3, &vote(Role::Looking, 2, LAGGING, 7, 1));
-    net.give(1, 2, &vote(Role::Looking, 2, 0x1_0000_0001, 2, 1));
-    net.give(1, 2, &vote(Role::Leading, 2, 0x1_0000_0001, 2, 2));
-    net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 8, 1));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 7, epoch: 1),
+    );
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: 0x1_0000_0001, round: 2, epoch: 1),
+    );
+    net.give(
+        1,
+        2,
+        &vote!(Role::Leading, leader: 2, zxid: 0x1_0000_0001, round: 2, epoch: 2),
+    );
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 8, epoch: 1),
+    );
     wait(&mut net, 1, 60_000);
     assert_eq!(net.leader(1), None);
     assert_eq!(net.vote_of(1).awaited, [ServerId(2)]);
@@ -60,9 +76,17 @@ fn abstention_outlasts_a_looking_vote_that_an_older_version_replays() {
 #[test]
 fn abstention_ends_with_the_newest_history_even_in_a_later_round() {
     let mut net = first_of_three(restarted(0, 0));
-    net.give(1, 2, &vote(Role::Looking, 2, NEWEST, 3, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: NEWEST, round: 3, epoch: 1),
+    );
     net.report(1, 2, false);
-    net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 8, 1));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 8, epoch: 1),
+    );
     wait(&mut net, 1, 60_000);
     assert_eq!(net.leader(1), None);
     assert_eq!(net.search(1).proposal.leader, ServerId(2));
@@ -76,7 +100,11 @@ fn abstention_ends_for_a_candidate_with_all_that_the_last_leader_committed() {
             ..restarted(0, 0)
         });
         net.report(1, 2, false);
-        net.give(1, 3, &vote(Role::Looking, 3, offered, 4, 1));
+        net.give(
+            1,
+            3,
+            &vote!(Role::Looking, leader: 3, zxid: offered, round: 4, epoch: 1),
+        );
         wait(&mut net, 1, 60_000);
         assert_eq!(net.leader(1), elected);
     }
@@ -85,10 +113,18 @@ fn abstention_ends_for_a_candidate_with_all_that_the_last_leader_committed() {
 #[test]
 fn abstention_continues_into_the_next_election() {
     let mut net = first_of_three(restarted(0, 0));
-    net.give(1, 2, &vote(Role::Leading, 2, NEWEST, 2, 2));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Leading, leader: 2, zxid: NEWEST, round: 2, epoch: 2),
+    );
     net.start(1, restarted(0, 0));
     net.report(1, 2, false);
-    net.give(1, 3, &vote(Role::Looking, 3, 0, 9, 0));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: 0, round: 9, epoch: 0),
+    );
     wait(&mut net, 1, 60_000);
     assert_eq!(net.leader(1), None, "two empty members are no ensemble");
 }
@@ -140,14 +176,30 @@ fn new_members_vote_once_a_quorum_of_the_previous_voters_is_looking() {
 fn restarted_member_waits_for_a_connected_voter_that_has_not_reported() {
     for state in [Role::Leading, Role::Following] {
         let mut net = first_of_three(restarted(0x1_0000_0002, 1));
-        net.give(1, 2, &vote(state, 2, 0x1_0000_0001, 1, 1));
-        net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 4, 1));
+        net.give(
+            1,
+            2,
+            &vote!(state, leader: 2, zxid: 0x1_0000_0001, round: 1, epoch: 1),
+        );
+        net.give(
+            1,
+            3,
+            &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 4, epoch: 1),
+        );
         // Server 3 has counted this member's vote.
-        net.give(1, 3, &vote(Role::Leading, 3, LAGGING, 4, 1));
+        net.give(
+            1,
+            3,
+            &vote!(Role::Leading, leader: 3, zxid: LAGGING, round: 4, epoch: 1),
+        );
         wait(&mut net, 1, 10_000);
         assert_eq!(net.leader(1), None, "{state:?}");
         for sid in [2, 3] {
-            net.give(1, sid, &vote(Role::Looking, 2, NEWEST, 5, 1));
+            net.give(
+                1,
+                sid,
+                &vote!(Role::Looking, leader: 2, zxid: NEWEST, round: 5, epoch: 1),
+            );
         }
         assert_eq!(net.leader(1), Some(2), "{state:?}");
     }
@@ -167,13 +219,25 @@ fn restarted_member_waits_for_a_limited_time() {
             net.report(1, 2, reachable);
         }
         if responds {
-            net.give(1, 2, &vote(Role::Leading, 2, NEWEST, 1, 1));
+            net.give(
+                1,
+                2,
+                &vote!(Role::Leading, leader: 2, zxid: NEWEST, round: 1, epoch: 1),
+            );
         }
-        net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 1, 1));
+        net.give(
+            1,
+            3,
+            &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 1, epoch: 1),
+        );
         if limit > 0 {
             // A new round does not restart the wait.
             wait(&mut net, 1, limit / 2);
-            net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 2, 1));
+            net.give(
+                1,
+                3,
+                &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 2, epoch: 1),
+            );
             wait(&mut net, 1, limit / 2 - 1);
             assert_eq!(net.leader(1), None, "{reachable:?}");
             wait(&mut net, 1, 1);
@@ -189,16 +253,32 @@ fn restarted_member_waits_for_the_newest_history_after_waiting_for_another_voter
     for returns in [true, false] {
         let mut net = first_of_three(restarted(0x1_0000_0002, 1));
         for (sid, zxid) in [(2, LAGGING), (3, NEWEST)] {
-            net.give(1, sid, &vote(Role::Looking, sid, zxid, 1, 1));
-            net.give(1, sid, &vote(Role::Leading, sid, zxid, 1, 1));
+            net.give(
+                1,
+                sid,
+                &vote!(Role::Looking, leader: sid, zxid: zxid, round: 1, epoch: 1),
+            );
+            net.give(
+                1,
+                sid,
+                &vote!(Role::Leading, leader: sid, zxid: zxid, round: 1, epoch: 1),
+            );
         }
         wait(&mut net, 1, 11_900);
-        net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 2, 1));
+        net.give(
+            1,
+            2,
+            &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 2, epoch: 1),
+        );
         wait(&mut net, 1, 11_999);
         assert_eq!(net.leader(1), None);
         if returns {
             for sid in [3, 2] {
-                net.give(1, sid, &vote(Role::Looking, 3, NEWEST, 2, 1));
+                net.give(
+                    1,
+                    sid,
+                    &vote!(Role::Looking, leader: 3, zxid: NEWEST, round: 2, epoch: 1),
+                );
             }
         }
         wait(&mut net, 1, 1);
@@ -211,7 +291,11 @@ fn candidate_is_deserted_when_its_restarted_voter_joins_an_earlier_leader() {
     let mut net = Net::of(&ensemble(3, &[]), [1, 2]);
     net.start(1, having(0x2_0000_0001, 2));
     net.start(2, restarted(NEWEST, 1));
-    net.give(1, 2, &vote(Role::Looking, 2, NEWEST, 7, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: NEWEST, round: 7, epoch: 1),
+    );
     net.report(2, 3, true);
     // Server 3 is connected, but its votes are delayed.
     while let Some((from, to, notification)) = net.queue.pop_front() {
@@ -222,10 +306,14 @@ fn candidate_is_deserted_when_its_restarted_voter_joins_an_earlier_leader() {
     wait(&mut net, 1, WAIT);
     assert_eq!((net.leader(1), net.leader(2)), (Some(1), None));
 
-    let leading = vote(Role::Leading, 3, NEWEST, 2, 2);
+    let leading = vote!(Role::Leading, leader: 3, zxid: NEWEST, round: 2, epoch: 2);
     net.give(1, 3, &leading);
     assert!(!net.member(1).is_deserted());
-    net.give(2, 1, &vote(Role::Following, 3, NEWEST, 2, 2));
+    net.give(
+        2,
+        1,
+        &vote!(Role::Following, leader: 3, zxid: NEWEST, round: 2, epoch: 2),
+    );
     net.give(2, 3, &leading);
     assert_eq!(net.leader(2), Some(3));
     net.settle();
@@ -239,10 +327,18 @@ fn newest_history_is_not_hidden_from_a_restarted_voter_that_waits_for_it() {
     let mut net = Net::of(&ensemble(3, &[]), [1, 3]);
     net.start(1, restarted(LAGGING, 1));
     net.report(1, 3, true);
-    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+    );
     net.start(3, having(NEWEST, 1));
-    let leading = vote(Role::Leading, 2, LAGGING, 1, 1);
-    net.give(3, 1, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    let leading = vote!(Role::Leading, leader: 2, zxid: LAGGING, round: 1, epoch: 1);
+    net.give(
+        3,
+        1,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+    );
     net.give(3, 2, &leading);
     net.give(1, 2, &leading);
     assert_eq!((net.leader(1), net.leader(3)), (None, None));
@@ -254,9 +350,17 @@ fn newest_history_is_not_hidden_from_a_restarted_voter_that_waits_for_it() {
 fn restarted_member_waits_a_limited_time_for_a_newer_history_that_it_avoids() {
     let mut net = first_of_three(restarted(LAGGING, 1));
     net.member(1).avoid(ServerId(3), 60_000);
-    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+    );
     for _ in 0..12 {
-        net.give(1, 3, &vote(Role::Looking, 3, NEWEST, 1, 1));
+        net.give(
+            1,
+            3,
+            &vote!(Role::Looking, leader: 3, zxid: NEWEST, round: 1, epoch: 1),
+        );
         assert_eq!(net.leader(1), None);
         wait(&mut net, 1, 1_000);
     }
@@ -266,9 +370,17 @@ fn restarted_member_waits_a_limited_time_for_a_newer_history_that_it_avoids() {
 #[test]
 fn restarted_member_waits_for_a_connected_leader_that_has_timed_out() {
     let mut net = first_of_three(restarted(LAGGING, 1));
-    net.give(1, 3, &vote(Role::Leading, 3, NEWEST, 1, 1));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Leading, leader: 3, zxid: NEWEST, round: 1, epoch: 1),
+    );
     net.member(1).leader_timed_out(0, ServerId(3));
-    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+    );
     wait(&mut net, 1, 11_999);
     assert_eq!(net.leader(1), None);
     wait(&mut net, 1, 1);
@@ -279,12 +391,20 @@ fn restarted_member_waits_for_a_connected_leader_that_has_timed_out() {
 #[test]
 fn candidate_is_deserted_when_its_voters_restart_in_an_earlier_round() {
     let mut net = first_of_three(having(NEWEST, 1));
-    net.give(1, 2, &vote(Role::Looking, 1, NEWEST, 5, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 1, zxid: NEWEST, round: 5, epoch: 1),
+    );
     wait(&mut net, 1, WAIT);
     assert_eq!(net.leader(1), Some(1));
     for sid in [2, 3] {
         assert!(!net.member(1).is_deserted());
-        net.give(1, sid, &vote(Role::Looking, 3, LAGGING, 1, 1));
+        net.give(
+            1,
+            sid,
+            &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 1, epoch: 1),
+        );
     }
     assert!(net.member(1).is_deserted());
 }
@@ -293,10 +413,18 @@ fn candidate_is_deserted_when_its_voters_restart_in_an_earlier_round() {
 fn candidate_does_not_count_on_a_voter_that_is_down() {
     let mut net = first_of_three(having(NEWEST, 1));
     net.report(1, 3, false);
-    net.give(1, 2, &vote(Role::Looking, 1, NEWEST, 1, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 1, zxid: NEWEST, round: 1, epoch: 1),
+    );
     assert_eq!(net.leader(1), Some(1));
     assert!(!net.member(1).is_deserted());
-    net.give(1, 2, &vote(Role::Looking, 2, LAGGING, 1, 1));
+    net.give(
+        1,
+        2,
+        &vote!(Role::Looking, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+    );
     assert!(net.member(1).is_deserted());
 }
 
@@ -312,7 +440,7 @@ fn nominee_is_dropped_when_a_later_epoch_lacks_the_reconfiguration() {
         net.give(
             3,
             joiner,
-            &vote(Role::Looking, i64::MIN, 0x2_0000_0002, 1, 2),
+            &vote!(Role::Looking, leader: i64::MIN, zxid: 0x2_0000_0002, round: 1, epoch: 2),
         );
     }
     assert_eq!(net.search(3).proposal.leader, ServerId(5));
@@ -326,7 +454,11 @@ fn nominee_is_dropped_when_a_later_epoch_lacks_the_reconfiguration() {
 fn abstention_continues_after_half_of_a_diff() {
     let mut net = first_of_three(restarted(0x1_0000_0002, 0));
     net.report(1, 2, false);
-    net.give(1, 3, &vote(Role::Looking, 3, LAGGING, 4, 1));
+    net.give(
+        1,
+        3,
+        &vote!(Role::Looking, leader: 3, zxid: LAGGING, round: 4, epoch: 1),
+    );
     wait(&mut net, 1, 60_000);
     assert_eq!(net.leader(1), None);
 }
@@ -360,7 +492,7 @@ fn standing_vote_for_a_lost_history_does_not_hide_the_voter_that_has_it() {
 fn abstention_backs_off_like_any_vote_while_an_apache_voter_is_looking() {
     for (features, is_polled) in [(Features::ALL, true), (Features::default(), false)] {
         let mut net = first_of_three(restarted(0, 0));
-        let looking = vote(Role::Looking, 2, NEWEST, 1, 1);
+        let looking = vote!(Role::Looking, leader: 2, zxid: NEWEST, round: 1, epoch: 1);
         net.give(
             1,
             2,
@@ -406,10 +538,14 @@ fn empty_member_never_completes_the_quorum_of_a_pending_change() {
             2,
             &Notification {
                 proposed,
-                ..vote(Role::Leading, 2, LAGGING, 1, 1)
+                ..vote!(Role::Leading, leader: 2, zxid: LAGGING, round: 1, epoch: 1)
             },
         );
-        net.give(4, 1, &vote(Role::Following, 2, LAGGING, 1, 1));
+        net.give(
+            4,
+            1,
+            &vote!(Role::Following, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+        );
         assert!(matches!(
             net.decided[&4],
             Decision::Elected {

@@ -54,7 +54,10 @@ fn lost_members_stop_until_the_survivor_readmits_them() {
         net.give(
             sid,
             3,
-            &with(&only(&[3]), vote(Role::Leading, 3, LAGGING, 1, RECOVERED)),
+            &with(
+                &only(&[3]),
+                vote!(Role::Leading, leader: 3, zxid: LAGGING, round: 1, epoch: RECOVERED),
+            ),
         );
         assert_eq!(net.decided[&sid], Decision::Superseded);
         net.start(sid, having(NEWEST, 1));
@@ -79,7 +82,10 @@ fn third_of_weight_0() -> Membership {
 fn empty_members_found_no_ensemble_beside_a_survivor_of_weight_0() {
     for role in [Role::Leading, Role::Looking] {
         let mut net = Net::of(&third_of_weight_0(), [1, 2]);
-        let survivor = with(&only(&[3]), vote(role, 3, LAGGING, 1, RECOVERED));
+        let survivor = with(
+            &only(&[3]),
+            vote!(role, leader: 3, zxid: LAGGING, round: 1, epoch: RECOVERED),
+        );
         for sid in [1, 2] {
             net.start(sid, having(0, 0));
             net.give(sid, 3, &survivor);
@@ -96,7 +102,7 @@ fn newer_history_of_weight_0_does_not_block_a_candidate_with_data() {
     net.start(1, having(0, 0));
     net.start(2, having(LAGGING, 1));
     for sid in [1, 2] {
-        let ahead = vote(Role::Looking, 3, LAGGING + 1, 1, 1);
+        let ahead = vote!(Role::Looking, leader: 3, zxid: LAGGING + 1, round: 1, epoch: 1);
         net.give(sid, 3, &with(&third_of_weight_0(), ahead));
     }
     net.pass(60_000);
@@ -112,7 +118,10 @@ fn survivor_that_was_not_recovered_keeps_its_newer_writes() {
         net.give(
             5,
             4,
-            &with(&recovered, vote(Role::Looking, 4, LAGGING, 1, RECOVERED)),
+            &with(
+                &recovered,
+                vote!(Role::Looking, leader: 4, zxid: LAGGING, round: 1, epoch: RECOVERED),
+            ),
         );
         assert_eq!(cause(&net, 5), expected);
         assert_eq!(net.decided.contains_key(&5), expected.is_none());
@@ -129,7 +138,14 @@ fn ensemble_that_has_forgotten_a_reconfiguration_stops_serving() {
             (2 * FIRST, 2 * FIRST, Decision::Superseded),
         ] {
             let mut net = serving(&versioned(version, ensemble(voters, &[])), leader, zxid);
-            net.give(1, 4, &with(&grown, vote(Role::Following, 5, LAGGING, 1, 1)));
+            net.give(
+                1,
+                4,
+                &with(
+                    &grown,
+                    vote!(Role::Following, leader: 5, zxid: LAGGING, round: 1, epoch: 1),
+                ),
+            );
             assert_eq!(net.decided[&1], expected, "{voters} voters at {zxid:x}");
         }
     }
@@ -170,7 +186,10 @@ fn stray_server_stops_no_member() {
             net.give(
                 sid,
                 from,
-                &with(&theirs, vote(state, from, NEWEST, 1, epoch)),
+                &with(
+                    &theirs,
+                    vote!(state, leader: from, zxid: NEWEST, round: 1, epoch: epoch),
+                ),
             );
         }
         assert_eq!(net.leaders(), all(1..=2, 2), "{theirs}");
@@ -188,7 +207,10 @@ fn configuration_of_an_unknown_server_is_adopted_only_without_a_leader() {
         net.give(
             1,
             9,
-            &with(&newer, vote(Role::Looking, 9, newer.version.0, 1, 9)),
+            &with(
+                &newer,
+                vote!(Role::Looking, leader: 9, zxid: newer.version.0, round: 1, epoch: 9),
+            ),
         );
         net.pass(DEFERRAL);
         assert_eq!(net.member(1).view.configs.committed == newer, running == 1);
@@ -200,7 +222,14 @@ fn follower_that_lags_behind_its_own_leader_keeps_serving() {
     let grown = versioned(NEWEST, ensemble(5, &[]));
     for state in [Role::Looking, Role::Following] {
         let mut net = serving(&versioned(FIRST, ensemble(3, &[])), 2, LAGGING);
-        net.give(1, 3, &with(&grown, vote(state, 2, LAGGING, 1, 1)));
+        net.give(
+            1,
+            3,
+            &with(
+                &grown,
+                vote!(state, leader: 2, zxid: LAGGING, round: 1, epoch: 1),
+            ),
+        );
         assert_eq!(net.leader(1), Some(2));
     }
 }
@@ -216,7 +245,14 @@ fn member_whose_files_are_older_than_its_history_adopts_the_configuration() {
             ..having(3 * FIRST, 3)
         },
     );
-    net.give(1, 3, &with(&grown, vote(Role::Looking, 3, NEWEST, 1, 1)));
+    net.give(
+        1,
+        3,
+        &with(
+            &grown,
+            vote!(Role::Looking, leader: 3, zxid: NEWEST, round: 1, epoch: 1),
+        ),
+    );
     assert_eq!(net.decided[&1], Decision::Reconfigured(grown));
 }
 
@@ -227,7 +263,10 @@ fn survivor_that_loses_its_disk_does_not_release_the_lost_members() {
         net.give(
             1,
             3,
-            &with(&only(&[3]), vote(Role::Leading, 3, 0, 1, epoch)),
+            &with(
+                &only(&[3]),
+                vote!(Role::Leading, leader: 3, zxid: 0, round: 1, epoch: epoch),
+            ),
         );
         assert_eq!(cause(&net, 1), Some(Cause::Lost));
     }
@@ -243,7 +282,14 @@ fn member_with_a_regenerated_file_adopts_no_earlier_membership() {
     for candidacy in [shrunk, having(NEWEST, 100_003)] {
         let mut net = Net::of(&only(&[4, 5]), [5]);
         net.start(5, candidacy);
-        net.give(5, 1, &with(&earlier, vote(Role::Looking, 1, LAGGING, 1, 1)));
+        net.give(
+            5,
+            1,
+            &with(
+                &earlier,
+                vote!(Role::Looking, leader: 1, zxid: LAGGING, round: 1, epoch: 1),
+            ),
+        );
         net.pass(2 * DEFERRAL);
         assert_eq!(net.decided.get(&5), None);
     }
@@ -254,14 +300,21 @@ fn member_whose_last_epoch_never_began_merely_lags() {
     let grown = versioned(NEWEST, ensemble(5, &[]));
     let mut net = Net::of(&versioned(FIRST, ensemble(3, &[])), [1]);
     net.start(1, having(LAGGING, 5));
-    net.give(1, 3, &with(&grown, vote(Role::Leading, 3, NEWEST, 1, 6)));
+    net.give(
+        1,
+        3,
+        &with(
+            &grown,
+            vote!(Role::Leading, leader: 3, zxid: NEWEST, round: 1, epoch: 6),
+        ),
+    );
     assert_eq!(net.decided[&1], Decision::Reconfigured(grown));
 }
 
 #[test]
 fn empty_member_that_learns_that_it_was_the_only_voter_does_not_lead() {
     let mut net = Net::started(&ensemble(3, &[]), [3]);
-    let removed = vote(Role::Looking, i64::MIN, NEWEST, 1, 1);
+    let removed = vote!(Role::Looking, leader: i64::MIN, zxid: NEWEST, round: 1, epoch: 1);
     net.give(3, 2, &with(&versioned(LAGGING, only(&[3])), removed));
     net.pass(60_000);
     assert_eq!(
