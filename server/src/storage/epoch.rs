@@ -19,17 +19,26 @@ pub const LAST_EPOCH: u32 = i32::MAX.cast_unsigned();
 /// reject a server that is behind them. The epoch is therefore the number of hours since 1970. That
 /// also exceeds the epochs since an earlier restore, because elections rarely average one per hour.
 /// A smaller unit would produce zxids that JavaScript and Prometheus round.
+///
+/// Members recognize a restore, like a recovery, by the gap between two epochs. If the hours leave
+/// no such gap, as in a second restore, the epoch is raised in the steps of a recovery.
 pub fn after_restore(known: u32, now: SystemTime) -> u32 {
     const HOUR: u64 = 3600;
+    /// More than `is_across_recovery` needs, because members that were not restored keep electing.
+    const MIN_GAP: u32 = RECOVERY_STEP / 4 * 3;
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let hours = u32::try_from(since_1970.as_secs() / HOUR).unwrap_or(LAST_EPOCH);
-    // The clock may be wrong, and a restore may follow another within the hour.
-    hours.max(known.saturating_add(1000)).min(LAST_EPOCH)
+    let missing = (known.min(LAST_EPOCH) + MIN_GAP).saturating_sub(hours);
+    (hours + missing.next_multiple_of(RECOVERY_STEP)).min(LAST_EPOCH)
 }
 
 /// How far `quorate-server recover` raises the current epoch. It is a constant so that the
 /// survivors keep their order in an election without any coordination.
 const RECOVERY_STEP: u32 = 100_000;
+
+/// How far the survivors' first leader starts above their raised epochs. A survivor that misses the
+/// first election may have the highest of those, and must not outvote the writes made since.
+const RECOVERY_MARGIN: u32 = 10_000;
 
 /// Returns true if `later` is so far ahead of `epoch` that a recovery or a restore lies between the
 /// two, rather than elections.
@@ -45,7 +54,7 @@ pub(super) fn after_recovery(epochs: Epochs, last_zxid: Zxid) -> Option<Epochs> 
         return Some(epochs);
     }
     let current = epochs.current.saturating_add(RECOVERY_STEP);
-    let accepted = epochs.accepted.max(current);
+    let accepted = epochs.accepted.max(current.saturating_add(RECOVERY_MARGIN));
     (accepted < LAST_EPOCH).then_some(Epochs { accepted, current })
 }
 
@@ -199,29 +208,49 @@ mod tests {
         let epochs = |accepted, current| Epochs { accepted, current };
         let last = Zxid::new(3, 7);
         let raised = after_recovery(epochs(9, 4), last).unwrap();
-        assert_eq!(raised, epochs(100_004, 100_004));
+        assert_eq!(raised, epochs(110_004, 100_004));
         assert_eq!(after_recovery(raised, last), Some(raised));
         // A crash between the two files.
-        assert_eq!(after_recovery(epochs(100_004, 4), last), Some(raised));
+        assert_eq!(after_recovery(epochs(110_004, 4), last), Some(raised));
         assert_eq!(
             after_recovery(epochs(3, 3), last),
-            Some(epochs(100_003, 100_003))
+            Some(epochs(110_003, 100_003))
         );
         let second = after_recovery(epochs(100_005, 100_005), Zxid::new(100_005, 1));
-        assert_eq!(second, Some(epochs(200_005, 200_005)));
+        assert_eq!(second, Some(epochs(210_005, 200_005)));
         let late = LAST_EPOCH - 5;
         assert_eq!(after_recovery(epochs(late, late), Zxid::new(late, 1)), None);
     }
 
+    fn at(hours: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(hours * 3600)
+    }
+
     #[test]
     fn restore_epoch_exceeds_all_epochs_that_clients_have_seen() {
-        let at = |hours: u64| UNIX_EPOCH + Duration::from_secs(hours * 3600);
         let first = after_restore(1, at(500_000));
         // Restore the same backup a week later, after occasional elections that no disk records.
         let later = after_restore(1, at(500_000 + 7 * 24));
         assert!(later > first + 100, "{later} after {first}");
-        assert_eq!(after_restore(first, at(500_000)), first + 1000);
-        assert_eq!(after_restore(7, UNIX_EPOCH - Duration::from_secs(1)), 1007);
+        assert_eq!(
+            after_restore(7, UNIX_EPOCH - Duration::from_secs(1)),
+            100_000
+        );
         assert_eq!(after_restore(LAST_EPOCH, at(1 << 40)), LAST_EPOCH);
+        assert_eq!(after_restore(u32::MAX, at(500_000)), LAST_EPOCH);
+    }
+
+    #[test]
+    fn every_restore_leaves_the_gap_of_a_recovery_and_advances_with_the_clock() {
+        let mut known = 1;
+        for hours in [500_000, 500_000, 500_001, 510_000, 560_000] {
+            let restored = after_restore(known, at(hours));
+            assert!(
+                is_across_recovery(known + 10_000, restored),
+                "{restored} after {known}"
+            );
+            assert_eq!(after_restore(known, at(hours + 24)), restored + 24);
+            known = restored + 5;
+        }
     }
 }

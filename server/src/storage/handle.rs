@@ -322,11 +322,12 @@ impl Storage {
 
     /// Raises the epochs of a stopped survivor of a lost quorum above all that the lost members can
     /// reach, and returns them. The history, which ends with `last_zxid`, is not changed.
-    #[cfg_attr(
-        not(feature = "program"),
-        allow(dead_code, reason = "only `recover` calls it")
-    )]
-    pub(crate) fn raise_epochs(&self, last_zxid: Zxid) -> Result<Epochs, StorageError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, or if no higher epoch is left.
+    #[doc(hidden)]
+    pub fn raise_epochs(&self, last_zxid: Zxid) -> Result<Epochs, StorageError> {
         let raised = epoch::after_recovery(self.inspect_epochs(last_zxid)?, last_zxid);
         let raised = raised.ok_or_else(|| StorageError::Content {
             path: self.files.dirs.data.clone(),

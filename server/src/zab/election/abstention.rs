@@ -173,8 +173,6 @@ impl Search {
             .voters
             .iter()
             .filter_map(|(_, it)| it.report.history.vote());
-        // A vote for this member describes the history that it has lost.
-        let reported = reported.filter(|other| other.leader != view.id);
         reported.fold(vote, |best, other| {
             if view.prefers(other, best) {
                 other

@@ -341,7 +341,7 @@ impl Election {
     }
 
     fn adopt(&mut self, now: Millis, config: Membership) -> Decision {
-        if self.view.is_serving {
+        if self.view.is_serving && config.members != self.view.configs.committed.members {
             tracing::error!(
                 version = %config.version,
                 "this server has served with a superseded membership; it stops serving, and joins \

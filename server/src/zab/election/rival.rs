@@ -3,6 +3,8 @@
 //! Quorums of two configurations need not intersect. After `recover`, or after members have lost
 //! their configuration with their disks, two ensembles can therefore elect a leader each. The
 //! members of the superseded one stop as soon as they receive a vote from the other.
+//!
+//! Each condition here is a rule with a scenario that fails without it (spec: election, section 11).
 
 use std::fmt;
 
@@ -72,7 +74,8 @@ impl Encounter<'_> {
             None => Reaction::Defer(self.theirs),
             // A learner may be about to receive the configuration from its own leader.
             Some(leader) if leader != self.view.id && !self.has_other_leader() => Reaction::Keep,
-            Some(_) if self.is_rival() => Reaction::Adopt(self.theirs),
+            // A leader rejects learners with a newer version, which `recover` can give a survivor.
+            Some(_) if is_harmless || self.is_rival() => Reaction::Adopt(self.theirs),
             Some(_) => Reaction::Keep,
         }
     }
@@ -227,8 +230,10 @@ impl fmt::Display for Superseded {
             ),
             Cause::Diverged => (
                 "has a reconfiguration that its own history has bypassed",
-                "stop it, move its version-2 directories and dynamic configuration files away, and \
-                 start it with the current server lines",
+                "back it up first (`quorate-server backup`), because it may have writes that the \
+                 other ensemble lacks. To keep them, restore that backup on all servers. To \
+                 discard them, stop it, move its version-2 directories and dynamic configuration \
+                 files away, and start it with the current server lines",
             ),
         };
         write!(

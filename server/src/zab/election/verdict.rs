@@ -82,6 +82,7 @@ impl Search {
             // A later epoch may have relied on this member.
             self.proposal.epoch <= previous.epoch && previous.config.is_quorum(vouches)
         });
+        // Even voters that are no quorum now may have been one before the `server` lines changed.
         self.unreported(view).next().is_none()
             || learned.is_some_and(|committed| self.proposal.zxid >= committed)
             || is_newcomer
