@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use quorate_tests::simulation::plan::Severity;
-use quorate_tests::simulation::{Counts, Mutant, Outcome, run};
+use quorate_tests::simulation::{Counts, Mutant, Outcome, operator, run};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -39,6 +39,9 @@ struct Options {
     /// Inject only latency and short stalls, which must cost no request, connection or session.
     #[arg(long, conflicts_with_all = ["steady", "mutants"])]
     mild: bool,
+    /// Run an operator's procedures: `recover`, `restore`, regenerated configurations and new disks.
+    #[arg(long, conflicts_with_all = ["steady", "mild", "mutant", "mutants"])]
+    operator: bool,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -78,6 +81,9 @@ fn main() -> io::Result<ExitCode> {
 }
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
+    if options.operator {
+        return operator::run(seed, traced);
+    }
     let severity = match (options.steady, options.mild) {
         (true, _) => Severity::Steady,
         (_, true) => Severity::Mild,
@@ -158,10 +164,11 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}",
+        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}{}",
         mutant.unwrap_or_default(),
         if options.steady { " --steady" } else { "" },
-        if options.mild { " --mild" } else { "" }
+        if options.mild { " --mild" } else { "" },
+        if options.operator { " --operator" } else { "" }
     )?;
     Ok(false)
 }

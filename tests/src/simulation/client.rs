@@ -245,6 +245,9 @@ impl World {
     }
 
     pub(super) fn tell(&mut self, id: ConnId, tell: Tell) {
+        if self.plan.deployment.is_some() {
+            return self.replies.push_back((id, tell));
+        }
         let due = self.arrival();
         let Some(conn) = self.conns.get_mut(&id) else {
             return;

@@ -232,7 +232,7 @@ impl World {
         Ok(())
     }
 
-    fn arm_everything(&mut self) {
+    pub(super) fn arm_everything(&mut self) {
         let wires: Vec<WireId> = self.net.wires.keys().copied().collect();
         for wire in wires {
             self.arm_wire(wire);

@@ -461,12 +461,18 @@ impl World {
     /// Two election ports connect, if they can.
     pub(super) fn meet(&mut self, a: usize, b: usize) -> Checked {
         let cut = self.net.votes_are_cut(a, b) || self.net.votes_are_cut(b, a);
+        let knows = |at: usize, other| {
+            let process = self.members[at].process.as_ref();
+            process.is_some_and(|it| it.around.has_address(sid(other)))
+        };
+        // Whether rival ensembles find each other depends on the addresses that they know.
+        let are_strangers = !self.has_one_history() && !knows(a, b) && !knows(b, a);
         let up = self.members[a].is_up() && self.members[b].is_up();
         let (pair, _) = self.net.vote_lane(a, b);
         if pair.up || !up {
             return Ok(());
         }
-        if cut {
+        if cut || are_strangers {
             let delay = self.rng.u64(20 * MILLI..200 * MILLI);
             self.after(delay, Event::Meet(a, b));
             return Ok(());

@@ -330,7 +330,7 @@ pub struct DiskHost {
 
 /// Returns the members' storage options: separate snapshot and log directories, a small
 /// preallocation, and short logs.
-fn options(blank: bool) -> StorageOptions {
+pub(super) fn options(blank: bool) -> StorageOptions {
     StorageOptions {
         log_dir: "/log".into(),
         create_database: !blank,

@@ -4,7 +4,8 @@
 //! Each seed is one run. It generates an ensemble and a fault schedule ([`plan`]), and injects the
 //! faults over several simulated seconds while clients read and write. Then all faults heal, and
 //! the ensemble must recover. The invariants are checked at each step ([`checker`]), and the
-//! clients' observations at the end ([`history`]).
+//! clients' observations at the end ([`history`]). Procedures that discard or fork the history,
+//! such as `recover`, have their own plans and checks ([`operator`]).
 //!
 //! There are no threads and no wall clock. Everything is an event in the queue of the [`world`],
 //! and all randomness comes from the seed, so two runs of a seed produce identical traces.
@@ -22,6 +23,7 @@ pub mod member;
 pub mod member_bug;
 pub mod model;
 pub mod network;
+pub mod operator;
 pub mod pipeline_bug;
 pub mod plan;
 mod process;
@@ -152,10 +154,5 @@ pub fn run(seed: u64, severity: Severity, mutant: Option<Mutant>, traced: bool) 
     };
     let mut world = World::new(plan, rng, mutant, Trace::new(traced));
     let checked = catch(|| world.run());
-    Outcome {
-        violation: checked.err(),
-        counts: world.counts(),
-        hash: world.trace.hash(),
-        trace: world.trace.into_lines(),
-    }
+    world.into_outcome(checked)
 }

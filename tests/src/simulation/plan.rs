@@ -54,6 +54,17 @@ pub struct Plan {
     pub trouble: Micros,
     /// The faults, in order.
     pub faults: Vec<(Micros, Fault)>,
+    /// Set if an [operator](super::operator) drives the run, in place of the faults and the clients.
+    pub deployment: Option<Deployment>,
+}
+
+/// The settings that an operator has chosen for all hosts.
+#[derive(Debug, Clone, Copy)]
+pub struct Deployment {
+    /// The value of `reconfigEnabled`.
+    pub reconfig: bool,
+    /// The value of `unanimousBootstrap`.
+    pub unanimous_bootstrap: bool,
 }
 
 /// How much harm the faults of a plan may do.
@@ -403,6 +414,7 @@ impl Plan {
             severity: Severity::Severe,
             trouble,
             faults: faults(trouble, spares > 0, rng),
+            deployment: None,
         }
     }
 

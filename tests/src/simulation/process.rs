@@ -98,7 +98,7 @@ impl World {
     /// Starts a member's process from its recovered state.
     fn begin_life(&mut self, at: usize, found: Found) -> Checked {
         let change = self.members[at].interrupted.take();
-        self.checker.started(at, &found, change.as_ref())?;
+        self.check(|it| it.started(at, &found, change.as_ref()))?;
         self.members[at].life += 1;
         let (own, state) = (at + 1, &found.recovered);
         let (last, epochs, version) = (Z(state.last_zxid), state.epochs, state.committed.version);
@@ -164,12 +164,13 @@ impl World {
     /// Returns the settings of a `zoo.cfg` with the usual limits.
     pub(super) fn default_settings(&self, member: usize) -> Settings {
         let config = service::config(sid(member), &self.members[member].configured, USUAL_TICK);
+        let deployment = self.plan.deployment;
         Settings {
             commit_log_count: self.plan.commit_log_count,
             force_snapshot: self.plan.force_snapshot,
             observer: self.plan.observes(member),
-            reconfig: self.plan.spares > 0,
-            unanimous_bootstrap: false,
+            reconfig: deployment.map_or(self.plan.spares > 0, |it| it.reconfig),
+            unanimous_bootstrap: deployment.is_some_and(|it| it.unanimous_bootstrap),
             ..member::settings(&config)
         }
     }
@@ -374,7 +375,7 @@ impl World {
         self.write_down(at, &deed);
         match deed {
             Deed::Tells(input) => self.hears(at, &input)?,
-            Deed::Becomes(role) => self.checker.becomes(at, role)?,
+            Deed::Becomes(role) => self.check(|it| it.becomes(at, role))?,
             Deed::Begins(output) => {
                 self.note(|| format!("{} > {}", at + 1, Show(&output)));
                 self.decides(at, output)?;
@@ -385,7 +386,7 @@ impl World {
             Deed::ReadsLog(link, after, upto) => self.read_log(at, link, after, upto),
             Deed::SendsTree(tree) => self.send_snapshot(at, tree),
             Deed::Says((wire, end), packet) => {
-                self.checker.sends(wire, at, end == 0, &packet)?;
+                self.check(|it| it.sends(wire, at, end == 0, &packet))?;
                 if self.mutant == Some(Mutant::LeftBehind) && matches!(packet, Packet::Request(_)) {
                     // It will also be sent to the next leader.
                     self.members[at].running().left_behind.push(packet);
@@ -431,9 +432,9 @@ impl World {
                 }
             }
             Input::SnapshotBegun { link, zxid } => {
-                let before = process.committed_before.get(link);
+                let before = process.committed_before.get(link).copied();
                 if let (Some((wire, _)), Some(committed)) = (wire_of(link), before) {
-                    self.checker.dumps(wire, at, *zxid, *committed)?;
+                    self.check(|it| it.dumps(wire, at, *zxid, committed))?;
                 }
             }
             Input::Drained { link } => drop(self.members[at].running().marked.remove(link)),
@@ -450,9 +451,9 @@ impl World {
     fn decides(&mut self, at: usize, output: Output) -> Checked {
         let process = self.members[at].running();
         match output {
-            Output::Notify { notification, .. } => self.checker.votes(at, &notification)?,
-            Output::Connect { to, .. } => self.checker.elects(at, to)?,
-            Output::Broadcast { entries, .. } => self.checker.proposes(at, &entries)?,
+            Output::Notify { notification, .. } => self.check(|it| it.votes(at, &notification))?,
+            Output::Connect { to, .. } => self.check(|it| it.elects(at, to))?,
+            Output::Broadcast { entries, .. } => self.check(|it| it.proposes(at, &entries))?,
             Output::SendSnapshot { link, .. } => {
                 let committed = self.checker.committed;
                 process.committed_before.insert(link, committed);
@@ -461,24 +462,30 @@ impl World {
                 process.given_up.insert(link);
             }
             Output::Mark { link } => drop(self.members[at].running().marked.insert(link)),
-            Output::Append { entries, .. } => self.checker.appends(at, &entries)?,
-            Output::WriteEpoch { file, epoch } => self.checker.wants_epoch(at, file, epoch)?,
+            Output::Append { entries, .. } => self.check(|it| it.appends(at, &entries))?,
+            Output::WriteEpoch { file, epoch } => {
+                self.check(|it| it.wants_epoch(at, file, epoch))?
+            }
             Output::Apply { entries } => {
                 for entry in entries {
-                    self.checker.applies(at, &entry)?;
-                    process.service.committed.push_back(entry);
+                    self.check(|it| it.applies(at, &entry))?;
+                    self.members[at]
+                        .running()
+                        .service
+                        .committed
+                        .push_back(entry);
                 }
                 self.lag(at);
             }
             Output::Looking { handed_over, .. } => self.checker.looks(at, handed_over),
-            Output::Lead { epoch } => self.checker.leads(at, epoch)?,
+            Output::Lead { epoch } => self.check(|it| it.leads(at, epoch))?,
             Output::Follow { epoch, link, .. } => {
-                self.checker.follows(at, epoch)?;
+                self.check(|it| it.follows(at, epoch))?;
                 if self.mutant == Some(Mutant::LeftBehind) {
                     self.later(at, Call::AskAgain(link));
                 }
             }
-            Output::Activate { config } => self.checker.activates(at, &config)?,
+            Output::Activate { config } => self.check(|it| it.activates(at, &config))?,
             _ => {}
         }
         Ok(())
@@ -496,7 +503,7 @@ impl World {
 
     /// Applies the committed transactions.
     fn apply(&mut self, at: usize) -> Checked {
-        let now = self.now;
+        let (now, is_checked) = (self.now, self.has_one_history());
         while let Some(process) = self.members[at].process.as_deref_mut()
             && process.lags_until <= now
         {
@@ -509,8 +516,9 @@ impl World {
             process.since_snapshot += u32::try_from(applied.len()).unwrap_or(u32::MAX);
             let is_left = |packet: &Packet| !applied.iter().any(|entry| is_done(packet, entry));
             process.left_behind.retain(is_left);
-            let tree = process.service.tree();
-            self.checker.shows(at, last.zxid, &tree)?;
+            if is_checked {
+                self.checker.shows(at, last.zxid, &process.service.tree())?;
+            }
         }
         Ok(())
     }

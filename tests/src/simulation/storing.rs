@@ -60,7 +60,7 @@ impl World {
             self.members[at].running().lags_until = 0;
             self.settle(at)?;
         }
-        let disk = self.members[at].disk.clone();
+        let (disk, is_checked) = (self.members[at].disk.clone(), self.has_one_history());
         let Some(process) = &mut self.members[at].process else {
             return Ok(());
         };
@@ -73,13 +73,13 @@ impl World {
             disk: disk.clone(),
             ..Effects::default()
         };
-        let is_tried = !change.is_routine() || self.rng.u8(..) < 2;
+        let is_tried = is_checked && (!change.is_routine() || self.rng.u8(..) < 2);
         let nth = if is_tried { self.rng.u64(1..10) } else { 0 };
         let (done, midway) = disk.copy_during(nth, || process.host.carry_out(job, &mut effects));
         if let Some(disk) = midway {
             self.check_recovery(at, &disk, Some(&change))?;
         }
-        self.checker.notes_committed(at, effects.committed)?;
+        self.check(|it| it.notes_committed(at, effects.committed))?;
         if let Err(err) = done {
             let failing = self.members[at].failing;
             demand!("storage", failing, "{}: {err}", Name(at));
@@ -96,7 +96,7 @@ impl World {
         if matches!(change, Change::Install(_)) {
             check_only_snapshot(at, &disk)?;
         }
-        self.checker.disk(at, &change, &effects.told)?;
+        self.check(|it| it.disk(at, &change, &effects.told))?;
         if is_tried {
             self.check_disk(at)?;
         }

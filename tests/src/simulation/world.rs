@@ -22,7 +22,7 @@ use super::plan::{Blow, Change, MILLI, Plan, Point, SECOND, Severity};
 use super::reconfig;
 use super::service::{Ask, ConnId, Tell};
 use super::transcript::Transcript;
-use super::{Counts, Micros, Mutant};
+use super::{Counts, Micros, Mutant, Outcome};
 
 /// A scheduled event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,6 +92,8 @@ pub struct World {
     pub(super) net: Network,
     pub(super) clients: Vec<Client>,
     pub(super) conns: BTreeMap<ConnId, Conn>,
+    /// The messages to an operator's clients, which bypass the network.
+    pub(super) replies: VecDeque<(ConnId, Tell)>,
     pub(super) next_conn: ConnId,
     pub(super) next_data: u64,
     pub(super) active: BTreeMap<usize, Active>,
@@ -156,6 +158,7 @@ impl World {
             net: Network::new(count, plan.latency),
             clients: (0..plan.clients).map(|_| Client::default()).collect(),
             conns: BTreeMap::new(),
+            replies: VecDeque::new(),
             next_conn: 0,
             next_data: 0,
             active: BTreeMap::new(),
@@ -171,7 +174,9 @@ impl World {
             rng,
             plan,
         };
-        world.begin();
+        if world.plan.deployment.is_none() {
+            world.begin();
+        }
         world
     }
 
@@ -200,6 +205,30 @@ impl World {
             writes: self.history.writes,
             reads: self.history.reads,
             ..self.counts
+        }
+    }
+
+    pub(super) fn into_outcome(self, checked: Checked) -> Outcome {
+        Outcome {
+            violation: checked.err(),
+            counts: self.counts(),
+            hash: self.trace.hash(),
+            trace: self.trace.into_lines(),
+        }
+    }
+
+    /// Returns whether the [`Checker`] applies. It assumes one history that only grows, whereas an
+    /// operator discards transactions, and lets rival ensembles reuse zxids.
+    pub(super) fn has_one_history(&self) -> bool {
+        self.plan.deployment.is_none()
+    }
+
+    /// Reports an action to the checker, if that applies.
+    pub(super) fn check(&mut self, report: impl FnOnce(&mut Checker) -> Checked) -> Checked {
+        if self.has_one_history() {
+            report(&mut self.checker)
+        } else {
+            Ok(())
         }
     }
 
@@ -243,6 +272,21 @@ impl World {
             self.happen(event)?;
         }
         Ok(())
+    }
+
+    /// Runs the next event that is due by `deadline`. Returns false, at that time, if there is none.
+    pub(super) fn step(&mut self, deadline: Micros) -> Checked<bool> {
+        match self.queue.peek() {
+            Some(&Reverse((when, _, event))) if when <= deadline => {
+                self.queue.pop();
+                self.now = when;
+                self.happen(event).map(|()| true)
+            }
+            _ => {
+                self.now = deadline;
+                Ok(false)
+            }
+        }
     }
 
     fn happen(&mut self, event: Event) -> Checked {

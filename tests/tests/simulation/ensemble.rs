@@ -7,7 +7,7 @@ use quorate_tests::setup::number;
 use quorate_tests::simulation::member_bug::MemberBug;
 use quorate_tests::simulation::pipeline_bug::PipelineBug;
 use quorate_tests::simulation::plan::Severity::{Mild, Severe, Steady};
-use quorate_tests::simulation::{Mutant, run};
+use quorate_tests::simulation::{Mutant, operator, run};
 
 #[test]
 fn seeds_show_no_violation() {
@@ -28,6 +28,18 @@ fn mild_faults_harm_no_client() {
             outcome.violation, None,
             "replay: cargo run --profile simulation --example simulate -- --seed {seed} --mild"
         );
+    }
+}
+
+#[test]
+fn operator_plans_show_no_violation_and_are_reproducible() {
+    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
+        let outcome = operator::run(seed, true);
+        assert_eq!(
+            outcome.violation, None,
+            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --operator"
+        );
+        assert_eq!(outcome.hash, operator::run(seed, true).hash, "seed {seed}");
     }
 }
 

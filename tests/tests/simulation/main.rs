@@ -2,6 +2,7 @@
 //! in an optimized build.
 
 mod contracts;
+mod election;
 mod ensemble;
 mod recipes;
 mod transcripts;

@@ -1,0 +1,205 @@
+//! An operator's procedures on simulated hosts: `recover`, `restore`, regenerated configurations and
+//! new disks.
+//!
+//! These discard acknowledged writes on purpose, and can leave rival ensembles, so the Zab
+//! invariants do not apply. A run is instead judged by what its clients and its operator can see.
+//! It is either a scenario that a test scripts with [`play`], or a random plan of [`run`].
+//!
+//! Hosts are numbered like their servers, from 1. A violation is a panic.
+
+mod clients;
+mod expectations;
+mod offline;
+mod plans;
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+use quorate_server::zab::{Membership, QuorumPeer};
+use quorate_simulation::{Checked, Trace, catch};
+
+pub use self::offline::Backup;
+use super::checker::sid;
+use super::plan::{Death, Deployment, Plan, Ports, SECOND, Severity};
+use super::world::World;
+use super::{Micros, Outcome, reconfig};
+
+/// The number of hosts.
+const HOSTS: usize = 7;
+/// How long a state that must come may take. It exceeds the longest interval between two votes.
+const TIMEOUT: Micros = 150 * SECOND;
+
+/// Runs the random plan of a seed.
+pub fn run(seed: u64, traced: bool) -> Outcome {
+    let deployment = Deployment {
+        reconfig: !seed.is_multiple_of(3),
+        unanimous_bootstrap: seed.is_multiple_of(4),
+    };
+    play(seed, deployment, traced, Operator::follow_random_plan)
+}
+
+/// Runs a scenario on empty hosts. The seed determines the timing of networks and disks.
+pub fn play(
+    seed: u64,
+    deployment: Deployment,
+    traced: bool,
+    scenario: impl FnOnce(&mut Operator),
+) -> Outcome {
+    let mut rng = Rng::with_seed(seed);
+    let plan = Plan {
+        voters: HOSTS,
+        observers: 0,
+        spares: 0,
+        lag: 0,
+        foreign: BTreeSet::new(),
+        // For the default settings.
+        severity: Severity::Steady,
+        deployment: Some(deployment),
+        ..Plan::draw(&mut rng)
+    };
+    let mut operator = Operator {
+        world: World::new(plan, rng, None, Trace::new(traced)),
+        intended: Membership::default(),
+        kept: BTreeSet::new(),
+        discarded: BTreeSet::new(),
+        cuts: Vec::new(),
+    };
+    let checked = catch(|| {
+        scenario(&mut operator);
+        Ok(())
+    });
+    operator.world.into_outcome(checked)
+}
+
+/// Returns the `server` lines of an ensemble in which these hosts vote.
+pub fn voters(hosts: &[usize]) -> Membership {
+    let line = |host: &usize| (sid(host - 1), reconfig::member(host - 1, true, false));
+    let mut config = Membership::default();
+    config.members.servers.extend(hosts.iter().map(line));
+    config
+}
+
+/// Controls the hosts and their network, and records what the ensemble owes.
+#[derive(Debug)]
+pub struct Operator {
+    world: World,
+    /// The members that the ensemble must have.
+    intended: Membership,
+    /// The znodes of the acknowledged writes that no command has discarded.
+    kept: BTreeSet<String>,
+    /// The znodes that must not return.
+    discarded: BTreeSet<String>,
+    /// The blocked directions, by the members' indexes.
+    cuts: Vec<(usize, usize)>,
+}
+
+impl Operator {
+    /// Starts a new ensemble of these voters, which the last of them leads.
+    pub fn deploy(&mut self, hosts: &[usize]) {
+        self.edit_members(hosts, &voters(hosts));
+        self.start(hosts);
+        self.expect_service(hosts);
+    }
+
+    /// Starts the servers that are not running.
+    pub fn start(&mut self, hosts: &[usize]) {
+        for host in hosts {
+            require(self.world.start(host - 1));
+        }
+    }
+
+    /// Starts servers, and leaves them time for an election.
+    pub fn boot(&mut self, hosts: &[usize]) {
+        self.start(hosts);
+        self.pass(3 * SECOND);
+    }
+
+    /// Kills servers.
+    pub fn stop(&mut self, hosts: &[usize]) {
+        self.crash(hosts, Death::Killed);
+    }
+
+    fn crash(&mut self, hosts: &[usize], death: Death) {
+        for host in hosts {
+            self.world.crash(host - 1, death);
+            // Otherwise the next start may fail, and be repeated at a time that nobody chose.
+            self.world.members[host - 1].interrupted = None;
+        }
+    }
+
+    /// Blocks all traffic between two groups of hosts.
+    pub fn partition(&mut self, hosts: &[usize], others: &[usize]) {
+        self.world
+            .note(|| format!("! partition {hosts:?} from {others:?}"));
+        for (a, b) in hosts
+            .iter()
+            .flat_map(|a| others.iter().map(move |b| (a - 1, b - 1)))
+        {
+            for (from, to) in [(a, b), (b, a)] {
+                self.world.net.cut(from, to, Ports::All, true);
+                self.cuts.push((from, to));
+            }
+            self.world.part(a, b);
+        }
+    }
+
+    /// Ends all partitions.
+    pub fn heal(&mut self) {
+        self.world.note(|| "! heal");
+        for (from, to) in self.cuts.drain(..) {
+            self.world.net.cut(from, to, Ports::All, false);
+        }
+        self.world.arm_everything();
+    }
+
+    /// Keeps a server from reading its quorum connections for a while. It still receives votes.
+    pub fn stall(&mut self, host: usize, time: Micros) {
+        self.world.members[host - 1].full_until = self.world.now + time;
+    }
+
+    /// Advances the time.
+    pub fn pass(&mut self, time: Micros) {
+        self.reaches(time, |_| false);
+    }
+
+    /// Advances the time to the first event after which `condition` holds.
+    #[track_caller]
+    pub fn wait_until(&mut self, condition: impl FnMut(&Self) -> bool) {
+        assert!(
+            self.reaches(TIMEOUT, condition),
+            "the scenario is stuck: {}",
+            self.describe()
+        );
+    }
+
+    fn reaches(&mut self, time: Micros, mut condition: impl FnMut(&Self) -> bool) -> bool {
+        let deadline = self.world.now + time;
+        while !condition(self) {
+            if !require(self.world.step(deadline)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Reads the state of a server; `None` if it is stopped.
+    pub fn peer<T>(&self, host: usize, read: impl FnOnce(&QuorumPeer) -> T) -> Option<T> {
+        let process = self.world.members[host - 1].process.as_ref()?;
+        Some(read(&process.member.peer()))
+    }
+
+    /// Returns whether a server leads or follows, and accepts clients.
+    pub fn is_serving(&self, host: usize) -> bool {
+        self.peer(host, QuorumPeer::is_serving) == Some(true)
+    }
+
+    /// Returns whether a server has received only a part of a snapshot.
+    pub fn is_receiving_snapshot(&self, host: usize) -> bool {
+        let mut ends = self.world.net.wires.values().map(|wire| &wire.ends[0]);
+        ends.any(|end| end.member == host - 1 && end.inbox.awaits_tree())
+    }
+}
+
+fn require<T>(checked: Checked<T>) -> T {
+    checked.unwrap_or_else(|violation| panic!("{violation}"))
+}

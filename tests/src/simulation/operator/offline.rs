@@ -1,0 +1,229 @@
+//! Commands and edits on a host's files. Each first stops the host's server.
+//!
+//! The commands call the storage code that the program calls. Their arguments, their checks for
+//! running servers and the rewriting of `zoo.cfg` are left to the tests with real processes.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_proto::Zxid;
+use quorate_server::config::DynamicFiles;
+use quorate_server::storage::disk::{Disk as _, LatchedDisk};
+use quorate_server::storage::mem_disk::MemDisk;
+use quorate_server::storage::{INITIALIZE, Storage, backup, epoch, snapshot};
+use quorate_server::tree::{Loader, Tree};
+use quorate_server::zab::Membership;
+
+use super::{Operator, voters};
+use crate::simulation::checker::sid;
+use crate::simulation::member::{DATA, options};
+
+/// The wall clock of every `restore`.
+const SINCE_1970: Duration = Duration::from_secs(500_000 * 3600);
+
+/// The result of `quorate-server backup`.
+#[derive(Debug)]
+pub struct Backup {
+    disk: LatchedDisk,
+    path: PathBuf,
+    /// The acknowledged writes in it.
+    kept: BTreeSet<String>,
+}
+
+impl Backup {
+    fn epoch_after(&self, known: u32) -> u32 {
+        epoch::after_restore(
+            known.max(self.load().newest().epoch()),
+            UNIX_EPOCH + SINCE_1970,
+        )
+    }
+
+    fn load(&self) -> Loader {
+        let mut loader = Loader::new();
+        snapshot::read(&self.disk, &self.path, &mut loader).unwrap();
+        loader
+    }
+}
+
+impl Operator {
+    /// Runs `recover` on all survivors. They owe each write that every majority of them has.
+    pub fn recover(&mut self, survivors: &[usize]) {
+        self.recover_only(survivors, survivors);
+        self.intended = voters(survivors);
+        let trees: Vec<Tree> = survivors
+            .iter()
+            .map(|host| self.stored_tree(*host))
+            .collect();
+        let copies = |path: &str| trees.iter().filter(|tree| tree.get(path).is_some()).count();
+        self.discarded
+            .extend(self.kept.extract_if(.., |path| copies(path) == 0));
+        self.kept.retain(|path| 2 * copies(path) >= trees.len());
+    }
+
+    /// Runs `recover` on some of the survivors.
+    pub fn recover_only(&mut self, hosts: &[usize], survivors: &[usize]) {
+        self.stop(hosts);
+        self.world
+            .note(|| format!("! recover {hosts:?} of {survivors:?}"));
+        for &host in hosts {
+            let storage = self.storage(host);
+            let epochs = storage
+                .raise_epochs(storage.inspect().unwrap().last_zxid)
+                .unwrap();
+            if self.has_reconfig() {
+                let version = Zxid::new(epochs.current, 0);
+                self.store(
+                    host,
+                    &Membership {
+                        version,
+                        ..voters(survivors)
+                    },
+                );
+            } else {
+                self.world.members[host - 1].configured = voters(survivors);
+            }
+        }
+    }
+
+    /// Runs `backup` on a host that has all writes. Its server keeps running.
+    pub fn back_up(&self, host: usize) -> Backup {
+        let disk = LatchedDisk::new(Arc::new(MemDisk::new()));
+        let path = backup::write(&disk, Path::new("/backups"), &self.stored_tree(host)).unwrap();
+        Backup {
+            disk,
+            path,
+            kept: self.kept.clone(),
+        }
+    }
+
+    /// Runs `restore` with the same epoch on all these hosts, as `cluster restore` does.
+    pub fn restore(&mut self, hosts: &[usize], backup: &Backup) {
+        self.stop(hosts);
+        let accepted = hosts.iter().map(|host| self.epochs(*host).accepted);
+        self.restore_in_epoch(
+            hosts,
+            backup,
+            backup.epoch_after(accepted.max().unwrap_or(0)),
+        );
+    }
+
+    /// Runs `restore --epoch`.
+    pub fn restore_in_epoch(&mut self, hosts: &[usize], backup: &Backup, epoch: u32) {
+        self.install(hosts, backup, epoch, true);
+    }
+
+    /// Runs `restore` on an empty host that is configured as a standalone server.
+    pub fn restore_standalone(&mut self, host: usize, backup: &Backup) {
+        self.install(&[host], backup, backup.epoch_after(0), false);
+    }
+
+    fn install(&mut self, hosts: &[usize], backup: &Backup, epoch: u32, is_member: bool) {
+        self.stop(hosts);
+        self.world
+            .note(|| format!("! restore {hosts:?} in epoch {epoch}"));
+        for &host in hosts {
+            self.storage(host)
+                .restore(backup.load(), epoch, is_member)
+                .unwrap();
+        }
+        self.discarded.append(&mut self.kept);
+        self.discarded.retain(|path| !backup.kept.contains(path));
+        self.kept.clone_from(&backup.kept);
+    }
+
+    /// Regenerates configurations in order to change the members of the ensemble.
+    pub fn edit_members(&mut self, hosts: &[usize], config: &Membership) {
+        self.intended = config.clone();
+        self.regenerate(hosts, config);
+    }
+
+    /// Replaces `zoo.cfg`, and with it the committed dynamic configuration. A proposed one stays.
+    pub fn regenerate(&mut self, hosts: &[usize], config: &Membership) {
+        self.stop(hosts);
+        self.world.note(|| {
+            format!(
+                "! configure {hosts:?} with {:?}",
+                config.members.servers.keys()
+            )
+        });
+        for &host in hosts {
+            let member = &mut self.world.members[host - 1];
+            for file in committed_files(&member.disk) {
+                member.disk.remove(&file).unwrap();
+                member.disk.sync_dir(Path::new(DATA)).unwrap();
+            }
+            member.configured = config.clone();
+            self.store(host, config);
+        }
+    }
+
+    /// Leaves only `zoo.cfg` as the operator wrote it.
+    pub fn replace_disks(&mut self, hosts: &[usize]) {
+        self.stop(hosts);
+        self.world.note(|| format!("! new disks for {hosts:?}"));
+        for host in hosts {
+            self.world.members[host - 1].disk = MemDisk::new();
+        }
+    }
+
+    /// Removes the data, but not the dynamic configuration.
+    pub fn remove_data(&mut self, host: usize) {
+        let old = self.world.members[host - 1].disk.clone();
+        self.replace_disks(&[host]);
+        for file in committed_files(&old) {
+            self.world.members[host - 1]
+                .disk
+                .put(&file, &old.get(&file).unwrap());
+        }
+    }
+
+    /// Creates the file `initialize`.
+    pub fn initialize(&mut self, host: usize) {
+        self.stop(&[host]);
+        self.world.members[host - 1]
+            .disk
+            .put(Path::new("/data").join(INITIALIZE), b"");
+    }
+
+    /// Reads a host's epoch files.
+    pub fn epochs(&self, host: usize) -> epoch::Epochs {
+        self.storage(host).inspect_epochs(Zxid(0)).unwrap()
+    }
+
+    pub(super) fn has_reconfig(&self) -> bool {
+        self.world.plan.deployment.is_some_and(|it| it.reconfig)
+    }
+
+    fn store(&self, host: usize, config: &Membership) {
+        let disk = Arc::new(self.world.members[host - 1].disk.clone());
+        DynamicFiles::within(disk, sid(host - 1), Path::new(DATA))
+            .activate(config)
+            .unwrap();
+    }
+
+    pub(super) fn stored_tree(&self, host: usize) -> Tree {
+        self.storage(host)
+            .state(None)
+            .unwrap()
+            .expect("the host has data")
+            .tree
+    }
+
+    fn storage(&self, host: usize) -> Storage {
+        Storage::on(
+            Arc::new(self.world.members[host - 1].disk.clone()),
+            options(false),
+        )
+    }
+}
+
+fn committed_files(disk: &MemDisk) -> Vec<PathBuf> {
+    let mut names = disk.names(DATA);
+    names.retain(|name| name.starts_with("members.") && !name.ends_with(".next"));
+    names
+        .iter()
+        .map(|name| Path::new(DATA).join(name))
+        .collect()
+}

@@ -1,0 +1,197 @@
+//! Random sequences of the manual's procedures, among lagging members, crashes and partitions.
+//!
+//! Each procedure may run twice in a row, and so may its command. The ensemble owes full service
+//! after each.
+
+use super::{Backup, Operator, voters};
+use crate::simulation::checker::index;
+use crate::simulation::plan::{Death, MILLI};
+
+const ALL: [usize; 5] = [1, 2, 3, 4, 5];
+
+impl Operator {
+    pub(super) fn follow_random_plan(&mut self) {
+        let size = self.world.rng.usize(3..=ALL.len());
+        let hosts = self.draw(&ALL, size);
+        self.deploy(&hosts);
+        let mut backups = Vec::new();
+        for _ in 0..3 {
+            let (members, procedure) = (self.members(), self.world.rng.u8(..8));
+            backups.push(self.back_up(members[0]));
+            if self.has_reconfig() && self.world.rng.bool() {
+                self.resize();
+            }
+            let members = self.members();
+            for _ in self.once_or_twice() {
+                match procedure {
+                    0..3 => self.lose_quorum(),
+                    3..5 => self.restore_any(&backups),
+                    5..7 => self.regenerate_some(),
+                    _ => self.lose_disk(),
+                }
+                self.expect_service(&self.members());
+            }
+            self.readmit(&members);
+        }
+    }
+
+    /// Adds or removes a voter.
+    fn resize(&mut self) {
+        let old = self.members();
+        let mut new = old.clone();
+        if old.len() == ALL.len() || old.len() > 3 && self.world.rng.bool() {
+            new = self.draw(&old, old.len() - 1);
+        } else {
+            let joining = self.draw(&without(&ALL, &old), 1);
+            new.extend(&joining);
+            self.regenerate(&joining, &voters(&new));
+            self.start(&joining);
+            self.expect_service(&new);
+        }
+        self.reconfigure(new[0], &voters(&new));
+        self.stop(&without(&old, &new));
+        self.expect_service(&new);
+    }
+
+    fn lose_quorum(&mut self) {
+        let members = self.let_some_lag();
+        let count = self.world.rng.usize(1..=members.len().div_ceil(2));
+        let survivors = self.draw(&members, count);
+        let lost = without(&members, &survivors);
+        self.stop(&without(&ALL, &members));
+        // Hosts that seem lost may only be unreachable.
+        self.partition(&lost, &survivors);
+        if self.world.rng.bool() {
+            self.crash(&lost, Death::Power);
+        }
+        for _ in self.once_or_twice() {
+            self.recover(&survivors);
+        }
+        self.maybe_regenerate();
+        if lost.len() > survivors.len() && self.world.rng.bool() {
+            self.start(&lost);
+            self.write_to_rival(lost[0]);
+        }
+        self.start_among_faults(&members);
+    }
+
+    fn readmit(&mut self, members: &[usize]) {
+        let mut running = self.members();
+        let lost = without(members, &running);
+        if !self.has_reconfig() && !lost.is_empty() {
+            self.edit_members(members, &voters(members));
+            self.start(&running);
+        }
+        for host in lost {
+            running.push(host);
+            self.boot(&[host]);
+            if self.has_reconfig() {
+                self.reconfigure(running[0], &voters(&running));
+            }
+        }
+        self.expect_service(members);
+    }
+
+    fn restore_any(&mut self, backups: &[Backup]) {
+        let members = self.let_some_lag();
+        for _ in self.once_or_twice() {
+            let backup = &backups[self.world.rng.usize(..backups.len())];
+            self.restore(&members, backup);
+        }
+        self.maybe_regenerate();
+        self.start_among_faults(&members);
+    }
+
+    fn regenerate_some(&mut self) {
+        let members = self.let_some_lag();
+        let count = self.world.rng.usize(1..=members.len());
+        let hosts = self.draw(&members, count);
+        self.regenerate(&hosts, &voters(&members));
+        self.start_among_faults(&members);
+    }
+
+    /// Has configuration management rewrite some files before the servers start.
+    fn maybe_regenerate(&mut self) {
+        let members = self.members();
+        if self.world.rng.u8(..3) == 0 {
+            let count = self.world.rng.usize(1..=members.len());
+            let hosts = self.draw(&members, count);
+            self.regenerate(&hosts, &voters(&members));
+        }
+    }
+
+    fn lose_disk(&mut self) {
+        let members = self.let_some_lag();
+        let host = self.draw(&members, 1);
+        if self.world.rng.bool() {
+            self.regenerate(&host, &voters(&members));
+        }
+        self.remove_data(host[0]);
+        self.start_among_faults(&members);
+    }
+
+    /// Stops a minority, which then misses writes, and up to two epochs. Returns all members.
+    fn let_some_lag(&mut self) -> Vec<usize> {
+        let members = self.members();
+        let count = self.world.rng.usize(..members.len().div_ceil(2));
+        let lagging = self.draw(&members, count);
+        self.stop(&lagging);
+        let running = without(&members, &lagging);
+        self.write(running[0]);
+        for _ in 0..self.world.rng.u8(..3) {
+            self.stop(&running);
+            self.start(&running);
+            self.write(running[0]);
+        }
+        members
+    }
+
+    /// Starts hosts in random order while clients write. In the end, all run and are connected.
+    fn start_among_faults(&mut self, hosts: &[usize]) {
+        for host in self.draw(hosts, hosts.len()) {
+            self.start(&[host]);
+            let longest = MILLI << self.world.rng.u32(2..13);
+            let time = self.world.rng.u64(..longest);
+            self.pass(time);
+            let victim = self.draw(hosts, 1);
+            match self.world.rng.u8(..6) {
+                0 => self.crash(&victim, Death::Power),
+                1 => self.partition(&victim, &without(hosts, &victim)),
+                2 => self.heal(),
+                _ => {}
+            }
+            let member = self.draw(&self.members(), 1)[0];
+            let acknowledged = self.create(member);
+            self.kept.extend(acknowledged);
+        }
+        self.heal();
+        self.start(hosts);
+    }
+
+    fn members(&self) -> Vec<usize> {
+        self.intended
+            .members
+            .voters()
+            .map(|(sid, _)| index(sid) + 1)
+            .collect()
+    }
+
+    fn draw(&mut self, hosts: &[usize], count: usize) -> Vec<usize> {
+        let mut hosts = hosts.to_vec();
+        self.world.rng.shuffle(&mut hosts);
+        hosts.truncate(count);
+        hosts
+    }
+
+    fn once_or_twice(&mut self) -> std::ops::Range<u8> {
+        0..self.world.rng.u8(1..=2)
+    }
+}
+
+fn without(hosts: &[usize], others: &[usize]) -> Vec<usize> {
+    hosts
+        .iter()
+        .copied()
+        .filter(|host| !others.contains(host))
+        .collect()
+}
