@@ -97,13 +97,17 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Ends all faults and boots every machine, including removed and lost ones.
+    /// Ends all faults and boots every machine, including removed and lost ones, but no strangers.
     pub(super) fn heal_and_boot(&mut self) {
         note("heal everything");
         self.kill_armed();
         self.heal();
+        let strangers = self.ledger.strangers();
+        self.ensemble.kill(&strangers);
         for host in self.ledger.hosts() {
-            self.start(host);
+            if !strangers.contains(&host) {
+                self.start(host);
+            }
         }
     }
 

@@ -133,6 +133,28 @@ impl Ledger {
         known.any(|voters| voters.is_quorum(|id| self.is_empty(id)))
     }
 
+    /// Returns the hosts that may found an ensemble which never meets this one: an empty quorum of a
+    /// `zoo.cfg` that lists neither a member nor a host with data. To them, this is a first start.
+    pub(super) fn strangers(&self) -> Vec<usize> {
+        let has_data = |id| self.configured.contains_key(&id) && !self.is_empty(id);
+        let is_apart = |listed: &Voters| {
+            let mut possible = iter::once(&self.voters).chain(&self.unconfirmed);
+            possible.any(|voters| {
+                !listed
+                    .0
+                    .keys()
+                    .any(|id| voters.contains(*id) || has_data(*id))
+            })
+        };
+        let may_found =
+            |listed: &Voters| self.settings.autocreate && listed.is_quorum(|id| self.is_empty(id));
+        let strangers = self
+            .configured
+            .iter()
+            .filter(|(_, listed)| is_apart(listed) && may_found(listed));
+        strangers.map(|(host, _)| *host).collect()
+    }
+
     pub(super) fn record_start(&mut self, host: usize) {
         if let Some(rewind) = &mut self.rewind {
             rewind.has_run |= rewind.members.contains(host);
@@ -295,6 +317,27 @@ mod tests {
             [10, 11].map(|zxid| ledger.is_discarded(zxid)),
             [false, true]
         );
+    }
+
+    #[test]
+    fn wiped_hosts_are_strangers_only_if_they_list_no_member_and_no_data() {
+        let mut ledger = five();
+        ledger.settings.autocreate = true;
+        ledger.configured.insert(3, five().voters);
+        for host in [1, 2] {
+            ledger
+                .configured
+                .insert(host, Voters::unweighted(&[1, 2, 3]));
+            assert!(ledger.try_wipe(host));
+        }
+        recover(&mut ledger, 4, 10);
+        recover(&mut ledger, 5, 10);
+        assert!(
+            ledger.strangers().is_empty(),
+            "host 3 leads them to the survivors"
+        );
+        assert!(ledger.try_wipe(3));
+        assert_eq!(ledger.strangers(), [1, 2]);
     }
 
     #[test]
