@@ -464,7 +464,7 @@ impl World {
             Output::Mark { link } => drop(self.members[at].running().marked.insert(link)),
             Output::Append { entries, .. } => self.check(|it| it.appends(at, &entries))?,
             Output::WriteEpoch { file, epoch } => {
-                self.check(|it| it.wants_epoch(at, file, epoch))?
+                self.check(|it| it.wants_epoch(at, file, epoch))?;
             }
             Output::Apply { entries } => {
                 for entry in entries {
