@@ -9,7 +9,7 @@ use super::codec::{self, PacketError};
 use crate::storage::snapshot::TreeReceiver;
 use crate::storage::{StorageError, log};
 use crate::tree::Tree;
-use crate::zab::{Millis, Packet};
+use crate::zab::{Millis, Packet, ServerId};
 
 /// The maximum size of a packet from a leader. A learner must accept any entry of the leader's log,
 /// or it could never catch up.
@@ -74,6 +74,15 @@ impl Inbox {
     /// so the link's reader must detect a stalled transfer.
     pub fn awaits_tree(&self) -> bool {
         self.tree.is_some()
+    }
+
+    /// Returns the server id in a learner's first packet, while that is complete and not yet taken.
+    pub(crate) fn peek_learner_id(&self) -> Option<ServerId> {
+        self.longest_later?;
+        match codec::decode(&mut self.input.clone(), self.longest) {
+            Ok(Some(Packet::LearnerInfo { sid, .. })) => Some(sid),
+            _ => None,
+        }
     }
 
     /// Removes the next packet or snapshot, if it is complete.

@@ -502,6 +502,16 @@ impl Preparer {
         let members = roster.change(request, self.reconfig)?;
         // Check the ACL last, as ZooKeeper does: clients depend on the order of errors.
         let view = self.permitted(txn, tree::CONFIG_PATH, Perms::WRITE)?;
+        // Members would ignore the new configuration as outdated.
+        let version = roster.committed().version;
+        if txn.zxid <= version {
+            tracing::warn!(
+                "reconfig rejected: the membership (version {version:x}) is newer than the data, \
+                 which was removed or replaced. Stop all servers, remove their dynamic configuration \
+                 files, and start them with server lines"
+            );
+            return Err(ErrorCode::BAD_VERSION);
+        }
         let config = Membership {
             version: txn.zxid,
             members,

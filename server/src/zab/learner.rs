@@ -271,6 +271,9 @@ impl Learner {
                 *retry_at = Some(member.now + *pause);
                 Ok(())
             }
+            LearnerPhase::AwaitingLeaderInfo => Err(RoleEnded::because(
+                "connection to the leader closed before it accepted this server; see its log",
+            )),
             _ => Err(RoleEnded::because("connection to the leader closed")),
         }
     }

@@ -24,6 +24,7 @@ mod tests;
 mod types;
 
 pub use io::{BUSY_INTERVAL, Input, Output, PacketSource};
+pub(crate) use leader::NEWER_CONFIG;
 pub use packet::{Features, MORE_FOLLOWS, NEXT_PING_SOON, Packet, Request};
 pub use peer::QuorumPeer;
 pub use peer_state::Recovered;

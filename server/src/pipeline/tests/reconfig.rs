@@ -49,6 +49,16 @@ fn shown(client: &mut RawClient) -> String {
 }
 
 #[test]
+fn reconfig_is_rejected_if_the_membership_is_newer_than_the_data() {
+    let ensemble = Ensemble::led_with(3, |config| {
+        with_members(config);
+        config.ensemble.as_mut().unwrap().version = quorate_proto::Zxid::new(99, 1);
+    });
+    let (err, ..) = change(&mut ensemble.client(0), "server.2=d:1:2;3", -1);
+    assert_eq!(err, ErrorCode::BAD_VERSION);
+}
+
+#[test]
 fn reconfig_works_through_any_server() {
     let ensemble = Ensemble::led_with(3, with_members);
     let mut others = [0, 1, 2].map(|server| ensemble.client(server));

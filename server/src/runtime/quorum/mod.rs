@@ -5,6 +5,7 @@
 //!
 //! Lock order: peer, links, the service's locks, a link's outbox.
 
+mod claims;
 mod disk_queue;
 mod election;
 mod faults;
@@ -40,6 +41,7 @@ pub use self::election::probe;
 pub(crate) use self::faults::Faults;
 pub(crate) use self::ports::Ports;
 
+use self::claims::Claims;
 use self::disk_queue::DiskQueue;
 use self::election::ElectionPort;
 use self::link::LinkSocket;
@@ -61,7 +63,7 @@ use crate::storage::Storage;
 use crate::storage::log::LogRange;
 use crate::storage::recovery::RecoveryReport;
 use crate::zab::election::Notification;
-use crate::zab::{Link, Membership, Millis, Packet, Role, ServerId};
+use crate::zab::{Link, Membership, Millis, NEWER_CONFIG, Packet, Role, ServerId};
 
 /// How often a stopping leader checks whether it can transfer leadership.
 const FOLLOWERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -85,6 +87,7 @@ pub(crate) struct MemberRuntime {
     cursors: Mutex<HashMap<Link, LogRange>>,
     faults: Faults,
     unidentified: Arc<HandshakeLimit>,
+    claims: Claims,
     /// Deduplicates the log messages for rejected connections.
     refusals: RefusalLog<String>,
     /// Runs the tasks of links.
@@ -258,6 +261,7 @@ impl MemberRuntime {
                 cursors: Mutex::default(),
                 faults,
                 unidentified: Arc::default(),
+                claims: Claims::new(),
                 refusals: RefusalLog::new(),
                 runtime: Handle::current(),
                 next_link: AtomicU64::new(1),
@@ -459,7 +463,13 @@ impl MemberEnv for Arc<MemberRuntime> {
 
     fn closing(&self, link: &MemberLink, reason: &'static str) {
         let address = link.socket.address;
-        if self.is_of_member(link) || self.refusals.is_new(address.ip(), reason) {
+        if reason == NEWER_CONFIG && self.refusals.is_new(address.ip(), reason) {
+            tracing::warn!(
+                %address,
+                "closing quorum connection: {reason}. If its data is from an earlier installation, \
+                 stop it, and move its version-2 directories and dynamic configuration files away"
+            );
+        } else if self.is_of_member(link) || self.refusals.is_new(address.ip(), reason) {
             tracing::info!(%address, reason, "closing quorum connection");
         }
     }

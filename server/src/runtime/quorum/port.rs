@@ -218,6 +218,7 @@ impl MemberRuntime {
             Some(_) => Inbox::from_learner(self.service.config.longest_txn() + MAX_IDENTITY_BYTES),
             None => Inbox::from_leader(),
         };
+        let mut _claim = None;
         loop {
             let more = match &unidentified {
                 None => link.read(&mut inbox).await?,
@@ -228,6 +229,13 @@ impl MemberRuntime {
             };
             if !more {
                 return Ok(());
+            }
+            if let Some(sid) = inbox.peek_learner_id() {
+                let (from, listed) = (link.socket.address.ip(), self.addresses_of(sid));
+                let Some(claim) = self.claims.admit(sid, from, listed).await else {
+                    return Ok(());
+                };
+                _claim = Some(claim);
             }
             let mut progress = self.member.received(self, link, &mut inbox)?;
             while progress == Progress::Installing {

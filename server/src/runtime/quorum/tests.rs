@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use quorate_proto::{CreateTxn, SessionId, SetDataTxn, Txn, Zxid};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::{PATIENCE, until};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::yield_now;
 
@@ -283,6 +284,9 @@ async fn startup_keeps_a_logged_reconfiguration() {
     });
     let bench = Bench::start_with(3, &[Entry::logged(1, zxid, txn, None)], |config| {
         config.reconfig_enabled = true;
+        // Server 2 keeps its address, or the file would count as another ensemble's.
+        let servers = &mut config.ensemble.as_mut().unwrap().members.servers;
+        servers.insert(ServerId(2), change.members.servers[&ServerId(2)].clone());
         DynamicFiles::new(config).propose(&change).unwrap();
     })
     .await;
@@ -295,4 +299,35 @@ async fn startup_keeps_a_logged_reconfiguration() {
             .join("members.dynamic.next")
             .exists()
     );
+}
+
+#[tokio::test]
+async fn second_host_with_the_id_of_a_connected_learner_is_rejected() {
+    let bench = Bench::start_with(2, &[], |config| {
+        let servers = &mut config.ensemble.as_mut().unwrap().members.servers;
+        servers.get_mut(&ServerId(2)).unwrap().role = PeerType::Observer;
+        config.standalone_enabled = false;
+    })
+    .await;
+    bench.leads().await;
+    let port = bench.quorum.addresses_of(ServerId(1))[0].port;
+    let mut connections = Vec::new();
+    for (host, is_accepted) in [(2, true), (1, true), (2, false)] {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
+        let mut outbox = Outbox::default();
+        outbox.push(&Packet::LearnerInfo {
+            observer: true,
+            accepted: 0,
+            history: 0,
+            sid: ServerId(2),
+            config_version: Zxid(0),
+        });
+        stream.writable().await.unwrap();
+        outbox.send(|bytes| stream.try_write(bytes));
+        let response = timeout(PATIENCE, stream.read_u8()).await.unwrap();
+        assert_eq!(response.is_ok(), is_accepted);
+        connections.push(stream);
+    }
 }

@@ -27,6 +27,8 @@ use crate::zab::{Features, Link, Millis, Output, Packet};
 
 /// The logged reason for rejecting a learner that is ahead of the ensemble.
 const LOST: &str = "learner has transactions that this ensemble has lost; see its log";
+/// The logged reason for rejecting a learner whose configuration this ensemble has not reached.
+pub(crate) const NEWER_CONFIG: &str = "learner has a newer configuration";
 /// The logged reason for restarting discovery.
 const OUTDATED: &str = "a member has accepted a newer epoch";
 /// How many times the timeout for stepping down doubles, at most.
@@ -56,7 +58,7 @@ impl Leader {
         let refusal = if sid == member.id() {
             Some("learner has the same ID as this server")
         } else if config_version > member.committed.version && !forgotten {
-            Some("learner has a newer configuration")
+            Some(NEWER_CONFIG)
         } else if accepted >= LAST_EPOCH {
             Some("learner has accepted the highest possible epoch")
         } else {

@@ -9,6 +9,7 @@ mod sync_plan;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::discovery::NEWER_CONFIG;
 use self::handover::{PendingHandover, Resignation};
 use self::learner_progress::{JoinStage, LeaderStatus, LearnerProgress};
 use self::read_index::HeartbeatRounds;

@@ -34,6 +34,7 @@ use tokio::time::timeout;
 
 use self::initial_message::{InitialMessage, Refusal};
 use self::peer_task::{PeerEvent, PeerTask};
+use super::claims::Claims;
 use super::faults::Faults;
 use super::refusal_log::RefusalLog;
 use super::security::MemberSecurity;
@@ -78,6 +79,7 @@ struct Port {
     /// The runtime for spawning tasks, because votes are also sent from threads outside it.
     runtime: Handle,
     unidentified: Arc<HandshakeLimit>,
+    claims: Claims,
     refusals: RefusalLog<(Discriminant<Refusal>, String)>,
 }
 
@@ -120,6 +122,7 @@ impl ElectionPort {
             tasks: Mutex::default(),
             runtime: Handle::current(),
             unidentified: Arc::default(),
+            claims: Claims::new(),
             refusals: RefusalLog::new(),
         });
         let this = ElectionPort { port };
@@ -246,7 +249,14 @@ impl Port {
         let is_secured = stream.is_secured();
         let event = if greeting.sid > self.id {
             tcp::adjust(stream.tcp(), self.connect_timeout);
-            PeerEvent::Accepted(stream)
+            let listed = self.addresses.read().get(&greeting.sid).cloned();
+            let admitted =
+                self.claims
+                    .admit(greeting.sid, address.ip(), listed.unwrap_or_default());
+            let Some(claim) = admitted.await else {
+                return Ok(());
+            };
+            PeerEvent::Accepted((stream, Some(claim)))
         } else {
             PeerEvent::CallBack(greeting.addresses)
         };

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::initial_message::Refusal;
 use super::{Port, VoteOutbox};
 use crate::config::HostPort;
+use crate::runtime::quorum::claims::Claim;
 use crate::runtime::quorum::security::is_permanent;
 use crate::runtime::quorum::{sasl, tcp};
 use crate::runtime::stream::Stream;
@@ -38,11 +39,14 @@ const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// backs off before reconnecting.
 pub(super) const MIN_CONNECTION_LIFE: Duration = Duration::from_secs(1);
 
+/// A stream, with its claim to the server id if the other server has opened it.
+type Connection = (Stream, Option<Claim>);
+
 /// An event from the accept loop.
 #[derive(Debug)]
 pub(super) enum PeerEvent {
     /// The server has connected; this connection replaces the current one.
-    Accepted(Stream),
+    Accepted(Connection),
     /// The server requests a connection, at one of these addresses if none is configured.
     CallBack(Vec<HostPort>),
 }
@@ -112,7 +116,7 @@ impl PeerTask {
     }
 
     /// Waits until a connection is needed, and returns it if one was established.
-    async fn wait(&mut self) -> Option<Stream> {
+    async fn wait(&mut self) -> Option<Connection> {
         let (outbox, not_before, retry_at) = (&self.outbox, self.not_before, self.retry_at);
         // Even without a vote to send: Zab's timeouts depend on which members are reachable.
         let retries = self.is_member() || !outbox.is_empty();
@@ -133,7 +137,7 @@ impl PeerTask {
     }
 
     /// Connects, unless the other server connects first.
-    async fn connect(&mut self) -> Option<Stream> {
+    async fn connect(&mut self) -> Option<Connection> {
         let (port, hint) = (Arc::clone(&self.port), self.hint.clone());
         let mut dialing = pin!(dial(&port, self.sid, &hint));
         let (since, mut may_restart) = (Instant::now(), true);
@@ -153,7 +157,7 @@ impl PeerTask {
             }
         };
         match dialed {
-            Ok(Some(stream)) => return Some(stream),
+            Ok(Some(stream)) => return Some((stream, None)),
             Ok(None) => {
                 self.not_before = Instant::now() + CALL_BACK_TIMEOUT;
                 self.retry_at = self.not_before;
@@ -167,7 +171,7 @@ impl PeerTask {
     }
 
     /// Exchanges votes until the connection ends, and returns its replacement, if any.
-    async fn talk(&mut self, stream: Stream) -> Option<Stream> {
+    async fn talk(&mut self, (stream, claim): Connection) -> Option<Connection> {
         let since = Instant::now();
         self.pause = MIN_RETRY_PAUSE;
         // The queued vote may be from an election that has ended. The report yields a current one.
@@ -194,11 +198,12 @@ impl PeerTask {
                 tokio::select! {
                     end = &mut conversation => break end,
                     dialed = dial(&port, self.sid, &hint) => if let Ok(Some(newer)) = dialed {
-                        return Some(newer);
+                        return Some((newer, None));
                     }
                 }
             }
         };
+        drop(claim);
         if let Err(error) = end {
             self.explain(&error);
         }

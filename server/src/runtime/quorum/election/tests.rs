@@ -509,3 +509,16 @@ proptest! {
         let _ = runtime.block_on(InitialMessage::read(&mut &bytes[..]));
     }
 }
+
+#[tokio::test]
+async fn second_host_with_the_id_of_a_connected_server_casts_no_vote() {
+    let [mut one, two] = nodes([1, 2]).await;
+    two.tells(&mut one, 1).await;
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+    let mut twin = socket.connect(one.address()).await.unwrap();
+    let bytes = [two.port.port.greeting(), to_frame(&vote(99))].concat();
+    twin.write_all(&bytes).await.unwrap();
+    assert!(timeout(PATIENCE, twin.read_u8()).await.unwrap().is_err());
+    two.tells(&mut one, 2).await;
+}
