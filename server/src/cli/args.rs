@@ -247,6 +247,8 @@ pub(crate) enum Command {
     /// Use it only if a majority of the voters is lost: their latest writes may be lost with them.
     /// Stop all survivors, run this command on each with the same list, and start them. It keeps
     /// the data, rewrites the `server` lines, and saves the old file as CONFIG.before-recovery.
+    /// Without a writable file, it stores the members in the data directory if `reconfigEnabled` is
+    /// set, and otherwise prints the settings to apply and exits with 1.
     Recover {
         /// The ids of all surviving servers, this one included. All of them become voters
         #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]

@@ -47,7 +47,15 @@ pub(crate) fn create_data_dirs(config: &Config) {
 /// Gives `owner` the server's files that root owns.
 pub(crate) fn take_over_files(owner: &User, config: &Config, options: &Options) -> io::Result<()> {
     let is_file = |path: &Path| fs::symlink_metadata(path).is_ok_and(|file| file.is_file());
-    for file in server_files::process_files(config, options) {
+    let entries = fs::read_dir(&config.data_dir)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let memberships = entries.map(|entry| entry.path()).filter(|path| {
+        path.file_stem()
+            .is_some_and(|stem| stem == "members.dynamic")
+    });
+    for file in memberships.chain(server_files::process_files(config, options)) {
         if is_file(&file) {
             owner.take_over_file(&file)?;
         }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_proto::Zxid;
 use tempfile::NamedTempFile;
@@ -12,7 +13,7 @@ use crate::cli::pid_file::{self, Holder};
 use crate::cli::{owner, restore, server_files};
 use crate::config::{Config, DynamicFiles};
 use crate::membership::{Members, Membership, PeerType, ServerId};
-use crate::storage::disk::directory;
+use crate::storage::disk::{RealDisk, directory};
 use crate::storage::{DataLock, Storage};
 use crate::{platform, properties};
 
@@ -24,7 +25,10 @@ struct Survivor {
     /// The lock on the data directory.
     _lock: DataLock,
     last_zxid: Zxid,
-    old: Members,
+    /// Describes the membership before the recovery.
+    origin: String,
+    /// Whether the members are stored in dynamic configuration files.
+    is_versioned: bool,
     new: Members,
 }
 
@@ -53,12 +57,25 @@ pub(crate) fn run(
         out,
         "server {id} is now in epoch {epoch}; its data ends at zxid {zxid:#x}"
     )?;
+    writeln!(out, "its ensemble was: {}", survivor.origin)?;
     let lines = settings(&survivor.new);
-    if let Err(error) = write_members(config, &survivor, epoch) {
+    let rewritten = update_file(config, &survivor);
+    if survivor.is_versioned {
+        store(config, &survivor.new, epoch, rewritten.is_ok())?;
+        owner::restore_ownership(config, options)?;
+        if let Err(reason) = rewritten {
+            let dir = config.data_dir.display();
+            writeln!(
+                out,
+                "the new members are stored in {dir}, and override the server lines ({reason})"
+            )?;
+        }
+    } else if let Err(error) = rewritten {
         writeln!(
             out,
-            "cannot update the configuration: {error}\nBefore you start the server, replace its server, group, \
-             weight and dynamicConfigFile lines with:\n{lines}"
+            "cannot update the configuration: {error}\nTo complete the recovery before you start the server, \
+             replace its server, group, weight and dynamicConfigFile settings (in a container, ZOO_SERVERS and \
+             ZOO_STANDALONE_ENABLED) with:\n{lines}"
         )?;
         return Ok(false);
     }
@@ -106,10 +123,11 @@ fn prepare(
     };
     storage.inspect().map_err(io::Error::other)?;
     let shown = Membership::shown_by(&recovered.tree);
-    let configs = DynamicFiles::new(config).load(ensemble.into(), shown);
-    let (committed, proposed) = configs.map_err(io::Error::other)?;
+    let effective = DynamicFiles::new(config).effective(ensemble.into(), shown);
+    let effective = effective.map_err(io::Error::other)?;
+    let (origin, committed) = (effective.describe(), effective.committed);
     // A server that a pending reconfiguration adds may have survived too.
-    let mut known = proposed.unwrap_or_default().members;
+    let mut known = effective.proposed.unwrap_or_default().members;
     known.servers.extend(committed.members.servers.clone());
     let mut new = Members::default();
     for id in ids.iter().copied().map(ServerId) {
@@ -136,7 +154,8 @@ fn prepare(
     Ok(Survivor {
         _lock: lock,
         last_zxid: recovered.report.last_zxid,
-        old: committed.members,
+        origin,
+        is_versioned: config.reconfig_enabled && committed.members.hidden().next().is_none(),
         new,
     })
 }
@@ -167,26 +186,41 @@ fn standalone_setting(members: &Members) -> &'static str {
     }
 }
 
-/// Makes the survivors the configured ensemble.
-fn write_members(config: &Config, survivor: &Survivor, epoch: u32) -> io::Result<()> {
-    let members = &survivor.new;
-    let is_versioned = config.reconfig_enabled && survivor.old.hidden().next().is_none();
-    if survivor.old != *members {
-        let no_file = || io::Error::other("the settings are not in a file");
-        rewrite(
-            config.file.as_deref().ok_or_else(no_file)?,
-            members,
-            is_versioned,
-        )?;
-    }
-    if !is_versioned {
+/// Updates the configuration file, unless the settings already list only the survivors.
+fn update_file(config: &Config, survivor: &Survivor) -> io::Result<()> {
+    if config
+        .ensemble
+        .as_ref()
+        .is_some_and(|it| it.members == survivor.new)
+    {
         return Ok(());
     }
+    let no_file = || io::Error::other("the settings are not in a file");
+    let file = config.file.as_deref().ok_or_else(no_file)?;
+    rewrite(file, &survivor.new, survivor.is_versioned)
+}
+
+/// Stores the survivors as a committed configuration. A configuration file may point to it only if
+/// it is updated, because a sole survivor would otherwise start standalone.
+fn store(config: &Config, members: &Members, epoch: u32, is_updated: bool) -> io::Result<()> {
+    let mut files = if is_updated {
+        DynamicFiles::new(config)
+    } else {
+        DynamicFiles::within(
+            Arc::new(RealDisk::default()),
+            config.server_id(),
+            &config.data_dir,
+        )
+    };
     // Members adopt the newest version that they see in a vote, so it must exceed that of the lost
     // members.
     let (version, members) = (Zxid::new(epoch, 0), members.clone());
-    let activated = DynamicFiles::new(config).activate(&Membership { version, members });
-    activated.map_err(io::Error::other)
+    let stored = files.activate(&Membership { version, members });
+    stored.map_err(|error| {
+        io::Error::other(format!(
+            "{error}; repeat this command before you start the server"
+        ))
+    })
 }
 
 /// Saves a copy of the configuration file and updates it. Versioned members have their own file.

@@ -84,9 +84,13 @@ fn stopped(config: &Config, options: &Options) -> io::Result<DataLock> {
 fn running_member(config: &Config) -> Option<ServerId> {
     let ensemble = config.ensemble.as_ref()?;
     // A read-only configuration file lacks the members that were added since.
-    let stored = DynamicFiles::new(config).stored_after(ensemble.version);
+    let effective = DynamicFiles::new(config).effective(ensemble.into(), None);
     let mut members = ensemble.members.servers.clone();
-    members.extend(stored.unwrap_or_default().members.servers);
+    members.extend(
+        effective
+            .into_iter()
+            .flat_map(|it| it.committed.members.servers),
+    );
     let mut running = members.iter().filter(|(_, member)| is_listening(member));
     running.next().map(|(id, _)| *id)
 }

@@ -19,7 +19,10 @@ pub(crate) struct ServerFiles {
     pub(crate) file: Option<PathBuf>,
     /// The name that was given, if it was found in a default directory instead of the current one.
     not_here: Option<String>,
+    /// The file and the flags.
     source: Source,
+    /// The directory of the environment scripts.
+    scripts: Option<PathBuf>,
 }
 
 impl ServerFiles {
@@ -32,10 +35,7 @@ impl ServerFiles {
         let file = (named || options.data_dir.is_none()).then(|| find_file(target, options));
         let source = file.as_ref().map_or_else(Source::defaults, Source::file);
         let scripts = scripts_dir(file.as_deref(), options);
-        let source = with_flags(
-            source.start_options(scripts.as_deref(), variables()),
-            options,
-        );
+        let source = with_flags(source, options);
         let is_by_default = |name: &&str| {
             let is_elsewhere = file.as_ref().is_some_and(|file| !file.starts_with(name));
             is_elsewhere && named_settings_dir(options).is_none()
@@ -45,6 +45,7 @@ impl ServerFiles {
             file,
             not_here,
             source,
+            scripts,
         }
     }
 
@@ -56,7 +57,7 @@ impl ServerFiles {
             ("DATADIR", "dataDir"),
             ("TICK", "tickTime"),
         ];
-        let mut source = Source::defaults().start_options(None, variables());
+        let mut source = Source::defaults();
         for ((name, key), value) in names.iter().zip(arguments) {
             source = source.flag(name, key, value);
         }
@@ -66,12 +67,20 @@ impl ServerFiles {
             file: None,
             not_here: None,
             source: with_flags(source, options),
+            scripts: None,
         }
+    }
+
+    /// Returns all sources. Reads the scripts with the permissions of the calling thread.
+    pub(crate) fn source(&self) -> Source {
+        self.source
+            .clone()
+            .start_options(self.scripts.as_deref(), variables())
     }
 
     /// Reads the configuration, tolerating errors.
     pub(crate) fn read(&self) -> PartialConfig {
-        self.source.clone().read()
+        self.source().read()
     }
 
     /// Reads the configuration, tolerating errors but printing those about the client port. Fails
@@ -108,7 +117,7 @@ impl ServerFiles {
 
     /// Reads and validates the configuration.
     pub(crate) fn load(&self) -> Result<LoadedConfig, ConfigError> {
-        self.source.clone().load()
+        self.source().load()
     }
 
     /// Prints which file is used, as `zkServer.sh` does.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quorate_proto::Zxid;
 
 use super::Config;
+use super::effective::{EffectiveMembership, foreign_error, is_foreign};
 use crate::membership::{Members, Membership, ServerId};
 use crate::properties::{self, hexadecimal};
 use crate::storage::StorageError;
@@ -86,55 +87,79 @@ impl DynamicFiles {
     /// never changes the membership.
     ///
     /// # Errors
-    /// Fails if a file cannot be read or parsed, or if a stale one cannot be removed from the
-    /// data directory.
+    /// Fails if a file cannot be read or parsed, if a stale one cannot be removed from the data
+    /// directory, or if that directory has the membership of another ensemble than `configured`.
     pub fn load(
         &self,
         configured: Membership,
         shown: Option<Membership>,
     ) -> Result<(Membership, Option<Membership>), StorageError> {
+        let lines = configured.members.clone();
+        let effective = self.effective(configured, shown)?;
+        tracing::info!("membership: {}", effective.describe());
+        if let Some((what, remedy)) = effective.override_warning(&lines) {
+            tracing::warn!("{what}; {remedy}");
+        }
+        if let Some(data_dir) = self.data_dir() {
+            data_dir.forget_before(effective.stale_before)?;
+        }
+        if effective.proposed.is_none() {
+            self.forget_proposed()?;
+        }
+        Ok((effective.committed, effective.proposed))
+    }
+
+    /// Returns the membership that [`load`](DynamicFiles::load) uses. Modifies nothing.
+    pub(crate) fn effective(
+        &self,
+        configured: Membership,
+        shown: Option<Membership>,
+    ) -> Result<EffectiveMembership, StorageError> {
         let mut kept: Option<Membership> = None;
         for location in &self.locations {
             let found = location.read_membership(&location.proposed())?;
             kept = kept.into_iter().chain(found).max_by_key(|c| c.version);
         }
-        let committed = self.starting_membership(configured, shown.as_ref(), kept.as_ref())?;
-        let newer = |config: &Membership| config.version > committed.version;
-        let proposed = kept.filter(newer).and_then(|kept| {
+        let mut effective = self.committed(configured, shown.as_ref(), kept.as_ref())?;
+        let newer = |config: &Membership| config.version > effective.committed.version;
+        effective.proposed = kept.filter(newer).and_then(|kept| {
             if kept.is_change() {
                 shown.filter(newer)
             } else {
                 Some(kept)
             }
         });
-        if proposed.is_none() {
-            self.forget_proposed()?;
+        // A member also connects to the servers of a proposed configuration.
+        if let (None, Some(proposed)) = (&effective.file, &effective.proposed)
+            && let Some(data_dir) = self.data_dir()
+            && data_dir.read(&data_dir.proposed())?.is_some()
+            && data_dir.is_foreign(&effective.committed, proposed)?
+        {
+            return Err(foreign_error(data_dir.proposed()));
         }
-        Ok((committed, proposed))
+        Ok(effective)
     }
 
-    /// Returns the committed configuration in the data directory, if it is readable and newer than
-    /// `known`. Modifies nothing.
-    #[cfg(feature = "program")]
-    pub(crate) fn stored_after(&self, known: Zxid) -> Option<Membership> {
-        let data_dir = self.locations.iter().find(|location| !location.named)?;
-        data_dir.committed_after(known).ok()?
-    }
-
-    /// Chooses between the configuration file and the data directory, and removes the files in the
-    /// latter if they are stale (spec: server semantics, section 7.3).
-    fn starting_membership(
+    /// Chooses between the settings and the data directory (spec: server semantics, section 7.3).
+    fn committed(
         &self,
         configured: Membership,
         shown: Option<&Membership>,
         proposed: Option<&Membership>,
-    ) -> Result<Membership, StorageError> {
-        let Some(data_dir) = self.locations.iter().find(|location| !location.named) else {
-            return Ok(configured);
+    ) -> Result<EffectiveMembership, StorageError> {
+        let choose = |stale_before, committed, file| {
+            Ok(EffectiveMembership {
+                committed,
+                proposed: None,
+                file,
+                stale_before,
+            })
+        };
+        let Some(data_dir) = self.data_dir() else {
+            return choose(Zxid(0), configured, None);
         };
         let Some(stored) = data_dir.committed_after(configured.version)? else {
-            data_dir.forget_before(configured.version)?;
-            return Ok(configured);
+            return choose(configured.version, configured, None);
         };
         // A newer configuration that is no longer pending was committed next to a configuration
         // file that has been regenerated since. The history may also be another ensemble's backup,
@@ -147,17 +172,18 @@ impl DynamicFiles {
             .filter(|shown| {
                 was_joining || shown.is_change() && shown.members == configured.members
             });
-        let path = data_dir.committed(stored.version);
-        let path = path.display();
         if let Some(successor) = successor {
-            tracing::warn!("removing the stale membership in {path}; using the configuration file");
-            data_dir.forget_before(successor.version)?;
-            return Ok(configured);
+            return choose(successor.version, configured, None);
         }
-        tracing::info!(
-            "using the membership in {path}, which is newer than the configuration file"
-        );
-        Ok(stored)
+        let file = data_dir.committed(stored.version);
+        if data_dir.is_foreign(&configured, &stored)? {
+            return Err(foreign_error(file));
+        }
+        choose(Zxid(0), stored, Some(file))
+    }
+
+    fn data_dir(&self) -> Option<&Location> {
+        self.locations.iter().find(|location| !location.named)
     }
 
     fn forget_proposed(&self) -> Result<(), StorageError> {
@@ -271,11 +297,32 @@ impl Location {
         Ok(stored.map(|stored| Membership { version, ..stored }))
     }
 
+    /// Returns true if `configured` describes another ensemble than `stored`, which is from here.
+    fn is_foreign(
+        &self,
+        configured: &Membership,
+        stored: &Membership,
+    ) -> Result<bool, StorageError> {
+        let read = |version| self.read_membership(&self.committed(version)).ok()?;
+        let earlier = self
+            .versions()?
+            .into_iter()
+            .filter_map(read)
+            .map(|it| it.members);
+        Ok(is_foreign(
+            self.id,
+            &configured.members,
+            &stored.members,
+            earlier,
+        ))
+    }
+
     /// Removes the committed configurations before `version`, durably and oldest first, so that a
     /// crash never makes an older one the newest.
     fn forget_before(&self, version: Zxid) -> Result<(), StorageError> {
         for old in self.versions()?.into_iter().filter(|old| *old < version) {
             let path = self.committed(old);
+            tracing::info!("removing the stale membership in {}", path.display());
             let removed = self.disk.remove(&path);
             let removed = removed.and_then(|()| self.disk.sync_dir(directory(&path)));
             removed.map_err(|err| StorageError::io("remove", &path, err))?;

@@ -5,6 +5,8 @@ mod ensemble;
 mod entries;
 mod jvm_options;
 mod jvm_security;
+#[cfg(feature = "program")]
+mod lost_options;
 mod passwords;
 mod reader;
 mod realm;
@@ -125,6 +127,11 @@ impl Source {
 
     /// Like [`Source::load`], but returns the partial configuration along with any problems.
     pub fn read(self) -> PartialConfig {
+        self.collect().finish()
+    }
+
+    /// Reads the settings, without validating them as a whole.
+    fn collect(self) -> Reader {
         let mut reader = Reader::new(self.file.as_deref());
         reader.notices.extend(self.remarks);
         for options in self.options {
@@ -138,7 +145,7 @@ impl Source {
         for (flag, key, value) in &self.flags {
             reader.read_setting(key, value, &SettingOrigin::Flag(flag.clone()));
         }
-        reader.finish()
+        reader
     }
 }
 

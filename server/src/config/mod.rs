@@ -9,6 +9,7 @@
 mod auth_to_local;
 mod digest_algorithm;
 mod dynamic;
+mod effective;
 mod error;
 mod file;
 pub(crate) mod file_url;
@@ -42,6 +43,8 @@ pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
 pub use dynamic::DynamicFiles;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
+#[cfg(feature = "program")]
+pub(crate) use file::read_text;
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
 #[cfg(feature = "program")]
 pub(crate) use kerberos_logins::ServiceKeys;

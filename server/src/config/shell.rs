@@ -14,6 +14,10 @@ use super::{SettingOrigin, file::read_bounded, text};
 
 /// The placeholder for text that needs a real shell. No variable can contain a NUL.
 pub(super) const UNKNOWN: char = '\0';
+/// [`UNKNOWN`], marked as the result of a conditional assignment.
+pub(super) const CONDITIONAL: &str = "\0\u{1}";
+/// [`UNKNOWN`], marked as the result of a [`Failure`].
+pub(super) const UNEVALUATED: &str = "\0\u{2}";
 
 /// Limits the number of sourced scripts, which may be recursive.
 const MAX_SCRIPTS: usize = 16;
@@ -32,6 +36,15 @@ pub(super) struct Variable {
     pub(super) set_at: Option<SettingOrigin>,
 }
 
+/// Why a script was not evaluated.
+#[derive(Debug, Clone)]
+pub(super) struct Failure {
+    /// The place in the outermost script.
+    pub(super) origin: SettingOrigin,
+    pub(super) what: String,
+    pub(super) advice: &'static str,
+}
+
 /// The variables of a simulated shell.
 #[derive(Debug, Default)]
 pub(super) struct Variables {
@@ -39,6 +52,10 @@ pub(super) struct Variables {
     /// The fallback value for variables that the script has not assigned.
     others: Variable,
     scripts: usize,
+    /// The line of the outermost script that is sourcing the current one.
+    sourced_at: Option<SettingOrigin>,
+    /// The first failure.
+    pub(super) failure: Option<Failure>,
 }
 
 impl Variables {
@@ -73,12 +90,40 @@ impl Variables {
     /// Applies a script's assignments. An unreadable script makes all variables unknown.
     pub(super) fn source(&mut self, path: &Path) {
         self.scripts += 1;
-        match read_bounded(path).map(|bytes| text::decode(&bytes)) {
-            Ok(Ok(text)) if self.scripts <= MAX_SCRIPTS => self.follow(path, &text).run(),
+        let (reason, advice) = match read_bounded(path).map(|bytes| text::decode(&bytes)) {
+            Ok(Ok(text)) if self.scripts <= MAX_SCRIPTS => return self.follow(path, &text).run(),
             // A shell continues after a missing script.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            _ => self.follow(path, "").lose_track(),
-        }
+            Err(error) if error.kind() == ErrorKind::NotFound => return,
+            Ok(Ok(_)) => (
+                format!("more than {MAX_SCRIPTS} scripts are sourced"),
+                SIMPLIFY,
+            ),
+            Ok(Err(error)) => (error, "save it as UTF-8"),
+            Err(error) => (
+                format!("cannot read it: {error}"),
+                "make it readable by the server's user",
+            ),
+        };
+        self.fail(SettingOrigin::whole(path), &reason, advice);
+    }
+
+    /// Records a failure, and marks all variables as unknown.
+    fn fail(&mut self, at: SettingOrigin, reason: &str, advice: &'static str) {
+        let (origin, place) = match self.sourced_at.clone() {
+            Some(outermost) => (outermost, format!(", which sources {at}")),
+            None => (at, String::new()),
+        };
+        self.set.clear();
+        self.others = Variable {
+            value: UNEVALUATED.to_owned(),
+            set_at: Some(origin.clone()),
+        };
+        let what = format!("cannot determine the JVM options of this script{place}: {reason}");
+        self.failure.get_or_insert(Failure {
+            origin,
+            what,
+            advice,
+        });
     }
 
     fn follow<'a>(&'a mut self, path: &'a Path, text: &'a str) -> Script<'a> {
@@ -86,6 +131,7 @@ impl Variables {
             rest: text,
             path,
             line: 1,
+            command_line: 1,
             around: Vec::new(),
             is_chained: false,
             is_lost: false,
@@ -94,6 +140,18 @@ impl Variables {
         }
     }
 }
+
+/// Returns a value for a message, with an ellipsis for each unknown part.
+pub(super) fn elide(value: &str) -> String {
+    value
+        .replace(CONDITIONAL, "…")
+        .replace(UNEVALUATED, "…")
+        .replace(UNKNOWN, "…")
+}
+
+const SIMPLIFY: &str = "scripts are parsed, not executed: remove that command, and move any settings that it makes to zoo.cfg";
+const UNCLOSED: &str = "a quote, bracket or block is not closed";
+const TOO_LARGE: &str = "a value is too long or too deeply nested";
 
 /// Variables that the shell or `zkServer.sh` sets implicitly.
 const SET_BY_SHELLS: [&str; 12] = [
@@ -116,6 +174,8 @@ struct Script<'a> {
     rest: &'a str,
     path: &'a Path,
     line: usize,
+    /// The line on which the current command starts.
+    command_line: usize,
     /// The terminators of the enclosing compound commands, innermost last.
     around: Vec<&'static str>,
     /// Whether this command runs depends on the previous one.
@@ -149,14 +209,14 @@ impl<'a> Script<'a> {
             self.command();
         }
         if !self.around.is_empty() {
-            self.lose_track();
+            self.lose_track(UNCLOSED);
         }
     }
 
     /// Abandons the rest of the script, and marks all variables as unknown.
-    fn lose_track(&mut self) {
-        self.variables.set.clear();
-        self.variables.others = self.variable(UNKNOWN.into());
+    fn lose_track(&mut self, reason: &str) {
+        let at = SettingOrigin::line(self.path, self.command_line);
+        self.variables.fail(at, reason, SIMPLIFY);
         self.rest = "";
         self.around.clear();
         self.is_lost = true;
@@ -187,6 +247,7 @@ impl<'a> Script<'a> {
 
     /// Parses one command, and applies its effect on the variables.
     fn command(&mut self) {
+        self.command_line = self.line;
         let mut command = Command::default();
         let mut is_conditional = std::mem::take(&mut self.is_chained);
         loop {
@@ -244,7 +305,7 @@ impl<'a> Script<'a> {
     fn skip_redirection(&mut self) {
         if self.rest.starts_with("<<") {
             // The lines of a here-document are not commands.
-            return self.lose_track();
+            return self.lose_track("a here-document is not supported");
         }
         let is_part = |char| "<>&|".contains(char);
         let end = self.rest.find(|char| !is_part(char));
@@ -328,20 +389,27 @@ impl<'a> Script<'a> {
         match (name.as_str(), arguments) {
             ("." | "source", [path, ..]) if !path.contains(UNKNOWN) => {
                 let before = self.variables.set.clone();
+                let outer = self.variables.sourced_at.clone();
+                let here = SettingOrigin::line(self.path, self.command_line);
+                self.variables.sourced_at.get_or_insert(here);
                 self.variables.source(Path::new(path));
+                self.variables.sourced_at = outer;
                 if is_conditional {
                     let after = self.variables.set.keys();
                     let replaced = after.map(|name| (name.clone(), before.get(name).cloned()));
                     self.mark_conditional(replaced.collect());
                 }
             }
-            ("." | "source" | "eval", _) => self.lose_track(),
+            ("." | "source", _) => self.lose_track("the path of a sourced script is computed"),
+            ("eval", _) => self.lose_track("`eval` is not supported"),
             ("read" | "mapfile" | "readarray" | "getopts" | "printf" | "let" | "unset", names) => {
                 for name in names {
                     self.variables.set(name, &UNKNOWN.to_string());
                 }
             }
-            ("return", _) if is_conditional => self.lose_track(),
+            ("return", _) if is_conditional => {
+                self.lose_track("a conditional `return` is not supported");
+            }
             ("return", _) => self.rest = "",
             _ => {}
         }
@@ -362,7 +430,7 @@ impl<'a> Script<'a> {
             let new = self.variables.set.entry(name).or_default();
             let (before, after) = (meaning(&old.value), meaning(&new.value));
             if before != after {
-                new.value = merge_options(&before, &after).unwrap_or(UNKNOWN.into());
+                new.value = merge_options(&before, &after).unwrap_or(CONDITIONAL.into());
             }
         }
     }
@@ -382,7 +450,7 @@ impl<'a> Script<'a> {
                     let end = self.rest.find('\'');
                     word.push_str(self.take(end.unwrap_or(self.rest.len())));
                     if !self.skips("'") {
-                        self.lose_track();
+                        self.lose_track(UNCLOSED);
                     }
                 }
                 '\\' => {
@@ -401,7 +469,7 @@ impl<'a> Script<'a> {
                     word.push(UNKNOWN);
                     match self.rest.find('`') {
                         Some(end) => drop(self.take(end + 1)),
-                        None => self.lose_track(),
+                        None => self.lose_track(UNCLOSED),
                     }
                 }
                 '~' if word.is_empty() && !is_quoted => {
@@ -413,7 +481,7 @@ impl<'a> Script<'a> {
             }
         }
         if is_quoted {
-            self.lose_track();
+            self.lose_track(UNCLOSED);
         }
         word
     }
@@ -425,7 +493,7 @@ impl<'a> Script<'a> {
         if !name.is_empty() {
             word.push_str(&self.variables.get(name).value);
             if word.len() > MAX_VALUE_BYTES {
-                self.lose_track();
+                self.lose_track(TOO_LARGE);
             }
             return;
         }
@@ -452,7 +520,7 @@ impl<'a> Script<'a> {
         let name = self.take(name_length(self.rest));
         let value = self.variables.get(name).value.clone();
         if word.len() + value.len() > MAX_VALUE_BYTES {
-            return self.lose_track();
+            return self.lose_track(TOO_LARGE);
         }
         if !name.is_empty() && self.skips("}") {
             return word.push_str(&value);
@@ -465,13 +533,13 @@ impl<'a> Script<'a> {
         }
         self.take(1);
         if self.depth == MAX_DEPTH {
-            return self.lose_track();
+            return self.lose_track(TOO_LARGE);
         }
         self.depth += 1;
         let other = self.word(|char| char == '}');
         self.depth -= 1;
         if !self.skips("}") {
-            return self.lose_track();
+            return self.lose_track(UNCLOSED);
         }
         match (sign, value.is_empty()) {
             (Some('+'), true) => {}
@@ -504,7 +572,7 @@ impl<'a> Script<'a> {
                 None => {}
             }
         }
-        self.lose_track();
+        self.lose_track(UNCLOSED);
     }
 }
 
@@ -521,7 +589,7 @@ fn merge_options(before: &[&str], after: &[&str]) -> Option<String> {
     let mut merged: Vec<String> = shared.map(|option| (*option).to_owned()).collect();
     for option in removed.iter().chain(&new[..new.len() - end]) {
         let (name, _) = options::property(option)?;
-        merged.push(format!("-D{name}={UNKNOWN}"));
+        merged.push(format!("-D{name}={CONDITIONAL}"));
     }
     merged.dedup();
     Some(merged.join(" "))

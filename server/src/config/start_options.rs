@@ -61,6 +61,7 @@ impl Source {
             // Unless a script sets it, JAVA_OPTS is meant for other Java applications.
             if name != "JAVA_OPTS" || variable.set_at.is_some() {
                 let mut options = JvmOptions::new(origin(name, variable), name, &variable.value);
+                options.failure.clone_from(&variables.failure);
                 if !SERVER_VARIABLES.contains(&name) {
                     options.audience = Audience::AnyProgram;
                 }

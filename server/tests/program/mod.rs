@@ -9,6 +9,7 @@ mod check;
 mod exclusion;
 mod listeners;
 mod logging;
+mod migration;
 mod space;
 mod undo;
 mod users;

@@ -48,6 +48,9 @@ fn root_runs_the_server_as_the_owner_of_its_data() {
     site.run("restart").ends_with(0);
     assert_usable();
     site.run("check").lacks("permissions");
+    site.write("java.env", "");
+    set_mode("java.env", 0o600).unwrap();
+    site.run("check").has_warning("permissions", "java.env");
 }
 
 #[test]

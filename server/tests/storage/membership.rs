@@ -56,3 +56,72 @@ fn stored_membership_survives_a_foreign_backup_and_a_pending_change() {
     DynamicFiles::new(&config).propose(&change).unwrap();
     assert_eq!(start(&config, voters(5, 0), Some(change)), stored);
 }
+
+/// Returns servers 3 to 5 on `host`, with ports that start with `prefix`.
+fn at(host: &str, prefix: u16, version: i64) -> Membership {
+    let lines = [3, 4, 5].map(|id| format!("server.{id}={host}:{prefix}{id}1:{prefix}{id}2\n"));
+    format!("{}version={version:x}", lines.concat())
+        .parse()
+        .unwrap()
+}
+
+#[test]
+fn startup_rejects_only_the_lines_of_another_ensemble() {
+    // No machine has the second address, and the test connects to neither.
+    let (here, elsewhere) = ("127.0.0.1", "203.0.113.1");
+    let mut moved_alone = at(here, 1, 0);
+    moved_alone
+        .members
+        .servers
+        .insert(ServerId(4), "127.0.0.2:1:2".parse().unwrap());
+    let sole = "server.4=127.0.0.1:1:2\nversion=1".parse().unwrap();
+    for (case, stored, lines, starts) in [
+        (
+            "other hosts",
+            vec![at(elsewhere, 1, 1)],
+            at(here, 1, 0),
+            false,
+        ),
+        ("other ports", vec![at(here, 2, 1)], at(here, 1, 0), false),
+        (
+            "retired hosts",
+            vec![at(here, 1, 1), at(elsewhere, 1, 2)],
+            at(here, 1, 0),
+            false,
+        ),
+        (
+            "stale lines",
+            vec![at(here, 1, 1), at(here, 2, 2)],
+            at(here, 1, 0),
+            true,
+        ),
+        (
+            "other names",
+            vec![at("[::1]", 1, 1)],
+            at("[0::1]", 1, 0),
+            true,
+        ),
+        ("one server moved", vec![at(here, 1, 1)], moved_alone, true),
+        ("no peers", vec![sole], at(here, 1, 0), true),
+    ] {
+        let mut config = server_with(&stored[0]);
+        config.file = None;
+        let (mut files, newest) = (DynamicFiles::new(&config), stored.last().unwrap());
+        files.activate(newest).unwrap();
+        let loaded = files.load(lines, None).ok().map(|(committed, _)| committed);
+        assert_eq!(loaded.as_ref(), starts.then_some(newest), "{case}");
+    }
+}
+
+#[test]
+fn startup_rejects_the_proposed_membership_of_another_ensemble() {
+    let mut config = server_with(&Membership::default());
+    config.file = None;
+    let mut files = DynamicFiles::new(&config);
+    files.propose(&at("127.0.0.1", 2, 1 << 32)).unwrap();
+    let error = files.load(at("127.0.0.1", 1, 0), None).unwrap_err();
+    assert!(
+        error.to_string().contains("members.dynamic.next"),
+        "{error}"
+    );
+}

@@ -59,10 +59,12 @@ impl ProbeResult {
 
 /// Checks this server's quorum and election ports, and probes its peers. `running` is the server's
 /// pid, if it is running.
-pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckReport) {
-    let Some(ensemble) = &config.ensemble else {
-        return;
-    };
+pub(super) fn check(
+    config: &Config,
+    ensemble: &Ensemble,
+    running: Option<u32>,
+    report: &mut CheckReport,
+) {
     same_addresses(&ensemble.members, report);
     if config.own_member().is_none() {
         // Already reported with the settings. A probe could mistake this server for a peer.

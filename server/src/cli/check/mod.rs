@@ -1,10 +1,12 @@
 //! `check`: diagnoses problems with a server's setup, and suggests fixes.
 
 mod access;
+mod apache;
 mod certificates;
 mod data;
 mod ensemble;
 mod kerberos;
+mod membership;
 mod network;
 mod rejoin;
 mod version;
@@ -16,7 +18,7 @@ use std::{
 
 use crate::{
     admin::is_four_letter_word,
-    config::{Config, FourLetterWords, PartialConfig},
+    config::{Config, Ensemble, FourLetterWords, PartialConfig},
     storage::DataLock,
 };
 
@@ -48,6 +50,7 @@ pub(crate) fn print(
     if let Some(pid) = running {
         supervisor::reject(pid, &mut report);
     }
+    membership::check(&config, running, &mut report);
     data::before_restore(&config, bytes, &mut report);
     write!(out, "{}", report.errors())?;
     Ok(report.passed())
@@ -74,12 +77,16 @@ fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
         }
         None => process(config, options, &mut report),
     };
+    apache::check(files, config, running, &mut report);
     data::check(config, running, &mut report);
-    my_id(config, &mut report);
+    let ensemble = membership::check(config, running, &mut report);
+    my_id(config, ensemble.as_ref(), &mut report);
     network::check(&reading, running, &mut report);
     certificates::check(config, &mut report);
     access::check(files, config, options, Level::Error, &mut report);
-    ensemble::check(config, running, &mut report);
+    if let Some(ensemble) = &ensemble {
+        ensemble::check(config, ensemble, running, &mut report);
+    }
     clock(config, &mut report);
     open_files(config, &mut report);
     report
@@ -91,9 +98,11 @@ pub(crate) fn before_restart(files: &ServerFiles, options: &Options) -> CheckRep
     let mut report = CheckReport::default();
     let (config, running) = without_data(files, options, &mut report);
     data::check(&config, running, &mut report);
+    apache::check(files, &config, running, &mut report);
+    let ensemble = membership::check(&config, running, &mut report);
     kerberos::rejoin(&config, &mut report);
-    if report.passed() && running.is_some() {
-        rejoin::check(&config, &mut report);
+    if let Some(ensemble) = ensemble.filter(|_| report.passed() && running.is_some()) {
+        rejoin::check(&config, &ensemble, &mut report);
     }
     report
 }
@@ -262,12 +271,17 @@ fn process(config: &Config, options: &Options, report: &mut CheckReport) -> Opti
     None
 }
 
-fn my_id(config: &Config, report: &mut CheckReport) {
+fn my_id(config: &Config, ensemble: Option<&Ensemble>, report: &mut CheckReport) {
     let mut about = report.about("myid");
-    match &config.ensemble {
+    match ensemble {
         Some(ensemble) if config.own_member().is_some() => {
-            let others = ensemble.members.servers.len() - 1;
             let id = ensemble.my_id;
+            let others = ensemble
+                .members
+                .servers
+                .keys()
+                .filter(|it| **it != id)
+                .count();
             about.ok(format!("this is server {id}, with {others} other members"));
         }
         // Already reported with the settings.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::ensemble::probe_all;
 use crate::cli::{report::CheckReport, status};
-use crate::config::Config;
+use crate::config::{Config, Ensemble};
 use crate::zab::{Membership, ServerId};
 
 const ADVICE: &str = "a rolling restart cannot apply this change in one step. Quorum TLS takes \
@@ -15,8 +15,8 @@ const ADVICE: &str = "a rolling restart cannot apply this change in one step. Qu
 
 /// Fails if peers reject the handshake of this running server's configuration, and the other peers
 /// are too few for a quorum.
-pub(super) fn check(config: &Config, report: &mut CheckReport) {
-    let (Some(ensemble), Ok(runtime)) = (&config.ensemble, status::runtime()) else {
+pub(super) fn check(config: &Config, ensemble: &Ensemble, report: &mut CheckReport) {
+    let Ok(runtime) = status::runtime() else {
         return;
     };
     // A server that is not serving has nothing to lose, and its restart may be the repair.

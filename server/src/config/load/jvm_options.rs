@@ -6,8 +6,9 @@ use quorate_proto::java::options;
 
 use super::Reader;
 use crate::config::file::read_text;
+use crate::config::shell::{self, CONDITIONAL, Failure, UNEVALUATED, UNKNOWN};
+use crate::config::types::is_secret;
 use crate::config::{Members, Notice, ProblemKind, Scope, Setting, SettingOrigin};
-use crate::config::{shell::UNKNOWN, types::is_secret};
 
 /// The JVM options in one variable.
 #[derive(Debug, Clone)]
@@ -15,6 +16,8 @@ pub(in crate::config) struct JvmOptions {
     origin: SettingOrigin,
     words: Vec<String>,
     pub(in crate::config) audience: Audience,
+    /// Why a script that could have set the variable was not evaluated.
+    pub(in crate::config) failure: Option<Failure>,
 }
 
 /// The programs that options may be meant for.
@@ -27,9 +30,14 @@ pub(in crate::config) enum Audience {
 
 impl JvmOptions {
     pub(in crate::config) fn new(origin: SettingOrigin, variable: &str, content: &str) -> Self {
+        JvmOptions::from_words(origin, options::split(variable, content))
+    }
+
+    pub(super) fn from_words(origin: SettingOrigin, words: Vec<String>) -> Self {
         JvmOptions {
             origin,
-            words: options::split(variable, content),
+            words,
+            failure: None,
             audience: Audience::Server,
         }
     }
@@ -45,9 +53,14 @@ impl Reader {
             origin,
             words,
             audience,
+            failure,
         } = given;
         let (mut ignored, mut redactor) = (Vec::new(), Redactor::default());
         for word in words {
+            if let Some(failure) = failure.as_ref().filter(|_| word.starts_with(UNEVALUATED)) {
+                self.reject_script(failure);
+                continue;
+            }
             let audience = if options::is_file(&word) {
                 Audience::AnyProgram
             } else {
@@ -138,6 +151,18 @@ impl Reader {
         self.notices.splice(..0, notices);
     }
 
+    /// Reports a script that was not evaluated. It affects every variable, but is reported once.
+    fn reject_script(&mut self, failure: &Failure) {
+        let Failure {
+            origin,
+            what,
+            advice,
+        } = failure;
+        if self.problems.iter().all(|known| known.what != *what) {
+            self.problem(origin, "", ProblemKind::BadValue, what, advice);
+        }
+    }
+
     /// Rejects an option that needs shell expansion, unless it can only affect a JVM.
     fn reject_unexpanded(&mut self, origin: &SettingOrigin, option: &str, shown: &str) {
         let is_harmless = match options::property(option) {
@@ -146,10 +171,18 @@ impl Reader {
         };
         if !is_harmless {
             let value = if option.contains('=') { "=…" } else { "" };
-            let shown = shown.replace(UNKNOWN, "…");
-            let what =
-                format!("the option {shown}{value} needs shell expansion, which is not supported");
-            let advice = "move the setting to zoo.cfg, or use a literal value here";
+            let (cause, advice) = if option.contains(CONDITIONAL) {
+                (
+                    "depends on a conditional assignment, as inside `if`, which is not evaluated",
+                    "move the setting to zoo.cfg, or assign it unconditionally",
+                )
+            } else {
+                (
+                    "needs shell expansion, which is not supported",
+                    "move the setting to zoo.cfg, or use a literal value here",
+                )
+            };
+            let what = format!("the option {}{value} {cause}", shell::elide(shown));
             self.problem(origin, "", ProblemKind::BadValue, what, advice);
         }
     }
@@ -211,7 +244,7 @@ impl Redactor {
 }
 
 /// Returns false for a property that concerns neither authentication, encryption nor access.
-fn may_affect_security(option: &str) -> bool {
+pub(super) fn may_affect_security(option: &str) -> bool {
     const SIGNS: [&str; 10] = [
         "4lw", "acl", "admin", "audit", "auth", "kerberos", "sasl", "security", "ssl", "super",
     ];

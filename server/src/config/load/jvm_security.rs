@@ -6,7 +6,7 @@ use quorate_proto::java::tls::{self, Restriction, SECURITY_FILE};
 
 use super::{Reader, apache::is_in_use};
 use crate::config::file::read_text;
-use crate::config::shell::UNKNOWN;
+use crate::config::shell::{self, UNKNOWN};
 use crate::config::{ClientAuth, Config, ProblemKind, SettingOrigin, TlsSettings, file_url};
 use crate::properties;
 
@@ -24,10 +24,7 @@ impl Reader {
             if let Some((what, advice)) = conflict(&self.config, &name, assumed) {
                 self.problem(&origin, &name, ProblemKind::Unsupported, what, advice);
             } else if name == SECURITY_FILE && !value.is_empty() {
-                let value = value
-                    .strip_prefix('=')
-                    .unwrap_or(&value)
-                    .replace(UNKNOWN, "…");
+                let value = shell::elide(value.strip_prefix('=').unwrap_or(&value));
                 let path = file_url::path(&value).unwrap_or_else(|| PathBuf::from(&value));
                 self.read_security_file(&path, &origin);
             } else if !name.starts_with("zookeeper.") {

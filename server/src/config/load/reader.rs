@@ -17,6 +17,8 @@ pub(super) struct Reader {
     pub(super) version: Zxid,
     /// Where each key was set.
     pub(super) origins: HashMap<String, SettingOrigin>,
+    /// The text of each setting, by its key without the prefix `zookeeper.`.
+    pub(super) values: HashMap<String, String>,
     /// Keys that were set as JVM options, which is the only place Apache ZooKeeper reads them.
     pub(super) jvm_options: HashMap<String, SettingOrigin>,
     /// All Java system properties, which a JAAS file may refer to, with their origins.
@@ -40,6 +42,7 @@ impl Reader {
             members: Members::default(),
             version: Zxid(0),
             origins: HashMap::new(),
+            values: HashMap::new(),
             jvm_options: HashMap::new(),
             properties: HashMap::new(),
             ignored_options: Vec::new(),

@@ -15,7 +15,7 @@ fn after(script: &str) -> String {
     let mut variables = Variables::new(environment.map(|(k, v)| (k.to_owned(), v.to_owned())));
     variables.set("HERE", directory.path().to_str().unwrap());
     variables.source(&path);
-    variables.get("F").value.replace(UNKNOWN, "?")
+    elide(&variables.get("F").value).replace('…', "?")
 }
 
 #[test]

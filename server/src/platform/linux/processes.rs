@@ -49,6 +49,15 @@ pub(crate) fn arguments(pid: u32) -> Vec<OsString> {
         .collect()
 }
 
+/// Returns the `NAME=VALUE` entries that process `pid` started with.
+pub(crate) fn environment(pid: u32) -> io::Result<Vec<String>> {
+    let raw = fs::read(proc_path(pid, "environ"))?;
+    Ok(String::from_utf8_lossy(&raw)
+        .split('\0')
+        .map(str::to_owned)
+        .collect())
+}
+
 /// Returns true if process `pid` is a JVM. Unlike [`arguments`], this never blocks on the memory map
 /// of that process.
 pub(crate) fn is_java(pid: u32) -> bool {

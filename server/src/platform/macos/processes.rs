@@ -154,6 +154,10 @@ pub(crate) fn arguments(pid: u32) -> Vec<OsString> {
     words.map(|word| OsStr::from_bytes(word).into()).collect()
 }
 
+pub(crate) fn environment(_pid: u32) -> io::Result<Vec<String>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 fn argument_block(pid: u32) -> Option<Vec<u8>> {
     let mut name = [libc::CTL_KERN, libc::KERN_PROCARGS2, pid.try_into().ok()?];
     let mut read = |buffer: *mut u8, mut len| {

@@ -42,6 +42,10 @@ pub(crate) fn arguments(_pid: u32) -> Vec<OsString> {
     Vec::new()
 }
 
+pub(crate) fn environment(_pid: u32) -> io::Result<Vec<String>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(crate) fn resident_bytes(_pid: u32) -> Option<u64> {
     None
 }
