@@ -95,12 +95,14 @@ spec:
                 server.3=quorate-3.quorate-servers:2888:3888;2181
             # With unanimousBootstrap, pods that have lost their volumes cannot form a second, empty ensemble.
             # memoryLimit leaves room in the pod's memory for connections, and for a backup's copy of the data.
+            # The ACL of / authorizes snapshots over HTTP, and any client can change it until you restrict it.
             - name: ZOO_CFG_EXTRA
               value: >-
                 unanimousBootstrap=true
                 reconfigEnabled=true
                 quorumListenOnAllIPs=true
                 admin.serverAddress=0.0.0.0
+                admin.snapshot.enabled=false
                 memoryLimit=384MiB
                 superUser=super
                 metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider

@@ -177,13 +177,36 @@ fn packaged_settings_enable_autopurge_and_the_words_of_doctor_and_top() {
 }
 
 #[test]
-fn packaged_deployments_bootstrap_unanimously() {
+fn packaged_deployments_bootstrap_unanimously_and_serve_no_snapshots() {
     for file in ["systemd/zoo.cfg", "kubernetes.yaml"] {
         let config = settings(&format!("server/packaging/{file}")).config;
         assert!(config.unanimous_bootstrap, "{file}");
+        assert!(!config.admin_snapshot_enabled, "{file}");
     }
     let compose = text("server/packaging/docker/compose.yaml");
-    assert!(compose.contains("ZOO_CFG_EXTRA: unanimousBootstrap=true"));
+    assert!(
+        compose.contains("ZOO_CFG_EXTRA: unanimousBootstrap=true admin.snapshot.enabled=false")
+    );
+}
+
+/// The manual's procedures are tested with its example, and thereby with the packaged settings.
+#[test]
+fn packaged_settings_are_those_of_the_manual() {
+    let page = text("docs/manual/installation.md");
+    let example = page
+        .split("```")
+        .find_map(|block| block.strip_prefix("properties\n"))
+        .unwrap();
+    let is_shared = |line: &&str| {
+        line.contains('=')
+            && !["#", "server.", "clientPort"]
+                .iter()
+                .any(|it| line.starts_with(it))
+    };
+    let packaged = text("server/packaging/systemd/zoo.cfg");
+    let [example, packaged] =
+        [example, &packaged].map(|it| Vec::from_iter(it.lines().filter(is_shared)));
+    assert_eq!(example, packaged);
 }
 
 /// Returns the value of a variable in the manifest, which the image's script must read.

@@ -4,6 +4,7 @@
 //! on the hosts that the text names, and checks the data. A host is a directory with a `zoo.cfg`.
 
 mod hosts;
+mod membership;
 mod sessions;
 
 use std::fs;
@@ -13,6 +14,7 @@ use quorate_proto::ErrorCode;
 use quorate_testkit::{files, manual, wait_until};
 
 use hosts::Hosts;
+use membership::{adding_a_server, moving_an_ensemble};
 
 const BACKUP: &str = "quorate-server backup backups zoo.cfg";
 
@@ -47,6 +49,8 @@ procedures! {
     "recovery", "Replaced data" => replaced_data,
     "maintenance", "Restoring host by host" => restoring_host_by_host,
     "maintenance", "Growing a standalone server" => growing_a_standalone_server,
+    "maintenance", "Adding a server without reconfig" => adding_a_server,
+    "maintenance", "Moving or copying an ensemble" => moving_an_ensemble,
 }
 
 #[test]
@@ -362,7 +366,7 @@ fn member_with_a_newer_epoch(procedure: &mut Procedure) {
 
 /// A standalone server grows in the wrong order: the new servers have elected a leader without it.
 fn replaced_data(procedure: &mut Procedure) {
-    let hosts = Hosts::new(3, "");
+    let hosts = Hosts::new(3, "unanimousBootstrap=false");
     let ensemble = hosts.run_first_alone();
     hosts.stop(&[1]);
     // As if Apache ZooKeeper had written the directory.
@@ -395,13 +399,21 @@ fn replaced_data(procedure: &mut Procedure) {
 }
 
 fn growing_a_standalone_server(procedure: &mut Procedure) {
-    let hosts = Hosts::new(3, "");
-    let ensemble = hosts.run_first_alone();
-    hosts.home(1).write("zoo.cfg.ensemble", &ensemble);
-    hosts.on(&[1], procedure.block(0));
-    for id in [3, 2] {
-        hosts.on(&[id], procedure.block(1));
-        hosts.assert_have(&[1, id], "/alone");
+    for settings in ["", "unanimousBootstrap=false", "db.autocreate=false"] {
+        let hosts = Hosts::new(3, settings);
+        hosts.home(1).write("data/initialize", "");
+        let ensemble = hosts.run_first_alone();
+        hosts.home(1).write("zoo.cfg.ensemble", &ensemble);
+        hosts.on(&[1], procedure.block(0));
+        hosts.on(&[3], procedure.block(1));
+        if settings == "db.autocreate=false" {
+            hosts.on(&[3], procedure.block(2));
+        }
+        if !settings.is_empty() {
+            hosts.assert_have(&[1, 3], "/alone");
+        }
+        hosts.on(&[2], procedure.block(1));
+        hosts.assert_have(&hosts.ids, "/alone");
     }
 }
 
@@ -432,7 +444,7 @@ fn superseded_server(procedure: &mut Procedure) {
 
 #[test]
 fn standalone_server_that_was_restored_grows() {
-    let hosts = Hosts::new(3, "");
+    let hosts = Hosts::new(3, "unanimousBootstrap=false");
     let ensemble = hosts.run_first_alone();
     hosts.stop(&[1]);
     hosts.on(&[1], BACKUP);

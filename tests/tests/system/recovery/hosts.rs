@@ -8,7 +8,7 @@ use quorate_testkit::ports::free_ports;
 use quorate_testkit::process::Home;
 use quorate_testkit::program::Said;
 use quorate_testkit::raw::{LONG_SESSION, RawClient, Session};
-use quorate_testkit::{eventually, ours, wait_until};
+use quorate_testkit::{eventually, manual, ours, wait_until};
 
 /// Stand-ins for the commands of systemd.
 const SYSTEMD: &str = r#"
@@ -25,7 +25,7 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// Configures `count` servers with additional `settings`, and starts none.
+    /// Configures `count` servers like the manual, with additional `settings`, and starts none.
     pub(super) fn new(count: u16, settings: &str) -> Self {
         let hosts = Hosts {
             root: Home::temporary(),
@@ -34,6 +34,7 @@ impl Hosts {
         };
         let members: Vec<String> = hosts.ids.iter().map(|id| hosts.line(*id)).collect();
         let settings = Cluster::settings()
+            .with_lines(&settings_of_the_manual())
             .with("tickTime", 1000)
             .with("initLimit", 30)
             // A member that has rejected its leader retries after this many ticks.
@@ -175,4 +176,17 @@ impl Drop for Hosts {
             }
         }
     }
+}
+
+/// Returns the manual's `zoo.cfg`, without its paths and addresses.
+fn settings_of_the_manual() -> String {
+    let page = manual::page("installation");
+    let example = page
+        .split("```")
+        .find_map(|block| block.strip_prefix("properties\n"))
+        .unwrap();
+    let lines = example
+        .lines()
+        .filter(|line| !line.starts_with("dataDir") && !line.starts_with("server."));
+    Vec::from_iter(lines).join("\n")
 }

@@ -1,0 +1,101 @@
+//! Procedures that change the `server` lines, and memberships that override them.
+
+use super::{Hosts, Procedure};
+
+const CHECK: &str = "quorate-server check zoo.cfg";
+const OVERRIDDEN: &str = "the server lines are ignored";
+
+/// Server 3 is dead, and empty servers do not vote.
+pub(super) fn adding_a_server(procedure: &mut Procedure) {
+    let hosts = Hosts::new(4, "db.autocreate=false");
+    hosts.on(
+        &[1, 2],
+        "sed -i.four /^server.4/d zoo.cfg; touch /var/lib/quorate/initialize",
+    );
+    hosts.start(&[1, 2]);
+    hosts.create(1, "/before");
+    hosts.on(&[1, 2], "mv zoo.cfg.four zoo.cfg");
+    hosts.on(&[4], procedure.block(0));
+    // Unlike systemd, `quorate-server restart` refuses to interrupt the service.
+    procedure.substitute("restart quorate", "stop quorate; systemctl start quorate");
+    hosts.on(&[1, 2], procedure.block(1));
+    hosts.assert_have(&[1, 2, 4], "/before");
+}
+
+/// The original runs again, as it does beside a staging copy.
+pub(super) fn moving_an_ensemble(procedure: &mut Procedure) {
+    let [old, new] = [(); 2].map(|()| Hosts::new(3, "reconfigEnabled=true"));
+    // Even root cannot replace `zoo.cfg` now.
+    old.on(&old.ids, "mkdir zoo.cfg.dynamic.next.tmp zoo.cfg.tmp");
+    old.start(&old.ids);
+    old.create(1, "/before");
+    old.assert_have(&old.ids, "/before");
+    old.on(&old.ids, procedure.block(0));
+    for id in [1, 2, 3] {
+        let data = old.home(id).data_dir();
+        new.on(
+            &[id],
+            &format!(
+                "cp -a '{}/.' /var/lib/quorate; cp zoo.cfg zoo.cfg.new",
+                data.display()
+            ),
+        );
+    }
+    old.start(&old.ids);
+    for command in ["check", "start", "recover --survivors 3"] {
+        let said = new.run(3, &format!("quorate-server {command} zoo.cfg"));
+        said.ends_with(1)
+            .has("shares no address")
+            .has("members.dynamic.*");
+    }
+    new.on(&new.ids, procedure.block(1));
+    new.create(3, "/copy");
+    new.assert_have(&new.ids, "/before");
+    assert!(!old.has(3, "/copy"));
+}
+
+#[test]
+fn recover_stores_the_members_if_the_settings_are_flags() {
+    let hosts = Hosts::new(3, "reconfigEnabled=true");
+    let with_flags = |command| {
+        format!("quorate-server {command} --data-dir /var/lib/quorate $(sed 's/^/--set /' zoo.cfg)")
+    };
+    hosts.on(&hosts.ids, &with_flags("start"));
+    hosts.create(3, "/before");
+    let said = hosts.run(3, CHECK);
+    assert!(
+        !said.has("members.dynamic.").out.contains(OVERRIDDEN),
+        "{said:?}"
+    );
+    hosts.stop(&hosts.ids);
+    hosts.on(&[3], &with_flags("recover --survivors 3"));
+    hosts
+        .run(3, CHECK)
+        .ends_with(0)
+        .has(OVERRIDDEN)
+        .has("with 0 other members");
+    hosts
+        .run(3, &with_flags("start"))
+        .ends_with(0)
+        .has(OVERRIDDEN);
+    hosts.assert_have(&[3], "/before");
+}
+
+#[test]
+fn empty_replacements_are_readmitted() {
+    for settings in ["", "db.autocreate=false"] {
+        let hosts = Hosts::running(3, "");
+        hosts.stop(&[1, 2]);
+        hosts.on(&hosts.ids, &format!("echo {settings} >> zoo.cfg"));
+        hosts.recover(&mut super::lost_quorum_procedure(), &[3]);
+        let mut procedure = Procedure::find("recovery", "Readmitting lost servers");
+        hosts.on(&[3], procedure.block(0));
+        hosts.home(1).wipe();
+        hosts.home(2).wipe();
+        if !settings.is_empty() {
+            hosts.on(&[1], "touch /var/lib/quorate/initialize");
+        }
+        hosts.on(&[1, 2], procedure.block(1));
+        hosts.assert_have(&hosts.ids, "/after");
+    }
+}
