@@ -27,6 +27,17 @@ async fn stalled_server_is_not_taken_for_a_wrong_port() {
     assert!(!ran.err.contains("does not speak"), "{ran:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_limit_is_not_taken_for_a_wrong_port_or_host() {
+    // At `maxClientCnxns`, Apache ZooKeeper closes each new connection without reading it.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let ran = run(&["--server", &address, "--timeout", "2s", "ls", "/"], "").await;
+    assert!(ran.err.contains("closes them immediately"), "{ran:?}");
+    assert!(!ran.err.contains("host name correct"), "{ran:?}");
+}
+
 /// Runs `whoami` with JVM options in a variable, and returns all its output.
 async fn whoami(cli: &Cli, variable: (&str, &str), args: &[&str]) -> String {
     let address = cli.server.client_addr().unwrap().to_string();
@@ -112,6 +123,32 @@ async fn empty_kerberos_realm_counts_as_unset() {
         jaas.path().display()
     );
     let output = whoami(&cli, ("JVMFLAGS", &options), &[]).await;
+    assert!(output.contains(" as ann: "), "{output}");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jaas_login_without_a_credential_is_skipped_with_a_warning() {
+    let (cli, jaas) = (Cli::start().await, tempfile::NamedTempFile::new().unwrap());
+    let option = format!(
+        "-Djava.security.auth.login.config={}",
+        jaas.path().display()
+    );
+    let kerberos = "com.sun.security.auth.module.Krb5LoginModule";
+    for (module, options) in [
+        (kerberos, r#"useKeyTab=true keyTab="/absent" principal=ann"#),
+        (kerberos, r#"useTicketCache=true ticketCache="/absent""#),
+        (kerberos, ""),
+        ("M", "username=ann"),
+    ] {
+        fs::write(&jaas, format!("Client {{ {module} required {options}; }};")).unwrap();
+        let output = whoami(&cli, ("JVMFLAGS", &option), &[]).await;
+        for phrase in ["ip: ", "warning: not logging in"] {
+            assert!(output.contains(phrase), "{options}: {output}");
+        }
+    }
+    let explicit = ["--kerberos-keytab=/absent", "--kerberos-principal=ann"];
+    let output = whoami(&cli, ("JVMFLAGS", &option), &explicit).await;
     assert!(output.contains(r#"as "ann" failed"#), "{output}");
     cli.stop().await;
 }
