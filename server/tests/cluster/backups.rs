@@ -123,9 +123,15 @@ fn restore_uses_an_epoch_above_all_known_epochs() {
         .ends_with(1)
         .has("server 1 restored")
         .has("server 3 was not restored");
-    let beginning = format!("snapshot.{:x}00000000", 1_001_000);
-    let restored = site.path("zk/server-1/data/version-2").join(beginning);
-    assert!(restored.exists());
+    let restored = site.path("zk/server-1/data/version-2");
+    let epoch = fs::read_to_string(restored.join("currentEpoch")).unwrap();
+    let epoch: u32 = epoch.parse().unwrap();
+    assert!(epoch >= 1_075_000, "{epoch}");
+    assert!(
+        restored
+            .join(format!("snapshot.{epoch:x}00000000"))
+            .exists()
+    );
 }
 
 #[test]
