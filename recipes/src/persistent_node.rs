@@ -351,14 +351,12 @@ impl NodeTask {
     ) {
         let mut wanted = desired.clone();
         let closed = async { drop(wanted.wait_for(|desired| desired.closed).await) };
-        let kept = async {
-            claim.settled().await;
-            self.keep(&mut desired).await
-        };
+        // Even if this task is closed meanwhile, because the next one waits only for this one.
+        claim.settled().await;
         let ended = tokio::select! {
             biased;
             () = closed => None,
-            error = kept => Some(error),
+            error = self.keep(&mut desired) => Some(error),
         };
         // Change the state first: another client may take the path as soon as it is free.
         let before = self.state.send_replace(NodeState::Absent);

@@ -22,6 +22,20 @@ fn seeds_show_no_violation() {
     }
 }
 
+/// A member enters again during its departure, which a server then rejects.
+#[test]
+fn barrier_member_waits_for_the_cleanup_of_its_rejected_departure() {
+    let barrier = RECIPES.iter().find(|it| it.name == "double-barrier");
+    assert_eq!(run(barrier.unwrap(), None, 700_188, false).violation, None);
+}
+
+/// A cancelled registration ends while the one before it is still deleting the znode.
+#[test]
+fn registration_waits_for_the_cleanups_of_all_earlier_ones() {
+    let names = RECIPES.iter().find(|it| it.name == "name-service");
+    assert_eq!(run(names.unwrap(), None, 700_509, false).violation, None);
+}
+
 /// Replays one seed of `life`, or the given number of seeds of every scenario.
 #[test]
 fn two_runs_of_a_seed_are_the_same() {

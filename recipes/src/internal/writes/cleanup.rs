@@ -18,10 +18,11 @@ pub(crate) fn after_cleanups(client: &Client, path: &str) -> impl Future<Output 
     earlier(client, path).ended_or_rejected()
 }
 
-/// Like [`after_cleanups`], but also waits for the retries of rejected cleanups. This is for a call
-/// whose result a leftover znode would make wrong.
+/// Like [`after_cleanups`], but waits until none is pending, not even a rejected one. This is for a
+/// call whose result a leftover znode would make wrong.
 pub(crate) async fn after_all_cleanups(client: &Client, path: &str) {
-    for mut cleanup in earlier(client, path) {
+    // A cleanup that fails may begin another, so the set is read again after each.
+    while let Some(mut cleanup) = earlier(client, path).next() {
         if cleanup.wait_for(|is_rejected| *is_rejected).await.is_ok() {
             blocked();
             while cleanup.changed().await.is_ok() {}
