@@ -141,9 +141,10 @@ fn first_retry_avoids_a_worker_on_trial() {
     for _ in 0..3 {
         model.restart(2, 2);
     }
-    // The trial now has room for a task.
-    model.now += 10 * SECOND;
-    for (name, task) in model.tasks() {
+    // The trial has room for a task one second later, when the retries are due.
+    model.wait(9 * SECOND);
+    for (name, mut task) in model.tasks() {
+        task.failure = None;
         let worker = task.worker.clone().unwrap();
         model.write(&name, task.failed(&worker, "transient").released());
     }
