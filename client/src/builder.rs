@@ -352,7 +352,8 @@ impl ClientBuilder {
     ///   chroot is invalid.
     /// - [`Error::TlsFile`] if a certificate or key cannot be loaded.
     /// - [`Error::Connect`] if no server responds within the connect timeout.
-    /// - [`Error::SessionExpired`] if the session to resume has expired.
+    /// - [`Error::SessionExpired`] if the session has already expired, and it was either resumed or
+    ///   is not [renewed](Self::renew_session).
     /// - [`Error::AuthFailed`] or [`Error::SaslFailed`] if the servers reject a credential.
     ///
     /// # Cancel safety
@@ -362,6 +363,7 @@ impl ClientBuilder {
         let within = self.connect_timeout.unwrap_or(self.session_timeout);
         let (fail_fast, begun) = (self.fail_fast, Instant::now());
         let is_simulated = !matches!(self.host, None | Some(Host::Runtime(_)));
+        let accepts_any_session = self.renew_session && self.session.is_none();
         let (client, status) = self.start(servers)?;
         let mut states = status.subscribe();
         let connected = states.wait_for(|state| state.is_connected() || state.is_over());
@@ -375,7 +377,11 @@ impl ClientBuilder {
         };
         match connected {
             Some(true) => {}
-            Some(false) => return Err(status.end()),
+            Some(false) => match status.end() {
+                // The first connection ended before this task could observe it.
+                Error::SessionExpired { .. } if accepts_any_session => {}
+                error => return Err(error),
+            },
             None => {
                 if let Some(auth_failure) = status.auth_failure() {
                     return Err(auth_failure);

@@ -269,3 +269,16 @@ async fn retries_end_with_the_session_that_they_are_bound_to() {
         Err(Error::SessionExpired { .. })
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn connect_succeeds_if_the_first_session_expires_before_it_returns() {
+    let server = Server::start();
+    let address = server.address();
+    let mut connecting = Box::pin(client_builder().connect(&address));
+    assert!(futures::poll!(&mut connecting).is_pending());
+    let mut peer = expire(&server, server.serve(LONG).await).await;
+    welcome_next(&mut peer).await;
+    let client = connecting.await.unwrap();
+    soon("the connection", client.connected()).await.unwrap();
+    assert_eq!(client.session().unwrap().id(), SessionId(SESSION + 1));
+}
