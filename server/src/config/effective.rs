@@ -1,7 +1,7 @@
 //! The membership that a server starts with, and how it relates to the `server` lines
 //! (spec: server semantics, section 7.3).
 
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use quorate_proto::Zxid;
@@ -59,27 +59,46 @@ pub(super) fn is_foreign(
     stored: &Members,
     mut earlier: impl Iterator<Item = Members>,
 ) -> bool {
-    let shares_a_server =
-        |other: &Members| counterparts(lines, other).any(|(_, a, b)| a.host == b.host);
     // A server without peers contacts no other ensemble.
-    if stored.servers.keys().all(|id| *id == own) || shares_a_server(stored) {
+    if stored.servers.keys().all(|id| *id == own) || describes(own, lines, stored) {
         return false;
     }
-    // The lines may predate reconfigurations that have changed every address.
-    if earlier.any(|old| shares_a_server(&old)) && stored.servers.get(&own).is_none_or(is_local) {
-        return false;
-    }
-    // The lines may have other names for the same hosts. A cloned machine may resolve the name of
-    // its original to itself, so only peers count.
-    let resolve = |address: &PeerAddress| (values::HOST.parse)(&address.host).ok();
-    let mut peers = counterparts(lines, stored).filter(|(id, ..)| *id != own);
-    !peers.any(|(_, a, b)| resolve(a).is_some_and(|ip| Some(ip) == resolve(b)))
+    // The lines may predate reconfigurations, unless those have moved this server off this machine.
+    let entry = stored.servers.get(&own);
+    !earlier.any(|old| {
+        describes(own, lines, &old)
+            && (old.servers.get(&own) == entry || entry.is_none_or(is_local))
+    })
+}
+
+/// Returns true if the `lines` of server `own` describe the ensemble of `members`. One common server
+/// does not show that, because an operator who edits a copy may overlook a line.
+fn describes(own: ServerId, lines: &Members, members: &Members) -> bool {
+    let agrees = |id, is_same_host: &dyn Fn(&str, &str) -> bool| {
+        Some(is_same_server(
+            lines.servers.get(&id)?,
+            members.servers.get(&id)?,
+            is_same_host,
+        ))
+    };
+    let half_agree = |is_same_host: &dyn Fn(ServerId, &str, &str) -> bool| {
+        let common = lines
+            .voters()
+            .filter_map(|(id, _)| agrees(id, &|a, b| is_same_host(id, a, b)));
+        let (same, moved): (Vec<bool>, Vec<bool>) = common.partition(|is_same| *is_same);
+        !same.is_empty() && same.len() >= moved.len()
+    };
+    // A cloned machine may resolve the name of its original to itself, so the own name proves nothing.
+    let is_own_ip = |a: &str, b: &str| a == b && a.parse::<IpAddr>().is_ok() && can_bind(a);
+    half_agree(&|_, a, b| a == b)
+        || agrees(own, &is_own_ip) == Some(true)
+        || half_agree(&|id, a, b| a == b || id != own && is_alias(a, b))
 }
 
 /// Returns the error for a `file` that [is foreign](is_foreign).
 pub(super) fn foreign_error(file: PathBuf) -> StorageError {
     let reason = format!(
-        "this stored membership shares no address with the server lines, so the server could join \
+        "this stored membership has other addresses than the server lines, so the server could join \
          another ensemble. If the data is a copy, or the ensemble has moved, remove {} on every \
          server that has these lines. Otherwise correct the lines",
         all_files(&file).display()
@@ -87,26 +106,32 @@ pub(super) fn foreign_error(file: PathBuf) -> StorageError {
     StorageError::Content { path: file, reason }
 }
 
-/// Returns the pairs of addresses that have the same server id and election port.
-fn counterparts<'a>(
-    one: &'a Members,
-    other: &'a Members,
-) -> impl Iterator<Item = (ServerId, &'a PeerAddress, &'a PeerAddress)> {
-    let pairs = one.servers.iter().flat_map(move |(id, member)| {
-        let others = other
-            .servers
-            .get(id)
-            .into_iter()
-            .flat_map(|it| &it.addresses);
-        others.flat_map(move |b| member.addresses.iter().map(move |a| (*id, a, b)))
-    });
-    pairs.filter(|(_, a, b)| a.election_port == b.election_port)
+/// Returns true if two entries have a host and one of its ports in common.
+fn is_same_server(one: &Member, other: &Member, is_same_host: impl Fn(&str, &str) -> bool) -> bool {
+    let overlap = |a: &PeerAddress, b: &PeerAddress| {
+        (a.election_port == b.election_port || a.quorum_port == b.quorum_port)
+            && is_same_host(&a.host, &b.host)
+    };
+    let mut addresses = one.addresses.iter();
+    addresses.any(|a| other.addresses.iter().any(|b| overlap(a, b)))
+}
+
+/// Returns true if two host names resolve to the same address.
+fn is_alias(one: &str, other: &str) -> bool {
+    let resolve = |host| (values::HOST.parse)(host).ok();
+    resolve(one).is_some_and(|ip| Some(ip) == resolve(other))
 }
 
 /// Returns true if this machine has an address of `member`.
 fn is_local(member: &Member) -> bool {
-    let mut addresses = member.addresses.iter();
-    addresses.any(|address| TcpListener::bind((address.host.as_str(), 0)).is_ok())
+    member
+        .addresses
+        .iter()
+        .any(|address| can_bind(&address.host))
+}
+
+fn can_bind(host: &str) -> bool {
+    TcpListener::bind((host, 0)).is_ok()
 }
 
 fn voters(members: &Members) -> String {

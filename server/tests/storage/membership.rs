@@ -125,3 +125,35 @@ fn startup_rejects_the_proposed_membership_of_another_ensemble() {
         "{error}"
     );
 }
+
+#[test]
+fn overlooked_line_does_not_admit_a_copy() {
+    let original = at("127.0.0.1", 1, 1);
+    let observer = "127.0.0.1:1:2:observer".parse().unwrap();
+    for (id, line) in [(9, &observer), (3, &original.members.servers[&ServerId(3)])] {
+        let (mut stored, mut lines) = (original.clone(), at("127.0.0.2", 1, 0));
+        for membership in [&mut stored, &mut lines] {
+            membership
+                .members
+                .servers
+                .insert(ServerId(id), line.clone());
+        }
+        let loaded = DynamicFiles::new(&server_with(&stored)).load(lines, None);
+        assert!(loaded.is_err(), "server {id}: {loaded:?}");
+    }
+}
+
+#[test]
+fn original_starts_after_its_election_ports_or_its_peers_are_edited() {
+    let stored = at("127.0.0.1", 1, 1);
+    let mut other_ports = at("127.0.0.1", 1, 0);
+    for member in other_ports.members.servers.values_mut() {
+        member.addresses[0].election_port += 1;
+    }
+    let mut other_peers = at("127.0.0.2", 1, 0);
+    let own = stored.members.servers[&ServerId(4)].clone();
+    other_peers.members.servers.insert(ServerId(4), own);
+    for lines in [other_ports, other_peers] {
+        assert_eq!(start(&server_with(&stored), lines, None), stored);
+    }
+}

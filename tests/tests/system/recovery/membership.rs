@@ -45,7 +45,7 @@ pub(super) fn moving_an_ensemble(procedure: &mut Procedure) {
     for command in ["check", "start", "recover --survivors 3"] {
         let said = new.run(3, &format!("quorate-server {command} zoo.cfg"));
         said.ends_with(1)
-            .has("shares no address")
+            .has("other addresses than the server lines")
             .has("members.dynamic.*");
     }
     new.on(&new.ids, procedure.block(1));
