@@ -59,6 +59,18 @@ fn check_fails_until_the_security_options_of_apache_are_carried_over() {
 }
 
 #[test]
+fn check_fails_if_only_the_file_of_apache_requires_a_login() {
+    let site = Site::new();
+    site.write("new.cfg", &site.read("zoo.cfg"));
+    site.add_settings("maxClientCnxns=7\nskipACL=no\n");
+    beside_apache(&site, "-Xmx1g", "check new.cfg").ends_with(0);
+    site.add_settings("enforce.auth.enabled=true\nenforce.auth.schemes=digest\nsslQuorum=true\n");
+    beside_apache(&site, "-Xmx1g", "check new.cfg")
+        .has_error(SUBJECT, "enforce.auth.enabled")
+        .has_error(SUBJECT, "sslQuorum");
+}
+
+#[test]
 fn script_error_names_its_cause_and_the_outermost_line() {
     let site = Site::new();
     site.write("profile", "A=1\nB=2\n. $(which x)\n");

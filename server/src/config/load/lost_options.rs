@@ -1,4 +1,4 @@
-//! Finds the JVM options of an Apache ZooKeeper server that a configuration lacks. The results
+//! Finds the settings of an Apache ZooKeeper server that a configuration lacks. The results
 //! contain no values, which may be passwords.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use quorate_proto::java::options;
 use super::jvm_options::{JvmOptions, may_affect_security};
 use super::{Reader, Source};
 use crate::config::types::is_secret;
-use crate::config::{ProblemKind, Scope, Setting, SettingOrigin, unsupported};
+use crate::config::{Config, ProblemKind, Scope, Setting, SettingOrigin, unsupported};
 
 /// Settings whose names suggest security, but whose defaults give a remote client no access.
 const SAFE_BY_DEFAULT: [&str; 8] = [
@@ -51,8 +51,18 @@ impl Source {
         );
         let mut lost: Vec<_> = names
             .iter()
-            .filter_map(|name| compare(name, &theirs, &ours))
+            .filter_map(|name| compare(&format!("-D{name}"), &theirs, &ours))
             .collect();
+        let is_option = |key| names.contains(key) || names.contains(&format!("zookeeper.{key}"));
+        let in_file = theirs.values.keys().filter(|key| !is_option(*key));
+        let protective: BTreeSet<_> = in_file
+            .filter(|key| may_protect(key, &theirs.config))
+            .collect();
+        lost.extend(
+            protective
+                .into_iter()
+                .filter_map(|key| compare(key, &theirs, &ours)),
+        );
         let known = ours.finish().problems;
         for problem in self.options(options).read().problems {
             let is_known = known.iter().any(|it| it.key == problem.key);
@@ -69,12 +79,31 @@ impl Source {
     }
 }
 
-/// Describes how the setting of the property `name` differs, if it does.
-fn compare(name: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> {
+/// Returns true if `key` concerns security, and does not have its default in `config`. Other keys of
+/// two files may differ on purpose.
+fn may_protect(key: &str, config: &Config) -> bool {
+    let has_default = |it: &Setting| it.text_in(config) == it.text_in(&Config::default());
+    is_sensitive(key)
+        && !Setting::all()
+            .iter()
+            .any(|it| it.key == key && has_default(it))
+}
+
+fn is_sensitive(key: &str) -> bool {
+    may_affect_security(&format!("-D{key}"))
+        || key.ends_with("portUnification")
+        || key == "secureClientPort"
+}
+
+/// Describes how a setting differs, if it does. `written` is a `-D` option or a key of a file.
+fn compare(written: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> {
+    let property = written.strip_prefix("-D");
+    let name = property.unwrap_or(written);
     let key = name.strip_prefix("zookeeper.").unwrap_or(name);
     let (value, own) = (theirs.values.get(key)?, ours.values.get(key));
     let mut settings = Setting::all().iter();
-    let setting = settings.find(|it| it.key == key && it.scope != Scope::File);
+    let setting =
+        settings.find(|it| it.key == key && (property.is_none() || it.scope != Scope::File));
     let is_custom_provider =
         key.starts_with("authProvider.") && unsupported::built_in_scheme(value).is_none();
     let differs = match setting {
@@ -103,13 +132,11 @@ fn compare(name: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> {
     } else {
         format!("set {key} to the same value in zoo.cfg")
     };
-    let name = format!("-D{name}");
-    let is_sensitive = may_affect_security(&name) || key == "client.portUnification";
     let is_safe = is_replaced || SAFE_BY_DEFAULT.contains(&key);
     differs.then(|| LostOption {
-        name,
+        name: written.to_owned(),
         what: what.to_owned(),
         advice,
-        is_unsafe: is_sensitive && !is_safe,
+        is_unsafe: is_sensitive(key) && !is_safe,
     })
 }
