@@ -2,20 +2,22 @@
 //! (spec: quorum protocol, section 3).
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 
 use super::refusal_log::RefusalLog;
 use super::resolver;
 use crate::config::HostPort;
 use crate::zab::ServerId;
 
-/// How long a connection waits for a name lookup, and for its predecessor to close. The wait also
-/// limits the rate at which a rejected host retries.
+/// How long a connection waits for a name lookup, and for its predecessor to respond or to close.
+/// The wait also limits the rate at which a rejected host retries.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Reserves a server id for the host of a connection, until it is dropped.
@@ -46,10 +48,13 @@ impl Claims {
     ) -> Option<Claim> {
         let claim = Arc::new(from.to_canonical());
         // Servers outside the configuration, such as probes, may share an id.
-        if listed.is_empty() || self.try_claim(sid, &claim).is_ok() {
+        let Some(port) = listed.first().map(|address| address.port) else {
             return Some(claim);
-        }
-        if is_listed(*claim, listed).await {
+        };
+        let Err(holder) = self.try_claim(sid, &claim) else {
+            return Some(claim);
+        };
+        if is_listed(*claim, listed).await || !responds(holder, port).await {
             self.holders.lock().insert(sid, Arc::downgrade(&claim));
             return Some(claim);
         }
@@ -78,6 +83,15 @@ impl Claims {
     }
 }
 
+/// Returns whether a host is up. Its connections stay open for a while after it has lost power.
+async fn responds(host: IpAddr, port: u16) -> bool {
+    match timeout(GRACE_PERIOD, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
+
 async fn is_listed(ip: IpAddr, listed: Vec<HostPort>) -> bool {
     for HostPort { host, port } in listed {
         let found = resolver::SYSTEM.resolve(&host, port, GRACE_PERIOD).await;
@@ -94,12 +108,34 @@ async fn is_listed(ip: IpAddr, listed: Vec<HostPort>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
+    async fn unresponsive_host_loses_its_claim() {
+        // With a full backlog, the kernel ignores further connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let claims = Claims::new();
+        let listed = vec![HostPort::new("127.0.0.1", address.port())];
+        let _old = claims
+            .admit(ServerId(3), address.ip(), listed.clone())
+            .await
+            .unwrap();
+        let moved = claims.admit(ServerId(3), [127, 0, 0, 2].into(), listed);
+        assert!(moved.await.is_some());
+    }
+
+    #[tokio::test]
     async fn connected_host_yields_only_to_itself_and_to_the_listed_host() {
         let claims = Claims::new();
-        let listed = || vec![HostPort::new("127.0.0.1", 1)];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let listed = || vec![HostPort::new("127.0.0.1", port)];
         let admit = |host| claims.admit(ServerId(3), IpAddr::from([127, 0, 0, host]), listed());
         let _first = admit(2).await.unwrap();
         let _again = admit(2).await.unwrap();
