@@ -129,6 +129,20 @@ fn repeated_undo_deletes_nothing_that_it_has_restored() {
 }
 
 #[test]
+fn undo_recreates_a_container_whose_acl_was_set() {
+    let mut site = Site::start(60_000);
+    site.client.create("/a", b"", PERSISTENT);
+    site.client.delete("/a");
+    site.tool("export /a undo --before-deletion").ends_with(0);
+    site.client
+        .ask(OpCode::CreateContainer, &znode("/a", b"", CONTAINER));
+    site.shell("setAcl /a world:anyone:cdrwa").ends_with(0);
+    site.shell("import -replace undo")
+        .ends_with(0)
+        .has("re-creating 1 znode");
+}
+
+#[test]
 fn undo_restores_a_value_of_the_maximum_size() {
     let mut site = Site::start(10_000_000);
     let data = vec![b'x'; 0xf_ffff - 22];

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{LocalBoxFuture, try_join};
+use futures::future::{LocalBoxFuture, join_all, try_join};
 use futures::stream::FuturesOrdered;
 use quorate_client::{
     Client, CreateMode, CreateOptions, Created, Data, Error, Outcome, Reply, Stat, path,
@@ -168,7 +168,8 @@ impl Target {
             let written = self.finish(created, &znode).await;
             if self.is_undo && matches!(written, Ok(Written::Created)) {
                 // If this fails, the only effect is that a repeated undo re-creates the znode.
-                let _ = self.client.set_acl(&znode.path, &znode.acl, 0).await;
+                let mark = |version| self.client.set_acl(&znode.path, &znode.acl, version);
+                join_all((0..marked_acl_version(&znode)).map(mark)).await;
             }
             (znode, written)
         })
@@ -299,13 +300,19 @@ impl Target {
 }
 
 /// Returns whether an undo has created a znode from `original`, and no client has changed it since.
-///
-/// The undo marks a znode by setting its ACL once more, which triggers no watch. Overwriting a znode
-/// raises both versions.
 pub(super) fn is_restored(znode: &Znode, stat: &Stat, original: &Znode) -> bool {
-    (stat.version, stat.aversion) == (0, 1)
+    (stat.version, stat.aversion) == (0, marked_acl_version(original))
         && znode.data == original.data
         && znode.acl == original.acl
+}
+
+/// Returns the ACL version with which an undo marks a znode; setting an ACL triggers no watch.
+///
+/// An empty znode needs a rarer mark: clients create missing parents as empty containers, and an
+/// operator may have changed their ACL and reverted that.
+fn marked_acl_version(znode: &Znode) -> i32 {
+    let is_empty = znode.data.as_deref().is_none_or(<[u8]>::is_empty);
+    if is_empty { 3 } else { 1 }
 }
 
 fn uncreated(source: Error) -> Failure {
