@@ -226,7 +226,9 @@ fn severity_of_request(client: &Client, error: &ClientError) -> Severity {
         | ClientError::NoChildrenForEphemerals { .. }
         | ClientError::QuotaExceeded { .. }
         | ClientError::TooLarge { .. }
-        | ClientError::ReplyTooLarge { .. } => Severity::Rejected,
+        | ClientError::ReplyTooLarge { .. }
+        // Apache's `WatchManagerOptimized` rejects recursive watches with this code.
+        | ClientError::Server { code: ErrorCode::MARSHALLING_ERROR, .. } => Severity::Rejected,
         _ => Severity::Transient,
     }
 }

@@ -96,7 +96,8 @@ impl Abstention {
                  initialize in the dataDir of every server, and restart them. Otherwise start the \
                  servers that have the data; if most have lost it, restore a backup on all servers \
                  (`quorate-server cluster backup` finds the newest data), or create that file on \
-                 server {member}, and restart server {member}"
+                 server {member}, and restart server {member}. That file is also needed if the \
+                 remaining data predates the last `reconfig`"
             ),
         }
     }
