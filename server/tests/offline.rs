@@ -11,12 +11,12 @@ use std::{
     process::Command,
 };
 
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use serde_json::Value;
 use tempfile::TempDir;
 
-fn run(arguments: &[&str]) -> Said {
-    Said::by(Command::new(crate::PROGRAM).args(arguments))
+fn run(arguments: &[&str]) -> CommandOutput {
+    CommandOutput::by(Command::new(crate::PROGRAM).args(arguments))
 }
 
 /// Returns a fixture's data directory and its manifest of expected contents.
@@ -41,7 +41,7 @@ fn snapshots(data: &Path) -> Vec<PathBuf> {
 }
 
 /// Parses a command's output as one JSON object per line.
-fn objects(said: &Said) -> Vec<Value> {
+fn objects(said: &CommandOutput) -> Vec<Value> {
     let lines = said.out.lines();
     lines
         .map(|line| serde_json::from_str(line).unwrap())
@@ -177,7 +177,7 @@ fn snapshot_diff_lists_created_and_deleted_znodes() {
     let (first, last) = (text(&snapshots[0]), text(snapshots.last().unwrap()));
     let grown = run(&["snapshot", "diff", first, last]);
     grown.ends_with(1).has("\n= / znodes=4->");
-    let count = |said: &Said, sign: &str| {
+    let count = |said: &CommandOutput, sign: &str| {
         let lines = said.out.lines();
         lines.filter(|line| line.starts_with(sign)).count()
     };

@@ -16,7 +16,7 @@ use std::{
 use quorate_server::config::{FourLetterWords, LoadedConfig, Source};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Signal, signal};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::wait_until;
 use tempfile::TempDir;
 
@@ -64,11 +64,11 @@ fn container_script_runs_a_server() {
         .spawn()
         .unwrap();
     wait_until("the server serves", || {
-        let said = Said::by(&mut in_container(dir.path(), port, "status"));
+        let said = CommandOutput::by(&mut in_container(dir.path(), port, "status"));
         said.code == Some(0)
     });
     signal(server.id(), Signal::TERM);
-    let said = Said::from(server.wait_with_output().unwrap());
+    let said = CommandOutput::from(server.wait_with_output().unwrap());
     said.ends_with(0).has("SIGTERM");
     assert!(!said.err.contains("unknown"), "{}", said.err);
     assert_eq!(fs::read_to_string(dir.path().join("myid")).unwrap(), "1\n");
@@ -97,7 +97,7 @@ fn container_script_takes_over_its_volumes_and_never_serves_as_root() {
     ] {
         let mut install = Command::new("sh");
         install.args(["-c", r#"printf %s "$1" > "$0" && chmod 755 "$0""#]);
-        Said::by(install.arg(dir.path().join(name)).arg(text)).ends_with(0);
+        CommandOutput::by(install.arg(dir.path().join(name)).arg(text)).ends_with(0);
     }
     let image = in_container(dir.path(), 0, "");
     let variables = image.get_envs();
@@ -108,7 +108,7 @@ fn container_script_takes_over_its_volumes_and_never_serves_as_root() {
     start.envs(variables.filter_map(|(name, value)| Some((name, value?))));
     let programs = format!("{}:{}", dir.path().display(), env::var("PATH").unwrap());
     start.env("PATH", programs).env("ZOO_USER", "nobody");
-    let said = Said::by(start.arg("start-foreground"));
+    let said = CommandOutput::by(start.arg("start-foreground"));
     said.ends_with(0);
     let owner = dir.path().join("myid").metadata().unwrap().uid();
     assert_ne!(owner, 0);
@@ -125,7 +125,7 @@ fn container_script_takes_over_its_volumes_and_never_serves_as_root() {
 fn container_default_settings_all_take_effect() {
     let dir = TempDir::new().unwrap();
     let mut check = in_container(dir.path(), 0, "check");
-    let said = Said::by(check.env_remove("ZOO_SERVERS").env_remove("ZOO_CFG_EXTRA"));
+    let said = CommandOutput::by(check.env_remove("ZOO_SERVERS").env_remove("ZOO_CFG_EXTRA"));
     assert!(said.out.contains("settings"), "{}", said.err);
     assert!(!said.out.contains("no effect"), "{}", said.out);
 }
@@ -291,7 +291,7 @@ fn packaged_commands_are_accepted() {
             let arguments = arguments.split_whitespace();
             let arguments = arguments.take_while(|word| !matches!(*word, "#" | ">"));
             // With --help, the preceding arguments are parsed but the command does not run.
-            let said = Said::by(Command::new(PROGRAM).args(arguments).arg("--help"));
+            let said = CommandOutput::by(Command::new(PROGRAM).args(arguments).arg("--help"));
             assert_eq!(said.code, Some(0), "{file}: {line}\n{}", said.err);
         }
     }

@@ -17,7 +17,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Program, ServerProcess, Settings};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::soon;
 
 /// Debian's directory for Java libraries.
@@ -89,7 +89,7 @@ impl Curator {
     pub fn compile_file(class: &'static str, file: &Path) -> Self {
         let home = TempDir::new().unwrap();
         // Use Debian's Eclipse compiler, so that no JDK is needed.
-        Said::succeed(
+        CommandOutput::succeed(
             Command::new("java")
                 .args(SHORT_RUN)
                 .args(["-cp", &format!("{JARS}/*")])

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::OpCode;
 use quorate_recipes::{Barrier, Error, Outcome};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, beside, soon, spawn, until};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
     LONG, OPERATIONS, PATH, expire, queued, relayed, relayed_and_direct, two_clients,
@@ -22,7 +22,7 @@ async fn barrier_blocks_all_waiters_until_opened() {
     barrier.close().await.unwrap();
     assert!(barrier.is_closed().await.unwrap());
     let waiting: Vec<_> = (0..WAITERS)
-        .map(|_| beside!(barrier, barrier.wait().await))
+        .map(|_| spawn_with!(barrier, barrier.wait().await))
         .collect();
     queued(&relay, WAITERS).await;
     let late = barrier.wait_timeout(Duration::from_millis(50)).await;
@@ -130,7 +130,7 @@ async fn barrier_open_with_a_receipt_needs_no_read_and_is_not_repeated() {
     barrier.close().await.unwrap();
     let reads = relay.traffic().requests(OpCode::Exists);
     relay.inject(Fault::LoseReply(OpCode::Multi));
-    let opening = beside!(barrier, barrier.open().await);
+    let opening = spawn_with!(barrier, barrier.open().await);
     soon("the opening", other.wait()).await.unwrap();
     other.close().await.unwrap();
     soon("its end", opening).await.unwrap().unwrap();

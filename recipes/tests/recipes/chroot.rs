@@ -3,7 +3,7 @@
 
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Config, Election, Error, Lock};
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 
 use crate::support::{children, next, nothing_left, one_client, two_clients};
 
@@ -32,7 +32,7 @@ async fn lock_is_shared_across_chroots() {
     assert!(held.node().starts_with("/lock/"), "{}", held.node());
     other.sync("/apps/billing/lock").await.unwrap();
     assert!(whole.try_acquire().await.unwrap().is_none());
-    let waiting = beside!(whole, whole.acquire().await);
+    let waiting = spawn_with!(whole, whole.acquire().await);
     // Each client sees both contenders, relative to its own chroot.
     until("two contenders", async || {
         part.contenders().await.unwrap().len() >= 2

@@ -8,7 +8,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Config, ConfigTree, Error, Json, Payload};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, beside, soon, spawn, until};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
     OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, relayed,
@@ -149,7 +149,7 @@ async fn config_retry_does_not_undo_later_writes() {
     };
     theirs.set(&Json(0)).await.unwrap();
     relay.inject(Fault::LoseReply(OpCode::Multi));
-    let setting = beside!(ours, ours.set(&Json(1)).await);
+    let setting = spawn_with!(ours, ours.set(&Json(1)).await);
     until(Some(1)).await;
     theirs.set(&Json(2)).await.unwrap();
     soon("the end", setting).await.unwrap().unwrap();

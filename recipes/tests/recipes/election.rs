@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, LostReason};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, beside, scaled, soon, spawn};
+use quorate_testkit::{assert_matches, scaled, soon, spawn, spawn_with};
 use tokio::time::sleep;
 
 use crate::support::{
@@ -30,7 +30,7 @@ async fn election_is_fifo() {
         let mut leading = election("0").campaign().await.unwrap();
         let mut waiting = Vec::new();
         for (n, who) in ["1", "2", "3"].into_iter().enumerate() {
-            waiting.push(beside!(
+            waiting.push(spawn_with!(
                 election = election(who),
                 election.campaign().await.unwrap()
             ));
@@ -76,7 +76,7 @@ async fn election_observer_sees_only_leaders() {
     let events = relay.traffic().notifications();
     let mut candidates: FuturesUnordered<_> = (0..100)
         .map(|_| {
-            beside!(
+            spawn_with!(
                 election = election(&client, "other"),
                 election.campaign().await
             )
@@ -105,7 +105,7 @@ async fn election_resignation_wakes_one_candidate() {
     let mut leading = election(&client, "").campaign().await.unwrap();
     let mut waiting: Vec<_> = (0..CANDIDATES)
         .map(|_| {
-            beside!(
+            spawn_with!(
                 election = election(&client, ""),
                 election.campaign().await.unwrap()
             )

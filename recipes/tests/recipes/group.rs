@@ -10,7 +10,7 @@ use quorate_recipes::{
     Acl, Client, Config, Error, Group, GroupEvent, Json, Layout, NodeState, Perms, PersistentNode,
     client,
 };
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 
 use crate::support::{
     LONG, OPERATIONS, PATH, children, dropped_at_every_await, expire, next, nothing_left,
@@ -273,7 +273,7 @@ async fn group_survives_lost_requests_and_replies() {
     .await;
     let end = tokio::time::Instant::now() + Duration::from_secs(1);
     while tokio::time::Instant::now() < end {
-        let joining = beside!(
+        let joining = spawn_with!(
             group = group(&client),
             group.join("a", &text("one")).await.map(drop)
         );

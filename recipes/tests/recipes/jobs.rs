@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::{Acl, OPEN_ACL, Perms};
 use quorate_recipes::{Client, Error, FencingToken, HoldState, Job, JobRun, LostReason};
-use quorate_testkit::{assert_matches, beside, soon, spawn, until};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 use tokio::sync::mpsc;
 
 use crate::support::{
@@ -81,7 +81,7 @@ async fn job_reruns_after_a_crash_only_if_at_least_once() {
         });
         let now = moment(1 + u64::from(again));
         let tokens = Arc::new(Mutex::new(Vec::new()));
-        let running = beside!(
+        let running = spawn_with!(
             tokens,
             first
                 .run_at(now, async |run| {
@@ -91,7 +91,7 @@ async fn job_reruns_after_a_crash_only_if_at_least_once() {
                 .await
         );
         until("a run", async || tokens.lock().len() == 1).await;
-        let next = beside!(
+        let next = spawn_with!(
             tokens,
             second
                 .run_at(now, async |run| tokens.lock().push(run.fencing_token()))
@@ -161,7 +161,7 @@ async fn job_catches_up_on_a_missed_moment() {
         .unwrap();
     let runs = Arc::new(AtomicUsize::new(0));
     let (job, counted) = (job(&client), Arc::clone(&runs));
-    let running = beside!(job, {
+    let running = spawn_with!(job, {
         let count = async |_| {
             counted.fetch_add(1, Ordering::Relaxed);
         };
@@ -226,7 +226,7 @@ async fn job_ignores_a_run_recorded_in_the_future() {
         .unwrap();
     let runs = Arc::new(AtomicUsize::new(0));
     let (job, counted) = (job(&client), Arc::clone(&runs));
-    let running = beside!(job, {
+    let running = spawn_with!(job, {
         let count = async |_| {
             counted.fetch_add(1, Ordering::Relaxed);
         };

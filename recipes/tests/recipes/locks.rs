@@ -9,7 +9,7 @@ use quorate_recipes::{
     Client, Error, Json, Lock, LostReason, MultiLock, ReentrantLock, Semaphore, SimpleLock,
 };
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{assert_matches, beside, soon, spawn};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
 use tokio::time::timeout;
 
 use crate::support::{
@@ -160,7 +160,7 @@ async fn revoke_notifies_the_holder() {
 async fn revoke_before_the_grant_is_not_missed() {
     let (_server, client, other) = two_clients().await;
     let first = lock(&client).acquire().await.unwrap();
-    let waiting = beside!(lock = lock(&client), lock.acquire().await.unwrap());
+    let waiting = spawn_with!(lock = lock(&client), lock.acquire().await.unwrap());
     contenders(&client, 2).await;
     let node = lock(&other).contenders().await.unwrap()[1].node.clone();
     other.set_data(&node, "__REVOKE__", None).await.unwrap();
@@ -228,7 +228,7 @@ async fn simple_lock_is_one_znode() {
     assert!(simple(&other).try_acquire().await.unwrap().is_none());
     // Tasks of one session exclude each other too.
     assert!(simple(&one).try_acquire().await.unwrap().is_none());
-    let waiting = beside!(lock = simple(&other), lock.acquire().await.unwrap());
+    let waiting = spawn_with!(lock = simple(&other), lock.acquire().await.unwrap());
     let token = guard.fencing_token();
     guard.release().await.unwrap();
     let guard = soon("grant", waiting).await.unwrap();

@@ -7,7 +7,7 @@ use quorate_proto::jute::Encode;
 use quorate_recipes::CreateMode::Ephemeral;
 use quorate_recipes::{Client, Config, Lock, RwLock};
 use quorate_server::Server;
-use quorate_testkit::{beside, soon, until};
+use quorate_testkit::{soon, spawn_with, until};
 use tempfile::TempDir;
 
 use crate::support::{LONG, children, connect};
@@ -74,7 +74,7 @@ async fn downgrade_at_the_last_sequence_number_precedes_all_waiters() {
     let lock = RwLock::new(&client, PATH);
     let writing = lock.write().await.unwrap();
     assert!(writing.node().ends_with("2147483647"), "{}", writing.node());
-    let waiting = beside!(lock, lock.write().await.unwrap());
+    let waiting = spawn_with!(lock, lock.write().await.unwrap());
     until("a waiter", async || {
         children(&client, PATH).await.len() == 2
     })

@@ -10,7 +10,7 @@ use quorate_recipes::CreateMode::{Persistent, PersistentSequential};
 use quorate_recipes::{
     Acl, Client, CreateOptions, DelayQueue, Error, Json, Layout, Perms, PriorityQueue, Queue,
 };
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
@@ -86,7 +86,7 @@ async fn queue_item_keeps_its_position_when_released() {
     let again = queue(&dying).take().await.unwrap();
     assert_eq!(again.payload(), "a");
     // A waiting consumer gets the item when its holder's session expires.
-    let waiting = beside!(queue = queue(&client), queue.take().await.unwrap());
+    let waiting = spawn_with!(queue = queue(&client), queue.take().await.unwrap());
     until("a waiter", async || {
         !queue(&client).waiters().await.unwrap().is_empty()
     })
@@ -159,7 +159,7 @@ async fn delay_queue_delivers_items_when_due() {
     let day = Duration::from_secs(86_400);
     queue.put_after(&"tomorrow".to_owned(), day).await.unwrap();
     assert!(queue.try_take().await.unwrap().is_none());
-    let popping = beside!(queue, queue.pop().await.unwrap());
+    let popping = spawn_with!(queue, queue.pop().await.unwrap());
     let past = SystemTime::now() - Duration::from_secs(60);
     queue.put_at(&"early".to_owned(), past).await.unwrap();
     assert_eq!(soon("early", popping).await.unwrap(), "early");
@@ -177,7 +177,7 @@ async fn queue_item_wakes_one_consumer() {
     const CONSUMERS: usize = 100;
     let (_server, relay, client, producer) = relayed_and_direct().await;
     let mut waiting: Vec<_> = (0..CONSUMERS)
-        .map(|_| beside!(queue = queue(&client), queue.pop().await.unwrap()))
+        .map(|_| spawn_with!(queue = queue(&client), queue.pop().await.unwrap()))
         .collect();
     // All but the first watch their predecessor.
     relay
@@ -249,10 +249,10 @@ async fn queue_consumer_yields_its_turn_for_an_unreadable_item() {
     let numbers = Queue::<Json<u32>>::new(&client, PATH);
     let mut waiting = Vec::new();
     for n in 1..=2 {
-        waiting.push(beside!(numbers, numbers.pop().await.unwrap()));
+        waiting.push(spawn_with!(numbers, numbers.pop().await.unwrap()));
         wait_for_waiters(&text, n).await;
     }
-    let reader = beside!(text, text.pop().await.unwrap());
+    let reader = spawn_with!(text, text.pop().await.unwrap());
     wait_for_waiters(&text, 3).await;
     text.put(&"for the last".to_owned()).await.unwrap();
     assert_eq!(soon("the text", reader).await.unwrap(), "for the last");

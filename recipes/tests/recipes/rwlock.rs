@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::{Access, Client, Error, Guard, Layout, RwLock};
-use quorate_testkit::{PATIENCE, assert_matches, beside, scaled, soon};
+use quorate_testkit::{PATIENCE, assert_matches, scaled, soon, spawn_with};
 use tokio::time::sleep;
 
 use crate::support::{
@@ -46,11 +46,11 @@ async fn rwlock_is_shared_by_readers_only() {
 async fn rwlock_is_fifo() {
     let (_server, client) = one_client().await;
     let reader = lock(&client).read().await.unwrap();
-    let writer = beside!(lock = lock(&client), lock.write().await.unwrap());
+    let writer = spawn_with!(lock = lock(&client), lock.write().await.unwrap());
     contenders(&client, 2).await;
     // The waiting writer blocks a new reader.
     assert!(lock(&client).try_read().await.unwrap().is_none());
-    let late = beside!(lock = lock(&client), lock.read().await.unwrap());
+    let late = spawn_with!(lock = lock(&client), lock.read().await.unwrap());
     contenders(&client, 3).await;
     reader.release().await.unwrap();
     let writer = soon("the writer", writer).await.unwrap();
@@ -66,11 +66,14 @@ async fn rwlock_release_wakes_only_eligible_waiters() {
     let mut writers = Vec::new();
     let first = lock(&client).write().await.unwrap();
     for n in 0..2 {
-        writers.push(beside!(lock = lock(&client), lock.write().await.unwrap()));
+        writers.push(spawn_with!(
+            lock = lock(&client),
+            lock.write().await.unwrap()
+        ));
         queued(&relay, n + 1).await;
     }
     let readers: Vec<_> = (0..WAITERS)
-        .map(|_| beside!(lock = lock(&client), lock.read().await.unwrap()))
+        .map(|_| spawn_with!(lock = lock(&client), lock.read().await.unwrap()))
         .collect();
     queued(&relay, WAITERS + 2).await;
     let mut writer = first;
@@ -89,7 +92,7 @@ async fn rwlock_release_wakes_only_eligible_waiters() {
     assert!(looks <= 4 + WAITERS, "{looks}");
 
     // The release of any but the last reader notifies only that reader.
-    let last = beside!(lock = lock(&client), lock.write().await.unwrap());
+    let last = spawn_with!(lock = lock(&client), lock.write().await.unwrap());
     queued(&relay, WAITERS + 3).await;
     let mut readers: Vec<_> = readers.into_iter().map(Result::unwrap).collect();
     readers.sort_by_key(Guard::fencing_token);
@@ -108,7 +111,7 @@ async fn rwlock_downgrade_is_atomic() {
         let lock = lock(&client).layout(layout);
         let writing = lock.write().await.unwrap();
         let token = writing.fencing_token();
-        let waiting = beside!(lock, lock.write().await.unwrap());
+        let waiting = spawn_with!(lock, lock.write().await.unwrap());
         contenders(&client, 2).await;
         let reading = writing.downgrade().await.unwrap();
         assert_eq!(reading.fencing_token(), token);
@@ -226,7 +229,7 @@ async fn write_timeout_expires_behind_a_reader_and_leaves_the_queue() {
         .unwrap_err();
     assert_matches!(error, Error::TimedOut { within, .. } if *within == BRIEF);
     contenders(&client, 1).await;
-    let writer = beside!(lock, lock.write_timeout(PATIENCE).await.unwrap());
+    let writer = spawn_with!(lock, lock.write_timeout(PATIENCE).await.unwrap());
     contenders(&client, 2).await;
     reader.release().await.unwrap();
     let _writer = soon("the writer", writer).await.unwrap();

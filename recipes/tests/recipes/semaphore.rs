@@ -8,7 +8,7 @@ use futures::future::join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Acl, Client, Error, Layout, Perms, Semaphore};
-use quorate_testkit::{assert_matches, beside, scaled, soon, until};
+use quorate_testkit::{assert_matches, scaled, soon, spawn_with, until};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
@@ -63,7 +63,7 @@ async fn semaphore_try_acquire_succeeds_while_a_permit_is_free() {
     let mut taken: Vec<_> = tried.into_iter().filter_map(Result::unwrap).collect();
     assert_eq!(taken.len(), PERMITS);
     // A blocked waiter does not block `try_acquire`.
-    let waiting = beside!(semaphore, semaphore.acquire_many(2).await.unwrap());
+    let waiting = spawn_with!(semaphore, semaphore.acquire_many(2).await.unwrap());
     until("a waiter", async || {
         !semaphore.waiters().await.unwrap().is_empty()
     })
@@ -131,7 +131,7 @@ async fn semaphore_release_wakes_one_waiter() {
     ];
     let waiting: Vec<_> = (0..WAITERS)
         .map(|_| {
-            beside!(
+            spawn_with!(
                 semaphore = semaphore(&client, 2),
                 semaphore.acquire().await.unwrap()
             )
@@ -161,7 +161,7 @@ async fn semaphore_limit_can_change() {
         .await
         .unwrap();
     let semaphore = semaphore(&client, 0).permits_at("/permits");
-    let waiting = beside!(semaphore, semaphore.acquire().await.unwrap());
+    let waiting = spawn_with!(semaphore, semaphore.acquire().await.unwrap());
     until("a waiter", async || {
         !semaphore.waiters().await.unwrap().is_empty()
     })
@@ -185,7 +185,7 @@ async fn semaphore_rejects_a_request_above_the_stored_limit() {
         .unwrap();
     let semaphore = semaphore(&client, 0).permits_at("/permits");
     let _held = semaphore.acquire().await.unwrap();
-    let large = beside!(semaphore, semaphore.acquire_many(3).await);
+    let large = spawn_with!(semaphore, semaphore.acquire_many(3).await);
     until("a waiter", async || {
         !semaphore.waiters().await.unwrap().is_empty()
     })
@@ -194,7 +194,7 @@ async fn semaphore_rejects_a_request_above_the_stored_limit() {
     let rejected = soon("a rejection", semaphore.acquire_many(4)).await;
     assert_matches!(rejected, Err(Error::TooMany { limit: 3, .. }));
 
-    let small = beside!(semaphore, semaphore.acquire().await.unwrap());
+    let small = spawn_with!(semaphore, semaphore.acquire().await.unwrap());
     client.set_data("/permits", &count(2), None).await.unwrap();
     let rejected = soon("the waiter's rejection", large).await.unwrap();
     assert_matches!(rejected, Err(Error::TooMany { limit: 2, .. }));
@@ -288,7 +288,7 @@ async fn semaphore_grants_permits_if_the_hand_over_marker_is_rejected() {
     let (_server, relay, client) = relayed().await;
     let semaphore = semaphore(&client, 3);
     let all = semaphore.acquire_many(3).await.unwrap();
-    let waiting = (0..3).map(|_| beside!(semaphore, semaphore.acquire().await.unwrap()));
+    let waiting = (0..3).map(|_| spawn_with!(semaphore, semaphore.acquire().await.unwrap()));
     let waiting: Vec<_> = waiting.collect();
     queued(&relay, 2).await;
     let no_create = [Acl::world(Perms::READ | Perms::DELETE)];
@@ -307,7 +307,7 @@ async fn semaphore_waiter_rejoins_if_its_znode_is_deleted() {
     let (_server, client) = one_client().await;
     let semaphore = semaphore(&client, 3);
     let (one, other) = (semaphore.acquire().await, semaphore.acquire().await);
-    let waiting = beside!(semaphore, semaphore.acquire_many(3).await.unwrap());
+    let waiting = spawn_with!(semaphore, semaphore.acquire_many(3).await.unwrap());
     let turns = format!("{PATH}/locks");
     let is_queued = async || !semaphore.waiters().await.unwrap().is_empty();
     until("the waiter", is_queued).await;

@@ -12,7 +12,7 @@ use quorate_recipes::{
     SimpleLock, State, client,
 };
 use quorate_server::{Ensemble, ServerId};
-use quorate_testkit::{PATIENCE, assert_matches, beside, soon, spawn, until};
+use quorate_testkit::{PATIENCE, assert_matches, soon, spawn, spawn_with, until};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ type Waiting = Vec<(&'static str, JoinHandle<()>)>;
 /// Spawns named tasks, each with its own clone of the client.
 macro_rules! tasks {
     ($client:ident: $($what:literal => $wait:expr,)*) => {
-        [$(($what, beside!($client, $wait.map(drop).await))),*]
+        [$(($what, spawn_with!($client, $wait.map(drop).await))),*]
     };
 }
 
@@ -414,7 +414,7 @@ async fn close_resolves_waiters_of_a_client_that_never_connected() {
     let client = Client::builder().connect_lazy(&address).unwrap();
     let read = client.exists("/");
     let watch = client.watch("/");
-    let connected = beside!(client, drop(client.connected().await));
+    let connected = spawn_with!(client, drop(client.connected().await));
     // Closing fails, because no server ever knew the session.
     soon("the close", client.close()).await.unwrap_err();
     assert_matches!(soon("the read", read).await, Err(client::Error::Closed));

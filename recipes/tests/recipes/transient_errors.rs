@@ -12,7 +12,7 @@ use quorate_recipes::{
     Perms, PersistentNode, Queue, Semaphore, Share, State,
 };
 use quorate_server::Ensemble;
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 use tokio::select;
 
 use crate::support::{PATH, Servers, children, expire, one_client, set_acl, two_clients};
@@ -223,7 +223,7 @@ async fn background_recipes_wait_for_a_missing_chroot() {
     let mut candidacy = Election::new(&nowhere, "/election").stand();
     let node = PersistentNode::new(&nowhere, "/here", "");
     let group = Group::<String>::new(&nowhere, "/group");
-    let joining = beside!(group, group.join("me", &String::new()).await);
+    let joining = spawn_with!(group, group.join("me", &String::new()).await);
     time_for_tasks(&client).await;
     for path in ["/my", "/my/app"] {
         client.create(path, "", Persistent).await.unwrap();
@@ -286,12 +286,12 @@ async fn unpolled_waiter_does_not_block_its_successors() {
         _ = &mut idle_consumer => panic!("there is no item"),
         () = wait_for_waiters(1) => {}
     }
-    let next_lock = beside!(lock = Lock::new(&other, "/lock"), lock.acquire().await);
-    let next_permit = beside!(
+    let next_lock = spawn_with!(lock = Lock::new(&other, "/lock"), lock.acquire().await);
+    let next_permit = spawn_with!(
         semaphore = Semaphore::new(&other, "/semaphore", 1),
         semaphore.acquire().await
     );
-    let next_consumer = beside!(
+    let next_consumer = spawn_with!(
         queue = Queue::<String>::new(&other, "/queue"),
         queue.pop().await
     );

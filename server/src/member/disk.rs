@@ -129,7 +129,7 @@ impl MemberDisk {
     /// # Errors
     ///
     /// After an error the state on disk is unknown, and the member must stop.
-    pub fn carry_out(&mut self, work: DiskWork, host: &mut impl Host) -> Result<(), ServerError> {
+    pub fn execute(&mut self, work: DiskWork, host: &mut impl Host) -> Result<(), ServerError> {
         self.note_committed(host);
         match work {
             DiskWork::Append { entries, position } => {

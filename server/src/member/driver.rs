@@ -304,7 +304,7 @@ impl<S: Socket> MemberDriver<S> {
     /// # Errors
     ///
     /// Fails if the member's tree was replaced. The caller must close the link.
-    pub fn go_on_with(
+    pub fn continue_snapshot(
         &self,
         env: &impl MemberEnv<Socket = S>,
         sender: &mut SnapshotSender<S>,
@@ -473,7 +473,7 @@ impl<S: Socket> MemberDriver<S> {
                 self.service.fail_writes_in_doubt();
             }
             role_timer.count(&output, now, &self.service);
-            self.carry_out(env, output, role_state, &mut after);
+            self.execute(env, output, role_state, &mut after);
         }
         if let Some(lost) = role_state
             .lost_leader
@@ -534,7 +534,7 @@ impl<S: Socket> MemberDriver<S> {
         }
     }
 
-    fn carry_out(
+    fn execute(
         &self,
         env: &impl MemberEnv<Socket = S>,
         output: Output,

@@ -37,7 +37,7 @@ pub trait MemberEnv {
     fn read_log(&self, link: Link, after: Zxid, upto: Zxid);
 
     /// Sends a snapshot in chunks; see
-    /// [`MemberDriver::go_on_with`](super::MemberDriver::go_on_with).
+    /// [`MemberDriver::continue_snapshot`](super::MemberDriver::continue_snapshot).
     fn send_snapshot(&self, tree: SnapshotSender<Self::Socket>);
 
     /// Makes exactly the members of these configurations reachable.

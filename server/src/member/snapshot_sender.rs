@@ -18,7 +18,7 @@ pub struct SnapshotSender<S: Socket> {
     /// The learner's link.
     pub link: Arc<LinkEnd<S>>,
     /// The bytes to send before the next call to
-    /// [`MemberDriver::go_on_with`](super::MemberDriver::go_on_with).
+    /// [`MemberDriver::continue_snapshot`](super::MemberDriver::continue_snapshot).
     pub chunk: Vec<u8>,
     /// The transaction that the snapshot must include.
     zxid: Zxid,

@@ -128,7 +128,7 @@ impl SlowRequest {
             time,
             millis,
             op,
-            path: path.map(|path| truncated(path).into()),
+            path: path.map(|path| truncate_path(path).into()),
             address: connection.address(),
             session: connection.attached().unwrap_or_default(),
             xid,
@@ -187,7 +187,7 @@ impl Load {
         let represented = (COST_PER_SAMPLE as f64 / traffic.cost() as f64).max(1.0);
         let mut windows = self.paths.lock();
         windows.advance(now);
-        windows.add(truncated(path), traffic, represented);
+        windows.add(truncate_path(path), traffic, represented);
     }
 
     /// Returns the paths with the most load and their traffic per second, heaviest first.
@@ -264,7 +264,7 @@ pub(super) fn subject(op: OpCode, body: &[u8]) -> Option<(OpCode, &str)> {
     }
 }
 
-fn truncated(path: &str) -> &str {
+fn truncate_path(path: &str) -> &str {
     &path[..path.floor_char_boundary(MAX_PATH_BYTES)]
 }
 

@@ -22,7 +22,7 @@ use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::eventually;
 use quorate_testkit::ports::{free_port, free_ports};
 use quorate_testkit::process::{Home, Signal, signal};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::{LONG_SESSION, RawClient, reconfig};
 
 use crate::PROGRAM;
@@ -42,7 +42,7 @@ struct Site {
 }
 
 /// Returns the cells of the `status` table, without its heading and the remarks below it.
-fn rows(said: &Said) -> Vec<Vec<&str>> {
+fn rows(said: &CommandOutput) -> Vec<Vec<&str>> {
     let rows = said.out.lines().skip(1);
     let rows = rows.filter(|line| !line.starts_with("server ") && !line.contains(" serve"));
     rows.map(|row| {
@@ -76,32 +76,32 @@ impl Site {
     }
 
     /// Runs `quorate-server` with the arguments in `line`.
-    fn command(&self, line: &str) -> Said {
+    fn command(&self, line: &str) -> CommandOutput {
         let mut command = self.home.command(PROGRAM, line);
         // These single-server variables must not be applied to all servers.
         command
             .env("ZOOPIDFILE", self.path("pid"))
             .env("ZOO_LOG_DIR", self.path("logs"));
-        Said::by(&mut command)
+        CommandOutput::by(&mut command)
     }
 
     /// Runs `cluster` on the ensemble in `zk`. `line` starts with the subcommand.
-    fn cluster(&self, line: &str) -> Said {
+    fn cluster(&self, line: &str) -> CommandOutput {
         self.command(&format!("cluster {line} --dir zk"))
     }
 
     /// Like `cluster`, for remote servers.
-    fn over_ssh(&self, line: &str) -> Said {
+    fn over_ssh(&self, line: &str) -> CommandOutput {
         self.cluster(&format!("{line} --ssh ./ssh"))
     }
 
     /// Starts `nodes` servers on the reserved ports.
-    fn start(&self, nodes: u16) -> Said {
+    fn start(&self, nodes: u16) -> CommandOutput {
         self.cluster(&format!("start --nodes {nodes} {}", self.flags))
     }
 
     /// Runs a single-server command on server `id`.
-    fn on_server(&self, id: usize, action: &str) -> Said {
+    fn on_server(&self, id: usize, action: &str) -> CommandOutput {
         let dir = format!("zk/server-{id}");
         self.command(&format!(
             "{action} --pid-file {dir}/{PID_FILE} {dir}/zoo.cfg"
@@ -110,7 +110,7 @@ impl Site {
 
     /// Asserts that `status` reports `serving` of `all` servers serving, and returns its output.
     #[track_caller]
-    fn assert_serving(&self, serving: usize, all: usize) -> Said {
+    fn assert_serving(&self, serving: usize, all: usize) -> CommandOutput {
         let said = self.cluster("status");
         let summary = format!("{serving} of {all} servers serving");
         said.ends_with(i32::from(serving < all)).has(&summary);
@@ -123,7 +123,7 @@ impl Site {
         backup(self.cluster("backup backups").ends_with(0))
     }
 
-    fn restore(&self, backup: &str) -> Said {
+    fn restore(&self, backup: &str) -> CommandOutput {
         self.cluster(&format!("restore {backup}"))
     }
 
@@ -147,7 +147,7 @@ impl Site {
     }
 
     /// Starts one server on each of three hosts. Returns the output and the client port.
-    fn start_on_three_hosts(&self, flags: &str) -> (Said, u16) {
+    fn start_on_three_hosts(&self, flags: &str) -> (CommandOutput, u16) {
         self.fake_ssh();
         let [clients, quorum, election] = [(); 3].map(|()| free_port());
         let said = self.over_ssh(&format!(
@@ -571,7 +571,7 @@ fn remote_server_lifecycle() {
 }
 
 /// Returns the ids in lines such as `server 2 stopped`, in output order.
-fn ids_of(said: &Said, done: &str) -> Vec<usize> {
+fn ids_of(said: &CommandOutput, done: &str) -> Vec<usize> {
     let line = |line: &str| {
         let id = line.strip_prefix("server ")?.strip_suffix(done)?;
         Some(id.trim().parse::<usize>().unwrap())
@@ -580,7 +580,7 @@ fn ids_of(said: &Said, done: &str) -> Vec<usize> {
 }
 
 /// Returns the leader's id.
-fn leader_of(status: &Said) -> usize {
+fn leader_of(status: &CommandOutput) -> usize {
     let mut others = rows(status);
     others.retain(|row| row[1] != "follower");
     let roles: Vec<_> = others.iter().map(|row| row[1]).collect();
@@ -590,7 +590,7 @@ fn leader_of(status: &Said) -> usize {
 
 /// Compares the `status` output from before and after a restart.
 #[track_caller]
-fn assert_restarted_in_place(before: &Said, after: &Said) {
+fn assert_restarted_in_place(before: &CommandOutput, after: &CommandOutput) {
     let (before, after) = (rows(before), rows(after));
     assert_eq!(before.len(), after.len());
     for (before, after) in before.iter().zip(after) {
@@ -600,7 +600,7 @@ fn assert_restarted_in_place(before: &Said, after: &Said) {
 }
 
 /// Repeats a command until it prints `phrase`.
-fn wait_for_output(phrase: &str, command: impl Fn() -> Said) -> Said {
+fn wait_for_output(phrase: &str, command: impl Fn() -> CommandOutput) -> CommandOutput {
     eventually(phrase, || {
         Some(command()).filter(|said| said.out.contains(phrase))
     })
@@ -745,7 +745,7 @@ fn client(site: &Site, id: usize) -> RawClient {
 }
 
 /// Returns the file name that `cluster backup` printed.
-fn backup(said: &Said) -> String {
+fn backup(said: &CommandOutput) -> String {
     let line = said.out.lines().find(|line| line.starts_with("backups/"));
     let (file, _) = line.unwrap().split_once(": ").unwrap();
     file.to_owned()

@@ -102,7 +102,7 @@ fn rolling_restart_enables_quorum_tls_only_in_three_steps() {
         }
         site.cluster("restart")
     };
-    let assert_refused = |said: Said| {
+    let assert_refused = |said: CommandOutput| {
         said.ends_with(1)
             .has("one side uses TLS, and the other does not")
             .has("portUnification=true");

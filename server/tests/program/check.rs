@@ -7,7 +7,7 @@ use std::{fs, thread};
 
 use quorate_testkit::eventually;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::framed;
 use quorate_testkit::tls::Authority;
 
@@ -144,7 +144,7 @@ fn check_reports_misplaced_data_files() {
         .ends_with(1)
         .has_error("data files", "dataDir contains transaction logs");
     let inner = site.data_dir().join("version-2");
-    Said::by(site.command("check ./zoo.cfg --data-dir").arg(inner))
+    CommandOutput::by(site.command("check ./zoo.cfg --data-dir").arg(inner))
         .ends_with(1)
         .has_error("data files", "including log.1")
         .has("the parent directory of version-2");
@@ -517,7 +517,7 @@ fn java_env_applies_to_every_form_of_config_argument() {
         &[directory],
         &["--config", directory],
     ] {
-        let said = Said::by(site.command("check").args(target));
+        let said = CommandOutput::by(site.command("check").args(target));
         said.ends_with(1).has_error("settings", refusal);
     }
     for start in ["start", "start-foreground"] {

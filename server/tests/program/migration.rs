@@ -2,14 +2,14 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_testkit::{program::Said, wait_until};
+use quorate_testkit::{program::CommandOutput, wait_until};
 
 use super::{Checked, Site};
 
 const SUBJECT: &str = "JVM options";
 
 /// Runs a command beside a process that looks like an Apache ZooKeeper server with `options`.
-fn beside_apache(site: &Site, options: &str, command: &str) -> Said {
+fn beside_apache(site: &Site, options: &str, command: &str) -> CommandOutput {
     let mut apache = Command::new("sh");
     apache.args(["-c", "echo $$ > data/zookeeper_server.pid; read line"]);
     apache

@@ -29,7 +29,7 @@ use quorate_proto::{
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Home, Host, Signal, is_paused, signal};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::{LONG_SESSION, Nothing, RawClient, znode};
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{files, wait_until};
@@ -72,7 +72,7 @@ trait Checked {
     }
 }
 
-impl Checked for Said {
+impl Checked for CommandOutput {
     #[track_caller]
     fn end_of_data(&self) -> String {
         let (_, zxid) = self.out.split_once("recover to zxid ").unwrap();
@@ -170,23 +170,23 @@ impl Site {
     }
 
     /// Runs a command to completion.
-    fn say(&self, line: &str) -> Said {
-        Said::by(&mut self.command(line))
+    fn say(&self, line: &str) -> CommandOutput {
+        CommandOutput::by(&mut self.command(line))
     }
 
     /// Runs a command on this `zoo.cfg` to completion.
-    fn run(&self, line: &str) -> Said {
+    fn run(&self, line: &str) -> CommandOutput {
         self.say(&format!("{line} ./zoo.cfg"))
     }
 
     /// Runs a shell script, in which `$0` is `quorate-server`, to completion.
-    fn script(&self, script: &str) -> Said {
-        Said::by(self.home.command("sh", "-c").args([script, PROGRAM]))
+    fn script(&self, script: &str) -> CommandOutput {
+        CommandOutput::by(self.home.command("sh", "-c").args([script, PROGRAM]))
     }
 
     /// Like `run`, with an environment variable.
-    fn run_with(&self, variable: &str, value: &str, line: &str) -> Said {
-        Said::by(self.command(line).arg("./zoo.cfg").env(variable, value))
+    fn run_with(&self, variable: &str, value: &str, line: &str) -> CommandOutput {
+        CommandOutput::by(self.command(line).arg("./zoo.cfg").env(variable, value))
     }
 
     /// Starts a server in the foreground, and waits until it is serving.
@@ -455,7 +455,7 @@ fn invalid_arguments_are_explained() {
         .has("give the backup directory before CONFIG");
     fs::create_dir(site.path("backups")).unwrap();
     let mut without_config = site.command("backup backups");
-    Said::by(without_config.env("ZOOCFGDIR", site.path("none")))
+    CommandOutput::by(without_config.env("ZOOCFGDIR", site.path("none")))
         .ends_with(1)
         .has("none/zoo.cfg: No such file");
     site.say("restore backups ./zoo.cfg")
@@ -586,7 +586,7 @@ fn pid_and_log_paths_follow_the_environment() {
             .env("ZOOPIDFILE", &pid)
             .env("ZOO_LOG_DIR", &logs)
             .env("ZOO_LOG_FILE", "zk.log");
-        Said::by(command.env("ZOOCFGDIR", site.dir()))
+        CommandOutput::by(command.env("ZOOCFGDIR", site.dir()))
     };
     with_environment("start").ends_with(0).has("STARTED");
     assert!(pid.is_file() && logs.join("zk.log").is_file());
@@ -700,7 +700,7 @@ fn help_settings_completions_and_man_pages_are_generated() {
         .ends_with(0)
         .has("snapCount = 100000")
         .has("-Dzookeeper.snapCount");
-    Said::by(site.command("settings").arg("no such key")).ends_with(1);
+    CommandOutput::by(site.command("settings").arg("no such key")).ends_with(1);
     let everything = site.say("settings").out;
     assert!(everything.lines().count() > 100);
     site.say("completions bash")

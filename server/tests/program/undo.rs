@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::*;
 
-fn objects(said: &Said) -> Vec<Value> {
+fn objects(said: &CommandOutput) -> Vec<Value> {
     let lines = said.ends_with(0).out.lines();
     let objects = lines.map(|line| serde_json::from_str(line).unwrap());
     objects.collect()

@@ -12,7 +12,7 @@ use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Program, ServerProcess, Settings, zxid};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use serde_json::Value;
 
 use crate::crowd::{self, SESSION_MILLIS};
@@ -267,7 +267,7 @@ impl ZooKeeper {
             .args(["--server", &servers.join(","), "--output=json", "bench"])
             .args(arguments.split(' '))
             .args(pids.iter().map(|pid| format!("--server-pid={pid}")));
-        serde_json::from_str(&Said::succeed(&mut command).out).unwrap()
+        serde_json::from_str(&CommandOutput::succeed(&mut command).out).unwrap()
     }
 }
 

@@ -15,7 +15,7 @@ use quorate_testkit::cluster::Cluster;
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Home, Host, Role, Signal, is_paused, srvr, thread_files};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::{files, wait_until};
 
 use super::check::{self, Violation};
@@ -222,7 +222,8 @@ impl Ensemble {
     pub(super) fn run_command(&self, id: usize, arguments: &[&str]) -> Option<String> {
         let mut command = Command::new(&self.server);
         command.args(arguments).arg(home(id).path("zoo.cfg"));
-        let Said { code, out, err } = Said::by(&mut self.network.inside(id, &command));
+        let CommandOutput { code, out, err } =
+            CommandOutput::by(&mut self.network.inside(id, &command));
         let text = out + &err;
         note(format_args!("{arguments:?} on host {id}: {text:?}"));
         let panic = check::no_panic(id, &text).err();

@@ -301,7 +301,7 @@ impl MemberEnv for Around {
         let is_foreign = self.foreign.contains(&index(peer.id()));
         if let Some(bug) = self.bug.or(is_foreign.then_some(MemberBug::AckOvertakes)) {
             let applied = self.service.tree().last_zxid();
-            let told = bug.carry_out(peer, applied, |link| self.votes(peer, link), outputs);
+            let told = bug.execute(peer, applied, |link| self.votes(peer, link), outputs);
             self.note(Deed::Anticipates(told));
         }
         let role = peer.role();

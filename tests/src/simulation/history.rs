@@ -51,7 +51,7 @@ impl Call {
         demand!(
             "C6",
             entry.as_ref().is_some_and(|entry| self.can_become(entry)),
-            "session {session:x} is told that {txn} is its request {op:?}, and it is {entry:?}"
+            "session {session:x} is notified that {txn} is its request {op:?}, and it is {entry:?}"
         );
         Ok(())
     }

@@ -211,7 +211,7 @@ impl World {
         if !sent.begun || sent.tree.chunk.is_empty() {
             let mut progress = Err(TreeReplaced);
             self.using(at, |member, around| {
-                progress = member.go_on_with(around, &mut sent.tree, TREE_BYTES);
+                progress = member.continue_snapshot(around, &mut sent.tree, TREE_BYTES);
             })?;
             match progress {
                 Ok(SnapshotProgress::Send) => sent.begun = true,
@@ -466,13 +466,13 @@ impl World {
             process.is_some_and(|it| it.around.has_address(sid(other)))
         };
         // Whether rival ensembles find each other depends on the addresses that they know.
-        let are_strangers = !self.has_one_history() && !knows(a, b) && !knows(b, a);
+        let are_unrelated = !self.has_one_history() && !knows(a, b) && !knows(b, a);
         let up = self.members[a].is_up() && self.members[b].is_up();
         let (pair, _) = self.net.vote_lane(a, b);
         if pair.up || !up {
             return Ok(());
         }
-        if cut || are_strangers {
+        if cut || are_unrelated {
             let delay = self.rng.u64(20 * MILLI..200 * MILLI);
             self.after(delay, Event::Meet(a, b));
             return Ok(());

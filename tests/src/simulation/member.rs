@@ -436,9 +436,9 @@ impl DiskHost {
     }
 
     /// Executes a job.
-    pub fn carry_out(&mut self, job: Job, effects: &mut Effects) -> Result<(), ServerError> {
+    pub fn execute(&mut self, job: Job, effects: &mut Effects) -> Result<(), ServerError> {
         match job {
-            Job::Work(work) => self.disk.carry_out(work, effects),
+            Job::Work(work) => self.disk.execute(work, effects),
             Job::Snapshot(mut snapshot) => {
                 self.storage.write_snapshot(&mut snapshot)?;
                 if snapshot.purges {

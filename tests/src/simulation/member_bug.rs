@@ -135,7 +135,7 @@ impl MemberBug {
 
     /// Alters a peer's outputs, and returns the inputs that it receives prematurely. `applied` is
     /// the last zxid in the tree, and `votes` returns whether the learner on a link is a voter.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         self,
         peer: &QuorumPeer,
         applied: Zxid,

@@ -311,7 +311,7 @@ impl World {
     /// Runs a member until it is idle.
     pub(super) fn settle(&mut self, at: usize) -> Checked {
         loop {
-            let has_done = self.carry_out(at)?;
+            let has_done = self.execute(at)?;
             self.apply(at)?;
             let Some(process) = self.members[at].process.as_deref_mut() else {
                 return Ok(());
@@ -327,7 +327,7 @@ impl World {
     }
 
     /// Executes a member's recorded actions. Returns false if there were none.
-    fn carry_out(&mut self, at: usize) -> Checked<bool> {
+    fn execute(&mut self, at: usize) -> Checked<bool> {
         let Some(process) = self.members[at].process.as_deref() else {
             return Ok(false);
         };
@@ -554,7 +554,7 @@ impl World {
             if let Some(job) = process.host.next_job() {
                 member.interrupted = Some(Change::by(&job));
                 // The job may or may not complete.
-                let _ = process.host.carry_out(job, &mut Effects::default());
+                let _ = process.host.execute(job, &mut Effects::default());
             }
         }
         *disk = match death {

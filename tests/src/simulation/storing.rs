@@ -75,7 +75,7 @@ impl World {
         };
         let is_tried = is_checked && (!change.is_routine() || self.rng.u8(..) < 2);
         let nth = if is_tried { self.rng.u64(1..10) } else { 0 };
-        let (done, midway) = disk.copy_during(nth, || process.host.carry_out(job, &mut effects));
+        let (done, midway) = disk.copy_during(nth, || process.host.execute(job, &mut effects));
         if let Some(disk) = midway {
             self.check_recovery(at, &disk, Some(&change))?;
         }

@@ -83,20 +83,20 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
 /// ```
 /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
 /// let (sender, mut numbers) = tokio::sync::mpsc::channel(2);
-/// let first = quorate_testkit::beside!(sender, sender.send(1).await);
+/// let first = quorate_testkit::spawn_with!(sender, sender.send(1).await);
 /// first.await.unwrap().unwrap();
-/// quorate_testkit::beside!(last = sender, last.send(2).await);
+/// quorate_testkit::spawn_with!(last = sender, last.send(2).await);
 /// assert_eq!((numbers.recv().await, numbers.recv().await), (Some(1), Some(2)));
 /// # });
 /// ```
 #[macro_export]
-macro_rules! beside {
+macro_rules! spawn_with {
     ($name:ident = $value:expr, $run:expr) => {{
         let $name = $value;
         $crate::spawn(async move { $run })
     }};
     ($name:ident, $run:expr) => {
-        $crate::beside!($name = $name.clone(), $run)
+        $crate::spawn_with!($name = $name.clone(), $run)
     };
 }
 

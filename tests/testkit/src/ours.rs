@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use crate::process::{Home, Program, Settings};
-use crate::program::Said;
+use crate::program::CommandOutput;
 
 /// Launches `quorate-server`.
 #[derive(Debug, Clone)]
@@ -51,9 +51,9 @@ impl Program for Quorate {
 }
 
 /// Runs a command line that starts with one of the [`programs`] in `home`.
-pub fn run(home: &Home, line: &str) -> Said {
+pub fn run(home: &Home, line: &str) -> CommandOutput {
     let (program, arguments) = line.split_once(' ').unwrap();
-    Said::by(&mut home.command(programs().join(program), arguments))
+    CommandOutput::by(&mut home.command(programs().join(program), arguments))
 }
 
 /// Returns a directory that contains `quorate-server` and `quorate-cli`.

@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 /// The output and exit code of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
+pub struct CommandOutput {
     /// The exit code, or `None` if a signal terminated the command.
     pub code: Option<i32>,
     /// Standard output.
@@ -13,7 +13,7 @@ pub struct Said {
     pub err: String,
 }
 
-impl Said {
+impl CommandOutput {
     /// Runs a command to completion with empty input.
     pub fn by(command: &mut Command) -> Self {
         let output = command.stdin(Stdio::null()).output();
@@ -38,7 +38,7 @@ impl Said {
     /// Asserts that standard output or standard error contains `phrase`.
     #[track_caller]
     pub fn has(&self, phrase: &str) -> &Self {
-        let Said { code, out, err } = self;
+        let CommandOutput { code, out, err } = self;
         assert!(
             out.contains(phrase) || err.contains(phrase),
             "{phrase:?} is not in\n{out}{err}(exit code {code:?})"
@@ -47,10 +47,10 @@ impl Said {
     }
 }
 
-impl From<Output> for Said {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Said {
+        CommandOutput {
             code: output.status.code(),
             out: text(&output.stdout),
             err: text(&output.stderr),

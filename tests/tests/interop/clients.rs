@@ -17,7 +17,7 @@ use quorate_testkit::PATIENCE;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Program, ServerProcess, Settings};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_tests::foreign::{self, java, script};
 use tempfile::TempDir;
@@ -34,7 +34,7 @@ fn kazoo() {
 fn c_client_transcripts_match() {
     let home = TempDir::new().unwrap();
     let program = home.path().join("c_session");
-    Said::succeed(
+    CommandOutput::succeed(
         Command::new("cc")
             .args(["-std=gnu11", "-O1", "-Wall", "-Wextra", "-DTHREADED", "-o"])
             .args([&program, &script("c_session.c")])

@@ -16,7 +16,7 @@ use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Role, Settings};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{eventually, manual};
 use quorate_tests::differential::tree::{compare, compare_among};
@@ -125,14 +125,14 @@ struct Operator {
 
 impl Operator {
     /// Runs one of our commands in the directory of server `id`.
-    fn run(&self, id: usize, command: &str) -> Said {
+    fn run(&self, id: usize, command: &str) -> CommandOutput {
         let quorate = Quorate::from_env();
         let programs = quorate.path().parent().unwrap();
-        Said::by(&mut self.cluster.home(id).shell(programs, command))
+        CommandOutput::by(&mut self.cluster.home(id).shell(programs, command))
     }
 
     /// Executes one line of the manual on server `id`.
-    fn carry_out(&mut self, id: usize, line: &str) {
+    fn execute(&mut self, id: usize, line: &str) {
         let (command, _) = line.split_once(" #").unwrap_or((line, ""));
         match command.trim() {
             "zkServer.sh stop zoo.cfg" => {
@@ -145,14 +145,14 @@ impl Operator {
             // Poll until the status is the one that the manual waits for.
             command if command.contains(" status ") => {
                 eventually("the server has a mode", || {
-                    let Said { code, out, .. } = self.run(id, command);
+                    let CommandOutput { code, out, .. } = self.run(id, command);
                     let members = [Role::Leader, Role::Follower, Role::Observer];
                     assert!(members.contains(&Role::of(&out)?), "{out}");
                     (code == Some(0)).then_some(())
                 });
             }
             command => {
-                let Said { code, out, err } = self.run(id, command);
+                let CommandOutput { code, out, err } = self.run(id, command);
                 assert_eq!(code, Some(0), "{command}: {out}{err}");
             }
         }
@@ -166,7 +166,7 @@ impl Operator {
         order.sort_by_key(|id| *id == leader);
         for id in order {
             for command in commands {
-                self.carry_out(id, command);
+                self.execute(id, command);
             }
             self.cluster.settle_among(&all);
             load.progress(PROGRESS);

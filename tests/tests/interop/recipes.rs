@@ -13,7 +13,7 @@ use quorate_recipes::{
     Barrier, Client, Counter, DoubleBarrier, Election, Encoding, Error, Group, Guard, Instance,
     Layout, Lease, Lock, NameService, PriorityQueue, Queue, RwLock, Semaphore,
 };
-use quorate_testkit::{assert_matches, beside, soon, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 use quorate_tests::foreign::{self, Curator, Foreigner};
 use tokio::task::JoinHandle;
 
@@ -112,7 +112,7 @@ impl Test {
     }
 
     fn acquiring(&self) -> JoinHandle<Result<Guard, Error>> {
-        beside!(lock = self.lock(), lock.acquire().await)
+        spawn_with!(lock = self.lock(), lock.acquire().await)
     }
 
     async fn each_waits_for_the_other(&mut self) {
@@ -233,7 +233,7 @@ impl Test {
         reading.release().await.unwrap();
         assert_eq!(self.foreigner.told().await, "held 2");
         // Our reader queues behind their writer.
-        let waiting = beside!(lock, lock.read().await.unwrap());
+        let waiting = spawn_with!(lock, lock.read().await.unwrap());
         self.children(&path, 2).await;
         assert!(!waiting.is_finished());
         assert_eq!(self.ask("unwrite 2").await, "released 2");
@@ -249,7 +249,7 @@ impl Test {
         assert_eq!(self.ask("trypermit 2").await, "busy 2");
         assert_eq!(semaphore.holders().await.unwrap().len(), 2);
         // We wait for one of their permits, and vice versa.
-        let waiting = beside!(semaphore, semaphore.acquire().await.unwrap());
+        let waiting = spawn_with!(semaphore, semaphore.acquire().await.unwrap());
         assert_eq!(self.ask("unpermit 1").await, "released 1");
         let second = soon("a grant", waiting).await.unwrap();
         self.foreigner.tell("permit 1").await;
@@ -293,7 +293,7 @@ impl Test {
         barrier.open().await.unwrap();
         assert_eq!(self.foreigner.told().await, "passed 1");
         assert_eq!(self.ask("close 1").await, "closed 1");
-        let waiting = beside!(barrier, barrier.wait().await);
+        let waiting = spawn_with!(barrier, barrier.wait().await);
         assert!(barrier.is_closed().await.unwrap());
         assert_eq!(self.ask("open 1").await, "opened 1");
         soon("a grant", waiting).await.unwrap().unwrap();
@@ -309,7 +309,7 @@ impl Test {
                 self.children(&path, 1).await;
                 soon("our turn", barrier.enter()).await.unwrap()
             } else {
-                let entering = beside!(barrier, barrier.enter().await.unwrap());
+                let entering = spawn_with!(barrier, barrier.enter().await.unwrap());
                 self.children(&path, 1).await;
                 self.foreigner.tell("enter 1").await;
                 soon("our turn", entering).await.unwrap()

@@ -15,7 +15,7 @@ use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::ServerProcess;
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{assert_matches, soon};
@@ -141,7 +141,7 @@ fn keytool(directory: &Path, format: &str) -> (PathBuf, PathBuf) {
         command.args(arguments.split(' ')).arg(last);
         command.arg("-keystore").arg(&store);
         command.args(["-storepass", "secret", "-alias", "server"]);
-        Said::succeed(&mut command);
+        CommandOutput::succeed(&mut command);
     };
     let key = "-keypass secret -keyalg RSA -dname CN=server,O=Lab -ext san=dns:localhost";
     run(&format!("-genkeypair {key} -storetype"), format);

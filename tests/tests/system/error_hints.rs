@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_testkit::ours;
 use quorate_testkit::ports::{free_port, free_ports};
 use quorate_testkit::process::Home;
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 
 /// Shorter than a command's connect timeout.
 const SOON: Duration = Duration::from_secs(25);
@@ -28,7 +28,7 @@ impl Terminal {
     /// Runs a line that has to succeed.
     #[track_caller]
     fn run(&self, line: &str) {
-        Said::by(&mut self.command(line)).ends_with(0);
+        CommandOutput::by(&mut self.command(line)).ends_with(0);
     }
 
     /// Asserts that the output of `line` contains all `phrases`, and then kills the command.

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use quorate_proto::{Acl, ErrorCode, OpCode, Perms};
 use quorate_testkit::ours::{Quorate, run};
 use quorate_testkit::process::{ServerProcess, Settings};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::{RawClient, mortal, znode};
 use quorate_testkit::scaled;
 
@@ -283,12 +283,12 @@ impl Site {
         RawClient::connect(self.server.address(), 40_000)
     }
 
-    fn shell(&self, line: &str) -> Said {
+    fn shell(&self, line: &str) -> CommandOutput {
         let line = format!("quorate-cli --server {} {line}", self.server.address());
         run(self.server.home(), &line)
     }
 
-    fn tool(&self, line: &str) -> Said {
+    fn tool(&self, line: &str) -> CommandOutput {
         let line = format!("quorate-server {line} ./zoo.cfg");
         run(self.server.home(), &line)
     }
@@ -310,7 +310,7 @@ impl Site {
 }
 
 /// Returns the lines of an export without its header and its counters, which may grow.
-fn records(export: &Said) -> Vec<String> {
+fn records(export: &CommandOutput) -> Vec<String> {
     let record = |line: &str| {
         let fields = line.trim_matches(['{', '}']).split(',');
         let fields = fields.filter(|field| !field.starts_with("\"next_number\""));

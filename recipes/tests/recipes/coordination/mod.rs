@@ -21,7 +21,7 @@ use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::coordination::{Cluster, Master, Overview, TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Client, Error, HoldState, LostReason, client};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, beside, soon, spawn, until};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
@@ -364,14 +364,14 @@ async fn task_is_removed_after_its_worker_stops() {
     let mut worker = join(&cluster, "w1").await;
     serves(&mut worker, 2).await;
     let served = worker.tasks()["a"].clone();
-    let removing = beside!(cluster, cluster.remove_task("a").await);
+    let removing = spawn_with!(cluster, cluster.remove_task("a").await);
     assert_eq!(
         soon("its recall", served.lost()).await,
         LostReason::Recalled
     );
     serves(&mut worker, 1).await;
     assert!(!removing.is_finished());
-    let again = beside!(cluster, cluster.add_task("a").await);
+    let again = spawn_with!(cluster, cluster.add_task("a").await);
     let before = served.epoch();
     drop(served);
     soon("its end", removing).await.unwrap().unwrap();

@@ -6,7 +6,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{EphemeralSequential, Persistent};
 use quorate_recipes::{Client, Election, Layout, Lock, RwLock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{beside, soon, spawn};
+use quorate_testkit::{soon, spawn, spawn_with};
 use tokio::task::unconstrained;
 
 use super::Cost;
@@ -170,7 +170,7 @@ async fn contended_semaphore_takes_one_write_per_grant() {
     let semaphore = |client| Semaphore::new(client, "/semaphore", WAITERS);
     let all = semaphore(&holder).acquire_many(WAITERS).await.unwrap();
     let waiter = semaphore(&client);
-    let waiting = (0..WAITERS).map(|_| beside!(waiter, waiter.acquire().await.unwrap()));
+    let waiting = (0..WAITERS).map(|_| spawn_with!(waiter, waiter.acquire().await.unwrap()));
     let waiting: Vec<_> = waiting.collect();
     queued(&relay, WAITERS - 1).await;
     let writes = || [OpCode::Multi, OpCode::Delete].map(|op| relay.traffic().requests(op));

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::future::{join_all, try_join_all};
 use quorate_proto::OpCode;
 use quorate_recipes::{Client, DelayQueue, Items, Layout, PriorityQueue, Queue};
-use quorate_testkit::{beside, soon, until};
+use quorate_testkit::{soon, spawn_with, until};
 
 use super::Cost;
 use crate::support::{PATH, relayed_and_direct};
@@ -133,7 +133,7 @@ async fn delay_queue_waiter_lists_its_backlog_once() {
     assert!(consumer.try_take().await.unwrap().is_none());
     let listing = relay.traffic().response_bytes();
     let has_waiter = async || !producer.waiters().await.unwrap().is_empty();
-    let popping = beside!(consumer, consumer.pop().await.unwrap());
+    let popping = spawn_with!(consumer, consumer.pop().await.unwrap());
     until("a waiter", has_waiter).await;
     for _ in 0..5 {
         producer.put_after(&later, day).await.unwrap();

@@ -3,7 +3,7 @@
 use quorate_proto::OpCode;
 use quorate_recipes::{Acl, Client, Guard, Perms, RwLock};
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{beside, soon};
+use quorate_testkit::{soon, spawn_with};
 use tokio::task::JoinHandle;
 
 use crate::support::{LONG, PATH, Servers, children, connect, lock, queued, relayed, set_acl};
@@ -15,11 +15,11 @@ async fn holder_and_successor(
     client: &Client,
 ) -> (Guard, JoinHandle<Guard>, Relay) {
     let first = lock(client).acquire().await.unwrap();
-    let holder = beside!(lock = lock(client), lock.acquire().await.unwrap());
+    let holder = spawn_with!(lock = lock(client), lock.acquire().await.unwrap());
     queued(relay, 1).await;
     let other_relay = Relay::to(server.address());
     let other = connect(other_relay.address(), LONG).await;
-    let successor = beside!(lock = lock(&other), lock.acquire().await.unwrap());
+    let successor = spawn_with!(lock = lock(&other), lock.acquire().await.unwrap());
     queued(&other_relay, 1).await;
     first.release().await.unwrap();
     let holder = soon("the holder", holder).await.unwrap();
@@ -69,7 +69,7 @@ async fn downgrade_makes_the_next_writer_watch_the_reader() {
     let (_server, relay, client) = relayed().await;
     let lock = RwLock::new(&client, PATH);
     let writing = lock.write().await.unwrap();
-    let waiting = beside!(lock, lock.write().await.unwrap());
+    let waiting = spawn_with!(lock, lock.write().await.unwrap());
     queued(&relay, 1).await;
     let reading = writing.downgrade().await.unwrap();
     queued(&relay, 2).await;

@@ -8,7 +8,7 @@ use quorate_recipes::client::{self, TransactionResult};
 use quorate_recipes::{Error, HoldState, Lock, LostReason};
 use quorate_server::Ensemble;
 use quorate_testkit::relay::{Fault, Relay, Traffic};
-use quorate_testkit::{assert_matches, beside, soon};
+use quorate_testkit::{assert_matches, soon, spawn_with};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -181,7 +181,7 @@ async fn lock_is_lost_before_the_next_grant_if_the_holder_is_partitioned() {
         let timeout = Duration::from_secs(3);
         let holder = connect(relay.address(), timeout).await;
         let guard = lock(&holder).acquire().await.unwrap();
-        let next = beside!(
+        let next = spawn_with!(
             lock = lock(&waiter),
             (lock.acquire().await.unwrap(), Instant::now())
         );
@@ -226,7 +226,7 @@ async fn lock_is_lost_before_the_next_grant_if_the_server_is_partitioned() {
     let waiter = connect(&address(leader), LONG).await;
     let holder = connect(&address(alone[0]), Duration::from_secs(4)).await;
     let guard = lock(&holder).acquire().await.unwrap();
-    let next = beside!(
+    let next = spawn_with!(
         lock = lock(&waiter),
         (lock.acquire().await.unwrap(), Instant::now())
     );

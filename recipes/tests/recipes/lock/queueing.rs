@@ -7,7 +7,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential};
 use quorate_recipes::{Client, Error, Guard, Layout, Lock, client};
 use quorate_testkit::relay::{Fault, Relay, Traffic};
-use quorate_testkit::{assert_matches, beside, soon, spawn};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
 use tokio::task::JoinHandle;
 use tokio::time::advance;
 
@@ -118,7 +118,7 @@ async fn acquire_timeout_spans_all_wake_ups() {
             contenders(&client, n + 2).await;
         }
         let waiter = connect(relay.address(), LONG).await;
-        let waiting = beside!(lock = lock(&waiter), lock.acquire_timeout(STEP * 6).await);
+        let waiting = spawn_with!(lock = lock(&waiter), lock.acquire_timeout(STEP * 6).await);
         queued(&relay, 1).await;
         // The predecessors leave one by one, each causing a wake-up.
         for (n, last) in ahead.iter().rev().enumerate() {

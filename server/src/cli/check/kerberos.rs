@@ -42,7 +42,7 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
             let is_serving = is_serving_member(config);
             runtime.block_on(async {
                 peer_logins(config, is_serving, &mut about).await?;
-                own_services(config, &mut about).await
+                check_service_keys(config, &mut about).await
             });
         }
         Err(error) => about.error(error, ""),
@@ -123,7 +123,7 @@ fn rejection_by_peers(config: &Config) -> Option<String> {
 }
 
 /// Tests each principal that accepts logins. Stops early, with `None`, if the KDC is unreachable.
-async fn own_services(config: &Config, about: &mut Subject<'_>) -> Option<()> {
+async fn check_service_keys(config: &Config, about: &mut Subject<'_>) -> Option<()> {
     let logins = &config.kerberos;
     let mut services: Vec<&ServiceKeys> = logins.clients.iter().chain(&logins.peers).collect();
     services.dedup();

@@ -144,7 +144,7 @@ fn member_with_link() -> (
 impl MemberDriver<SinkSocket> {
     fn decides(&self, env: &RecordingEnv, output: Output) {
         let role_state = &mut self.core.lock().role_state;
-        self.carry_out(env, output, role_state, &mut AfterStep::default());
+        self.execute(env, output, role_state, &mut AfterStep::default());
     }
 }
 
@@ -231,7 +231,7 @@ fn stopped_member_reports_no_pending_installation() {
 fn partial_snapshot_is_followed_by_no_packet() {
     let (member, env, link) = member_with_link();
     let mut tree = SnapshotSender::new(Arc::clone(&link), Zxid(0));
-    let progress = member.go_on_with(&env, &mut tree, 1);
+    let progress = member.continue_snapshot(&env, &mut tree, 1);
     assert!(matches!(progress, Ok(SnapshotProgress::Send)));
     link.push(&Packet::UpToDate);
     env.tree.replace(Some(tree));

@@ -58,7 +58,7 @@ impl MemberLogger {
                 return Ok(disk.note_progress(self)?);
             }
             while let Some(work) = taken.work.pop() {
-                disk.carry_out(work, self)?;
+                disk.execute(work, self)?;
             }
         }
     }

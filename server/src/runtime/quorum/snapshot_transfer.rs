@@ -38,7 +38,7 @@ impl MemberRuntime {
         loop {
             let progress = self
                 .member
-                .go_on_with(self, tree, NODE_BYTES_PER_TREE_LOCK)
+                .continue_snapshot(self, tree, NODE_BYTES_PER_TREE_LOCK)
                 .map_err(io::Error::other)?;
             match progress {
                 // By the end of this timeout, the learner has timed out too.

@@ -424,7 +424,7 @@ impl Cluster {
             input => member.handle(around, input),
         }
         for action in around.actions() {
-            self.carry_out(sid, action);
+            self.execute(sid, action);
         }
     }
 
@@ -452,7 +452,7 @@ impl Cluster {
         self.run();
     }
 
-    fn carry_out(&mut self, sid: i64, action: Action) {
+    fn execute(&mut self, sid: i64, action: Action) {
         match action {
             Action::Execute(output) => self.node(sid).note(output),
             Action::Vote(ServerId(to), notification) => {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Round;
 use super::calls::Period;
-use super::ways::Place;
+use super::setups::Place;
 
 pub(super) const PATH: &str = "/held";
 pub(super) const OTHER: &str = "/other";

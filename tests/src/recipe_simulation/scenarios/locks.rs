@@ -17,7 +17,7 @@ use super::calls::{cancel, maybe_cancel};
 use super::grants::{Grants, WORK};
 use super::lock_requests::{Contention, Held, Kind, OTHER, PATH, PERMITS, Wait};
 use super::permit_order::PermitOrder;
-use super::ways::{Place, Way};
+use super::setups::{Place, Setup};
 use super::{Bypass, Main, Recipe, Round, Scenario, participants, rounds};
 
 const EXCLUSIVE: &[&str] = &["waits-for-nobody", "ignores-loss"];
@@ -32,57 +32,57 @@ pub(super) const LOCK: Recipe = Recipe {
         "forgets-suspension",
         SYNCS_ALONE,
     ],
-    make: |bypass| Locks::of(Kind::Lock, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::Lock, Setup::Plain, bypass),
 };
 pub(super) const MULTI_LOCK: Recipe = Recipe {
     name: "multi-lock",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of(Kind::MultiLock, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::MultiLock, Setup::Plain, bypass),
 };
 pub(super) const REENTRANT_LOCK: Recipe = Recipe {
     name: "reentrant-lock",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of(Kind::Reentrant, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::Reentrant, Setup::Plain, bypass),
 };
 pub(super) const SIMPLE_LOCK: Recipe = Recipe {
     name: "simple-lock",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of(Kind::Simple, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::Simple, Setup::Plain, bypass),
 };
 pub(super) const RW_LOCK: Recipe = Recipe {
     name: "rw-lock",
     bypasses: SHARED,
-    make: |bypass| Locks::of(Kind::ReadWrite, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::ReadWrite, Setup::Plain, bypass),
 };
 pub(super) const SEMAPHORE: Recipe = Recipe {
     name: "semaphore",
     bypasses: SHARED,
-    make: |bypass| Locks::of(Kind::Semaphore, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::Semaphore, Setup::Plain, bypass),
 };
 pub(super) const ELECTION: Recipe = Recipe {
     name: "election",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of(Kind::Election, Way::Plain, bypass),
+    make: |bypass| Locks::of(Kind::Election, Setup::Plain, bypass),
 };
 pub(super) const KAZOO_LAYOUT: Recipe = Recipe {
     name: "kazoo-layout",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of_any_but(NOT_LAID_OUT, Way::Kazoo, bypass),
+    make: |bypass| Locks::of_any_but(NOT_LAID_OUT, Setup::Kazoo, bypass),
 };
 pub(super) const MIXED_LAYOUTS: Recipe = Recipe {
     name: "mixed-layouts",
     bypasses: &["overlooks-others"],
-    make: |bypass| Locks::of_any_but(NOT_MIXABLE, Way::Mixed, bypass),
+    make: |bypass| Locks::of_any_but(NOT_MIXABLE, Setup::Mixed, bypass),
 };
 pub(super) const CHROOT: Recipe = Recipe {
     name: "chroot",
     bypasses: &["waits-for-nobody", "forgets-chroot"],
-    make: |bypass| Locks::of_any_but(&[], Way::Chroot, bypass),
+    make: |bypass| Locks::of_any_but(&[], Setup::Chroot, bypass),
 };
 pub(super) const READ_ONLY: Recipe = Recipe {
     name: "read-only",
     bypasses: EXCLUSIVE,
-    make: |bypass| Locks::of_any_but(&[], Way::Readers, bypass),
+    make: |bypass| Locks::of_any_but(&[], Setup::Readers, bypass),
 };
 
 const ALL: &[Kind] = &[
@@ -104,7 +104,7 @@ const LIMIT: &str = "/limit";
 
 struct Locks {
     kind: Kind,
-    way: Way,
+    setup: Setup,
     bypass: Bypass,
     slots: usize,
     contention: Contention,
@@ -133,7 +133,7 @@ impl Scenario for Locks {
     }
 
     fn meets_readers(&self) -> bool {
-        self.way == Way::Readers
+        self.setup == Setup::Readers
     }
 
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
@@ -147,25 +147,25 @@ impl Scenario for Locks {
 
 impl Locks {
     /// Chooses a kind that is not in `unfit`, based on the seed.
-    fn of_any_but(unfit: &[Kind], way: Way, bypass: Bypass) -> Rc<dyn Scenario> {
+    fn of_any_but(unfit: &[Kind], setup: Setup, bypass: Bypass) -> Rc<dyn Scenario> {
         let mut kinds = ALL.to_vec();
         kinds.retain(|kind| !unfit.contains(kind));
-        Locks::of(kinds[fastrand::usize(..kinds.len())], way, bypass)
+        Locks::of(kinds[fastrand::usize(..kinds.len())], setup, bypass)
     }
 
-    fn of(kind: Kind, way: Way, bypass: Bypass) -> Rc<dyn Scenario> {
+    fn of(kind: Kind, setup: Setup, bypass: Bypass) -> Rc<dyn Scenario> {
         let most = match kind {
             Kind::ReadWrite => usize::MAX,
             Kind::Semaphore => PERMITS,
             _ => 1,
         };
         let grants = || match kind {
-            Kind::Simple => Grants::of(most).below(way.root()).by_name(),
-            _ => Grants::of(most).below(way.root()),
+            Kind::Simple => Grants::of(most).below(setup.root()).by_name(),
+            _ => Grants::of(most).below(setup.root()),
         };
         Rc::new(Locks {
             kind,
-            way,
+            setup,
             bypass,
             slots: participants(1..=6),
             contention: Contention::default(),
@@ -179,7 +179,7 @@ impl Locks {
     async fn acquire(&self, host: &Host, place: &Place, layout: Layout) -> Round<Option<Held>> {
         let wait = Wait::any();
         let attempt = async |wait| match Box::pin(self.kind.request(place, layout, wait)).await {
-            Err(Error::ForeignChild { .. }) if self.way == Way::Mixed => Ok(None),
+            Err(Error::ForeignChild { .. }) if self.setup == Setup::Mixed => Ok(None),
             outcome => outcome,
         };
         let request = async || {
@@ -203,8 +203,12 @@ impl Locks {
                     return Ok(held);
                 }
                 // Contenders of different layouts reject each other, so they have to back off.
-                host.work(if self.way == Way::Mixed { 2_000 } else { 50 })
-                    .await;
+                host.work(if self.setup == Setup::Mixed {
+                    2_000
+                } else {
+                    50
+                })
+                .await;
             }
         };
         maybe_cancel(host, "acquire", retries).await.transpose()
@@ -226,12 +230,12 @@ impl Locks {
     }
 
     async fn round(&self, host: &Host, client: &Client) -> Round {
-        let place = self.way.place(host, client, self.bypass).await?;
+        let place = self.setup.place(host, client, self.bypass).await?;
         host.prepare(&place.client, &place.path(WORK)).await?;
         if matches!(self.bypass, Some("waits-for-nobody" | "overlooks-others")) {
             return self.push_in(host, &place).await;
         }
-        let layout = self.way.layout();
+        let layout = self.setup.layout();
         if self.kind == Kind::Semaphore && fastrand::u32(..8) == 0 {
             request_too_many(host, &place, layout).await?;
         }
@@ -248,8 +252,8 @@ impl Locks {
             self.granted(host, &place, guard, exclusive)?;
         }
         // Long enough for the session to expire, in configurations where that could go undetected.
-        let works = match self.way {
-            Way::Readers => host.world.session,
+        let works = match self.setup {
+            Setup::Readers => host.world.session,
             _ if !host.is_over() && fastrand::u32(..4) == 0 => 3 * host.world.session,
             _ => 400,
         };
@@ -340,7 +344,7 @@ impl Locks {
         }
         self.granted(host, place, &reading, false)?;
         host.work(300).await;
-        if self.way != Way::Mixed {
+        if self.setup != Setup::Mixed {
             let lock = RwLock::new(&place.client, reading.path()).layout(layout);
             let listed = lock.contenders().await?;
             if listed

@@ -10,7 +10,6 @@ mod elections;
 mod followed;
 mod grants;
 mod handovers;
-mod idlers;
 mod item_model;
 mod items;
 mod jobs;
@@ -25,13 +24,14 @@ mod outages;
 mod outcomes;
 mod permit_order;
 mod presence;
+mod setups;
 mod shares;
 mod slow;
 #[cfg(test)]
 mod tests;
+mod unpolled;
 mod views;
 mod watches;
-mod ways;
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -103,7 +103,7 @@ pub const RECIPES: &[Recipe] = &[
     presence::NAME_SERVICE,
     lives::LIFE,
     outages::OUTAGE,
-    idlers::IDLERS,
+    unpolled::UNPOLLED,
     neighbours::NEIGHBOURS,
     slow::SLOW_NETWORK,
     mild::MILD,

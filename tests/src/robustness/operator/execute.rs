@@ -97,15 +97,15 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Ends all faults and boots every machine, including removed and lost ones, but no strangers.
+    /// Ends all faults and boots every machine, including removed and lost ones, but no unrelated hosts.
     pub(super) fn heal_and_boot(&mut self) {
         note("heal everything");
         self.kill_armed();
         self.heal();
-        let strangers = self.ledger.strangers();
-        self.ensemble.kill(&strangers);
+        let unrelated_hosts = self.ledger.unrelated_hosts();
+        self.ensemble.kill(&unrelated_hosts);
         for host in self.ledger.hosts() {
-            if !strangers.contains(&host) {
+            if !unrelated_hosts.contains(&host) {
                 self.start(host);
             }
         }

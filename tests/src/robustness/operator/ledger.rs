@@ -135,7 +135,7 @@ impl Ledger {
 
     /// Returns the hosts that may found an ensemble which never meets this one: an empty quorum of a
     /// `zoo.cfg` that lists neither a member nor a host with data. To them, this is a first start.
-    pub(super) fn strangers(&self) -> Vec<usize> {
+    pub(super) fn unrelated_hosts(&self) -> Vec<usize> {
         let has_data = |id| self.configured.contains_key(&id) && !self.is_empty(id);
         let is_apart = |listed: &Voters| {
             let mut possible = iter::once(&self.voters).chain(&self.unconfirmed);
@@ -148,11 +148,11 @@ impl Ledger {
         };
         let may_found =
             |listed: &Voters| self.settings.autocreate && listed.is_quorum(|id| self.is_empty(id));
-        let strangers = self
+        let unrelated_hosts = self
             .configured
             .iter()
             .filter(|(_, listed)| is_apart(listed) && may_found(listed));
-        strangers.map(|(host, _)| *host).collect()
+        unrelated_hosts.map(|(host, _)| *host).collect()
     }
 
     pub(super) fn record_start(&mut self, host: usize) {
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn wiped_hosts_are_strangers_only_if_they_list_no_member_and_no_data() {
+    fn wiped_hosts_are_unrelated_only_if_they_list_no_member_and_no_data() {
         let mut ledger = five();
         ledger.settings.autocreate = true;
         ledger.configured.insert(3, five().voters);
@@ -333,11 +333,11 @@ mod tests {
         recover(&mut ledger, 4, 10);
         recover(&mut ledger, 5, 10);
         assert!(
-            ledger.strangers().is_empty(),
+            ledger.unrelated_hosts().is_empty(),
             "host 3 leads them to the survivors"
         );
         assert!(ledger.try_wipe(3));
-        assert_eq!(ledger.strangers(), [1, 2]);
+        assert_eq!(ledger.unrelated_hosts(), [1, 2]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::process::Command;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, Settings};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_tests::foreign;
 
 use super::cases::{Case, pem};
@@ -80,7 +80,7 @@ fn server_and_shell_trust_the_same_store_entries_as_java() {
     let mut java = foreign::java(&["zookeeper", "slf4j-api", "slf4j-nop"]);
     java.current_dir(directory)
         .arg(foreign::script("StoreOracle.java"));
-    let said = Said::by(java.args([files.join(","), PEERS.map(|peer| peer.0).join(",")]));
+    let said = CommandOutput::by(java.args([files.join(","), PEERS.map(|peer| peer.0).join(",")]));
     let lines = Vec::from_iter(said.ends_with(0).out.lines());
     let (usable, unusable) = lines.split_at(USABLE.len());
     assert!(
@@ -118,7 +118,7 @@ fn assert_shell_reads_stores(directory: &Path) {
         fs::write(directory.join("client"), properties).unwrap();
         let line = format!("-server 127.0.0.1:{port} -client-configuration client whoami");
         let mut shell = Command::new(programs().join("quorate-cli"));
-        Said::by(shell.args(line.split(' ')).current_dir(directory))
+        CommandOutput::by(shell.args(line.split(' ')).current_dir(directory))
     };
     for store in ["key-server+company.jks", "key-server+company.p12"] {
         whoami(store, "secret").ends_with(0).has("x509: O=server");
@@ -165,5 +165,5 @@ fn issue(directory: &Path) -> Vec<Case> {
 fn export(directory: &Path, arguments: &str) {
     let mut openssl = Command::new("openssl");
     openssl.args(["pkcs12", "-export", "-passout", "pass:secret"]);
-    Said::succeed(openssl.args(arguments.split(' ')).current_dir(directory));
+    CommandOutput::succeed(openssl.args(arguments.split(' ')).current_dir(directory));
 }

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_proto::certificate::{is_subject, verify_host};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_tests::foreign;
 
 use self::cases::Case;
@@ -119,7 +119,7 @@ fn java_verdicts(trust_store: &Path, cases: &[Case]) -> [Vec<String>; 3] {
     let mut java = foreign::java(&["zookeeper", "slf4j-api", "slf4j-nop"]);
     java.arg(foreign::script("TrustOracle.java"))
         .arg(trust_store);
-    let said = Said::by(java.args(cases.iter().map(|case| &case.file)));
+    let said = CommandOutput::by(java.args(cases.iter().map(|case| &case.file)));
     let lines = Vec::from_iter(said.ends_with(0).out.lines().map(str::to_owned));
     assert_eq!(lines.len(), 3 * cases.len(), "{}", said.out);
     let mut series = Vec::from_iter(lines.chunks(cases.len()).map(<[_]>::to_vec));

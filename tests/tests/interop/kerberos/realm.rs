@@ -11,7 +11,7 @@ use quorate_kerberos::{Credentials, Initiation, Target, Tickets};
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Program, Running, Settings, Signal};
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::{PATIENCE, skip, soon, wait_until};
 
 pub(super) const REALM: &str = "QUORATE.TEST";
@@ -47,7 +47,7 @@ pub(super) fn in_realm(test: impl AsyncFnOnce(&mut Realm)) {
 
 /// Runs a command, and returns whether it succeeded, and all its output.
 pub(super) fn run(command: &mut Command) -> (bool, String) {
-    let Said { code, out, err } = Said::by(command);
+    let CommandOutput { code, out, err } = CommandOutput::by(command);
     (code == Some(0), out + &err)
 }
 
@@ -76,7 +76,9 @@ impl Realm {
              key_stash_file = {home}/stash\n }}\n[logging]\n default = STDERR\n"
         );
         realm.write("kdc.conf", &kdc);
-        Said::succeed(Command::new("/usr/sbin/kdb5_util").args(["create", "-s", "-P", "master"]));
+        CommandOutput::succeed(
+            Command::new("/usr/sbin/kdb5_util").args(["create", "-s", "-P", "master"]),
+        );
         realm.add("alice");
         realm.add(SERVICE);
         realm.start_kdc();
@@ -120,7 +122,7 @@ impl Realm {
 
     /// Runs a command of `kadmin`.
     pub(super) fn admin(&self, arguments: &[&str]) {
-        Said::succeed(Command::new("/usr/sbin/kadmin.local").args(arguments));
+        CommandOutput::succeed(Command::new("/usr/sbin/kadmin.local").args(arguments));
     }
 
     /// Creates a principal and its keytab.
@@ -154,7 +156,7 @@ impl Realm {
     /// Fills the default ticket cache.
     pub(super) fn kinit(&self, principal: &str) {
         let mut kinit = Command::new("kinit");
-        Said::succeed(kinit.arg("-kt").arg(self.keytab(principal)).arg(principal));
+        CommandOutput::succeed(kinit.arg("-kt").arg(self.keytab(principal)).arg(principal));
     }
 
     /// Returns a JAAS login module for a principal.

@@ -181,7 +181,7 @@ fn member_that_missed_the_commit_of_a_change_joins() {
 }
 
 #[test]
-fn versions_stop_nobody_without_reconfig_enabled() {
+fn versions_stop_no_member_without_reconfig_enabled() {
     play(STATIC, |op| {
         op.deploy(THREE);
         op.regenerate(&[1], &edited(THREE, "version=0", "version=100000000"));
@@ -195,7 +195,7 @@ fn versions_stop_nobody_without_reconfig_enabled() {
 }
 
 #[test]
-fn deposed_leader_with_the_same_members_stops_nobody() {
+fn deposed_leader_with_the_same_members_stops_no_member() {
     play(RECONFIG, |op| {
         op.deploy(THREE);
         grow(op, &[4], FOUR);

@@ -242,7 +242,7 @@ fn observer_follows_the_survivors() {
 
 /// Another ensemble has taken over the address of server 1, and knows it by another name.
 #[test]
-fn recovered_server_of_another_ensemble_stops_nobody() {
+fn recovered_server_of_another_ensemble_stops_no_member() {
     play(RECONFIG, |op| {
         op.deploy(THREE);
         op.recover(&[1]);

@@ -6,7 +6,7 @@ use quorate_proto::ErrorCode;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::ports::free_ports;
 use quorate_testkit::process::Home;
-use quorate_testkit::program::Said;
+use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::{LONG_SESSION, RawClient, Session};
 use quorate_testkit::{eventually, manual, ours, wait_until};
 
@@ -75,16 +75,16 @@ impl Hosts {
     }
 
     /// Runs a script in `dir`, with the data directory and the client port of server `id`.
-    pub(super) fn run_in(&self, dir: &Home, id: u16, script: &str) -> Said {
+    pub(super) fn run_in(&self, dir: &Home, id: u16, script: &str) -> CommandOutput {
         let home = self.home(id);
         let script = format!("set -e\n{SYSTEMD}{script}");
         let script = script.replace("/etc/quorate", home.dir().to_str().unwrap());
         let script = script.replace("/var/lib/quorate", home.data_dir().to_str().unwrap());
         let mut shell = dir.shell(&ours::programs(), &script);
-        Said::by(shell.env("QUORATE_SERVER", self.address(id).to_string()))
+        CommandOutput::by(shell.env("QUORATE_SERVER", self.address(id).to_string()))
     }
 
-    pub(super) fn run(&self, id: u16, script: &str) -> Said {
+    pub(super) fn run(&self, id: u16, script: &str) -> CommandOutput {
         self.run_in(&self.home(id), id, script)
     }
 

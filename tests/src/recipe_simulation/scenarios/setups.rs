@@ -8,7 +8,7 @@ use super::{Bypass, Round};
 
 /// How the processes of a run use a recipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Setup {
     /// The defaults.
     Plain,
     /// With kazoo's layout.
@@ -46,11 +46,11 @@ impl Place {
     }
 }
 
-impl Way {
+impl Setup {
     /// Returns the server-side prefix of the shared paths.
     pub(super) fn root(self) -> &'static str {
         match self {
-            Way::Chroot => ROOT[1],
+            Setup::Chroot => ROOT[1],
             _ => "",
         }
     }
@@ -58,7 +58,7 @@ impl Way {
     /// Chooses a process's handle for this round.
     pub(super) async fn place(self, host: &Host, client: &Client, bypass: Bypass) -> Round<Place> {
         let client = client.clone();
-        if self != Way::Chroot {
+        if self != Setup::Chroot {
             return Ok(Place { client, base: "" });
         }
         for path in ROOT {
@@ -77,8 +77,8 @@ impl Way {
     /// Chooses a process's layout for this round.
     pub(super) fn layout(self) -> Layout {
         match self {
-            Way::Kazoo => Layout::Kazoo,
-            Way::Mixed if fastrand::bool() => Layout::Kazoo,
+            Setup::Kazoo => Layout::Kazoo,
+            Setup::Mixed if fastrand::bool() => Layout::Kazoo,
             _ => Layout::Curator,
         }
     }

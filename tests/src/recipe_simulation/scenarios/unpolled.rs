@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use super::calls::Period;
 use super::{Bypass, Main, Recipe, Round, Scenario, Through, participants, rounds};
 
-pub(super) const IDLERS: Recipe = Recipe {
-    name: "idlers",
+pub(super) const UNPOLLED: Recipe = Recipe {
+    name: "unpolled",
     bypasses: &["keeps-its-place"],
     make: |bypass| {
         let kinds = [Kind::Lock, Kind::Semaphore, Kind::Election, Kind::Queue];
@@ -23,7 +23,7 @@ pub(super) const IDLERS: Recipe = Recipe {
             None => kinds[fastrand::usize(..kinds.len())],
             Some(_) => Kind::Lock,
         };
-        Rc::new(Idlers {
+        Rc::new(Unpolled {
             bypass,
             kind,
             slots: participants(2..=5),
@@ -45,7 +45,7 @@ enum Kind {
     Queue,
 }
 
-struct Idlers {
+struct Unpolled {
     bypass: Bypass,
     kind: Kind,
     slots: usize,
@@ -60,7 +60,7 @@ enum Held {
     Item(Item<String>),
 }
 
-impl Scenario for Idlers {
+impl Scenario for Unpolled {
     fn slots(&self) -> usize {
         self.slots
     }
@@ -90,7 +90,7 @@ impl Held {
     }
 }
 
-impl Idlers {
+impl Unpolled {
     async fn take_turn(&self, host: &Host, client: &Client) -> Round {
         self.put(client).await?;
         let held = self.acquire(client).await?;
