@@ -14,7 +14,7 @@ use super::four_letter_words::{self, TRACE_MASK};
 use super::json::{Json, object};
 use crate::config::{Scope, Setting};
 use crate::membership::{HostPort, Member, Members, PeerAddress, PeerType};
-use crate::pipeline::metrics::Number;
+use crate::pipeline::monitoring::metrics::Number;
 use crate::pipeline::{Connection, Flag, Mode, Service, millis};
 use crate::storage::{FileKind, file_zxid};
 

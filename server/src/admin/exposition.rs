@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 
 use super::gauges::{self, quotas};
 use crate::pipeline::Service;
-use crate::pipeline::metrics::{Metric, Number, Value};
+use crate::pipeline::monitoring::metrics::{Metric, Number, Value};
 
 /// Returns every value under the name used by `mntr` (without the `zk_` prefix) and by the
 /// `monitor` command.

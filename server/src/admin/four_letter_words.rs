@@ -21,7 +21,7 @@ use crate::config::PeerType;
 use crate::escape::Escaped;
 use crate::membership::Roster;
 use crate::pipeline::connection_driver::Word;
-use crate::pipeline::metrics::Number;
+use crate::pipeline::monitoring::metrics::Number;
 use crate::pipeline::{ClientPort, Connection, Mode, Service, millis};
 use crate::platform::{self, Memory};
 

@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use super::process;
 use crate::membership::Roster;
-use crate::pipeline::metrics::{Metric, Number, Value};
+use crate::pipeline::monitoring::metrics::{Metric, Number, Value};
 use crate::pipeline::{Mode, Service};
 use crate::platform::{self, Memory};
 use crate::storage::diverged;

@@ -7,72 +7,46 @@
 //! | `status` | The server's role and lifecycle phase, which decide whether it serves clients |
 //! | `database` | The tree, and how far it is up to date |
 //! | `sessions` | The session table, and the lifecycle of a session |
-//! | `ports`, `connections` | The client ports, and the open connections |
-//! | `limits` | The `budget` and the `token_bucket`s that keep one client from starving the others |
-//! | `buffers` | The memory of unsent responses: `output` and `backlogs` |
-//! | `write_path`, `apply_queue` | The requests before and after their commit |
+//! | `clients` | The client ports, and the open connections |
+//! | `admission` | The limits that keep one client from starving the others |
+//! | `responses` | The memory of unsent responses |
+//! | `write`, `apply` | The requests before and after their commit |
 //! | `replay` | Access to the log, to recover lost replies and events |
-//! | `telemetry`, `audit` | `metrics`, `stats`, the `load` of paths and `hosts`, and the audit log |
+//! | `monitoring` | Metrics, statistics, the load of paths and hosts, and the audit log |
 //!
 //! The stages of a request work on these parts:
 //!
 //! | Stage | Module |
 //! |---|---|
-//! | Decode requests and send responses | `connection_driver`, with shared state in `connection` |
-//! | Serve a read immediately, under the tree's read lock | `reads`, `multi_read` |
-//! | Validate a write and assign its zxid, or forward it to the leader | `request_queue`, `batch`; `learner_packets` on the leader |
-//! | [Propose](Service::take_proposals) it and receive the [commit](Service::apply): after an fsync on a standalone server, or after a quorum of acknowledgements on a leader | `zab_outputs` |
-//! | Apply it, notify watchers and respond to the waiting request | `apply_jobs`, `applier`, `commit_queue`, `response` |
+//! | Decode requests and send responses | `connection_driver` |
+//! | Serve a read immediately, under the tree's read lock | `read` |
+//! | Validate a write and assign its zxid, or forward it to the leader | `write` |
+//! | [Propose](Service::take_proposals) it and receive the [commit](Service::apply): after an fsync on a standalone server, or after a quorum of acknowledgements on a leader | `replication` |
+//! | Apply it, notify watchers and respond to the waiting request | `apply`, `responses` |
 //!
-//! The server's own writes come from `expiry`, `reaping` and `admin_requests`.
+//! The server's own writes come from `expiry`, `write::reaping` and `write::admin_requests`.
 //!
-//! During a leader change, connections stay open and their requests stay queued; see `resubmission`.
+//! During a leader change, connections stay open and their requests stay queued; see
+//! `write::resubmission`.
 //!
 //! Lock order: queue, tree, watches, a connection's outbox.
 
-#[cfg(feature = "http")]
-pub(crate) mod admin_requests;
-mod applier;
-mod apply_jobs;
-mod apply_queue;
-mod audit;
-mod auth;
-mod backlogs;
-mod batch;
-mod budget;
-mod buffers;
-mod commit_queue;
-mod connection;
+mod admission;
+mod apply;
+mod clients;
 pub mod connection_driver;
-mod connections;
 mod database;
 mod expiry;
-mod hosts;
-mod leader_packets;
-mod learner_packets;
-mod limits;
-mod load;
-pub(crate) mod metrics;
-mod multi_read;
-mod output;
-mod ports;
-mod quorum_handle;
-mod reads;
-mod reaping;
+pub(crate) mod monitoring;
+mod read;
 pub mod replay;
+mod replication;
 mod request;
-mod request_queue;
-mod response;
-mod resubmission;
+mod responses;
 mod service;
-mod session_list;
 mod sessions;
-mod stats;
 mod status;
-mod telemetry;
-mod token_bucket;
-mod write_path;
-mod zab_outputs;
+pub(crate) mod write;
 
 use std::sync::Arc;
 
@@ -81,20 +55,20 @@ pub(crate) use crate::clock::millis;
 use crate::config::Config;
 use crate::tree::Tree;
 
-use apply_jobs::MemberApplier;
-pub(crate) use audit::AuditEvent;
+use apply::apply_jobs::MemberApplier;
 #[cfg(feature = "http")]
-pub(crate) use auth::authenticate;
-pub(crate) use auth::{KerberosStep, add_subject, nonce};
-pub(crate) use connection::{Connection, Flag};
-pub(crate) use ports::ClientPort;
-pub use quorum_handle::{ConnectedLearner, QuorumHandle};
-pub(crate) use reaping::{reap, reapable};
+pub(crate) use clients::auth::authenticate;
+pub(crate) use clients::auth::{KerberosStep, add_subject, nonce};
+pub(crate) use clients::connection::{Connection, Flag};
+pub(crate) use clients::ports::ClientPort;
+pub(crate) use monitoring::audit::AuditEvent;
+pub(crate) use monitoring::stats::Summary;
 use replay::History;
+pub use replication::quorum_handle::{ConnectedLearner, QuorumHandle};
 pub use service::Service;
-pub(crate) use stats::Summary;
 pub use status::Mode;
 pub(crate) use status::{Admission, Phase};
+pub(crate) use write::reaping::{reap, reapable};
 
 impl Service {
     /// Creates the service, which serves no clients until it has a role. Without a `history`,

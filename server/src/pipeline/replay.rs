@@ -16,10 +16,10 @@ use quorate_proto::{
     RecallRequest, ReplyHeader, SessionId, Txn, TxnEntry, TxnHeader, Zxid, frame, path,
 };
 
-use super::connection::{Connection, Flag};
+use super::clients::connection::{Connection, Flag};
 use super::database::Database;
 use super::request::ReadRequest;
-use super::response::{encode_event, encode_reply, has_moved};
+use super::responses::response::{encode_event, encode_reply, has_moved};
 use crate::config::Config;
 use crate::session::password;
 use crate::storage::log::{Entry, LogRead};

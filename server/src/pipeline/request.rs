@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate_proto::jute::{Decode, DecodeError};
 use quorate_proto::{ErrorCode, Id, OpCode, SessionId};
 
-use super::budget::Permit;
-use super::connection::Connection;
+use super::admission::budget::Permit;
+use super::clients::connection::Connection;
 use crate::clock::Clock;
 use crate::txn::{Asked, Requester, WantedStats};
 
@@ -85,7 +85,7 @@ impl Drop for RequestOrigin {
 #[derive(Debug)]
 pub(crate) enum RequestKind {
     /// A write, completed by its transaction. A member keeps the `body` for
-    /// [resubmission](super::resubmission).
+    /// [resubmission](super::write::resubmission).
     Write { op: OpCode, body: Option<Bytes> },
     /// A read or a `sync`, served from the tree.
     Read { op: OpCode, body: Bytes },

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_proto::{ErrorCode, OpCode, SessionId};
 
-use super::commit_queue::PendingRequest;
-use super::connection::Connection;
-use super::connections::Connections;
+use super::apply::commit_queue::PendingRequest;
+use super::clients::connection::Connection;
+use super::clients::connections::Connections;
 use super::database::LazyTree;
 use super::request::{RequestKind, RequestOrigin, requester_now};
-use super::request_queue::{RequestQueue, timeout_in};
+use super::write::request_queue::{RequestQueue, timeout_in};
 use crate::clock::{Clock, millis};
 use crate::config::Config;
 use crate::membership::ServerId;

@@ -9,7 +9,7 @@ use std::sync::atomic::{
 
 use tokio::sync::watch;
 
-use super::metrics::Metrics;
+use super::monitoring::metrics::Metrics;
 use crate::clock::{Clock, millis};
 use crate::config::Config;
 use crate::error::ServerError;

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::state::ConnectionDriver;
 use crate::pipeline::Flag;
-use crate::pipeline::backlogs::SMALL_BYTES;
-use crate::pipeline::buffers::{CONGESTION_BYTES, MAX_TOTAL_UNREAD_BYTES};
-use crate::pipeline::reads::{self, is_expensive};
+use crate::pipeline::read::reads::{self, is_expensive};
 use crate::pipeline::request::ReadRequest;
+use crate::pipeline::responses::backlogs::SMALL_BYTES;
+use crate::pipeline::responses::buffers::{CONGESTION_BYTES, MAX_TOTAL_UNREAD_BYTES};
 use crate::tree::Tree;
 
 /// The limit for a delayed read rises by [`CONGESTION_BYTES`] per second of delay, for at most this

@@ -9,13 +9,14 @@ use quorate_proto::{ErrorCode, OpCode, ReplyHeader, RequestHeader, Zxid, frame};
 
 use super::frames::Frames;
 use super::state::ConnectionDriver;
-use crate::pipeline::load::{self, SlowRequest};
-use crate::pipeline::metrics::Metrics;
-use crate::pipeline::reads::{self, is_expensive};
+use crate::pipeline::Flag;
+use crate::pipeline::monitoring::audit;
+use crate::pipeline::monitoring::load::{self, SlowRequest};
+use crate::pipeline::monitoring::metrics::Metrics;
+use crate::pipeline::monitoring::stats::LocalSizeStats;
+use crate::pipeline::monitoring::telemetry::Telemetry;
+use crate::pipeline::read::reads::{self, is_expensive};
 use crate::pipeline::request::ReadRequest;
-use crate::pipeline::stats::LocalSizeStats;
-use crate::pipeline::telemetry::Telemetry;
-use crate::pipeline::{Flag, audit};
 use crate::tree::Tree;
 
 /// A read with a smaller response takes less than a millisecond, and is not timed.

@@ -10,8 +10,8 @@ use super::close_reason::CloseReason;
 use super::state::{ConnectionDriver, Handshake, Stage, Word};
 use crate::clock::millis;
 use crate::config::Config;
-use crate::pipeline::budget::Reservation;
-use crate::pipeline::response::{accept_session, reject_session};
+use crate::pipeline::admission::budget::Reservation;
+use crate::pipeline::responses::response::{accept_session, reject_session};
 use crate::pipeline::{Admission, Flag};
 use crate::session::password;
 

@@ -7,7 +7,7 @@ use quorate_proto::{AuthPacket, ErrorCode, OpCode, ReplyHeader, SaslToken, frame
 
 use super::close_reason::CloseReason;
 use super::state::{ConnectionDriver, UnverifiedToken};
-use crate::pipeline::auth::{self, KerberosStep, Rejection, SaslReply};
+use crate::pipeline::clients::auth::{self, KerberosStep, Rejection, SaslReply};
 
 impl ConnectionDriver {
     /// Verifies credentials as soon as they are read, ahead of queued requests.

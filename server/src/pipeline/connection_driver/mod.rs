@@ -26,7 +26,7 @@ use self::handshake::MAX_EARLY_BYTES;
 pub use self::state::ConnectionDriver;
 use self::state::Stage;
 pub(crate) use self::state::Word;
-use super::connection::{Connection, Flag, MAX_UNREAD_BYTES};
+use super::clients::connection::{Connection, Flag, MAX_UNREAD_BYTES};
 
 /// A larger buffer is not recycled for other connections.
 const MAX_SPARE_BYTES: usize = 256 << 10;

@@ -8,12 +8,13 @@ use quorate_proto::{OpCode, RequestHeader};
 use super::close_reason::CloseReason;
 use super::frames::Frames;
 use super::state::ConnectionDriver;
-use crate::pipeline::budget::{Reservation, needs_permit};
+use crate::pipeline::admission::budget::{Reservation, needs_permit};
 use crate::pipeline::database::LazyTree;
-use crate::pipeline::reads::is_expensive;
+use crate::pipeline::monitoring::audit;
+use crate::pipeline::read::reads::is_expensive;
+use crate::pipeline::replay;
 use crate::pipeline::request::RequestOrigin;
-use crate::pipeline::request_queue::RequestQueue;
-use crate::pipeline::{audit, replay};
+use crate::pipeline::write::request_queue::RequestQueue;
 use crate::txn::{ClientWrite, ServerWrite};
 
 /// The maximum number of reads that one connection may queue behind its writes. Their responses may

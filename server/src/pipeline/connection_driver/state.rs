@@ -9,13 +9,13 @@ use quorate_proto::{ErrorCode, Id, OpCode, ReplyHeader, RequestHeader, SessionId
 use super::close_reason::CloseReason;
 use super::frames::Frames;
 use super::stopwatch::Stopwatch;
-use crate::pipeline::auth::SaslStage;
-use crate::pipeline::backlogs::SizeClass;
-use crate::pipeline::budget::Reservation;
-use crate::pipeline::connection::{CloseStage, Connection, Flag};
-use crate::pipeline::load::Sampler;
-use crate::pipeline::output::Output;
+use crate::pipeline::admission::budget::Reservation;
+use crate::pipeline::clients::auth::SaslStage;
+use crate::pipeline::clients::connection::{CloseStage, Connection, Flag};
+use crate::pipeline::monitoring::load::Sampler;
 use crate::pipeline::request::RequestOrigin;
+use crate::pipeline::responses::backlogs::SizeClass;
+use crate::pipeline::responses::output::Output;
 use crate::pipeline::{ClientPort, Service, replay};
 
 /// Backpressure limit: no more requests are read while this many response bytes are unsent.
@@ -39,7 +39,7 @@ pub struct ConnectionDriver {
     pub(super) delayed_bytes: u32,
     /// Runs while the socket accepts no output.
     pub(super) stalled: Stopwatch,
-    /// The connection's entry in the server's [`Backlogs`](crate::pipeline::backlogs::Backlogs).
+    /// The connection's entry in the server's [`Backlogs`](crate::pipeline::responses::backlogs::Backlogs).
     pub(super) backlog: Option<SizeClass>,
     /// Whether the input has requests left over from the last time slice.
     pub(super) is_preempted: bool,

@@ -6,7 +6,7 @@ use parking_lot::MutexGuard;
 
 use super::state::ConnectionDriver;
 use crate::pipeline::Flag;
-use crate::pipeline::output::Output;
+use crate::pipeline::responses::output::Output;
 use crate::watches::{PATHS_PER_REMOVAL, PathId};
 
 impl ConnectionDriver {

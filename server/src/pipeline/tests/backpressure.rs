@@ -5,7 +5,7 @@ use quorate_proto::{MultiOp, MultiRequest};
 use super::isolation::driven_connection;
 use super::*;
 use crate::pipeline::Flag;
-use crate::pipeline::output::SharedBody;
+use crate::pipeline::responses::output::SharedBody;
 
 const OK: ErrorCode = ErrorCode::OK;
 const LARGE: usize = 1_000_000;

@@ -279,7 +279,7 @@ fn slow_write_is_listed_with_its_path() {
 #[cfg(feature = "http")]
 #[test]
 fn operator_closes_a_session_through_any_server() {
-    use crate::pipeline::admin_requests::close_session;
+    use crate::pipeline::write::admin_requests::close_session;
 
     let ensemble = Ensemble::led(3);
     let runtime = tokio::runtime::Builder::new_current_thread()

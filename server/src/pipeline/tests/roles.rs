@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::pipeline::Mode;
-use crate::pipeline::request_queue::QueueRole;
+use crate::pipeline::write::request_queue::QueueRole;
 use crate::runtime::BackgroundTasks;
 use crate::zab::{Entry, Features, Link};
 

@@ -10,7 +10,7 @@ use quorate_testkit::process::word;
 use super::*;
 use crate::config::{self, Config, FourLetterWords};
 use crate::pipeline::expiry::expire;
-use crate::pipeline::learner_packets::revalidate;
+use crate::pipeline::replication::learner_packets::revalidate;
 use crate::pipeline::{Clock, Mode};
 use crate::runtime::start_applier;
 use crate::zab::{Entry, Features, Link, Packet, PacketSource, Request, ServerId};

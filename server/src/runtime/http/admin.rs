@@ -23,7 +23,8 @@ use super::snapshots::Snapshots;
 use super::znode_writes;
 use crate::admin::commands::{self, COMMANDS};
 use crate::admin::{has_full_access, has_required_login, identify};
-use crate::pipeline::{Service, admin_requests};
+use crate::pipeline::Service;
+use crate::pipeline::write::admin_requests;
 use crate::runtime::standalone::LoggerWaker;
 use crate::storage::Storage;
 

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 use super::body::{Answer, refusal, success};
 use super::request::{Caller, parameter};
 use crate::admin::json::object;
-use crate::pipeline::{Service, admin_requests};
+use crate::pipeline::Service;
+use crate::pipeline::write::admin_requests;
 
 const COMMAND: &str = "close_session";
 

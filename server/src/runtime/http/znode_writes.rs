@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use super::body::{Answer, json, text};
 use super::request::{Caller, parameter};
 use crate::admin::json::object;
-use crate::pipeline::{Service, admin_requests};
+use crate::pipeline::Service;
+use crate::pipeline::write::admin_requests;
 
 /// Creates (POST), sets (PUT) or deletes (DELETE) a znode with the permissions of these identities.
 pub(super) async fn change(

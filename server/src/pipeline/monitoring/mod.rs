@@ -1,0 +1,8 @@
+//! What a server records for its operators.
+
+pub(super) mod audit;
+pub(super) mod hosts;
+pub(super) mod load;
+pub(crate) mod metrics;
+pub(super) mod stats;
+pub(super) mod telemetry;

@@ -1,0 +1,4 @@
+//! The requests that need no transaction.
+
+pub(super) mod multi_read;
+pub(super) mod reads;

@@ -1,0 +1,77 @@
+//! Carries pending requests over a leader change, so that their connections stay open.
+//!
+//! A write is *in doubt* if its role ended before its transaction was applied. It stays in the
+//! [`CommitQueue`], where its transaction still completes it while the member synchronizes with the
+//! next leader. The writes that remain are submitted again, ahead of all new requests.
+//!
+//! **Exactly once.** The first submission of a remaining write can never commit:
+//!
+//! - A leader of a newer epoch has decided the history of all earlier epochs, and the member has
+//!   applied that history before its role starts.
+//! - The leader of the same epoch may still have the write in its pipeline, so the member first
+//!   sends a `sync` as a *fence*. The leader drops a learner's old link when it accepts the new one.
+//!   Each request of the old link is therefore discarded, or is ordered before the fence and
+//!   applied here before the response.
+//!
+//! **In order.** Links and the leader's queue are FIFO, and Zab commits a prefix of an epoch's
+//! proposals. The remaining writes are therefore a suffix of their session's writes.
+//!
+//! **Never after the client has abandoned it.** A client that resumes its session elsewhere may see
+//! that its write was not executed, and retry it. A Quorate leader commits a record of the move
+//! before the client is served. Either that record has been applied here, and has marked the
+//! connection as [abandoned](Flag::Abandoned), or it is the current leader's, which rejects the
+//! write because another server owns the session. A connection that is closed, or whose input has
+//! ended, counts as abandoned too.
+//!
+//! Where a premise does not hold, the connections with a write in doubt are closed:
+//!
+//! | Case | Reason |
+//! |---|---|
+//! | The write went to an Apache ZooKeeper leader, or one may have led since | It does not log moves |
+//! | The session is local, and the role did not end with a leadership transfer | No log shows that its client has given up |
+//! | The tree is replaced, for example by a snapshot | The write's transaction may be skipped |
+//! | Transactions are applied before they are known to be committed | A response cannot be revoked |
+
+use super::request_queue::RequestQueue;
+use crate::pipeline::apply::commit_queue::{CommitQueue, PendingRequest};
+use crate::pipeline::clients::connection::Flag;
+use crate::pipeline::database::LazyTree;
+use crate::pipeline::service::Service;
+
+/// Submits the requests that were left pending in `old_epoch` to the role that starts in `epoch`.
+pub(in crate::pipeline) fn resubmit(
+    service: &Service,
+    commit_queue: &mut CommitQueue,
+    queue: &mut RequestQueue,
+    tree: &LazyTree<'_>,
+    (old_epoch, epoch): (u32, u32),
+) {
+    let has_missed_a_leader = epoch.saturating_sub(old_epoch) > 1;
+    if has_missed_a_leader && queue.has_apache_members() {
+        commit_queue.close_sessions_with(PendingRequest::is_write);
+    }
+    let sessions = &service.sessions;
+    service.connections.close_if(|c| c.has(Flag::Abandoned));
+    let mut pending: Vec<PendingRequest> = commit_queue.drain().collect();
+    pending.retain(|request| !request.origin.connection.is_over());
+    // Restore arrival order, to the resolution of the clock.
+    pending.sort_by_key(|request| (request.origin.received, request.origin.session));
+    // An upgrade precedes even the session's earlier requests, which are no longer local.
+    for request in pending.iter().filter(|request| request.origin.upgraded) {
+        sessions.repeat_upgrade(queue, tree, &request.origin.connection);
+    }
+    for request in pending {
+        if queue.is_leading() {
+            sessions.claim(&request);
+        }
+        let local = sessions.table.is_local(request.origin.session);
+        queue.requeue(tree, request, service.clock.time_of_day(), local);
+    }
+    let mut resuming: Vec<_> = queue.take_revalidating().into_values().collect();
+    resuming.sort_by_key(|(_, origin)| (origin.received, origin.session));
+    for (timeout, origin) in resuming {
+        if !origin.connection.is_over() {
+            sessions.resume(queue, timeout, origin);
+        }
+    }
+}
