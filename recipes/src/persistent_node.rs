@@ -410,8 +410,8 @@ impl NodeTask {
         loop {
             let session = self.client.this_session();
             let error = self.keep_in(&session, desired, &mut retries).await;
-            self.change(NodeState::Absent);
-            let report = |error: &Error| self.change(NodeState::Refused(error.clone()));
+            self.transition(NodeState::Absent);
+            let report = |error: &Error| self.transition(NodeState::Refused(error.clone()));
             if let Err(error) = retries.back_off_reporting(error, report).await {
                 return error;
             }
@@ -489,7 +489,7 @@ impl NodeTask {
         };
         let state = match found {
             None => {
-                self.change(NodeState::Absent);
+                self.transition(NodeState::Absent);
                 self.written = Some(data.clone());
                 self.create(client, &data).await?;
                 return Ok(true);
@@ -528,7 +528,7 @@ impl NodeTask {
                 NodeState::Taken { owner }
             }
         };
-        self.change(state);
+        self.transition(state);
         Ok(false)
     }
 
@@ -550,7 +550,7 @@ impl NodeTask {
         }
     }
 
-    fn change(&self, to: NodeState) {
+    fn transition(&self, to: NodeState) {
         debug!(path = self.path, state = ?to, "persistent node state changed");
         self.state.send_replace(to);
     }
@@ -560,7 +560,7 @@ impl NodeTask {
 impl Drop for NodeTask {
     fn drop(&mut self) {
         if !matches!(*self.state.borrow(), NodeState::Ended(_)) {
-            self.change(NodeState::Ended(ClientError::Closed.into()));
+            self.transition(NodeState::Ended(ClientError::Closed.into()));
         }
     }
 }

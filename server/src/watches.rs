@@ -468,7 +468,7 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Returns the path and the kind of each watch of `watcher`.
-    pub(crate) fn of(&self, watcher: u64) -> impl Iterator<Item = (&str, WatcherType)> {
+    pub(crate) fn watches_of(&self, watcher: u64) -> impl Iterator<Item = (&str, WatcherType)> {
         let id = self.watchers.find(watcher);
         let paths = id.and_then(|id| self.watchers.at(id)).into_iter();
         let entries = paths.flat_map(|watcher| &watcher.paths);

@@ -38,7 +38,9 @@ pub(crate) fn list(service: &Service, session: SessionId) -> String {
     let mut connections = service.connections.all();
     connections.retain(|connection| connection.session_id() == Some(session));
     let table = service.watches.lock();
-    let watches = connections.iter().flat_map(|one| table.of(one.id()));
+    let watches = connections
+        .iter()
+        .flat_map(|one| table.watches_of(one.id()));
     let mut watches: Vec<_> = watches.map(|(path, kind)| (path, name(kind))).collect();
     let mut out = format!("{TOTAL}{}\n", watches.len());
     if watches.len() > MAX_LISTED {

@@ -250,7 +250,7 @@ impl Preparer {
     }
 
     /// Enables reconfiguration of the given ensemble.
-    pub(crate) fn of(mut self, roster: Arc<Roster>) -> Self {
+    pub(crate) fn with_roster(mut self, roster: Arc<Roster>) -> Self {
         self.roster = Some(roster);
         self
     }

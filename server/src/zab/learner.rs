@@ -451,7 +451,11 @@ impl Learner {
         Ok(())
     }
 
-    pub(super) fn truncated(&mut self, member: &mut PeerState, last: Option<Zxid>) -> StepResult {
+    pub(super) fn on_truncated(
+        &mut self,
+        member: &mut PeerState,
+        last: Option<Zxid>,
+    ) -> StepResult {
         let (LearnerPhase::Truncating { zxid }, Some(link)) = (self.phase, self.link) else {
             return Ok(());
         };

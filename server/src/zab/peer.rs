@@ -299,7 +299,7 @@ impl QuorumPeer {
         match input {
             Input::Durable { position } => member.history.mark_durable(position, member.now),
             Input::EpochWritten { file, epoch } => member.epoch_written(file, epoch),
-            Input::Truncated { last_zxid } => member.truncated(last_zxid),
+            Input::Truncated { last_zxid } => member.on_truncated(last_zxid),
             Input::Installed {
                 zxid, ref shown, ..
             } => member.installed(zxid, shown.clone()),
@@ -315,7 +315,7 @@ impl QuorumPeer {
             (State::Learning(learner), Input::Durable { .. }) => learner.acknowledge(member),
             (State::Learning(learner), Input::EpochWritten { .. }) => learner.epoch_written(member),
             (State::Learning(learner), Input::Truncated { last_zxid }) => {
-                return learner.truncated(member, last_zxid);
+                return learner.on_truncated(member, last_zxid);
             }
             (State::Learning(learner), Input::Installed { link, zxid, .. })
                 if learner.has_link(link) =>

@@ -272,7 +272,7 @@ impl PeerState {
     }
 
     /// Handles the end of a truncation; `None` if the log does not reach back that far.
-    pub(super) fn truncated(&mut self, last: Option<Zxid>) {
+    pub(super) fn on_truncated(&mut self, last: Option<Zxid>) {
         self.truncating = false;
         match last {
             Some(last) => {

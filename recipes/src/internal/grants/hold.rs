@@ -535,7 +535,7 @@ impl Hold {
                     held.watch = Some(NodeWatch::Set(watch));
                 }
                 if connection == State::Connected {
-                    self.change(
+                    self.transition(
                         |state| matches!(state, HoldState::Suspect { .. }),
                         HoldState::Held,
                     );
@@ -547,13 +547,13 @@ impl Hold {
 
     fn suspect(&self) {
         let since = Instant::now();
-        self.change(
+        self.transition(
             |state| state == HoldState::Held,
             HoldState::Suspect { since },
         );
     }
 
-    fn change(&self, from: impl FnOnce(HoldState) -> bool, to: HoldState) {
+    fn transition(&self, from: impl FnOnce(HoldState) -> bool, to: HoldState) {
         self.state.send_if_modified(|state| {
             let changes = from(*state);
             if changes {

@@ -35,7 +35,7 @@ struct WatchdogWaker {
 }
 
 impl WatchdogWaker {
-    fn change(&self, from: Stage, to: Stage) {
+    fn transition(&self, from: Stage, to: Stage) {
         self.stage.send_if_modified(|stage| {
             let changes = *stage == from;
             if changes {
@@ -52,7 +52,7 @@ impl Wake for WatchdogWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.change(Stage::Polled, Stage::Woken);
+        self.transition(Stage::Polled, Stage::Woken);
         self.task.lock().wake_by_ref();
     }
 }
@@ -81,7 +81,7 @@ pub(crate) async fn with_watchdog<T>(
     let end = StopOnDrop(watchdog);
     poll_fn(|cx| {
         end.0.task.lock().clone_from(cx.waker());
-        end.0.change(Stage::Woken, Stage::Polled);
+        end.0.transition(Stage::Woken, Stage::Polled);
         Pin::new(&mut future).poll(&mut Context::from_waker(&waker))
     })
     .await

@@ -241,7 +241,10 @@ impl MemberApplier {
             // Any earlier proposed configuration has been committed or discarded by now.
             service.roster.forget_proposed();
             let preparer = Preparer::after(Zxid::new(epoch, 0), tree.get(), rules);
-            (preparer.of(Arc::clone(&service.roster)), Mode::Leading)
+            (
+                preparer.with_roster(Arc::clone(&service.roster)),
+                Mode::Leading,
+            )
         } else {
             (Preparer::new(tree.get(), rules), Mode::Standalone)
         };

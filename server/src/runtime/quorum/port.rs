@@ -249,8 +249,8 @@ impl MemberRuntime {
         }
     }
 
-    /// Waits until the disk and the applier have room for more transactions. A serving member
-    /// times out at the stall limit, because its clients read stale data meanwhile.
+    /// Waits until the disk and the applier have room for more transactions. Fails if a member
+    /// that serves clients waits longer than [`Self::stall_limit`], because their reads are stale.
     async fn wait_for_room(self: &Arc<Self>, link: Link) -> io::Result<()> {
         let mut waited = Duration::ZERO;
         let mut room = pin!(async {

@@ -58,7 +58,7 @@ impl Findings {
     }
 
     /// Returns the number of findings with this severity.
-    fn of(&self, severity: Severity) -> u64 {
+    fn count(&self, severity: Severity) -> u64 {
         let findings = self.0.iter();
         findings
             .filter(|finding| finding.severity == severity)
@@ -84,7 +84,10 @@ pub(super) fn report(
             severity.name().to_uppercase()
         );
     }
-    let (errors, warnings) = (findings.of(Severity::Error), findings.of(Severity::Warning));
+    let (errors, warnings) = (
+        findings.count(Severity::Error),
+        findings.count(Severity::Warning),
+    );
     let servers: Vec<&Inspection> = seen.iter().collect();
     let (worst, next) = (count(errors, "error"), count(warnings, "warning"));
     let _ = writeln!(text, "{worst} and {next} about {}", names(&servers));
