@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_proto::OpCode;
+use quorate_proto::{ErrorCode, OpCode};
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::{Acl, Cache, CacheEvent, Client, Perms};
-use quorate_testkit::{soon, spawn, until};
+use quorate_recipes::{Acl, Cache, CacheEvent, Client, Error, Perms};
+use quorate_testkit::{assert_matches, soon, spawn, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -178,4 +178,31 @@ async fn cache_loads_and_updates_while_permissions_keep_changing() {
     gated.overtaking(toggle, updated).await;
     let recovered = until("the recovery", async || cache.is_current());
     gated.overtaking(async |_| {}, recovered).await;
+}
+
+/// Forwards one connection, but fails `addWatch` as Apache's `WatchManagerOptimized` does.
+async fn reject_watches(listener: TcpListener, address: Address) -> io::Result<()> {
+    let mut client = listener.accept().await?.0;
+    let mut server = TcpStream::connect(address.socket).await?;
+    loop {
+        let request = frame(&mut client).await?;
+        server.write_all(&request).await?;
+        let mut reply = frame(&mut server).await?;
+        if request[8..].starts_with(&OpCode::AddWatch.number().to_be_bytes()) {
+            reply[16..20].copy_from_slice(&(-5_i32).to_be_bytes());
+        }
+        client.write_all(&reply).await?;
+    }
+}
+
+#[tokio::test]
+async fn ready_fails_if_the_server_rejects_recursive_watches() {
+    let servers = server().await;
+    let address = servers.address();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = listener.local_addr().unwrap();
+    spawn(reject_watches(listener, address));
+    let client = connect(&Address { socket, ..address }.to_string(), LONG).await;
+    let ready = soon("the error", Cache::new(&client, "/a").ready()).await;
+    assert_matches!(ready, Err(Error::Client(ref error)) if error.code() == Some(ErrorCode::MARSHALLING_ERROR));
 }
