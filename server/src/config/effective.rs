@@ -63,11 +63,18 @@ pub(super) fn is_foreign(
     if stored.servers.keys().all(|id| *id == own) || describes(own, lines, stored) {
         return false;
     }
-    // The lines may predate reconfigurations, unless those have moved this server off this machine.
+    // The lines may predate reconfigurations, unless this is no longer the member's machine.
     let entry = stored.servers.get(&own);
-    !earlier.any(|old| {
-        describes(own, lines, &old)
-            && (old.servers.get(&own) == entry || entry.is_none_or(is_local))
+    let has_stayed = |old: &Members| old.servers.get(&own) == entry && !has_moved(own, lines, old);
+    !earlier
+        .any(|old| describes(own, lines, &old) && (has_stayed(&old) || entry.is_none_or(is_local)))
+}
+
+/// Returns true if the `lines` put server `own` on another machine than `members` does.
+fn has_moved(own: ServerId, lines: &Members, members: &Members) -> bool {
+    let entries = lines.servers.get(&own).zip(members.servers.get(&own));
+    entries.is_some_and(|(line, entry)| {
+        !is_same_server(line, entry, |a, b| a == b || is_wildcard(a)) && !is_local(entry)
     })
 }
 
@@ -86,10 +93,12 @@ fn describes(own: ServerId, lines: &Members, members: &Members) -> bool {
             .voters()
             .filter_map(|(id, _)| agrees(id, &|a, b| is_same_host(id, a, b)));
         let (same, moved): (Vec<bool>, Vec<bool>) = common.partition(|is_same| *is_same);
-        !same.is_empty() && same.len() >= moved.len()
+        let is_tied = !same.is_empty() && same.len() == moved.len();
+        same.len() > moved.len() || is_tied && !has_moved(own, lines, members)
     };
     // A cloned machine may resolve the name of its original to itself, so the own name proves nothing.
-    let is_own_ip = |a: &str, b: &str| a == b && a.parse::<IpAddr>().is_ok() && can_bind(a);
+    let is_own_ip =
+        |a: &str, b: &str| a == b && a.parse::<IpAddr>().is_ok() && !is_wildcard(a) && can_bind(a);
     half_agree(&|_, a, b| a == b)
         || agrees(own, &is_own_ip) == Some(true)
         || half_agree(&|id, a, b| a == b || id != own && is_alias(a, b))
@@ -128,6 +137,10 @@ fn is_local(member: &Member) -> bool {
         .addresses
         .iter()
         .any(|address| can_bind(&address.host))
+}
+
+fn is_wildcard(host: &str) -> bool {
+    host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
 fn can_bind(host: &str) -> bool {

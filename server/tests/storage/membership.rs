@@ -144,16 +144,41 @@ fn overlooked_line_does_not_admit_a_copy() {
 }
 
 #[test]
-fn original_starts_after_its_election_ports_or_its_peers_are_edited() {
-    let stored = at("127.0.0.1", 1, 1);
-    let mut other_ports = at("127.0.0.1", 1, 0);
-    for member in other_ports.members.servers.values_mut() {
+fn original_starts_after_its_election_ports_are_edited() {
+    let (stored, mut lines) = (voters(5, 1), voters(5, 0));
+    for member in lines.members.servers.values_mut() {
         member.addresses[0].election_port += 1;
     }
-    let mut other_peers = at("127.0.0.2", 1, 0);
-    let own = stored.members.servers[&ServerId(4)].clone();
-    other_peers.members.servers.insert(ServerId(4), own);
-    for lines in [other_ports, other_peers] {
-        assert_eq!(start(&server_with(&stored), lines, None), stored);
+    assert_eq!(start(&server_with(&stored), lines, None), stored);
+}
+
+#[test]
+fn own_line_decides_if_the_peers_do_not() {
+    // The hosts of servers 4, 5 and so on. No machine has a numbered one, and none is contacted.
+    let membership = |hosts: &str, version: usize| {
+        let lines = (4..).zip(hosts.split(' ')).map(|(id, host)| match host {
+            "here" => format!("server.{id}=127.0.0.1:1:2\n"),
+            "any" => format!("server.{id}=0.0.0.0:1:2\n"),
+            number => format!("server.{id}=203.0.113.{number}:1:2\n"),
+        });
+        let text = format!("{}version={version}", lines.collect::<String>());
+        text.parse::<Membership>().unwrap()
+    };
+    for (history, lines, starts) in [
+        ("here 2 3", "here 5 6", true),
+        ("any 2 3", "any 5 6", false),
+        ("1 2", "any 2", true),
+        ("1 2", "here 2", false),
+        ("1 2 3, 1 5 6", "any 2 3", true),
+        ("1 2 3, 1 5 6", "here 2 3", false),
+    ] {
+        let mut config = server_with(&Membership::default());
+        config.file = None;
+        let mut files = DynamicFiles::new(&config);
+        for (hosts, version) in history.split(", ").zip(1..) {
+            files.activate(&membership(hosts, version)).unwrap();
+        }
+        let loaded = files.load(membership(lines, 0), None);
+        assert_eq!(loaded.is_ok(), starts, "{lines} after {history}");
     }
 }
