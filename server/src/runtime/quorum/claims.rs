@@ -16,9 +16,12 @@ use super::resolver;
 use crate::config::HostPort;
 use crate::zab::ServerId;
 
-/// How long a connection waits for a name lookup, and for its predecessor to respond or to close.
+/// How long a connection waits for a name lookup, and for its predecessor to close.
 /// The wait also limits the rate at which a rejected host retries.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a host may take to respond. This allows for one retransmission.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Reserves a server id for the host of a connection, until it is dropped.
 pub(super) type Claim = Arc<IpAddr>;
@@ -28,6 +31,7 @@ pub(super) type Claim = Arc<IpAddr>;
 pub(super) struct Claims {
     holders: Mutex<BTreeMap<ServerId, Weak<IpAddr>>>,
     refusals: RefusalLog<ServerId>,
+    replacements: RefusalLog<ServerId>,
 }
 
 impl Claims {
@@ -35,6 +39,7 @@ impl Claims {
         Claims {
             holders: Mutex::default(),
             refusals: RefusalLog::new(),
+            replacements: RefusalLog::new(),
         }
     }
 
@@ -55,6 +60,9 @@ impl Claims {
             return Some(claim);
         };
         if is_listed(*claim, listed).await || !responds(holder, port).await {
+            if self.replacements.is_new(*claim, sid) {
+                tracing::warn!("server {sid} has connected from {claim}, replacing {holder}");
+            }
             self.holders.lock().insert(sid, Arc::downgrade(&claim));
             return Some(claim);
         }
@@ -85,7 +93,7 @@ impl Claims {
 
 /// Returns whether a host is up. Its connections stay open for a while after it has lost power.
 async fn responds(host: IpAddr, port: u16) -> bool {
-    match timeout(GRACE_PERIOD, TcpStream::connect((host, port))).await {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => true,
         Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
         Err(_) => false,
