@@ -262,7 +262,7 @@ fn rewritable(file: &Path, config: &Config, report: &mut CheckReport) {
     );
 }
 
-/// Checks that peers can reach this server at the addresses in its `server.N` line.
+/// Checks that peers can reach this server at its addresses in `ensemble`.
 fn own_addresses(
     config: &Config,
     ensemble: &Ensemble,
@@ -280,7 +280,8 @@ fn own_addresses(
         .filter(|(sid, _)| **sid != ensemble.my_id)
         .flat_map(|(_, member)| &member.addresses)
         .any(|other| !is_own_everywhere(&other.host));
-    for address in peer_addresses(config) {
+    let entry = ensemble.members.servers.get(&ensemble.my_id);
+    for address in entry.map_or(peer_addresses(config), |own| &own.addresses) {
         let host = &address.host;
         let Ok(ip) = look_up(address) else {
             continue;
@@ -311,7 +312,8 @@ fn own_addresses(
     }
 }
 
-/// Checks that this server can bind its quorum and election ports.
+/// Checks that this server can bind its quorum and election ports. It binds those of its `server.N`
+/// line first, even if a stored membership then moves them.
 pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut CheckReport) {
     let subject = format!("server.{}", config.server_id());
     for address in peer_addresses(config) {

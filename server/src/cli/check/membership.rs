@@ -6,10 +6,9 @@ use crate::membership::Membership;
 use crate::storage::Storage;
 
 /// Returns the ensemble that the server would start in, or the configured one after an error.
-/// Replaces the server's own line in `config` with the one that it would use. `running` is the
-/// server's pid, if it is running.
+/// `running` is the server's pid, if it is running.
 pub(super) fn check(
-    config: &mut Config,
+    config: &Config,
     running: Option<u32>,
     report: &mut CheckReport,
 ) -> Option<Ensemble> {
@@ -28,13 +27,8 @@ pub(super) fn check(
         about.warning(what, &remedy);
     }
     let Membership { version, members } = effective.committed;
-    let my_id = configured.my_id;
-    let line = config.ensemble.as_mut()?.members.servers.get_mut(&my_id);
-    if let Some((line, own)) = line.zip(members.servers.get(&my_id)) {
-        line.clone_from(own);
-    }
     Some(Ensemble {
-        my_id,
+        my_id: configured.my_id,
         version,
         members,
     })

@@ -46,10 +46,11 @@ pub(crate) fn print(
         return everything(files, options).print(out);
     };
     let mut report = CheckReport::default();
-    let (config, _, running) = without_data(files, options, &mut report);
+    let (config, running) = without_data(files, options, &mut report);
     if let Some(pid) = running {
         supervisor::reject(pid, &mut report);
     }
+    membership::check(&config, running, &mut report);
     data::before_restore(&config, bytes, &mut report);
     write!(out, "{}", report.errors())?;
     Ok(report.passed())
@@ -58,7 +59,7 @@ pub(crate) fn print(
 /// Runs all checks, without changing anything.
 fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
     let mut report = CheckReport::default();
-    let mut reading = files.read();
+    let reading = files.read();
     settings(files, &reading, &mut report);
     if server_files::unreadable(&reading).is_some() {
         // The other checks need the settings.
@@ -78,8 +79,7 @@ fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
     };
     apache::check(files, config, running, &mut report);
     data::check(config, running, &mut report);
-    let ensemble = membership::check(&mut reading.config, running, &mut report);
-    let config = &reading.config;
+    let ensemble = membership::check(config, running, &mut report);
     my_id(config, ensemble.as_ref(), &mut report);
     network::check(&reading, running, &mut report);
     certificates::check(config, &mut report);
@@ -96,9 +96,10 @@ fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
 /// and could rejoin its peers as they run now.
 pub(crate) fn before_restart(files: &ServerFiles, options: &Options) -> CheckReport {
     let mut report = CheckReport::default();
-    let (config, ensemble, running) = without_data(files, options, &mut report);
+    let (config, running) = without_data(files, options, &mut report);
     data::check(&config, running, &mut report);
     apache::check(files, &config, running, &mut report);
+    let ensemble = membership::check(&config, running, &mut report);
     kerberos::rejoin(&config, &mut report);
     if let Some(ensemble) = ensemble.filter(|_| report.passed() && running.is_some()) {
         rejoin::check(&config, &ensemble, &mut report);
@@ -113,14 +114,14 @@ pub(crate) fn before_stop(files: &ServerFiles, options: &Options) -> CheckReport
     report
 }
 
-/// Runs the restart checks other than those of the data. Returns the configuration, the effective
-/// ensemble, and the server's pid if it is running.
+/// Runs the restart checks that do not depend on the data. Returns the configuration, and the
+/// server's pid if it is running.
 fn without_data(
     files: &ServerFiles,
     options: &Options,
     report: &mut CheckReport,
-) -> (Config, Option<Ensemble>, Option<u32>) {
-    let mut reading = files.read();
+) -> (Config, Option<u32>) {
+    let reading = files.read();
     let config = &reading.config;
     settings(files, &reading, report);
     kerberos::files(config, report);
@@ -130,13 +131,12 @@ fn without_data(
     if let Some(obstacle) = running.and_then(processes::unstoppable) {
         report.about("process").error(obstacle, "");
     }
-    let ensemble = membership::check(&mut reading.config, running, report);
     network::check(&reading, running, report);
-    if let Some(ensemble) = &ensemble {
+    if let Some(ensemble) = &config.ensemble {
         ensemble::same_addresses(&ensemble.members, report);
-        ensemble::own_ports(&reading.config, running, report);
+        ensemble::own_ports(config, running, report);
     }
-    (reading.config, ensemble, running)
+    (reading.config, running)
 }
 
 fn settings(files: &ServerFiles, reading: &PartialConfig, report: &mut CheckReport) {

@@ -67,7 +67,7 @@ fn recover_stores_the_members_if_the_settings_are_flags() {
         !said.has("members.dynamic.").out.contains(OVERRIDDEN),
         "{said:?}"
     );
-    // The server would not use this line, so it is no error that it listens elsewhere.
+    // Peers do not use this line, so it is no error that the server listens elsewhere.
     let edit = "sed -E 's/^server.3=[^:]*/server.3=0.0.0.0/' zoo.cfg > edited.cfg";
     let said = hosts.run(3, &format!("{edit}; quorate-server check edited.cfg"));
     said.ends_with(0).has(OVERRIDDEN);
