@@ -10,11 +10,13 @@ const SUBJECT: &str = "JVM options";
 
 /// Runs a command beside a process that looks like an Apache ZooKeeper server with `options`.
 fn beside_apache(site: &Site, options: &str, command: &str) -> CommandOutput {
+    beside_process(site, &format!("{options} QuorumPeerMain zoo.cfg"), command)
+}
+
+fn beside_process(site: &Site, arguments: &str, command: &str) -> CommandOutput {
     let mut apache = Command::new("sh");
     apache.args(["-c", "echo $$ > data/zookeeper_server.pid; read line"]);
-    apache
-        .args(options.split(' '))
-        .args(["QuorumPeerMain", "zoo.cfg"]);
+    apache.args(arguments.split(' '));
     apache.env("JAVA_TOOL_OPTIONS", "-Djute.maxbuffer=2097152");
     site.write("data/zookeeper_server.pid", "");
     let mut apache = apache
@@ -61,11 +63,14 @@ fn check_fails_until_the_security_options_of_apache_are_carried_over() {
 #[test]
 fn check_fails_if_only_the_file_of_apache_requires_a_login() {
     let site = Site::new();
-    site.write("new.cfg", &site.read("zoo.cfg"));
-    site.add_settings("maxClientCnxns=7\nskipACL=no\n");
-    beside_apache(&site, "-Xmx1g", "check new.cfg").ends_with(0);
-    site.add_settings("enforce.auth.enabled=true\nenforce.auth.schemes=digest\nsslQuorum=true\n");
-    beside_apache(&site, "-Xmx1g", "check new.cfg")
+    let check = |settings: &str, command| {
+        site.write("apache.cfg", &(site.read("zoo.cfg") + settings));
+        beside_process(&site, "QuorumPeerMain apache.cfg", command)
+    };
+    check("maxClientCnxns=7\nskipACL=no\n", "check").ends_with(0);
+    check("skipACL=no\n", "check --set skipACL=yes").has_error(SUBJECT, "skipACL");
+    let secured = "enforce.auth.enabled=true\nenforce.auth.schemes=digest\nsslQuorum=true\n";
+    check(secured, "check")
         .has_error(SUBJECT, "enforce.auth.enabled")
         .has_error(SUBJECT, "sslQuorum");
 }

@@ -31,6 +31,10 @@ pub(super) fn check(
     };
     let options = options_of(pid, &mut about);
     let file = processes::apache_settings(pid);
+    if let Some(Err(error)) = file.as_deref().map(read_text) {
+        let what = format!("cannot read the configuration file of process {pid}: {error}");
+        about.warning(what, IF_UNREADABLE);
+    }
     let lost = files.source().lost_options(file, options);
     if lost.is_empty() {
         about.ok(format!(

@@ -9,7 +9,7 @@ use quorate_proto::java::options;
 use super::jvm_options::{JvmOptions, may_affect_security};
 use super::{Reader, Source};
 use crate::config::types::is_secret;
-use crate::config::{Config, ProblemKind, Scope, Setting, SettingOrigin, unsupported};
+use crate::config::{ProblemKind, Scope, Setting, SettingOrigin, unsupported};
 
 /// Settings whose names suggest security, but whose defaults give a remote client no access.
 const SAFE_BY_DEFAULT: [&str; 8] = [
@@ -43,6 +43,7 @@ impl Source {
         let properties = options.iter().filter_map(|it| options::property(it));
         let names: BTreeSet<String> = properties.map(|(name, _)| name.to_owned()).collect();
         let options = JvmOptions::from_words(SettingOrigin::Code, options);
+        let has_file = file.is_some();
         let file = file.or_else(|| self.file.clone());
         let theirs = file.map_or_else(Source::defaults, Source::file);
         let (theirs, ours) = (
@@ -54,15 +55,14 @@ impl Source {
             .filter_map(|name| compare(&format!("-D{name}"), &theirs, &ours))
             .collect();
         let is_option = |key| names.contains(key) || names.contains(&format!("zookeeper.{key}"));
-        let in_file = theirs.values.keys().filter(|key| !is_option(*key));
-        let protective: BTreeSet<_> = in_file
-            .filter(|key| may_protect(key, &theirs.config))
-            .collect();
-        lost.extend(
-            protective
-                .into_iter()
-                .filter_map(|key| compare(key, &theirs, &ours)),
-        );
+        // Other keys of two files may differ on purpose.
+        let may_protect = |key: &&String| is_sensitive(key) || key.ends_with("PortAddress");
+        let keys = theirs
+            .values
+            .keys()
+            .filter(|key| has_file && !is_option(*key));
+        let keys: BTreeSet<_> = keys.filter(may_protect).collect();
+        lost.extend(keys.iter().filter_map(|key| compare(key, &theirs, &ours)));
         let known = ours.finish().problems;
         for problem in self.options(options).read().problems {
             let is_known = known.iter().any(|it| it.key == problem.key);
@@ -79,20 +79,8 @@ impl Source {
     }
 }
 
-/// Returns true if `key` concerns security, and does not have its default in `config`. Other keys of
-/// two files may differ on purpose.
-fn may_protect(key: &str, config: &Config) -> bool {
-    let has_default = |it: &Setting| it.text_in(config) == it.text_in(&Config::default());
-    is_sensitive(key)
-        && !Setting::all()
-            .iter()
-            .any(|it| it.key == key && has_default(it))
-}
-
 fn is_sensitive(key: &str) -> bool {
-    may_affect_security(&format!("-D{key}"))
-        || key.ends_with("portUnification")
-        || key == "secureClientPort"
+    may_affect_security(&format!("-D{key}")) || key == "client.portUnification"
 }
 
 /// Describes how a setting differs, if it does. `written` is a `-D` option or a key of a file.
@@ -132,7 +120,8 @@ fn compare(written: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> 
     } else {
         format!("set {key} to the same value in zoo.cfg")
     };
-    let is_safe = is_replaced || SAFE_BY_DEFAULT.contains(&key);
+    let is_safe =
+        is_replaced || SAFE_BY_DEFAULT.contains(&key) || key == "skipACL" && own.is_none();
     differs.then(|| LostOption {
         name: written.to_owned(),
         what: what.to_owned(),
