@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use quorate_client::CreateMode::Ephemeral;
 use quorate_client::{Error, EventKind, SessionId, State};
 use quorate_proto::{AuthPacket, Create2Response, ErrorCode, OpCode, SetWatches2, Stat};
@@ -275,7 +275,7 @@ async fn connect_succeeds_if_the_first_session_expires_before_it_returns() {
     let server = Server::start();
     let address = server.address();
     let mut connecting = Box::pin(client_builder().connect(&address));
-    assert!(futures::poll!(&mut connecting).is_pending());
+    assert!((&mut connecting).now_or_never().is_none());
     let mut peer = expire(&server, server.serve(LONG).await).await;
     welcome_next(&mut peer).await;
     let client = connecting.await.unwrap();

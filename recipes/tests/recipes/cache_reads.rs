@@ -204,5 +204,5 @@ async fn ready_fails_if_the_server_rejects_recursive_watches() {
     spawn(reject_watches(listener, address));
     let client = connect(&Address { socket, ..address }.to_string(), LONG).await;
     let ready = soon("the error", Cache::new(&client, "/a").ready()).await;
-    assert_matches!(ready, Err(Error::Client(ref error)) if error.code() == Some(ErrorCode::MARSHALLING_ERROR));
+    assert_matches!(ready, Err(Error::Client(error)) if error.code() == Some(ErrorCode::MARSHALLING_ERROR));
 }
