@@ -64,10 +64,8 @@ pub(super) fn is_foreign(
         return false;
     }
     // The lines may predate reconfigurations, unless this is no longer the member's machine.
-    let entry = stored.servers.get(&own);
-    let has_stayed = |old: &Members| old.servers.get(&own) == entry && !has_moved(own, lines, old);
-    !earlier
-        .any(|old| describes(own, lines, &old) && (has_stayed(&old) || entry.is_none_or(is_local)))
+    has_moved(own, lines, stored)
+        || !earlier.any(|old| describes(own, lines, &old) && !has_moved(own, &old, stored))
 }
 
 /// Returns true if the `lines` put server `own` on another machine than `members` does.

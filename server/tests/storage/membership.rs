@@ -182,3 +182,17 @@ fn own_line_decides_if_the_peers_do_not() {
         assert_eq!(loaded.is_ok(), starts, "{lines} after {history}");
     }
 }
+
+/// The server has a new disk, so no earlier membership resembles its lines.
+#[test]
+fn unchanged_lines_are_accepted_however_stale() {
+    let mut config = server_with(&Membership::default());
+    config.file = None;
+    let (lines, learned) = (at("127.0.0.1", 1, 0), voters(2, 7));
+    let mut files = DynamicFiles::new(&config);
+    files.load(lines.clone(), None).unwrap();
+    files.activate(&learned).unwrap();
+    assert_eq!(start(&config, lines, None), learned);
+    let copy = DynamicFiles::new(&config).load(at("127.0.0.2", 1, 0), None);
+    assert!(copy.is_err(), "{copy:?}");
+}
