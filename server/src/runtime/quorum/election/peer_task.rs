@@ -29,14 +29,14 @@ const MAX_FRAME_BYTES: usize = 512 << 10;
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// The size of one socket read.
 const READ_BYTES: usize = 4 << 10;
-/// The initial reconnect backoff. It doubles with each failure until there is a new vote to send.
+/// The initial reconnect backoff. It doubles with each failure until a connection lasts.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum reconnect backoff.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How long to wait for a requested connection before repeating the request.
 const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection that ends sooner than this was closed deliberately by the other server, so the task
-/// backs off before reconnecting.
+/// A connection that ends sooner than this was closed deliberately, by the other server or by a
+/// proxy that cannot reach it, so the task backs off before reconnecting.
 pub(super) const MIN_CONNECTION_LIFE: Duration = Duration::from_secs(1);
 
 /// A stream, with its claim to the server id if the other server has opened it.
@@ -173,7 +173,6 @@ impl PeerTask {
     /// Exchanges votes until the connection ends, and returns its replacement, if any.
     async fn talk(&mut self, (stream, claim): Connection) -> Option<Connection> {
         let since = Instant::now();
-        self.pause = MIN_RETRY_PAUSE;
         // The queued vote may be from an election that has ended. The report yields a current one.
         self.outbox.take();
         self.report(true);
@@ -207,13 +206,19 @@ impl PeerTask {
         if let Err(error) = end {
             self.explain(&error);
         }
-        if called || self.is_member() && since.elapsed() >= MIN_CONNECTION_LIFE {
+        let has_lasted = since.elapsed() >= MIN_CONNECTION_LIFE;
+        if has_lasted {
+            self.pause = MIN_RETRY_PAUSE;
+        }
+        if called || self.is_member() && has_lasted {
             // A killed process briefly still accepts connections, so the server counts as
             // unreachable until votes are exchanged again.
             self.report(false);
             return self.connect().await;
         }
         self.back_off();
+        // Every new connection yields a vote, so a vote must not shorten this backoff.
+        self.not_before = self.retry_at;
         None
     }
 

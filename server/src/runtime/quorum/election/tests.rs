@@ -302,6 +302,20 @@ async fn broken_connection_is_reestablished_immediately() {
 }
 
 #[tokio::test]
+async fn redials_back_off_while_a_proxy_accepts_and_closes() {
+    let [one, two] = nodes([1, 2]).await;
+    let proxy = one.make_way().await;
+    two.send(1, 3);
+    let mut pauses = Vec::new();
+    while pauses.last() < Some(&Duration::from_millis(750)) {
+        assert!(pauses.len() < 20, "no backoff: {pauses:?}");
+        let since = Instant::now();
+        drop(answer(&proxy).await);
+        pauses.push(since.elapsed());
+    }
+}
+
+#[tokio::test]
 async fn joining_server_announces_its_address() {
     let [node] = nodes([1]).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
