@@ -74,8 +74,7 @@ impl Encounter<'_> {
             None => Reaction::Defer(self.theirs),
             // A learner may be about to receive the configuration from its own leader.
             Some(leader) if leader != self.view.id && !self.has_other_leader() => Reaction::Keep,
-            // A leader rejects learners with a newer version, which `recover` can give a survivor.
-            Some(_) if is_harmless || self.is_rival() => Reaction::Adopt(self.theirs),
+            Some(_) if self.is_rival() => Reaction::Adopt(self.theirs),
             Some(_) => Reaction::Keep,
         }
     }

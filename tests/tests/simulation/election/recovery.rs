@@ -43,10 +43,13 @@ fn late_survivor_does_not_outvote_new_writes() {
 }
 
 #[test]
-fn late_survivor_with_a_newer_version_joins() {
+fn late_survivor_with_a_newer_version_joins_at_the_next_election() {
     play(RECONFIG, |op| {
         serve_without_the_newest_survivor(op);
         op.start(&[3]);
+        op.expect_no_outage(&[1, 2]);
+        op.stop(&[1, 2]);
+        op.start(&[1, 2]);
         op.expect_service(THREE);
     });
 }
