@@ -29,6 +29,8 @@ pub(crate) struct RequestOrigin {
     pub(crate) local: bool,
     /// Whether this write has upgraded its local session to a global one.
     pub(crate) upgraded: bool,
+    /// How often a new role has submitted the request again.
+    pub(crate) resubmissions: u8,
     /// The summary for the audit log, if this is a write and auditing is enabled.
     pub(crate) asked: Option<Box<Asked>>,
     /// Which created znodes need a stat in the response.
@@ -56,6 +58,7 @@ impl RequestOrigin {
             time: wall_clock,
             local: session.is_some_and(|session| session.is_local()),
             upgraded: false,
+            resubmissions: 0,
             asked: None,
             stats: WantedStats::None,
             permit: None,

@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::membership::ServerId;
 use crate::session::{Session, SessionIds, Sessions};
 use crate::storage::epoch::is_across_recovery;
+use crate::tree::Tree;
 use crate::txn::{ClientWrite, ServerWrite};
 
 /// The xid of the transaction that records a session's move. No client uses this xid.
@@ -82,7 +83,20 @@ impl SessionManager {
 
     /// Resumes a session, while the queue is open. The response follows all of the session's
     /// requests on earlier connections, so that it reads its own writes.
-    pub(super) fn resume(&self, queue: &mut RequestQueue, timeout: i32, origin: RequestOrigin) {
+    ///
+    /// The session keeps the timeout that it was created with, because every new leader reads that
+    /// from its tree while the client stays connected. `requested` stands in for it on a learner
+    /// that has not applied the creation yet, until the [confirmation](Self::confirm_timeout).
+    pub(super) fn resume(
+        &self,
+        queue: &mut RequestQueue,
+        tree: &LazyTree<'_>,
+        requested: i32,
+        origin: RequestOrigin,
+    ) {
+        let recorded = tree.get().session_timeout(origin.session);
+        let tracked = || Some(self.table.get(origin.session)?.timeout().cast_signed());
+        let timeout = recorded.or_else(tracked).unwrap_or(requested);
         if self.table.is_local(origin.session) {
             if self.local_sessions_enabled {
                 let now = self.clock.now();
@@ -115,6 +129,18 @@ impl SessionManager {
         } else {
             queue.push_resumed(false, timeout, origin);
         }
+    }
+
+    /// Returns whether a handshake may grant `timeout`, now that `tree` has caught up with the
+    /// leader. If not, the leader was sent the wrong timeout, and the client must try again.
+    pub(super) fn confirm_timeout(&self, tree: &Tree, session: SessionId, timeout: i32) -> bool {
+        let recorded = tree.session_timeout(session).unwrap_or(timeout);
+        if recorded != timeout {
+            // The next report corrects an Apache ZooKeeper leader, even if the client is gone.
+            let now = self.clock.now();
+            self.table.global().track(session, recorded, now);
+        }
+        recorded == timeout
     }
 
     /// Upgrades a local session to a global one if this write creates an ephemeral znode.

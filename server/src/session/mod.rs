@@ -5,7 +5,7 @@
 //!
 //! | State | Location |
 //! |---|---|
-//! | Existence and timeout | `Tree::sessions`, replicated to all servers |
+//! | Existence, and the timeout, which never changes | `Tree::sessions`, replicated to all servers |
 //! | Creation or closure proposed but not committed | `txn::Preparer`, on the leader |
 //! | Expiry deadline and owning server | `Sessions::global`, on the leader |
 //! | Activity not yet reported to the leader | `Sessions::global`, on a learner |

@@ -1,7 +1,7 @@
 //! Sessions: opened, resumed, closed and expired (spec: client protocol, section 2; server
 //! semantics, section 2).
 
-use quorate_proto::OpCode;
+use quorate_proto::{EventType, OpCode, WatchRequest};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, watched};
 
 use super::{OK, await_metric, connect, create_ephemeral, deleted, server};
@@ -28,7 +28,7 @@ fn session_moves_to_the_connection_that_resumes_it() {
     let mut asked = old.session().clone();
     asked.timeout = 50_000;
     let mut new = RawClient::resume(address, &asked);
-    assert_eq!(*new.session(), asked, "with the newly requested timeout");
+    assert_eq!(new.session(), old.session(), "with its original timeout");
     assert_eq!(old.message(), Message::Closed);
     assert!(new.exists("/mine"));
 }
@@ -67,14 +67,16 @@ fn closing_a_session_deletes_its_ephemerals() {
 fn idle_session_expires_and_its_connection_is_closed() {
     let (_server, address) = server(|_| {});
     let mut witness = connect(address);
-    let mut owner = connect(address);
+    // Set first, so that the session cannot expire before it is watched.
+    let persistent = WatchRequest {
+        path: "/mine",
+        kind: 0,
+    };
+    assert_eq!(witness.ask(OpCode::AddWatch, &persistent), OK);
+    let mut owner = RawClient::connect(address, 3000);
     create_ephemeral(&mut owner, "/mine");
-    witness.call(OpCode::Exists, &watched("/mine"));
-    // The timeout becomes short only now, so that the session cannot expire before it is watched.
-    let mut session = owner.session().clone();
-    session.timeout = 0;
-    let mut silent = RawClient::resume(address, &session);
-    assert_eq!(silent.message(), Message::Closed);
+    assert_eq!(owner.message(), Message::Closed);
+    assert_eq!(witness.event().0, EventType::NodeCreated);
     assert_eq!(witness.event(), deleted("/mine"));
 }
 

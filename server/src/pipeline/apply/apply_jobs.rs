@@ -210,6 +210,15 @@ impl MemberApplier {
     /// Responds to a session's requests up to the first blocked one.
     fn advance(&mut self, tree: &Tree, session: SessionId) {
         while let Some(request) = self.commit_queue.pop_ready(session) {
+            if let RequestKind::SessionResumed { timeout, .. } = request.kind
+                && !self
+                    .service
+                    .sessions
+                    .confirm_timeout(tree, session, timeout)
+            {
+                request.origin.connection.close();
+                continue;
+            }
             self.applier.respond_to(tree, &request);
         }
     }

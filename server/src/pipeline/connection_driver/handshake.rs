@@ -204,7 +204,7 @@ impl ConnectionDriver {
             }
             let is_open = queue.is_open();
             if is_open {
-                sessions.resume(queue, timeout, origin);
+                sessions.resume(queue, tree, timeout, origin);
             }
             is_open
         })
@@ -212,11 +212,13 @@ impl ConnectionDriver {
 
     /// Opens a local session that lasts until there is a leader. A global session cannot be
     /// resumed, because only the leader knows whether it has expired.
-    fn open_read_only_session(&mut self, session: SessionId, is_new: bool, timeout: i32) {
-        if !is_new && !self.service.sessions.table.is_local(session) {
+    fn open_read_only_session(&mut self, session: SessionId, is_new: bool, requested: i32) {
+        let known = self.service.sessions.table.local().get(session).cloned();
+        if !is_new && known.is_none() {
             self.closing = true;
             return;
         }
+        let timeout = known.map_or(requested, |known| known.timeout().cast_signed());
         let tracked = self.service.track_locally(session, timeout);
         self.connection.set_session(tracked);
         accept_session(&mut self.output.bytes, &self.connection, session, timeout);
@@ -241,7 +243,7 @@ impl ConnectionDriver {
     }
 }
 
-/// Returns the negotiated timeout for a client that requested `requested` milliseconds.
+/// Returns the timeout of a new session whose client requested `requested` milliseconds.
 fn negotiate_timeout(config: &Config, requested: i32) -> i32 {
     let bounds = config.session_timeouts();
     let bound = |limit| i32::try_from(millis(limit)).unwrap_or(i32::MAX);

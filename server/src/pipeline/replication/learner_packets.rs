@@ -42,7 +42,7 @@ pub(in crate::pipeline) fn serve(
     match packet {
         Packet::Revalidate(sessions) => {
             // Without a response, the learner retries with the next leader.
-            if let Some(results) = revalidate(service, queue, sid, &sessions) {
+            if let Some(results) = revalidate(service, queue, tree, sid, &sessions) {
                 let response = Packet::Revalidate(results.into());
                 service.quorum.send(link, &[response]);
             }
@@ -57,12 +57,15 @@ pub(in crate::pipeline) fn serve(
 pub(in crate::pipeline) fn revalidate(
     service: &Service,
     queue: &mut RequestQueue,
+    tree: &LazyTree<'_>,
     sid: ServerId,
     sessions: &[u8],
 ) -> Option<Vec<u8>> {
     let mut results = Vec::new();
     for (session, timeout) in sessions_in(sessions) {
         service.telemetry.metrics.revalidate_count.add(1);
+        // An Apache ZooKeeper learner grants what the client requests, so a longer timeout applies.
+        let timeout = timeout.max(tree.get().session_timeout(session).unwrap_or(0));
         let known = service.sessions.move_to(queue, session, timeout, sid)?;
         if known {
             // Any connection that the session has here is stale.

@@ -65,6 +65,35 @@ fn learner_that_rejoins_its_leader_waits_for_uncommitted_writes() {
     assert_eq!(ensemble.committed().len(), 2, "a session and one write");
 }
 
+/// Makes a learner lose its leader, which has received none of its requests, and join the next.
+fn lose_link(service: &Service, epoch: u32) {
+    service.pause();
+    // The driver drops the packets of this link, which belongs to no term.
+    service.follow(epoch, Link(u64::from(u32::MAX)), Features::ALL, false);
+    service.apply_queue.wait_until_applied();
+}
+
+#[test]
+fn oldest_write_is_given_up_first_and_every_request_eventually() {
+    let ensemble = Ensemble::led(2);
+    let service = &ensemble.services[1];
+    let mut clients = [1; 6].map(|server| ensemble.client(server));
+    ensemble.hold();
+    for (n, client) in clients.iter_mut().enumerate() {
+        client.post(1, OpCode::Create, &znode(&format!("/n{n}"), b"", 0));
+        wait_until("proposed", || ensemble.held() == n + 1);
+        ensemble.advance(1);
+    }
+    let mut connections = service.connections.all();
+    connections.sort_by_key(|connection| connection.attached());
+    for (epoch, closed) in (2..).zip([0, 0, 1, 2, 3, 6]) {
+        lose_link(service, epoch);
+        let over: Vec<bool> = connections.iter().map(|it| it.is_over()).collect();
+        let expected: Vec<bool> = (0..6).map(|n| n < closed).collect();
+        assert_eq!(over, expected, "epoch {epoch}");
+    }
+}
+
 #[test]
 fn writes_of_a_client_that_has_disconnected_are_dropped() {
     let ensemble = Ensemble::led(3);

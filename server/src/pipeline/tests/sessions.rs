@@ -11,6 +11,7 @@ use super::*;
 use crate::config::{self, Config, FourLetterWords};
 use crate::pipeline::expiry::expire;
 use crate::pipeline::replication::learner_packets::revalidate;
+use crate::pipeline::replication::session_list::encode_sessions;
 use crate::pipeline::{Clock, Mode};
 use crate::runtime::start_applier;
 use crate::zab::{Entry, Features, Link, Packet, PacketSource, Request, ServerId};
@@ -32,6 +33,89 @@ fn session_writes_only_through_its_current_server() {
         assert_eq!(next.create(&format!("/at{n}"), b"", 0), ErrorCode::OK);
         assert!(!next.exists(&path), "a write of the past");
         last = next;
+    }
+}
+
+/// Returns the timeout after which a server would expire a session.
+fn tracked_timeout(ensemble: &Ensemble, server: usize, session: &Session) -> i32 {
+    let table = &ensemble.services[server].sessions.table;
+    let tracked = table.get(SessionId(session.id)).unwrap();
+    tracked.timeout().cast_signed()
+}
+
+fn with_timeout(session: &Session, timeout: i32) -> Session {
+    Session {
+        timeout,
+        ..session.clone()
+    }
+}
+
+#[test]
+fn resumed_session_keeps_its_timeout_under_any_bounds_and_leader() {
+    let ensemble = Ensemble::led_with(3, |config| match config.server_id() {
+        ServerId(2) => config.max_session_timeout = Some(Duration::from_secs(2)),
+        ServerId(3) => config.min_session_timeout = Some(Duration::from_secs(8)),
+        _ => {}
+    });
+    let session = RawClient::connect(ensemble.address(0), 4000)
+        .session()
+        .clone();
+    ensemble.settle();
+    for leader in [1, 2, 0] {
+        ensemble.depose(true);
+        ensemble.elect(leader);
+        for server in 0..3 {
+            for requested in [1000, 9000] {
+                let client = ensemble.resume(server, &with_timeout(&session, requested));
+                assert_eq!(*client.session(), session);
+                assert_eq!(tracked_timeout(&ensemble, leader, &session), 4000);
+            }
+        }
+    }
+}
+
+#[test]
+fn resumed_local_session_keeps_its_timeout() {
+    let ensemble = Ensemble::led_with(2, |config| config.local_sessions_enabled = true);
+    let session = RawClient::connect(ensemble.address(1), 4000)
+        .session()
+        .clone();
+    for requested in [1000, 9000] {
+        let client = ensemble.resume(1, &with_timeout(&session, requested));
+        assert_eq!(*client.session(), session);
+        assert_eq!(tracked_timeout(&ensemble, 1, &session), 4000);
+    }
+}
+
+#[test]
+fn learner_that_has_not_applied_a_session_grants_no_other_timeout() {
+    let ensemble = Ensemble::led(2);
+    let held = ensemble.services[1].hold_applier();
+    let session = RawClient::connect(ensemble.address(0), 4000)
+        .session()
+        .clone();
+    let (mut early, longer) = (ensemble.open(1), with_timeout(&session, 9000));
+    early.send(&longer.request(0, false)).unwrap();
+    let revalidations = &ensemble.services[0].telemetry.metrics.revalidate_count;
+    wait_until("the revalidation", || revalidations.get() == 1);
+    drop(held);
+    assert_eq!(early.message(), Message::Closed);
+    assert_eq!(*ensemble.resume(1, &longer).session(), session);
+    assert_eq!(tracked_timeout(&ensemble, 0, &session), 4000);
+}
+
+#[test]
+fn apache_learner_can_only_lengthen_a_timeout() {
+    let packets: [fn(Bytes) -> Packet; 2] = [Packet::Revalidate, |list| ping(Zxid(0), list)];
+    for packet in packets {
+        let ensemble = Ensemble::led(2);
+        let client = RawClient::connect(ensemble.address(1), 4000);
+        ensemble.settle();
+        for (granted, expected) in [(1000, 4000), (9000, 9000)] {
+            let list = encode_sessions(&[(SessionId(client.session().id), granted)]);
+            ensemble.deliver_up(1, 0, packet(list));
+            assert_eq!(tracked_timeout(&ensemble, 0, client.session()), expected);
+        }
     }
 }
 
@@ -195,11 +279,13 @@ fn leader_revalidates_sessions_in_bulk() {
     let mut asked = Vec::new();
     for session in [client.session().id, 7] {
         session.encode(&mut asked);
-        3000_i32.encode(&mut asked);
+        30_000_i32.encode(&mut asked);
     }
     let leader = &ensemble.services[0];
     let mut queue = leader.writes.lock();
-    let answers = revalidate(leader, &mut queue, ServerId(3), &asked);
+    let tree = leader.database.read_lazily();
+    let answers = revalidate(leader, &mut queue, &tree, ServerId(3), &asked);
+    drop(tree);
     leader.writes.wake(queue);
     let mut expected = Vec::new();
     client.session().id.encode(&mut expected);
@@ -209,7 +295,7 @@ fn leader_revalidates_sessions_in_bulk() {
     assert_eq!(answers, Some(expected));
     let tracked = ensemble.services[0].sessions.table.global();
     let session = tracked.get(SessionId(client.session().id)).unwrap();
-    assert_eq!(session.timeout(), 3000);
+    assert_eq!(session.timeout(), 30_000);
     assert!(session.is_at(ServerId(3)));
 }
 

@@ -307,6 +307,7 @@ impl RequestQueue {
             mut origin, kind, ..
         } = request;
         (origin.time, origin.local) = (time, local);
+        origin.resubmissions += 1;
         match kind {
             RequestKind::Write { op, body } => {
                 // The writes of a standalone server do not survive the end of its role.

@@ -23,6 +23,10 @@
 //! write because another server owns the session. A connection that is closed, or whose input has
 //! ended, counts as abandoned too.
 //!
+//! **Not forever.** A write may itself end the role, for example by exceeding the leader's packet
+//! limit. The requests behind it are then lost with it each time, so the oldest write is given up
+//! first, and the others get more attempts.
+//!
 //! Where a premise does not hold, the connections with a write in doubt are closed:
 //!
 //! | Case | Reason |
@@ -37,6 +41,11 @@ use crate::pipeline::apply::commit_queue::{CommitQueue, PendingRequest};
 use crate::pipeline::clients::connection::Flag;
 use crate::pipeline::database::LazyTree;
 use crate::pipeline::service::Service;
+
+/// How often a write is resubmitted if no pending write is older.
+const MAX_RESUBMISSIONS_OF_OLDEST: u8 = 2;
+/// How often any request is resubmitted.
+const MAX_RESUBMISSIONS: u8 = 5;
 
 /// Submits the requests that were left pending in `old_epoch` to the role that starts in `epoch`.
 pub(in crate::pipeline) fn resubmit(
@@ -56,6 +65,7 @@ pub(in crate::pipeline) fn resubmit(
     pending.retain(|request| !request.origin.connection.is_over());
     // Restore arrival order, to the resolution of the clock.
     pending.sort_by_key(|request| (request.origin.received, request.origin.session));
+    drop_exhausted(&mut pending);
     // An upgrade precedes even the session's earlier requests, which are no longer local.
     for request in pending.iter().filter(|request| request.origin.upgraded) {
         sessions.repeat_upgrade(queue, tree, &request.origin.connection);
@@ -71,7 +81,31 @@ pub(in crate::pipeline) fn resubmit(
     resuming.sort_by_key(|(_, origin)| (origin.received, origin.session));
     for (timeout, origin) in resuming {
         if !origin.connection.is_over() {
-            sessions.resume(queue, timeout, origin);
+            sessions.resume(queue, tree, timeout, origin);
         }
     }
+}
+
+/// Closes the connections of the requests that have been resubmitted too often, and removes all
+/// their requests from `pending`, which is in arrival order.
+fn drop_exhausted(pending: &mut Vec<PendingRequest>) {
+    let oldest_write = pending.iter().position(PendingRequest::is_write);
+    for (at, PendingRequest { origin, .. }) in pending.iter().enumerate() {
+        let limit = if Some(at) == oldest_write {
+            MAX_RESUBMISSIONS_OF_OLDEST
+        } else {
+            MAX_RESUBMISSIONS
+        };
+        if origin.resubmissions >= limit && !origin.connection.is_over() {
+            tracing::warn!(
+                session = format_args!("{:#x}", origin.session),
+                address = %origin.connection.address(),
+                "closing connection: the leader was lost {} times during one of its requests; if \
+                 the request is large, check that jute.maxbuffer is the same on all servers",
+                origin.resubmissions + 1
+            );
+            origin.connection.close();
+        }
+    }
+    pending.retain(|request| !request.origin.connection.is_over());
 }
