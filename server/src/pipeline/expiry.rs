@@ -10,10 +10,13 @@ use crate::clock::millis;
 use crate::session::{Session, Tracker};
 
 impl Service {
-    /// Returns the time of the next expiry check, on the service's clock.
+    /// Returns the time of the next check for expired sessions and
+    /// [waiting clients](Service::disconnect_waiting_clients), on the service's clock.
     pub fn next_session_check(&self) -> u64 {
-        let pause = check_interval(self);
-        (self.now() / pause + 1) * pause
+        let (now, pause) = (self.now(), check_interval(self));
+        let regular = (now / pause + 1) * pause;
+        let deadline = self.status.leaderless_deadline().filter(|at| *at > now);
+        deadline.map_or(regular, |deadline| deadline.min(regular))
     }
 
     /// Closes expired sessions. Call this as soon after `due` as possible.

@@ -15,6 +15,10 @@ use crate::config::Config;
 use crate::error::ServerError;
 use crate::zab::Features;
 
+/// The most ticks for which a server without a leader keeps a connection. With the usual tick, that
+/// covers an outage of 3 s and the election after it, and ends before a request deadline of 10 s.
+const MAX_LEADERLESS_TICKS: u64 = 3;
+
 /// A server's role and lifecycle phase.
 #[derive(Debug)]
 pub(crate) struct Status {
@@ -53,6 +57,14 @@ impl Status {
     /// Returns when the server last started a role, or stopped leading.
     pub(super) fn last_quorum(&self) -> u64 {
         self.last_quorum.load(Relaxed)
+    }
+
+    /// Returns when the last waiting connection must close, if the server has no leader.
+    pub(super) fn leaderless_deadline(&self) -> Option<u64> {
+        match self.mode() {
+            Mode::Paused(since) => Some(since + MAX_LEADERLESS_TICKS * self.tick),
+            _ => None,
+        }
     }
 
     /// Subscribes to changes of the server's role.

@@ -130,8 +130,8 @@ impl Service {
     }
 
     /// Closes connections that have waited too long for a leader, so that their clients try another
-    /// server, and discards pending session revalidations. Every connection waits for at least one
-    /// tick, unless the server is stopping. Call this periodically.
+    /// server, and discards pending session revalidations. Unless the server is stopping, a
+    /// connection waits for one to three ticks. Call this at each [`Service::next_session_check`].
     pub fn disconnect_waiting_clients(&self) {
         let tick = millis(self.config.tick_time);
         let is_due = || {
@@ -144,25 +144,28 @@ impl Service {
         };
         queue.take_revalidating();
         let last_contact = self.sessions.last_report().max(self.status.last_quorum());
-        let waited = self.now().saturating_sub(last_contact);
+        // The last ping that the leader knows of may be a third of the timeout older than the last
+        // contact. Waiting for another third leaves one for the failover.
+        let now = self.now();
+        let is_early = self.status.leaderless_deadline().is_some_and(|at| now < at);
+        let has_time = |timeout| is_early && now < last_contact + u64::from(timeout) / 3;
         self.connections
-            .close_if(|c| c.attached().is_some() && !self.may_wait(c, waited));
+            .close_if(|c| c.attached().is_some() && !self.may_wait(c, has_time));
         self.apply_queue.submit(Job::FailPending(|request| {
             request.origin.connection.is_over()
         }));
     }
 
-    /// Returns whether a connection stays open `waited` milliseconds after the server's last contact
-    /// with a leader.
-    fn may_wait(&self, connection: &Connection, waited: u64) -> bool {
+    /// Returns whether a connection stays open without a leader. `has_time` returns whether a
+    /// session with the given timeout can wait any longer.
+    fn may_wait(&self, connection: &Connection, has_time: impl Fn(u32) -> bool) -> bool {
         if self.config.read_only_mode_enabled && connection.has(Flag::AcceptsReadOnly) {
             // The client must reconnect to enter read-only mode.
             return connection.has(Flag::ReadOnly);
         }
-        // The last ping that the leader knows of may be another third of the timeout older. That
-        // leaves one third for the failover.
-        let timeout = connection.session().map_or(0, |session| session.timeout());
-        waited < u64::from(timeout) / 3
+        connection
+            .session()
+            .is_some_and(|session| has_time(session.timeout()))
             && !connection.has(Flag::Abandoned)
             && self.status.is_running()
     }

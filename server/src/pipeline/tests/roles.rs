@@ -129,22 +129,30 @@ fn partitioned_server_disconnects_existing_clients() {
 }
 
 #[test]
-fn leaderless_server_keeps_a_connection_for_a_third_of_its_timeout() {
+fn leaderless_server_keeps_a_connection_for_a_third_of_its_timeout_and_three_ticks_at_most() {
     for server in [0, 1] {
         let ensemble = Ensemble::led(3);
         let connect = |ticks| RawClient::connect(ensemble.address(server), (ticks * TICK) as i32);
-        let (mut short, mut long) = (connect(2), connect(18));
-        assert!(short.exists("/") && long.exists("/"));
+        let mut clients = [2, 6, 20].map(connect);
+        assert!(clients.iter_mut().all(|client| client.exists("/")));
         ensemble.depose(true);
-        ensemble.advance(TICK - 1);
-        assert_no_response(&mut short);
-        ensemble.advance(1);
-        assert_eq!(short.message(), Message::Closed);
-        ensemble.advance(5 * TICK - 1);
-        assert_no_response(&mut long);
-        ensemble.advance(1);
-        assert_eq!(long.message(), Message::Closed);
+        for client in &mut clients {
+            ensemble.advance(TICK - 1);
+            assert_no_response(client);
+            ensemble.advance(1);
+            assert_eq!(client.message(), Message::Closed);
+        }
     }
+}
+
+#[test]
+fn three_ticks_without_a_leader_do_not_wait_for_the_next_regular_check() {
+    let ensemble = Ensemble::led(3);
+    let mut client = ensemble.creator(0, "/n");
+    ensemble.advance(1);
+    ensemble.depose(true);
+    ensemble.advance(3 * TICK);
+    assert_eq!(client.message(), Message::Closed);
 }
 
 #[test]
