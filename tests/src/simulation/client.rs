@@ -10,7 +10,7 @@ use super::Micros;
 use super::checker::demand;
 use super::model::{Answer, Op};
 use super::network::Lane;
-use super::plan::{MILLI, SECOND};
+use super::plan::{MILLI, SECOND, Severity};
 use super::service::{Ask, ConnId, Tell};
 use super::world::{Conn, Event, World};
 
@@ -20,6 +20,9 @@ const WINDOW: usize = 3;
 const READS: Range<u8> = 58..CLOSE;
 /// The last request kind, which closes the session.
 const CLOSE: u8 = 99;
+/// How long a client may wait for a reply while one member is partitioned: three ticks on that
+/// member, and 2.5 s to detect the partition and to fail over.
+const LONGEST_WAIT: Micros = 8_500 * MILLI;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -30,6 +33,12 @@ pub struct Client {
     pub connected: bool,
     /// Its session, if it has one.
     pub session: Option<SessionId>,
+    /// The timeout that its session was created with, which every new leader reads from its tree.
+    pub timeout: i32,
+    /// The number of connections that its sessions have lost.
+    pub failovers: usize,
+    /// Since when it has needed a reply, on any of its connections.
+    pub unserved_since: Option<Micros>,
     /// The highest zxid that it has seen.
     pub seen: Zxid,
     /// The number of its last request.
@@ -69,6 +78,7 @@ impl Client {
 
     /// Drops the connection. Its requests in flight get no response.
     pub fn disconnect(&mut self) {
+        self.failovers += usize::from(self.session.is_some());
         self.conn = None;
         self.connected = false;
         self.waiting.clear();
@@ -135,20 +145,27 @@ impl World {
     pub(super) fn client_acts(&mut self, at: usize) -> Checked {
         let delay = self.rng.u64(MILLI..=self.plan.thinks.max(2 * MILLI));
         self.after(delay, Event::Client(at));
-        let (client, is_mild) = (&self.clients[at], self.plan.is_mild());
+        let (client, is_usual) = (&self.clients[at], self.plan.has_usual_clients());
+        let waited = client.unserved_since.map_or(0, |since| self.now - since);
+        demand!(
+            "wait",
+            self.plan.severity != Severity::Lasting || waited <= LONGEST_WAIT,
+            "client {at} can reach a quorum, but has had no reply for {} ms",
+            waited / MILLI
+        );
         let waits = !client.connected || !client.waiting.is_empty();
         if !waits && self.now < client.rests_until {
             return Ok(());
         }
         let read_timeout = Micros::from(self.plan.session_timeout().unsigned_abs()) * MILLI * 3 / 5;
         let times_out = waits && client.heard + read_timeout < self.now;
-        let moves_on = times_out || (!is_mild && self.rng.u16(..) < 200);
+        let moves_on = times_out || (!is_usual && self.rng.u16(..) < 200);
         match client.conn {
             Some(conn) if moves_on => {
-                demand!("harm", !is_mild, "client {at} times out");
+                demand!("harm", !is_usual, "client {at} times out");
                 self.client_leaves(at, conn);
             }
-            Some(conn) if is_mild => (0..WINDOW).for_each(|_| self.client_sends(at, conn)),
+            Some(conn) if is_usual => (0..WINDOW).for_each(|_| self.client_sends(at, conn)),
             Some(conn) => self.client_sends(at, conn),
             None if client.content && client.session.is_some() => {}
             None => self.client_connects(at),
@@ -178,7 +195,7 @@ impl World {
         let kinds = if client.reads && self.healed.is_none() {
             READS
         } else {
-            0..CLOSE + u8::from(!self.plan.is_mild())
+            0..CLOSE + u8::from(!self.plan.has_usual_clients())
         };
         let Some((cxid, op)) = client.next(self.next_data, kinds, &mut self.rng) else {
             return;
@@ -186,6 +203,7 @@ impl World {
         if client.waiting.len() == 1 {
             client.heard = self.now;
         }
+        client.unserved_since.get_or_insert(self.now);
         let change = self.changes.pop_front();
         let reconfig = change.and_then(|change| self.draw_reconfig(change, (conn, cxid)));
         let op = reconfig.unwrap_or(op);
@@ -195,8 +213,8 @@ impl World {
     }
 
     pub(super) fn client_connects(&mut self, at: usize) {
-        let member = if self.plan.is_mild() {
-            at
+        let member = if self.plan.has_usual_clients() {
+            (at + self.clients[at].failovers) % self.members.len()
         } else {
             self.rng.usize(..self.members.len())
         };
@@ -217,7 +235,14 @@ impl World {
         }
         client.conn = Some(id);
         client.heard = self.now;
-        let connect = Ask::Connect(client.session, client.seen, self.plan.session_timeout());
+        // A resumed session may belong to another process by now, or meet a member with other
+        // bounds.
+        let timeout = match (client.session, id % 4) {
+            (Some(_), 0) => self.plan.session_timeout() / 2,
+            (Some(_), 1) => self.plan.session_timeout() * 3,
+            _ => self.plan.session_timeout(),
+        };
+        let connect = Ask::Connect(client.session, client.seen, timeout);
         let conn = Conn {
             client: at,
             member,
@@ -306,12 +331,23 @@ impl World {
         let healed = self.healed.is_some();
         let client = &mut self.clients[at];
         // A member rejects handshakes until the first leader is elected.
-        let is_harmed = self.plan.is_mild() && client.connected && is_harm(&tell);
+        let is_harmed = match self.plan.severity {
+            Severity::Mild => client.connected && is_harm(&tell),
+            Severity::Lasting => is_harm(&tell) && !matches!(tell, Tell::Closed),
+            Severity::Steady | Severity::Severe => false,
+        };
         demand!("harm", !is_harmed, "client {at} receives {tell:?}");
         client.heard = self.now;
         match tell {
-            Tell::Connected(session, zxid) => {
+            Tell::Connected(session, zxid, timeout) => {
                 self.history.connected(id, session, zxid)?;
+                demand!(
+                    "timeout",
+                    client.session.is_none() || timeout == client.timeout,
+                    "client {at} is granted {timeout} ms, but the next leader will use {} ms",
+                    client.timeout
+                );
+                client.timeout = timeout;
                 client.session = Some(session);
                 client.seen = client.seen.max(zxid);
                 client.connected = true;
@@ -328,6 +364,7 @@ impl World {
             Tell::Event(zxid, path) => self.history.notified(id, zxid, path)?,
             Tell::Reply(cxid, zxid, answer) => {
                 client.waiting.retain(|waiting| *waiting != cxid);
+                client.unserved_since = (!client.waiting.is_empty()).then_some(self.now);
                 client.seen = client.seen.max(zxid);
                 client.answered = cxid;
                 self.requested.remove(&(id, cxid));

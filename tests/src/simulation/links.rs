@@ -363,7 +363,7 @@ impl World {
     /// Returns a member's timeout for the other end of a connection.
     fn patience(&self) -> Micros {
         match self.plan.severity {
-            Severity::Steady | Severity::Mild => 20 * SECOND,
+            Severity::Steady | Severity::Mild | Severity::Lasting => 20 * SECOND,
             Severity::Severe => SECOND,
         }
     }

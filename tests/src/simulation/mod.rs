@@ -144,13 +144,14 @@ impl Counts {
     }
 }
 
-/// Runs a seed.
+/// Runs a seed. Every tenth severe seed has a lasting partition instead.
 pub fn run(seed: u64, severity: Severity, mutant: Option<Mutant>, traced: bool) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let plan = match severity {
         Severity::Steady => Plan::draw_steady(&mut rng),
         Severity::Mild => Plan::draw_mild(&mut rng),
-        Severity::Severe => Plan::draw(&mut rng),
+        Severity::Severe if seed % 10 != 9 => Plan::draw(&mut rng),
+        Severity::Severe | Severity::Lasting => Plan::draw_lasting(&mut rng),
     };
     let mut world = World::new(plan, rng, mutant, Trace::new(traced));
     let checked = catch(|| world.run());

@@ -75,6 +75,9 @@ pub enum Severity {
     /// The leader may change, but clients must only have to wait: no request fails, no connection
     /// closes and no session expires.
     Mild,
+    /// One member is partitioned for a long time. Its clients must fail over soon, and no session
+    /// expires.
+    Lasting,
     /// Only the invariants must hold. Members use random valid settings instead of the defaults.
     Severe,
 }
@@ -480,20 +483,50 @@ impl Plan {
         }
     }
 
+    /// Generates a plan with a client on every member, and a partition of one member that outlasts
+    /// every wait for a leader.
+    pub fn draw_lasting(rng: &mut Rng) -> Self {
+        let start = rng.u64(3 * SECOND..5 * SECOND);
+        let length = rng.u64(15 * SECOND..45 * SECOND);
+        let fault = match rng.u8(..4) {
+            0 => Fault::Cut(Shape::Alone(whom(rng)), Ports::All, length),
+            1 => Fault::Outage(Shape::OneWay(whom(rng), rng.bool()), length),
+            _ => Fault::Outage(Shape::Alone(whom(rng)), length),
+        };
+        Plan {
+            thinks: rng.u64(100 * MILLI..400 * MILLI),
+            latency: (100, rng.u64(MILLI..10 * MILLI)),
+            severity: Severity::Lasting,
+            trouble: start + length,
+            faults: vec![(start, fault)],
+            ..Plan::draw_mild(rng)
+        }
+    }
+
     /// Returns whether clients must come to no harm.
     pub fn is_mild(&self) -> bool {
         self.severity == Severity::Mild
     }
 
-    /// Returns the timeout of every session in milliseconds. Unless the plan is mild, it is so short
-    /// that sessions expire during a run.
+    /// Returns whether clients behave as in production: each keeps its session, and stays on its
+    /// member for as long as it can.
+    pub fn has_usual_clients(&self) -> bool {
+        matches!(self.severity, Severity::Mild | Severity::Lasting)
+    }
+
+    /// Returns the timeout of every session in milliseconds. Unless the clients are the usual ones,
+    /// it is so short that sessions expire during a run.
     pub fn session_timeout(&self) -> i32 {
-        if self.is_mild() { 30_000 } else { 2_000 }
+        if self.has_usual_clients() {
+            30_000
+        } else {
+            2_000
+        }
     }
 
     /// Returns the `tickTime` of the members' services, which must permit the session timeout.
     pub fn service_tick(&self) -> Duration {
-        if self.is_mild() {
+        if self.has_usual_clients() {
             USUAL_TICK
         } else {
             USUAL_TICK / 4

@@ -40,8 +40,8 @@ pub enum Ask {
 /// A message to a client.
 #[derive(Debug, Clone)]
 pub enum Tell {
-    /// The session is established, on a server at this zxid.
-    Connected(SessionId, Zxid),
+    /// The session is established, on a server at this zxid, with this timeout.
+    Connected(SessionId, Zxid, i32),
     /// The session has expired.
     Expired,
     /// A znode that the client watches was changed by this transaction.
@@ -261,7 +261,7 @@ impl ClientEnd {
             let response = ConnectResponse::from_slice(frame).expect("an answer to a handshake");
             self.has_session = response.timeout > 0;
             tell(if self.has_session {
-                Tell::Connected(SessionId(response.session_id), shown)
+                Tell::Connected(SessionId(response.session_id), shown, response.timeout)
             } else {
                 Tell::Expired
             });

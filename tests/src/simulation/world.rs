@@ -189,7 +189,8 @@ impl World {
             self.after(start, Event::Start(member));
         }
         for client in 0..self.clients.len() {
-            self.clients[client].reads = client > 0 && !self.plan.is_mild() && self.rng.bool();
+            self.clients[client].reads =
+                client > 0 && !self.plan.has_usual_clients() && self.rng.bool();
             self.after(self.plan.thinks, Event::Client(client));
         }
         for fault in 0..self.plan.faults.len() {

@@ -6,7 +6,7 @@
 use quorate_tests::setup::number;
 use quorate_tests::simulation::member_bug::MemberBug;
 use quorate_tests::simulation::pipeline_bug::PipelineBug;
-use quorate_tests::simulation::plan::Severity::{Mild, Severe, Steady};
+use quorate_tests::simulation::plan::Severity::{Lasting, Mild, Severe, Steady};
 use quorate_tests::simulation::{Mutant, operator, run};
 
 #[test]
@@ -27,6 +27,19 @@ fn mild_faults_harm_no_client() {
         assert_eq!(
             outcome.violation, None,
             "replay: cargo run --profile simulation --example simulate -- --seed {seed} --mild"
+        );
+    }
+}
+
+#[test]
+fn clients_leave_a_partitioned_server_in_time() {
+    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
+        // These are the seeds for which `simulate` draws such a plan.
+        let seed = 10 * seed + 9;
+        assert_eq!(
+            run(seed, Lasting, None, false).violation,
+            None,
+            "replay: cargo run --profile simulation --example simulate -- --seed {seed}"
         );
     }
 }
