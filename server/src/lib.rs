@@ -14,6 +14,7 @@ struct Readme;
 
 #[doc(hidden)]
 pub mod admin;
+mod blocking;
 #[cfg(feature = "program")]
 #[doc(hidden)]
 pub mod cli;

@@ -14,8 +14,10 @@ use crate::error::ServerError;
 use crate::membership::ServerId;
 use crate::pipeline::{ClientPort, Clock, Connection, Service};
 use crate::runtime::clients::{ClientListener, ClientPorts, MAX_WAIT_FOR_IDLE};
+use crate::runtime::listener::Listener;
 use crate::runtime::quorum::{Faults, MemberRuntime, MemberStatus, Ports, RecoveredMember};
 use crate::runtime::standalone::{Logger, LoggerWaker};
+use crate::runtime::startup::run_blocking;
 use crate::runtime::{
     AdminListeners, AdminPorts, BackgroundTasks, HistoryReader, autopurge, write_audit_log,
 };
@@ -85,12 +87,14 @@ impl Server {
         disk: DiskFaults,
     ) -> Result<Server, ServerError> {
         config.validate()?;
-        let kerberos = config.verify_kerberos();
-        kerberos.map_err(|error| ServerError::Kerberos(error.into()))?;
+        // This must precede the process's second thread.
+        let selected = config.select_krb5_conf();
+        selected.map_err(|error| ServerError::Kerberos(error.into()))?;
         // Recovery modifies the data, so it runs only once every port is bound.
         let opened = ports.as_mut().and_then(|ports| ports.client.take());
-        let client_ports = ClientPorts::open(&mut config, opened)?;
-        let admin_listeners = AdminListeners::bind(&config)?;
+        let (client_ports, admin_listeners);
+        (config, client_ports, admin_listeners) =
+            run_blocking(move || load_keys_and_bind(config, opened)).await?;
         let watchdog = FsyncWatchdog::start(config.fsync_warning_threshold);
         let disk =
             Arc::new(RealDisk::with(disk).watched_by(watchdog.map_err(ServerError::Thread)?));
@@ -103,7 +107,13 @@ impl Server {
         let (service, report, logger) = replication.state();
         service.config.check_ttl_nodes(&service.tree())?;
         service.telemetry.metrics.count_start(report);
-        write_audit_log(&service)?;
+        let starting = Arc::clone(&service);
+        run_blocking(move || {
+            // If a volume stalls before the first scrape, that scrape reports this measurement.
+            starting.replay.disk_usage();
+            write_audit_log(&starting)
+        })
+        .await?;
         let clients = ClientListener::new(&service, client_ports.tls());
         let member = match replication {
             Replication::Member(member, ports) => {
@@ -118,7 +128,7 @@ impl Server {
         // The tasks of these ports would outlive an error. Serving the client ports cannot fail,
         // because their TLS stores are already loaded.
         let operators = admin_listeners.serve(&service, &storage, logger);
-        clients.serve(client_ports)?;
+        clients.serve(client_ports).await?;
         let quorum = member.map(|(quorum, ports)| {
             quorum.serve(ports);
             quorum
@@ -149,6 +159,9 @@ impl Server {
 
     /// Returns the server's metrics in the Prometheus text format 0.0.4, for applications that have
     /// their own metrics endpoint. The metric names are ZooKeeper's.
+    ///
+    /// If a data volume stalls, this reports its last known state. Only the calls in the first half
+    /// second wait for the volume.
     pub fn metrics(&self) -> String {
         exposition::prometheus(&self.service, |_| true)
     }
@@ -292,9 +305,7 @@ impl Replication {
     /// Recovers a standalone server's state on a thread that may block.
     async fn standalone(config: Config, storage: &Storage) -> Result<Self, ServerError> {
         let disk = storage.clone();
-        let recovered = tokio::task::spawn_blocking(move || disk.recover()).await;
-        let Recovered { tree, report } =
-            recovered.map_err(|panic| ServerError::Thread(panic.into()))??;
+        let Recovered { tree, report } = run_blocking(move || Ok(disk.recover()?)).await?;
         // Unlike a member, a standalone server cannot recover its data from a leader.
         let mut findings = report.findings.iter();
         if let Some(lost) = findings.find(|finding| finding.case == Case::EmptyUnexpected) {
@@ -325,14 +336,25 @@ impl Replication {
     }
 }
 
+/// Checks the keytabs, and binds the client and admin ports with their TLS stores. This blocks.
+fn load_keys_and_bind(
+    mut config: Config,
+    client_port: Option<Listener>,
+) -> Result<(Config, ClientPorts, AdminListeners), ServerError> {
+    let kerberos = config.verify_kerberos();
+    kerberos.map_err(|error| ServerError::Kerberos(error.into()))?;
+    let client_ports = ClientPorts::open(&mut config, client_port)?;
+    let admin_listeners = AdminListeners::bind(&config)?;
+    Ok((config, client_ports, admin_listeners))
+}
+
 async fn lock_and_recover(
     config: Config,
     storage: Storage,
     ports: Option<Ports>,
 ) -> Result<(DataLock, Replication), ServerError> {
     let (settings, disk) = (config.clone(), storage.clone());
-    let lock = tokio::task::spawn_blocking(move || lock_and_make_room(&settings, &disk)).await;
-    let lock = lock.map_err(|panic| ServerError::Thread(panic.into()))??;
+    let lock = run_blocking(move || lock_and_make_room(&settings, &disk)).await?;
     let replication = match ports {
         Some(ports) => {
             let member = MemberRuntime::recover(config, &storage, seed()).await?;
@@ -404,7 +426,7 @@ impl Builder {
     ///
     /// Fails like [`Server::start`], or if the temporary directory cannot be created.
     pub async fn start(self) -> Result<Server, ServerError> {
-        let mut config = Config::temporary().map_err(ServerError::Scratch)?;
+        let mut config = run_blocking(|| Config::temporary().map_err(ServerError::Scratch)).await?;
         if let Some(dir) = self.data_dir {
             config.data_dir = dir;
         }

@@ -2,7 +2,6 @@
 //! words](super::four_letter_words).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
@@ -12,11 +11,11 @@ use super::connections::{Packets, all_connections, operation};
 use super::exposition;
 use super::four_letter_words::{self, TRACE_MASK};
 use super::json::{Json, object};
+use crate::blocking::assert_may_block;
 use crate::config::{Scope, Setting};
 use crate::membership::{HostPort, Member, Members, PeerAddress, PeerType};
 use crate::pipeline::monitoring::metrics::Number;
 use crate::pipeline::{Connection, Flag, Mode, Service, millis};
-use crate::storage::{FileKind, file_zxid};
 
 type Handler = fn(&Service, Option<&str>) -> Result<Json, String>;
 
@@ -85,8 +84,9 @@ pub(crate) fn find(name: &str) -> Option<(&'static str, Handler)> {
     Some((names[0], *answer))
 }
 
-/// Executes a command and returns its response. `query` is the URL's query string.
+/// Executes a command and returns its response. `query` is the URL's query string. This blocks.
 pub(crate) fn answer(service: &Service, name: &str, query: Option<&str>) -> Json {
+    assert_may_block();
     let Some((name, answer)) = find(name) else {
         return finish(name, Err(format!("Unknown command: {name}")));
     };
@@ -193,10 +193,8 @@ fn describe(connection: &Connection, brief: bool) -> Json {
 }
 
 fn dirs(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    Ok(object! {
-        "datadir_size": four_letter_words::size(&service.config.snapshot_dir()),
-        "logdir_size": four_letter_words::size(&service.config.log_dir()),
-    })
+    let usage = service.replay.disk_usage();
+    Ok(object! { "datadir_size": usage.data_size, "logdir_size": usage.log_size })
 }
 
 fn dump(service: &Service, _: Option<&str>) -> Result<Json, String> {
@@ -261,13 +259,7 @@ fn is_read_only(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 fn last_snapshot(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    let directory = service.config.snapshot_dir();
-    let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    let snapshots = files.filter_map(|file| {
-        let zxid = file_zxid(FileKind::Snapshot, file.file_name().to_str()?)?;
-        Some((zxid, file.metadata().ok()?.modified().ok()?))
-    });
-    let last = snapshots.max();
+    let last = service.replay.disk_usage().last_snapshot;
     let time = last.and_then(|(_, time)| time.duration_since(UNIX_EPOCH).ok());
     Ok(object! {
         "zxid": format!("{:x}", last.map_or(Zxid(-1), |(zxid, _)| zxid)),
@@ -339,7 +331,7 @@ fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
             "max_buffer_size": metric(&format!("max_{of}_size"), -1),
         }
     };
-    let config = &service.config;
+    let usage = service.replay.disk_usage();
     let stats = object! {
         "packets_sent": metric("packets_sent", 0),
         "packets_received": metric("packets_received", 0),
@@ -351,8 +343,8 @@ fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
         "min_latency": metric("min_latency", 0),
         "avg_latency": metric("avg_latency", 0),
         "max_latency": metric("max_latency", 0),
-        "data_dir_size": four_letter_words::size(&config.snapshot_dir()),
-        "log_dir_size": four_letter_words::size(&config.log_dir()),
+        "data_dir_size": usage.data_size,
+        "log_dir_size": usage.log_size,
         "last_processed_zxid": service.tree().last_zxid().0,
         "num_alive_client_connections": metric("num_alive_connections", 0),
         "auth_failed_count": metric("auth_failed_count", 0),

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,6 +15,7 @@ use super::connections::{Packets, all_connections, operation};
 use super::exposition;
 use super::gauges::COUNTED_TWICE;
 use super::session_watches;
+use crate::blocking::assert_may_block;
 use crate::config::PeerType;
 use crate::escape::Escaped;
 use crate::membership::Roster;
@@ -76,15 +75,21 @@ fn names() -> impl Iterator<Item = &'static str> {
     plain.chain([session_watches::WORD])
 }
 
-/// Executes the four-letter word at the start of a connection's input, if there is one. `ended`
-/// means that the input has reached EOF.
-pub(crate) fn read(service: &Service, input: &[u8], ended: bool) -> Option<Word> {
+/// Splits a connection's input into a word and the rest, if it starts with one.
+fn split(input: &[u8]) -> Option<(&'static str, &[u8])> {
     let (begin, rest) = input.split_first_chunk::<4>()?;
     let name = if *begin == TELNET_CLOSE.0 {
         TELNET_CLOSE.1
     } else {
         names().find(|name| name.as_bytes() == begin)?
     };
+    Some((name, rest))
+}
+
+/// Recognizes the four-letter word at the start of a connection's input, if there is one. `ended`
+/// means that the input has reached EOF.
+pub(crate) fn read(service: &Service, input: &[u8], ended: bool) -> Option<Word> {
+    let (name, rest) = split(input)?;
     let lacks_argument = match name {
         SET_TRACE_MASK => rest.len() < size_of::<i64>(),
         session_watches::WORD => !session_watches::is_complete(rest),
@@ -93,7 +98,14 @@ pub(crate) fn read(service: &Service, input: &[u8], ended: bool) -> Option<Word>
     if lacks_argument && !ended && service.config.answers(name) {
         return Some(Word::Incomplete);
     }
-    Some(Word::Answered(answer(name, rest, service)))
+    Some(Word::Complete)
+}
+
+/// Executes the word that [`read`] has recognized, and returns its response. This blocks.
+pub(crate) fn execute(service: &Service, input: &[u8]) -> Option<String> {
+    assert_may_block();
+    let (name, argument) = split(input)?;
+    answer(name, argument, service)
 }
 
 /// The word whose argument is eight bytes.
@@ -305,6 +317,7 @@ fn conf(service: &Service, out: &mut String) {
     let config = &service.config;
     let timeouts = config.session_timeouts();
     let (data, log) = (config.snapshot_dir(), config.log_dir());
+    let usage = service.replay.disk_usage();
     let port = |open: Option<SocketAddr>| open.map_or(-1, |open| i32::from(open.port()));
     emit!(
         out,
@@ -315,9 +328,9 @@ fn conf(service: &Service, out: &mut String) {
         port(service.ports.plain_address()),
         port(service.ports.address(ClientPort::Secure)),
         data.display(),
-        size(&data),
+        usage.data_size,
         log.display(),
-        size(&log),
+        usage.log_size,
         config.tick_time.as_millis(),
         config.max_client_cnxns.unwrap_or(0),
         timeouts.start().as_millis(),
@@ -349,21 +362,9 @@ fn conf_of_member(service: &Service, roster: &Roster, out: &mut String) {
 }
 
 fn dirs(service: &Service, out: &mut String) {
-    let data = size(&service.config.snapshot_dir());
-    let log = size(&service.config.log_dir());
+    let usage = service.replay.disk_usage();
+    let (data, log) = (usage.data_size, usage.log_size);
     emit!(out, "datadir_size: {data}\nlogdir_size: {log}\n");
-}
-
-/// Returns the total size of all files in a directory, recursively.
-pub(crate) fn size(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => size(&entry.path()),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 fn dump(service: &Service, out: &mut String) {

@@ -11,7 +11,6 @@ use crate::membership::Roster;
 use crate::pipeline::monitoring::metrics::{Metric, Number, Value};
 use crate::pipeline::{Mode, Service};
 use crate::platform::{self, Memory};
-use crate::storage::diverged;
 
 /// ZooKeeper's node table holds the root under two names, so its znode count includes it twice.
 pub(super) const COUNTED_TWICE: usize = 1;
@@ -47,6 +46,7 @@ pub(super) fn of_service(service: &Service) -> Vec<Metric<'static>> {
     if !service.is_open() && !service.is_read_only() {
         return Vec::new();
     }
+    let usage = service.replay.disk_usage();
     let (nodes, size, sessions, ephemerals) = {
         let tree = service.tree();
         let (sessions, ephemerals) = (tree.sessions().len(), tree.ephemeral_count());
@@ -99,13 +99,13 @@ pub(super) fn of_service(service: &Service) -> Vec<Metric<'static>> {
         /// Maximum number of open file descriptors.
         max_file_descriptor_count = process::max_files(),
         /// Copies in `replaced` with committed data that a leader's history lacked.
-        diverged_copies = diverged::copies(&service.config.data_dir).len(),
+        diverged_copies = usage.diverged_copies,
         /// Transaction log files in which this server has found a corrupt record.
-        corrupt_log_files = service.replay.corrupt_logs(),
+        corrupt_log_files = usage.corrupt_logs,
         /// Configured metrics ports that could not be bound at startup.
         unbound_metrics_ports = stats.unbound_metrics_ports.load(Relaxed),
     });
-    optional_gauges(service, &mut gauges);
+    optional_gauges(service, usage.free, &mut gauges);
     if let Some(roster) = service.roster() {
         gauges_of_member(service, roster, &mut gauges);
     }
@@ -113,7 +113,7 @@ pub(super) fn of_service(service: &Service) -> Vec<Metric<'static>> {
 }
 
 /// Adds the gauges that depend on a setting or on the operating system.
-fn optional_gauges(service: &Service, gauges: &mut Vec<Metric<'static>>) {
+fn optional_gauges(service: &Service, free_disk: Option<u64>, gauges: &mut Vec<Metric<'static>>) {
     if let Some(limit) = service.config.memory_limit {
         gauges.extend(gauges! {
             /// Memory that counts toward `memoryLimit`, if that is set, in bytes.
@@ -134,7 +134,7 @@ fn optional_gauges(service: &Service, gauges: &mut Vec<Metric<'static>>) {
             open_file_descriptor_count = open,
         });
     }
-    if let Some(free) = process::free_disk(&service.config) {
+    if let Some(free) = free_disk {
         gauges.extend(gauges! {
             /// Free space on the data or transaction log disk, whichever is lower, in bytes.
             disk_free_bytes = free,

@@ -18,6 +18,7 @@ use quorate_proto::{
 
 use super::clients::connection::{Connection, Flag};
 use super::database::Database;
+use super::monitoring::disk_usage::DiskUsage;
 use super::request::ReadRequest;
 use super::responses::response::{encode_event, encode_reply, has_moved};
 use crate::config::Config;
@@ -39,9 +40,10 @@ pub trait History: Debug + Send + Sync {
     /// it must not block or call the service.
     fn ask(self: Arc<Self>, request: ReplayRequest);
 
-    /// Returns the number of log files in which a corrupt record was found.
-    fn corrupt_logs(&self) -> usize {
-        0
+    /// Measures the files that hold the history. Blocks briefly, and returns the previous result
+    /// if their volume stalls.
+    fn disk_usage(&self) -> DiskUsage {
+        DiskUsage::default()
     }
 }
 
@@ -116,11 +118,10 @@ impl Replay {
         Extensions::RECALL | Extensions::CHANGES | Extensions::WITHHELD | recall_ended
     }
 
-    /// Returns the number of log files in which a corrupt record was found.
-    pub(crate) fn corrupt_logs(&self) -> usize {
-        self.history
-            .as_ref()
-            .map_or(0, |history| history.corrupt_logs())
+    /// See [`History::disk_usage`].
+    pub(crate) fn disk_usage(&self) -> DiskUsage {
+        let history = self.history.as_ref();
+        history.map_or_else(DiskUsage::default, |history| history.disk_usage())
     }
 
     /// Handles a replay request. Appends a response only if the request is rejected without reading

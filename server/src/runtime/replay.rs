@@ -1,4 +1,4 @@
-//! Reads the log to replay lost replies and watch events to clients.
+//! Reads the log to replay lost replies and watch events to clients, and measures its files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use super::disk_usage;
+use super::sampler::Sampler;
+use crate::pipeline::monitoring::disk_usage::DiskUsage;
 use crate::pipeline::replay::{History, ReplayRequest, answer};
 use crate::storage::Storage;
 
@@ -27,6 +30,7 @@ pub(crate) struct HistoryReader {
     reading: Mutex<()>,
     /// The runtime whose blocking pool reads the log.
     runtime: Handle,
+    usage: Arc<Sampler<DiskUsage>>,
 }
 
 impl HistoryReader {
@@ -37,6 +41,7 @@ impl HistoryReader {
             questions: Mutex::default(),
             reading: Mutex::default(),
             runtime: Handle::current(),
+            usage: Arc::default(),
         })
     }
 
@@ -55,8 +60,9 @@ impl HistoryReader {
 }
 
 impl History for HistoryReader {
-    fn corrupt_logs(&self) -> usize {
-        self.storage.corrupt_logs()
+    fn disk_usage(&self) -> DiskUsage {
+        let storage = self.storage.clone();
+        self.usage.get(move || disk_usage::measure(&storage))
     }
 
     fn ask(self: Arc<Self>, question: ReplayRequest) {

@@ -78,10 +78,8 @@ impl From<TcpStream> for Stream {
 
 impl Stream {
     /// Performs the TLS handshake.
-    pub(crate) async fn secured(tcp: TcpStream, mut session: Session) -> io::Result<Self> {
-        while let Some(interest) = session.handshake(&tcp)? {
-            tcp.ready(interest).await?;
-        }
+    pub(crate) async fn secured(tcp: TcpStream, session: Session) -> io::Result<Self> {
+        let (session, tcp) = Box::pin(session.handshake(tcp)).await?;
         Ok(Stream {
             tcp,
             tls: Some(Box::new(session.into())),

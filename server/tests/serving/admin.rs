@@ -2,8 +2,11 @@
 
 mod console;
 
+use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_proto::{CreateMode, ErrorCode};
@@ -11,6 +14,7 @@ use quorate_server::Server;
 use quorate_server::config::{ClientAuth, Config, Secret, Source};
 use quorate_testkit::damage::damaged;
 use quorate_testkit::ports::free_port;
+use quorate_testkit::process::word;
 use quorate_testkit::raw::{Message, RawClient, Session};
 use quorate_testkit::tls::{self, Authority, Certificate};
 use quorate_testkit::{PATIENCE, eventually, wait_until};
@@ -647,6 +651,41 @@ fn close_session_needs_authorization_and_deletes_the_ephemerals() {
     assert!(!other.exists("/held"));
     assert_eq!(owner.message(), Message::Closed);
     close(OPERATOR, &session).is(404);
+}
+
+#[test]
+fn scrapes_get_the_last_known_state_of_a_stalled_volume() {
+    let mut data_dir = PathBuf::new();
+    let (server, clients, admin) = server_with_admin(|config| {
+        config.prometheus_enabled = true;
+        config.metrics_address = Some(Ipv4Addr::LOCALHOST.into());
+        config.metrics_port = Some(0);
+        data_dir.clone_from(&config.data_dir);
+    });
+    let dirs = || word(clients, "dirs").unwrap();
+    let before = eventually("a size", || Some(dirs()).filter(|it| !it.contains(" 0\n")));
+    // Each measurement opens this file, and opening a pipe blocks until it has a writer.
+    let pipe = data_dir.join("diverged");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert_eq!(connect(clients).create("/n", b"", 0), OK);
+
+    assert_eq!(dirs(), before);
+    assert!(word(clients, "mntr").unwrap().contains("disk_free_bytes"));
+    assert!(word(clients, "conf").unwrap().contains("dataDirSize="));
+    get(admin, "/commands/server_stats").is(200);
+    let metrics = get(server.metrics_addr().unwrap(), "/metrics");
+    assert!(metrics.text().contains("\ndisk_free_bytes "));
+    assert!(server.metrics().contains("\ndisk_free_bytes "));
+
+    let _writer = File::options().write(true).open(&pipe).unwrap();
+    fs::remove_file(&pipe).unwrap();
+    wait_until("the size of the new log", || dirs() != before);
 }
 
 #[test]

@@ -55,23 +55,34 @@ impl ConnectionDriver {
         }
     }
 
-    /// Executes a four-letter word or reads the connect request. Returns false if neither is
-    /// complete.
+    /// Takes the four-letter word that awaits execution, with its argument. The caller must then
+    /// call [`finish_word`](Self::finish_word).
+    pub(crate) fn take_word(&mut self) -> Option<Vec<u8>> {
+        let is_waiting = matches!(self.stage, Stage::AwaitingWordResponse) && !self.closing;
+        is_waiting.then(|| std::mem::take(&mut self.input))
+    }
+
+    /// Sends the word's response, if it has one, and closes the connection.
+    pub(crate) fn finish_word(&mut self, response: Option<String>) {
+        self.count_received(1);
+        if let Some(text) = response {
+            self.output.bytes.extend_from_slice(text.as_bytes());
+            self.service.telemetry.stats.sent.fetch_add(1, Relaxed);
+        }
+        self.closing = true;
+    }
+
+    /// Reads a four-letter word or the connect request. Returns false if neither is complete.
     fn read_first_frame(&mut self) -> Result<bool, CloseReason> {
         if self.input.len() < frame::LENGTH_SIZE {
             return Ok(false);
         }
         if let Some(word) = (self.words)(&self.service, &self.input, self.ended) {
-            let Word::Answered(response) = word else {
-                return Ok(false);
-            };
-            self.count_received(1);
-            if let Some(text) = response {
-                self.output.bytes.extend_from_slice(text.as_bytes());
-                self.service.telemetry.stats.sent.fetch_add(1, Relaxed);
+            let is_complete = matches!(word, Word::Complete);
+            if is_complete {
+                self.stage = Stage::AwaitingWordResponse;
             }
-            self.closing = true;
-            return Ok(true);
+            return Ok(is_complete);
         }
         if self.connection.is_for_words {
             return Err(CloseReason::TooMany);

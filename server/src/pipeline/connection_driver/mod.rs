@@ -183,7 +183,7 @@ impl ConnectionDriver {
             && match self.stage {
                 Stage::AwaitingFirstFrame => true,
                 Stage::AwaitingAdmission(_) => self.input.len() < MAX_EARLY_BYTES,
-                Stage::AwaitingSession(_) => false,
+                Stage::AwaitingWordResponse | Stage::AwaitingSession(_) => false,
                 // Only a read detects a client that has abandoned its requests.
                 Stage::Serving if self.awaits_leader() => self.input.len() < MAX_EARLY_BYTES,
                 Stage::Serving => self.may_take_requests() && self.has_room_for_input(),

@@ -28,7 +28,7 @@ pub struct ConnectionDriver {
     pub(super) service: Arc<Service>,
     pub(super) connection: Arc<Connection>,
     pub(super) stage: Stage,
-    /// Handles connections that send a four-letter word instead of a connect request.
+    /// Recognizes connections that send a four-letter word instead of a connect request.
     pub(super) words: WordReader,
     /// Requests that are incomplete or blocked.
     pub(super) input: Vec<u8>,
@@ -77,7 +77,7 @@ impl ConnectionDriver {
         ConnectionDriver::on(ClientPort::Plain, service, address, false, |_, _, _| None)
     }
 
-    /// Like [`new`](Self::new), for a given port and with a handler for four-letter words. Beyond
+    /// Like [`new`](Self::new), for a given port and with a reader of four-letter words. Beyond
     /// the connection limits, the client may only send such a word.
     pub(crate) fn on(
         port: ClientPort,
@@ -260,6 +260,8 @@ impl ConnectionDriver {
 pub(super) enum Stage {
     /// The first frame is incomplete.
     AwaitingFirstFrame,
+    /// The input is a four-letter word, which the caller must execute.
+    AwaitingWordResponse,
     /// The client is waiting for the server to take a role.
     AwaitingAdmission(Box<Handshake>),
     /// The client is waiting for this session to be opened or resumed.
@@ -294,7 +296,7 @@ impl std::fmt::Debug for UnverifiedToken {
     }
 }
 
-/// Executes the four-letter word at the start of the input, if there is one. The last argument is
+/// Recognizes the four-letter word at the start of the input, if there is one. The last argument is
 /// whether the input has reached EOF.
 pub(crate) type WordReader = fn(&Service, &[u8], bool) -> Option<Word>;
 
@@ -303,8 +305,8 @@ pub(crate) type WordReader = fn(&Service, &[u8], bool) -> Option<Word>;
 pub(crate) enum Word {
     /// Its argument has not arrived yet.
     Incomplete,
-    /// It was executed, with this response, if any.
-    Answered(Option<String>),
+    /// It can be executed.
+    Complete,
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What a server records for its operators.
 
 pub(super) mod audit;
+pub(crate) mod disk_usage;
 pub(super) mod hosts;
 pub(super) mod load;
 pub(crate) mod metrics;

@@ -318,7 +318,8 @@ impl Ensemble {
             let local = "127.0.0.1:0".parse().unwrap();
             let listener = Listener::bind(local, None).unwrap();
             let clients = ClientListener::new(&service, None);
-            clients.open(ClientPort::Plain, listener).unwrap();
+            let opened = clients.open(ClientPort::Plain, listener);
+            runtime.block_on(opened).unwrap();
             listeners.push(clients);
             services.push(service);
         }

@@ -17,10 +17,11 @@ use scopeguard::defer;
 use thiserror::Error;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::task::yield_now;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::kerberos;
+use crate::admin::four_letter_words;
 use crate::pipeline::connection_driver::{CloseReason, ConnectionDriver};
 use crate::pipeline::{Admission, Flag, Service, add_subject};
 use crate::runtime::handshake_limit::HandshakeSlot;
@@ -194,6 +195,9 @@ impl Handler {
                 yield_now().await;
             }
             let has_more = self.work()?;
+            if let Some(word) = self.driver.take_word() {
+                Box::pin(self.execute_word(word)).await;
+            }
             if self.driver.is_over() || reached(&self.driver) {
                 return Ok(());
             }
@@ -209,6 +213,13 @@ impl Handler {
                 Box::pin(self.wait()).await?;
             }
         }
+    }
+
+    /// Executes a four-letter word on the blocking pool, because many words read files.
+    async fn execute_word(&mut self, word: Vec<u8>) {
+        let service = Arc::clone(&self.service);
+        let response = spawn_blocking(move || four_letter_words::execute(&service, &word)).await;
+        self.driver.finish_word(response.ok().flatten());
     }
 
     async fn verify_kerberos_token(&mut self, token: Vec<u8>) {

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 
 use crate::admin::four_letter_words;
+use crate::blocking::assert_may_block;
 use crate::config::Config;
 use crate::error::ServerError;
 use crate::pipeline::connection_driver::ConnectionDriver;
@@ -19,6 +20,7 @@ use crate::pipeline::{ClientPort, Phase, Service};
 use crate::platform;
 use crate::runtime::handshake_limit::HandshakeLimit;
 use crate::runtime::listener::Listener;
+use crate::runtime::startup::run_blocking;
 use crate::runtime::stream::Security;
 use crate::runtime::tls::{ClientCertPolicy, Tls, TlsError};
 
@@ -133,7 +135,7 @@ impl ClientListener {
     /// # Errors
     ///
     /// Fails if the client TLS stores cannot be loaded.
-    pub(crate) fn serve(&self, ports: ClientPorts) -> Result<(), TlsError> {
+    pub(crate) async fn serve(&self, ports: ClientPorts) -> Result<(), ServerError> {
         if let Some(tls) = &*self.tls.lock() {
             self.reload_on_change(tls);
         }
@@ -142,7 +144,7 @@ impl ClientListener {
             (ClientPort::Secure, ports.secure),
         ] {
             if let Some(listener) = opened {
-                self.open(port, listener)?;
+                self.open(port, listener).await?;
             }
         }
         Ok(())
@@ -154,12 +156,16 @@ impl ClientListener {
     /// # Errors
     ///
     /// Fails if the client TLS stores cannot be loaded.
-    pub(crate) fn open(&self, port: ClientPort, listener: Listener) -> Result<(), TlsError> {
+    pub(crate) async fn open(
+        &self,
+        port: ClientPort,
+        listener: Listener,
+    ) -> Result<(), ServerError> {
         let address = listener.address();
         let security = match port {
-            ClientPort::Secure => Security::Tls(self.tls()?),
+            ClientPort::Secure => Security::Tls(self.tls().await?),
             ClientPort::Plain if self.service.config.client_port_unification => {
-                Security::Either(self.tls()?)
+                Security::Either(self.tls().await?)
             }
             ClientPort::Plain => Security::Plain,
         };
@@ -178,14 +184,15 @@ impl ClientListener {
 
     /// Returns the client TLS context. It is loaded on demand, because a reconfiguration may add
     /// the first TLS port.
-    fn tls(&self) -> Result<Arc<Tls>, TlsError> {
-        let mut loaded = self.tls.lock();
-        if let Some(tls) = &*loaded {
-            return Ok(Arc::clone(tls));
+    async fn tls(&self) -> Result<Arc<Tls>, ServerError> {
+        let loaded = self.tls.lock().clone();
+        if let Some(tls) = loaded {
+            return Ok(tls);
         }
-        let tls = client_tls(&self.service.config)?;
+        let service = Arc::clone(&self.service);
+        let tls = run_blocking(move || Ok(client_tls(&service.config)?)).await?;
         self.reload_on_change(&tls);
-        *loaded = Some(Arc::clone(&tls));
+        *self.tls.lock() = Some(Arc::clone(&tls));
         Ok(tls)
     }
 
@@ -227,6 +234,7 @@ impl ClientListener {
 
 /// Loads the client key store and trust store.
 fn client_tls(config: &Config) -> Result<Arc<Tls>, TlsError> {
+    assert_may_block();
     Tls::load(&config.client_tls, "ssl.", ClientCertPolicy::Clients).map(Arc::new)
 }
 

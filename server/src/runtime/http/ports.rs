@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::admin::Admin;
-use super::body::{Body, page, text, with_header};
+use super::body::{Body, page, run_blocking, text, with_header};
 use super::request::Caller;
 use crate::admin::exposition;
 use crate::config::{ClientAuth, Config};
@@ -229,7 +229,7 @@ impl Site {
     async fn answer(&self, request: Request<Incoming>, caller: &Caller) -> Response<Body> {
         match self {
             Site::Admin(admin) => admin.answer(request, caller).await,
-            Site::Metrics(service) => metrics(service, &request),
+            Site::Metrics(service) => metrics(service, request).await,
         }
     }
 
@@ -332,7 +332,7 @@ async fn serve(stream: TcpStream, mut caller: Caller, security: Security, site: 
 }
 
 /// Responds with all metrics, or with those selected by `name[]`.
-fn metrics(service: &Service, request: &Request<Incoming>) -> Response<Body> {
+async fn metrics(service: &Arc<Service>, request: Request<Incoming>) -> Response<Body> {
     if request.uri().path() != "/metrics" {
         return text(StatusCode::NOT_FOUND, "metrics are at /metrics\n");
     }
@@ -342,11 +342,14 @@ fn metrics(service: &Service, request: &Request<Incoming>) -> Response<Body> {
     }
     let query = request.uri().query().unwrap_or_default();
     let query = query.replace("%5B%5D", "[]");
-    let names: Vec<&str> = query
-        .split('&')
-        .filter_map(|pair| pair.strip_prefix("name[]="))
-        .collect();
-    let metrics = exposition::prometheus(service, |name| names.is_empty() || names.contains(&name));
-    let content_type = "text/plain; version=0.0.4; charset=utf-8";
-    page(StatusCode::OK, content_type, metrics)
+    let service = Arc::clone(service);
+    let respond = move || {
+        let pairs = query.split('&');
+        let names = Vec::from_iter(pairs.filter_map(|pair| pair.strip_prefix("name[]=")));
+        let is_wanted = |name: &str| names.is_empty() || names.contains(&name);
+        let metrics = exposition::prometheus(&service, is_wanted);
+        let content_type = "text/plain; version=0.0.4; charset=utf-8";
+        page(StatusCode::OK, content_type, metrics)
+    };
+    run_blocking(respond).await.unwrap_or_else(|error| error)
 }

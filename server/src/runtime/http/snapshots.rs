@@ -13,6 +13,7 @@ use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::body::{Answer, Body, refusal, run_blocking, success, with_head};
@@ -41,7 +42,7 @@ pub(super) struct Snapshots {
     /// Performs the restore on a standalone server; `None` on an ensemble member.
     logger: Option<Arc<LoggerWaker>>,
     /// Held while a snapshot is written, so that only one is written at a time.
-    writing: tokio::sync::Mutex<()>,
+    writing: Arc<tokio::sync::Mutex<()>>,
     restored: RateLimit,
 }
 
@@ -76,7 +77,7 @@ impl Snapshots {
             service: Arc::clone(service),
             storage: storage.clone(),
             logger,
-            writing: tokio::sync::Mutex::default(),
+            writing: Arc::default(),
             restored: RateLimit::default(),
         }
     }
@@ -85,17 +86,20 @@ impl Snapshots {
     pub(super) async fn take(&self, query: Option<&str>) -> Answer {
         let refuse = |status, why: &str| refusal("snapshot", status, why);
         self.require_service("snapshot")?;
-        let turn = self.writing.lock().await;
+        let streams = commands::parameter(query, "streaming") != Some("false");
+        let turn = Arc::clone(&self.writing).lock_owned().await;
         let (service, storage) = (Arc::clone(&self.service), self.storage.clone());
         let written = run_blocking(move || {
+            // Held here, so that abandoned requests do not each leave a thread on a stalled volume.
+            let _turn = turn;
             let written = storage.write_snapshot(&mut PointInTimeSnapshot::of(&service));
             let written = written.map_err(|error| error.to_string())?;
             let written = written.ok_or("the history was replaced meanwhile; try again")?;
-            let file = File::open(&written.path).map_err(|error| error.to_string())?;
+            let file = streams.then(|| File::open(&written.path)).transpose();
+            let file = file.map_err(|error| error.to_string())?;
             Ok::<_, String>((written, file))
         });
         let written = written.await?;
-        drop(turn);
         let metrics = &self.service.telemetry.metrics;
         let (written, file) = written.map_err(|why| {
             metrics.snapshot_error_count.add(1);
@@ -103,8 +107,7 @@ impl Snapshots {
         })?;
         metrics.snapshottime.took(written.elapsed.max(RESOLUTION));
         tracing::info!(file = %written.path.display(), "snapshot taken on admin request");
-        let streams = commands::parameter(query, "streaming") != Some("false");
-        let mut response = if streams {
+        let mut response = if let Some(file) = file {
             with_head(StatusCode::OK, "application/octet-stream", stream(file))
         } else {
             success("snapshot", object! {})
@@ -214,7 +217,7 @@ fn stream(mut file: File) -> Body {
     let (mut sender, body) = Channel::<Bytes, io::Error>::new(1);
     tokio::spawn(async move {
         loop {
-            let read = tokio::task::spawn_blocking(move || {
+            let read = spawn_blocking(move || {
                 let mut chunk = vec![0; CHUNK_BYTES];
                 let length = file.read(&mut chunk)?;
                 chunk.truncate(length);
@@ -229,9 +232,11 @@ fn stream(mut file: File) -> Body {
                 Err(error) => return sender.abort(error),
             };
             if chunk.is_empty() || sender.send_data(chunk).await.is_err() {
-                return;
+                break;
             }
         }
+        // Closing a file waits for a network volume.
+        spawn_blocking(move || drop(file));
     });
     body.boxed()
 }

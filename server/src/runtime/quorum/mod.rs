@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use quorate_proto::Zxid;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub use self::election::probe;
@@ -56,6 +56,7 @@ use crate::member::{
 use crate::pipeline::{Clock, ConnectedLearner, Mode, QuorumHandle, Service, millis};
 use crate::runtime::clients::ClientListener;
 use crate::runtime::handshake_limit::HandshakeLimit;
+use crate::runtime::startup::run_blocking;
 use crate::runtime::{
     HistoryReader, Snapshots, StopOnDrop, StopOnPanic, start_applier, stop_on_panic,
 };
@@ -112,6 +113,7 @@ pub(crate) struct RecoveredMember {
     io: Arc<MemberIo>,
     storage: Storage,
     snapshots: Snapshots,
+    security: Arc<MemberSecurity>,
 }
 
 impl RecoveredMember {
@@ -193,7 +195,7 @@ impl QuorumHandle for MemberIo {
 }
 
 impl MemberRuntime {
-    /// Recovers a member's state on a thread that may block.
+    /// Recovers a member's state and loads its certificates, on a thread that may block.
     pub(crate) async fn recover(
         config: Config,
         storage: &Storage,
@@ -212,13 +214,18 @@ impl MemberRuntime {
             seed,
             now: 0,
         };
-        let started = spawn_blocking(move || startup.run(|_| {})).await;
-        let started = started.map_err(|panic| ServerError::Thread(panic.into()))??;
+        let (started, security) = run_blocking(move || {
+            let started = startup.run(|_| {})?;
+            let security = Arc::new(MemberSecurity::new(&started.service.config)?);
+            Ok((started, security))
+        })
+        .await?;
         Ok(RecoveredMember {
             snapshots: Snapshots::new(storage, &started.report, seed),
             started,
             io,
             storage: storage.clone(),
+            security,
         })
     }
 
@@ -233,10 +240,10 @@ impl MemberRuntime {
             io,
             storage,
             snapshots,
+            security,
         } = recovered;
         let (member, disk, service) = (started.driver, started.disk, &started.service);
         let config = &service.config;
-        let security = Arc::new(MemberSecurity::new(config)?);
         start_applier(service)?;
         let configs = member.configs();
         security.set_members(&configs);
@@ -466,8 +473,9 @@ impl MemberEnv for Arc<MemberRuntime> {
         if reason == NEWER_CONFIG && self.refusals.is_new(address.ip(), reason) {
             tracing::warn!(
                 %address,
-                "closing quorum connection: {reason}. If its data is from an earlier installation, \
-                 stop it, and move its version-2 directories and dynamic configuration files away"
+                "closing quorum connection: {reason}. If it is a survivor that started late after \
+                 `recover`, restart this server. If its data is from another installation, stop it, \
+                 and move its version-2 directories and dynamic configuration files away"
             );
         } else if self.is_of_member(link) || self.refusals.is_new(address.ip(), reason) {
             tracing::info!(%address, reason, "closing quorum connection");

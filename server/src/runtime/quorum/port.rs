@@ -194,7 +194,7 @@ impl MemberRuntime {
         // A task may still be sending a snapshot on it.
         link.socket.abort();
         self.member.closed(&self, link.id);
-        self.cursors.lock().remove(&link.id);
+        self.close_cursor(link.id);
     }
 
     /// Flushes deferred writes until the link is closing.

@@ -170,7 +170,7 @@ impl MemberRuntime {
                 let listener =
                     Listener::bind(address, self.service.config.client_port_listen_backlog)
                         .map_err(|source| ServerError::Listen { address, source })?;
-                self.clients.open(port, listener)?;
+                self.clients.open(port, listener).await?;
             }
         }
         Ok(())

@@ -73,9 +73,17 @@ impl MemberRuntime {
             };
             this.cursors.lock().insert(link, cursor);
             if this.io.links.get(link).is_none() {
-                this.cursors.lock().remove(&link);
+                this.close_cursor(link);
             }
             this.member.handle(&this, Input::LogRead { link, read });
         });
+    }
+
+    /// Closes a learner's log file on the blocking pool, because that waits for a network volume.
+    pub(super) fn close_cursor(&self, link: Link) {
+        let cursor = self.cursors.lock().remove(&link);
+        if let Some(cursor) = cursor {
+            spawn_blocking(move || drop(cursor));
+        }
     }
 }

@@ -14,9 +14,11 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
+    CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection,
     SupportedCipherSuite, SupportedProtocolVersion, version,
 };
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::revocation::{self, RevocationLists};
@@ -25,10 +27,13 @@ use super::verifier::{Verifier, describe};
 use super::{
     Certificate, CertificateEnds, ClientCertPolicy, Session, TlsError, ValidityProblem, certificate,
 };
+use crate::blocking::assert_may_block;
 use crate::config::{ClientAuth, TlsSettings};
 
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of threads on which the handshakes of one context read CRLs.
+const MAX_CRL_READERS: usize = 8;
 
 /// The certificate, key and trusted CAs for one kind of port. They are reloaded when their files
 /// change, which affects only new connections.
@@ -41,6 +46,8 @@ pub(crate) struct Tls {
     /// This server's host names, if its certificate must cover them.
     hosts: Vec<String>,
     loaded: RwLock<Loaded>,
+    /// Present if a handshake may read the CRL that the peer's certificate names.
+    crl_readers: Option<Arc<Semaphore>>,
 }
 
 /// The loaded contents of the files.
@@ -68,7 +75,9 @@ impl Tls {
         prefix: &'static str,
         cert_policy: ClientCertPolicy,
     ) -> Result<Self, TlsError> {
+        let has_readers = revocation::uses_distribution_points(settings);
         Ok(Tls {
+            crl_readers: has_readers.then(|| Arc::new(Semaphore::new(MAX_CRL_READERS))),
             loaded: RwLock::new(load(settings, prefix, cert_policy)?),
             settings: settings.clone(),
             prefix,
@@ -121,7 +130,7 @@ impl Tls {
     pub(crate) fn accept(&self) -> io::Result<Session> {
         let config = Arc::clone(&self.loaded.read().accepting);
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-        Ok(Connection::from(connection).into())
+        Ok(Session::new(connection.into(), self.crl_readers.clone()))
     }
 
     /// Starts a TLS session for an outgoing connection.
@@ -129,7 +138,7 @@ impl Tls {
         let config = Arc::clone(&self.loaded.read().connecting);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
-        Ok(Connection::from(connection).into())
+        Ok(Session::new(connection.into(), self.crl_readers.clone()))
     }
 
     /// Reloads the files whenever they change, keeping the old contents if the new ones are
@@ -139,23 +148,32 @@ impl Tls {
         loop {
             told = self.watch_certificate(&ends, told.as_deref());
             sleep(RELOAD_INTERVAL).await;
-            let files = self.loaded.read().files.clone();
-            let versions = versions(&files);
-            if versions == self.loaded.read().versions || versions == failed {
-                continue;
-            }
             let this = Arc::clone(&self);
-            let load = move || load(&this.settings, this.prefix, this.cert_policy);
-            match tokio::task::spawn_blocking(load).await {
-                Ok(Ok(loaded)) => {
-                    tracing::info!(keys = self.prefix, "reloaded TLS certificates");
-                    *self.loaded.write() = loaded;
-                }
-                Ok(Err(error)) => {
-                    tracing::error!(%error, "failed to reload TLS certificates; keeping the old ones");
-                    failed = versions;
-                }
+            match spawn_blocking(move || this.reload_if_changed(failed)).await {
+                Ok(versions) => failed = versions,
                 Err(_) => return,
+            }
+        }
+    }
+
+    /// Reloads the files if they have changed, unless these versions have `failed` to load. Returns
+    /// the versions that failed last. This blocks.
+    fn reload_if_changed(&self, failed: Vec<FileVersion>) -> Vec<FileVersion> {
+        assert_may_block();
+        let files = self.loaded.read().files.clone();
+        let versions = versions(&files);
+        if versions == self.loaded.read().versions || versions == failed {
+            return failed;
+        }
+        match load(&self.settings, self.prefix, self.cert_policy) {
+            Ok(loaded) => {
+                tracing::info!(keys = self.prefix, "reloaded TLS certificates");
+                *self.loaded.write() = loaded;
+                failed
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to reload TLS certificates; keeping the old ones");
+                versions
             }
         }
     }

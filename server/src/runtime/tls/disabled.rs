@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::{Certificate, CertificateEnds, ClientCertPolicy, TlsError};
@@ -51,8 +50,8 @@ impl Tls {
 pub(crate) enum Session {}
 
 impl Session {
-    pub(crate) fn handshake(&mut self, _: &TcpStream) -> io::Result<Option<Interest>> {
-        match *self {}
+    pub(crate) async fn handshake(self, _: TcpStream) -> io::Result<(Self, TcpStream)> {
+        match self {}
     }
 
     pub(crate) fn peer(&self) -> Option<Certificate> {

@@ -19,6 +19,7 @@ use x509_parser::parse_x509_certificate;
 
 use super::crl::Crl;
 use super::{TlsError, certificate};
+use crate::blocking::assert_may_block;
 use crate::config::TlsSettings;
 
 /// How far in the future a list may be dated, as in Java.
@@ -69,6 +70,11 @@ pub(super) fn files(settings: &TlsSettings, chain: &[CertificateDer<'_>]) -> Vec
     }
 }
 
+/// Returns true if certificates name the files of their lists, so that a handshake may read one.
+pub(super) fn uses_distribution_points(settings: &TlsSettings) -> bool {
+    settings.require_crl && settings.crl_file.is_none()
+}
+
 impl RevocationLists {
     /// Reads the lists in `files`, for the settings with this prefix.
     pub(super) fn load(
@@ -91,11 +97,10 @@ impl RevocationLists {
             };
             lists.extend(read(file).map_err(|reason| TlsError::new(at, reason))?);
         }
-        let is_distributed = settings.require_crl && settings.crl_file.is_none();
         Ok(RevocationLists {
             lists,
             are_required: settings.require_crl,
-            distribution_points: is_distributed.then(|| files.to_vec()),
+            distribution_points: uses_distribution_points(settings).then(|| files.to_vec()),
         })
     }
 
@@ -160,6 +165,7 @@ impl RevocationLists {
         let Some((first, alternatives)) = files.split_first() else {
             return Ok(());
         };
+        assert_may_block();
         let named = read(first).or_else(|reason| {
             let found = alternatives.iter().find_map(|file| read(file).ok());
             let file = first.clone();

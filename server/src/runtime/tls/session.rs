@@ -1,10 +1,13 @@
 //! Non-blocking TLS on one connection.
 
 use std::io::{self, BufRead, ErrorKind, Read, Write};
+use std::sync::Arc;
 
 use rustls::{AlertDescription, Connection};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 
 use super::{Certificate, certificate, verifier};
 use crate::runtime::direct_send::or_send_directly;
@@ -17,20 +20,43 @@ pub(crate) struct Session {
     /// Plaintext bytes that are encrypted but not completely sent. The caller will write them
     /// again.
     unsent: usize,
-}
-
-impl From<Connection> for Session {
-    fn from(connection: Connection) -> Self {
-        Session {
-            connection,
-            unsent: 0,
-        }
-    }
+    /// Present if the handshake may read a CRL. It then runs on the blocking pool, with a permit.
+    crl_readers: Option<Arc<Semaphore>>,
 }
 
 impl Session {
+    pub(super) fn new(connection: Connection, crl_readers: Option<Arc<Semaphore>>) -> Self {
+        Session {
+            connection,
+            unsent: 0,
+            crl_readers,
+        }
+    }
+
+    /// Performs the handshake.
+    pub(crate) async fn handshake(mut self, mut tcp: TcpStream) -> io::Result<(Self, TcpStream)> {
+        let crl_readers = self.crl_readers.take();
+        loop {
+            let step;
+            if let Some(readers) = &crl_readers {
+                let permit = Arc::clone(readers).acquire_owned().await;
+                let advance = move || {
+                    let _permit = permit;
+                    (self.advance_handshake(&tcp), self, tcp)
+                };
+                (step, self, tcp) = spawn_blocking(advance).await?;
+            } else {
+                step = self.advance_handshake(&tcp);
+            }
+            match step? {
+                Some(interest) => tcp.ready(interest).await?,
+                None => return Ok((self, tcp)),
+            };
+        }
+    }
+
     /// Continues the handshake. Returns the readiness to wait for, or `None` when it is complete.
-    pub(crate) fn handshake(&mut self, tcp: &TcpStream) -> io::Result<Option<Interest>> {
+    fn advance_handshake(&mut self, tcp: &TcpStream) -> io::Result<Option<Interest>> {
         while self.connection.is_handshaking() || self.connection.wants_write() {
             let step = if self.connection.wants_write() {
                 self.flush(tcp)

@@ -100,12 +100,52 @@ fn files_of_client_shell_and_recipes_have_at_most_600_lines_without_tests() {
     assert!(long.is_empty(), "split these files: {long:?}");
 }
 
+/// The text that indicates access to files other than through `storage`.
+const FILE_ACCESS: [&str; 11] = [
+    "std::fs",
+    "fs::",
+    "tempfile",
+    "RealDisk",
+    "LatchedDisk::real",
+    "diverged::",
+    "disk_space(",
+    ".exists()",
+    ".is_file()",
+    ".is_dir()",
+    ".metadata()",
+];
+
+/// Tokio's workers run most of `runtime`. Before adding a file here, move its file operations to
+/// another thread, and make sure that a stalled volume blocks a bounded number of threads.
+#[test]
+fn only_listed_files_of_the_runtime_access_files() {
+    let sources = root().join("server/src/runtime");
+    let mut found = Vec::new();
+    for (path, text) in texts(&sources, "rs") {
+        let name = path.strip_prefix(&sources).unwrap().to_str().unwrap();
+        let accesses = |(_, line): (_, &str)| FILE_ACCESS.iter().any(|sign| line.contains(sign));
+        if !name.ends_with("tests.rs") && production_code(&text).any(accesses) {
+            found.push(name.to_owned());
+        }
+    }
+    found.sort();
+    let listed = [
+        "disk_usage.rs",
+        "http/snapshots.rs",
+        "standalone.rs",
+        "tls/context.rs",
+        "tls/revocation.rs",
+        "tls/stores.rs",
+    ];
+    assert_eq!(found, listed);
+}
+
 /// For each dependency that a server folder can be denied, the text that indicates its use.
 const SIGNS: [(&str, &[&str]); 6] = [
     ("I/O", &["std::fs", "std::io", "Tcp", "tokio"]),
     ("clocks", &["Instant", "SystemTime", "tokio::time"]),
     ("disks", &["std::fs", "RealDisk"]),
-    ("files", &["std::fs"]),
+    ("files", &FILE_ACCESS),
     ("sockets", &["Tcp", "Udp", "tokio::net"]),
     (
         "threads",
