@@ -47,7 +47,7 @@ pub(in crate::pipeline) struct Applier {
     /// Whether watchers are being disconnected instead of notified.
     lagging: bool,
     /// The tree [generation](crate::pipeline::database::Database::generation) for which digests are checked.
-    compared: u64,
+    compared: Option<u64>,
     /// The generation with a known digest mismatch, which is logged only once because every later
     /// transaction repeats it.
     differs: Option<u64>,
@@ -75,7 +75,7 @@ impl Applier {
             filled: Vec::new(),
             tally: Tally::default(),
             lagging: false,
-            compared: 0,
+            compared: None,
             differs: None,
             sampler: Sampler::new(0),
         }
@@ -94,10 +94,10 @@ impl Applier {
     }
 
     /// Enables digest checks for the current tree. Must not be called before a role starts: a tree
-    /// received from the leader is fuzzy, and is only consistent once the transactions from its
-    /// transfer have been applied.
+    /// from a snapshot is fuzzy, and is only consistent once the transactions that overlap the
+    /// snapshot have been applied. After a restart, the log may lack some of those.
     pub(in crate::pipeline) fn compare_digests(&mut self) {
-        self.compared = self.service.database.generation();
+        self.compared = Some(self.service.database.generation());
     }
 
     /// Starts a batch of responses. Called right after locking the tree.
@@ -309,7 +309,8 @@ impl Applier {
     /// Compares the tree's digest with the one that the leader computed for the transaction, and
     /// records checkpoints for operators.
     fn check_digest(&mut self, tree: &Tree, entry: &TxnEntry<'_>) {
-        if self.compared != self.service.database.generation() {
+        let generation = self.service.database.generation();
+        if self.compared != Some(generation) {
             return;
         }
         let zxid = entry.header.zxid;
@@ -319,7 +320,7 @@ impl Applier {
         {
             let metrics = &self.service.telemetry.metrics;
             metrics.digest_mismatches_count.add(1);
-            if self.differs.replace(self.compared) != Some(self.compared) {
+            if self.differs.replace(generation) != Some(generation) {
                 tracing::error!(
                     %zxid,
                     "digest mismatch with the leader, starting at this transaction: one of the two \

@@ -273,8 +273,9 @@ fn digest_is_not_checked_until_a_fuzzy_tree_has_caught_up() {
         service.apply_queue.catch_up();
         service.telemetry.metrics.digest_mismatches_count.get()
     };
+    assert_eq!(mismatches_after(1), 0, "a recovered tree");
     service.replace_tree(Tree::new());
-    assert_eq!(mismatches_after(1), 0);
+    assert_eq!(mismatches_after(1), 0, "a received tree");
     service.follow(1, Link(1), Features::ALL, false);
     wait_until("a role", || service.mode() == Mode::Following);
     assert_eq!(mismatches_after(2), 1);
