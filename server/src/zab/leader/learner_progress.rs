@@ -117,6 +117,8 @@ struct FlowControl {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderStatus {
     pub(super) epoch: u32,
+    /// The last epoch that the leader had joined before its own.
+    pub(super) previous_epoch: u32,
     /// Whether a quorum follows.
     pub(super) active: bool,
     /// The last committed transaction; before the leader is active, the last of its history.
@@ -181,13 +183,20 @@ impl LearnerProgress {
             member.out.push(Output::Differs { sid, last_zxid });
             SyncPlan::Diverged(Zxid(-1))
         } else {
-            match plan(&member.history, status.committed, last_zxid) {
+            let joined = self.joined_epoch(status);
+            match plan(&member.history, status.committed, last_zxid, joined) {
                 diverged @ SyncPlan::Diverged(_) => diverged,
                 _ if may_be_restored || member.settings.force_snapshot => SyncPlan::Snapshot,
                 plan => plan,
             }
         };
         self.begin_with(plan, member, status);
+    }
+
+    /// Returns the epoch that a TRUNC may remove entirely. Only a Quorate learner verifies that its
+    /// log reaches the target, and otherwise requests a snapshot.
+    fn joined_epoch(&self, status: &LeaderStatus) -> Option<u32> {
+        self.features.extended().then_some(status.previous_epoch)
     }
 
     fn begin_with(&mut self, plan: SyncPlan, member: &mut PeerState, status: &LeaderStatus) {
@@ -283,7 +292,8 @@ impl LearnerProgress {
                 self.send_missing(member, status);
             }
             LogRead::DivergesAfter(last) if first => {
-                self.begin_with(back_to(last, self.sent), member, status);
+                let plan = back_to(last, self.sent, self.joined_epoch(status));
+                self.begin_with(plan, member, status);
             }
             _ if first => self.send_snapshot(member, status),
             _ => return Err("transactions that the learner needs are no longer in the log"),

@@ -416,6 +416,7 @@ impl Leader {
     fn status(&self, member: &PeerState) -> LeaderStatus {
         LeaderStatus {
             epoch: self.epoch,
+            previous_epoch: self.previous_epoch,
             active: self.is_active(),
             committed: if self.is_active() {
                 member.history.applied()

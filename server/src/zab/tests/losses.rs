@@ -231,6 +231,38 @@ fn diverged_is_sent_only_to_quorate_learners() {
     }
 }
 
+/// The leader of epoch 2 has logged its first transaction, which no other member received.
+#[test]
+fn only_transaction_of_a_shared_epoch_is_truncated() {
+    let shared = Zxid::new(1, 3);
+    // The leader finds the shared transaction in memory, or in its log on disk.
+    for later in [0, 900] {
+        for is_apache in [false, true] {
+            let mut cluster = Cluster::without_the_first(2, &entries(1, 1..=3));
+            (0..later).for_each(|_| cluster.propose(1));
+            cluster.plain.extend(is_apache.then_some(1));
+            cluster.start(1, (2, 2), [entries(1, 1..=3), entries(2, 1..=1)].concat());
+            cluster.advance(300);
+            cluster.assert_same();
+            match sync_packets(&cluster)[..] {
+                [Packet::Truncate { zxid }] => assert!(zxid == shared && !is_apache),
+                [Packet::Snapshot { .. }] => assert!(is_apache),
+                ref packets => panic!("{packets:?}"),
+            }
+        }
+    }
+}
+
+/// Members that have lost their disks reuse the first epoch.
+#[test]
+fn empty_history_truncates_no_learner() {
+    let mut cluster = Cluster::without_the_first(1, &[]);
+    cluster.start(1, (1, 1), entries(1, 1..=3));
+    cluster.advance(300);
+    let first = sync_packets(&cluster).into_iter().next();
+    assert_eq!(first, Some(Packet::Diverged { after: Zxid(0) }));
+}
+
 #[test]
 fn members_left_out_of_a_recovery_do_not_overtake_its_epoch() {
     const RECOVERED: u32 = 100_002;
