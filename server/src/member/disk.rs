@@ -146,15 +146,7 @@ impl MemberDisk {
                 host.tell(Input::EpochWritten { file, epoch });
             }
             DiskWork::Truncate { zxid } => {
-                let tree = self.replica.truncate(zxid)?;
-                let last_zxid = tree.is_some().then_some(zxid);
-                let applied = host.finish_applying();
-                // Keep a tree that has applied nothing beyond `zxid`.
-                if let Some(tree) = tree
-                    && applied > zxid
-                {
-                    host.replace_tree(tree);
-                }
+                let last_zxid = self.truncate(zxid, host)?.then_some(zxid);
                 host.tell(Input::Truncated { last_zxid });
             }
             DiskWork::ProposeConfig(config) => self.files.propose(&config)?,
@@ -192,6 +184,18 @@ impl MemberDisk {
         self.replica.note_progress()
     }
 
+    /// Truncates the log, and rolls the tree back if it is ahead. Returns true if it succeeded.
+    fn truncate(&mut self, zxid: Zxid, host: &mut impl Host) -> Result<bool, StorageError> {
+        if host.finish_applying() <= zxid {
+            return self.replica.truncate_log(zxid);
+        }
+        let Some(tree) = self.replica.truncate(zxid)? else {
+            return Ok(false);
+        };
+        host.replace_tree(tree);
+        Ok(true)
+    }
+
     fn note_committed(&mut self, host: &impl Host) {
         // Only a standalone server writes in epoch 0, and it commits whatever it logs. The
         // watermarks do not record that if Apache ZooKeeper wrote the log.
@@ -199,5 +203,72 @@ impl MemberDisk {
         let standalone = if last.epoch() == 0 { last } else { Zxid(0) };
         self.replica
             .note_committed(host.committed().max(standalone));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::storage::mem_disk::MemDisk;
+    use crate::storage::{Storage, StorageOptions};
+    use crate::zab::ServerId;
+
+    /// A host whose tree has applied everything up to `applied`.
+    struct Applied {
+        applied: Zxid,
+        truncated: Option<Zxid>,
+    }
+
+    impl Host for Applied {
+        fn tell(&mut self, input: Input) {
+            if let Input::Truncated { last_zxid } = input {
+                self.truncated = last_zxid;
+            }
+        }
+
+        fn finish_applying(&mut self) -> Zxid {
+            self.applied
+        }
+
+        fn committed(&self) -> Zxid {
+            Zxid(0)
+        }
+
+        fn is_lost_in(&self, _: &Tree, _: Zxid) -> bool {
+            false
+        }
+
+        fn replace_tree(&mut self, _: Tree) {}
+
+        fn logged(&mut self, _: u64, _: u64, _: Duration) -> Result<bool, ServerError> {
+            Ok(false)
+        }
+    }
+
+    #[test]
+    fn truncation_replays_the_log_only_if_the_tree_is_ahead() {
+        let (zxid, removed) = (Zxid::new(1, 1), Zxid::new(1, 2));
+        for (applied, expected) in [(zxid, Some(zxid)), (removed, None)] {
+            let (disk, mut options) = (Arc::new(MemDisk::new()), StorageOptions::new("/data"));
+            options.log.preallocation = 0;
+            let storage = Storage::on(Arc::clone(&disk) as _, options);
+            storage.recover().unwrap();
+            // A replay fails, because these transactions have only a header.
+            let entries = [zxid, removed].map(|zxid| {
+                let bytes = Entry::opening(1, zxid, None).bytes.slice(..32);
+                Entry { zxid, bytes }
+            });
+            let mut replica = Replica::new(storage, Zxid(0));
+            replica.append(&entries).unwrap();
+            let files = DynamicFiles::within(disk, ServerId(1), "/data".as_ref());
+            let truncated = None;
+            let mut host = Applied { applied, truncated };
+            let done =
+                MemberDisk::new(replica, files).execute(DiskWork::Truncate { zxid }, &mut host);
+            done.unwrap();
+            assert_eq!(host.truncated, expected);
+        }
     }
 }

@@ -616,6 +616,19 @@ impl LatchedFile {
             .latching("fsync", &self.path, |_| self.file.sync())
     }
 
+    /// Writes the whole file over itself, so that the next fsync cannot skip any of it.
+    pub(super) fn redirty(&self) -> Result<(), StorageError> {
+        let (mut block, mut offset) = (vec![0; 256 << 10], 0);
+        loop {
+            let length = self.read_at(&mut block, offset)?;
+            if length == 0 {
+                return Ok(());
+            }
+            self.write_at(&block[..length], offset)?;
+            offset += length as u64;
+        }
+    }
+
     /// Hints that these bytes will not be read soon.
     pub(super) fn drop_from_cache(&self, bytes: Range<u64>) {
         self.file.drop_from_cache(bytes);

@@ -4,6 +4,9 @@
 //! power failure, for both file contents and directory entries. Every fsync is a numbered point at
 //! which the power can fail. Unsynced writes are then torn according to a seed: each sector
 //! reflects some prefix of the pending writes, and each directory keeps some of its changes.
+//!
+//! A failed fsync behaves as on Linux, which marks the pages as clean. Their data stays readable
+//! until the power fails, and no later fsync writes it unless the program writes to them again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -79,7 +82,7 @@ struct Fault {
 struct Inode {
     live: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
-    /// The changes that turn `durable` into `live`, in order.
+    /// The changes that the next fsync applies to `durable`, in order.
     pending: Vec<UnsyncedWrite>,
 }
 
@@ -174,9 +177,22 @@ impl UnsyncedWrite {
 }
 
 impl Inode {
-    fn change(&mut self, change: UnsyncedWrite) {
+    fn change(&mut self, mut change: UnsyncedWrite) {
         change.apply(Arc::make_mut(&mut self.live));
+        // Whole sectors are written back, including any bytes that a failed fsync left in them.
+        if let UnsyncedWrite::Write { offset, bytes } = &mut change {
+            let end = (*offset + bytes.len()).next_multiple_of(SECTOR_BYTES);
+            *offset -= *offset % SECTOR_BYTES;
+            *bytes = self.live[*offset..end.min(self.live.len())].to_vec();
+        }
         self.pending.push(change);
+    }
+
+    /// Discards the pending data. The length stays pending, because the file system journals it.
+    fn fail_sync(&mut self) {
+        self.pending
+            .retain(|change| matches!(change, UnsyncedWrite::Len(_)));
+        self.pending.push(UnsyncedWrite::Len(self.live.len()));
     }
 
     fn sync(&mut self) {
@@ -188,6 +204,7 @@ impl Inode {
     /// Applies a power failure to the pending writes.
     fn tear(&mut self, random: &mut Random) {
         if self.pending.is_empty() {
+            self.live = Arc::clone(&self.durable);
             return;
         }
         let states = self.pending.len() as u64 + 1;
@@ -554,9 +571,14 @@ impl DiskFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.lock_when_responsive();
-        state.sync()?;
-        state.inodes[self.inode].sync();
-        Ok(())
+        let result = state.sync();
+        state.power()?;
+        let inode = &mut state.inodes[self.inode];
+        match result {
+            Ok(()) => inode.sync(),
+            Err(_) => inode.fail_sync(),
+        }
+        result
     }
 }
 

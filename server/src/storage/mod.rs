@@ -3,7 +3,8 @@
 //!
 //! The disk model: a sector is written atomically; data that was not fsynced may be lost in any
 //! part and order; a rename is atomic; a name is durable once its directory is fsynced; and fsynced
-//! bytes do not change, or else a checksum detects it.
+//! bytes do not change, or else a checksum detects it. After a failed fsync, a file's data may stay
+//! readable although no later fsync writes it.
 
 pub mod backup;
 pub mod cases;

@@ -83,29 +83,27 @@ pub(super) fn state_at(files: &Files, zxid: Zxid) -> Result<Option<Recovered>, S
     Ok(recovery.map(Recovery::finish))
 }
 
-/// Rebuilds the state after the transaction `zxid`, in memory only. Returns `None` if the files do
-/// not contain the whole history up to it.
-pub(super) fn rewind(files: &Files, zxid: Zxid) -> Result<Option<EarlierState<'_>>, StorageError> {
-    match Recovery::until(files, zxid) {
-        Err(err @ StorageError::Refused(_)) => {
-            tracing::warn!(%err, "cannot roll back to transaction {zxid:#x}");
-            Ok(None)
+/// Returns the snapshot from which [`state_at`] would start, or `None` if it would find no state.
+/// Builds no tree.
+pub(super) fn base_of(files: &Files, zxid: Zxid) -> Result<Option<PathBuf>, StorageError> {
+    let Files { disk, dirs } = files;
+    let snapshots = files.snapshots()?.into_iter().rev();
+    let candidates = snapshots.filter(|file| file.zxid <= zxid);
+    for file in candidates.take(MAX_SNAPSHOTS) {
+        match snapshot::read(disk, &file.path, &mut ()) {
+            Ok(tail) if !tail.may_be_ahead(file.zxid, zxid) => {}
+            Ok(_) | Err(StorageError::Snapshot { .. }) => continue,
+            Err(err) => return Err(err),
         }
-        recovery => Ok(recovery?.map(EarlierState)),
+        let mut last = file.zxid;
+        let mut log = LogReader::open(disk.clone(), &dirs.log, last)?.until(zxid);
+        while log.advance()? {
+            check_for_hole(files, last, log.path(), log.record())?;
+            last = log.record().zxid;
+        }
+        return Ok((last == zxid).then_some(file.path));
     }
-}
-
-/// An earlier state that the history can be truncated to.
-pub(super) struct EarlierState<'a>(Recovery<'a>);
-
-impl EarlierState<'_> {
-    /// Removes all later transactions, and returns the tree at that state.
-    pub(super) fn truncate(self) -> Result<Tree, StorageError> {
-        let Recovery { files, report, .. } = &self.0;
-        let rewrite = Rewrite::truncate(files, report.last_zxid)?;
-        rewrite.complete(files, report.snapshot.as_deref())?;
-        Ok(self.0.tree)
-    }
+    Ok(None)
 }
 
 struct Recovery<'a> {
@@ -117,7 +115,7 @@ struct Recovery<'a> {
     report: RecoveryReport,
     /// Files that the state depends on.
     used: Vec<PathBuf>,
-    /// The server's current watermarks.
+    /// The server's watermarks. The durable one is raised only by the repair.
     watermarks: Watermarks,
     /// Whether the snapshot has no digest, like one [installed](super::replica::Replica::install)
     /// from a leader.
@@ -190,11 +188,7 @@ impl<'a> Recovery<'a> {
         } else {
             watermarks.committed.max(self.report.snapshot_zxid)
         };
-        self.watermarks = Watermarks {
-            durable: last.max(Zxid(0)),
-            committed,
-            ..watermarks
-        };
+        self.watermarks.committed = committed;
         Ok(())
     }
 
@@ -365,7 +359,7 @@ impl<'a> Recovery<'a> {
         record: Record<'_>,
         check: &mut DigestCheck,
     ) -> Result<bool, StorageError> {
-        self.check_for_hole(path, record)?;
+        check_for_hole(self.files, self.report.last_zxid, path, record)?;
         let entry = record.entry(path)?;
         self.tree.apply(&entry.header, &entry.txn, &mut ());
         self.report.replayed += 1;
@@ -373,27 +367,6 @@ impl<'a> Recovery<'a> {
         let stored = entry.digest.filter(|it| it.version == DIGEST_VERSION);
         let expected = check.expect(record.zxid, stored.map(|it| it.digest));
         Ok(expected.is_none_or(|expected| self.has_digest(expected)))
-    }
-
-    /// Zxids do not show where an epoch ends. A snapshot between two records came from a leader, so
-    /// the log lacks at least that snapshot's last transaction.
-    fn check_for_hole(&self, path: &Path, record: Record<'_>) -> Result<(), StorageError> {
-        let (last, next) = (self.report.last_zxid, record.zxid);
-        if last.next() == Some(next) {
-            return Ok(());
-        }
-        let snapshots = self.files.snapshots()?;
-        // A leader may have named a snapshot after the start of its epoch.
-        let between = |zxid: Zxid| last < zxid && zxid < next && zxid.counter() != 0;
-        match snapshots.iter().find(|file| between(file.zxid)) {
-            None => Ok(()),
-            Some(file) => {
-                let finding = Finding::new(Case::Hole, path).at(record.offset);
-                let name = file.path.file_name().unwrap_or_default().display();
-                let detail = format!("{next:#x} after {last:#x}, and there is {name}");
-                Err(finding.detail(detail).into())
-            }
-        }
     }
 
     /// Repairs the findings, and fsyncs the files that were read.
@@ -408,6 +381,7 @@ impl<'a> Recovery<'a> {
         } else {
             self.cut_newest_log(options)?;
         }
+        self.redirty(written)?;
         for path in &self.used {
             disk.modify(path)?.sync()?;
         }
@@ -421,10 +395,47 @@ impl<'a> Recovery<'a> {
             self.write_snapshot(&options.new_tree(), options)?;
         }
         if self.report.last_zxid >= Zxid(0) {
+            self.watermarks.durable = self.report.last_zxid;
             self.watermarks.write(self.files)?;
         }
         let markers = self.initialize_markers();
         markers.iter().try_for_each(|marker| disk.remove(marker))
+    }
+
+    /// Writes the recovered data after the durable watermark again, in place.
+    ///
+    /// After a failed fsync, Linux keeps the pages cached but marks them as clean. Recovery then
+    /// reads data that is not on the disk, and that another fsync would not write.
+    fn redirty(&self, written: &LogIndex) -> Result<(), StorageError> {
+        let (disk, durable) = (&self.files.disk, self.watermarks.durable);
+        if self.report.last_zxid <= durable {
+            return Ok(());
+        }
+        let mut reached = durable;
+        // This server fsyncs a snapshot before it names it, but another program may not have.
+        for snapshot in self.files.snapshots()? {
+            if snapshot.zxid > durable && self.used.contains(&snapshot.path) {
+                disk.modify(&snapshot.path)?.redirty()?;
+            }
+        }
+        let mut logs = self.files.logs()?;
+        let newer = logs.partition_point(|log| log.zxid <= durable);
+        logs.drain(..newer.saturating_sub(1));
+        logs.retain(|log| self.used.contains(&log.path));
+        for log in &logs {
+            reached = reached.max(log::redirty(disk, log, durable, written)?);
+        }
+        match logs.pop() {
+            Some(log) if self.report.replayed > 0 && reached < self.report.last_zxid => {
+                let reason = format!(
+                    "the records after {reached:#x} disappeared during recovery, because an \
+                     earlier fsync had failed to write them; start the server again"
+                );
+                let path = log.path;
+                Err(StorageError::Content { path, reason })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Truncates a torn tail, and keeps a copy of the file if the tail contains valid records.
@@ -490,6 +501,34 @@ impl<'a> Recovery<'a> {
         Recovered {
             tree: self.tree,
             report: self.report,
+        }
+    }
+}
+
+/// Checks that `record` of the file `path` directly follows the transaction `last`.
+///
+/// Zxids do not show where an epoch ends. A snapshot between two records came from a leader, so
+/// the log lacks at least that snapshot's last transaction.
+fn check_for_hole(
+    files: &Files,
+    last: Zxid,
+    path: &Path,
+    record: Record<'_>,
+) -> Result<(), StorageError> {
+    let next = record.zxid;
+    if last.next() == Some(next) {
+        return Ok(());
+    }
+    let snapshots = files.snapshots()?;
+    // A leader may have named a snapshot after the start of its epoch.
+    let between = |zxid: Zxid| last < zxid && zxid < next && zxid.counter() != 0;
+    match snapshots.iter().find(|file| between(file.zxid)) {
+        None => Ok(()),
+        Some(file) => {
+            let finding = Finding::new(Case::Hole, path).at(record.offset);
+            let name = file.path.file_name().unwrap_or_default().display();
+            let detail = format!("{next:#x} after {last:#x}, and there is {name}");
+            Err(finding.detail(detail).into())
         }
     }
 }

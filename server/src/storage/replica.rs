@@ -1,5 +1,6 @@
 //! A member's on-disk state, which executes the disk outputs of [`crate::zab`] in order.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -8,7 +9,9 @@ use quorate_proto::Zxid;
 
 use super::epoch::EpochFile;
 use super::error::StorageError;
+use super::files::Files;
 use super::log::{Entry, LogWriter, encode_record, follows};
+use super::rewrite::Rewrite;
 use super::snapshot::StillTree;
 use super::watermarks::{WatermarkFile, Watermarks};
 use super::{Storage, diverged, recovery};
@@ -237,6 +240,24 @@ impl Replica {
     ///
     /// Fails on an I/O error.
     pub fn truncate(&mut self, zxid: Zxid) -> Result<Option<Tree>, StorageError> {
+        self.truncate_after(zxid, |files| {
+            let state = recovery::state_at(files, zxid)?;
+            Ok(state.and_then(|state| Some((state.report.snapshot?, state.tree))))
+        })
+    }
+
+    /// Like [`truncate`](Replica::truncate), but builds no tree. Returns true if it succeeded.
+    pub(crate) fn truncate_log(&mut self, zxid: Zxid) -> Result<bool, StorageError> {
+        let prepare = |files: &Files| Ok(recovery::base_of(files, zxid)?.map(|base| (base, ())));
+        Ok(self.truncate_after(zxid, prepare)?.is_some())
+    }
+
+    /// Truncates the history if `prepare` finds a snapshot from which the log leads to `zxid`.
+    fn truncate_after<T>(
+        &mut self,
+        zxid: Zxid,
+        prepare: impl FnOnce(&Files) -> Result<Option<(PathBuf, T)>, StorageError>,
+    ) -> Result<Option<T>, StorageError> {
         self.roll()?;
         if self.newest_committed()? > zxid {
             self.set_aside(zxid)?;
@@ -244,15 +265,22 @@ impl Replica {
         }
         // Hold the lock from here on, so that a purge cannot remove the base snapshot.
         let mut rewrites = self.storage.rewrites.lock();
-        let Some(past) = recovery::rewind(&self.storage.files, zxid)? else {
-            return Ok(None);
+        let files = &self.storage.files;
+        let (base, prepared) = match prepare(files) {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(None),
+            Err(err @ StorageError::Refused(_)) => {
+                tracing::warn!(%err, "cannot roll back to transaction {zxid:#x}");
+                return Ok(None);
+            }
+            Err(err) => return Err(err),
         };
         *rewrites += 1;
         self.watermarks.lower(zxid)?;
-        let tree = past.truncate()?;
+        Rewrite::truncate(files, zxid)?.complete(files, Some(&base))?;
         self.last_zxid = zxid;
         self.storage.written.ends_with(zxid);
-        Ok(Some(tree))
+        Ok(Some(prepared))
     }
 
     /// Durably replaces the whole history with `tree`, which came from the leader. It counts as

@@ -1,4 +1,4 @@
-//! Checks which locks are held while files are read.
+//! Tests of storage that need its private parts.
 
 use std::io;
 use std::path::Path;
@@ -8,9 +8,12 @@ use parking_lot::Mutex;
 use quorate_proto::Zxid;
 
 use super::disk::{Access, DirEntry, Disk, DiskFile};
+use super::log::Entry;
 use super::mem_disk::MemDisk;
 use super::replica::Replica;
+use super::snapshot::StillTree;
 use super::*;
+use crate::tree::Tree;
 
 /// A disk that records, for each snapshot read, whether the rewrite lock is held.
 #[derive(Debug, Default)]
@@ -79,4 +82,45 @@ fn snapshots_are_read_unlocked_by_purge_and_locked_by_truncation() {
     assert!(replica.truncate(Zxid(0)).unwrap().is_some());
     let read = std::mem::take(&mut *spy.locked.lock());
     assert!(!read.is_empty() && !read.contains(&false), "{read:?}");
+}
+
+/// Returns a member with two epochs of three transactions, a log for each, and a snapshot after
+/// every second transaction. The one at (1,2) is fuzzy, and the one at (2,1) is corrupt.
+fn member() -> (MemDisk, Replica) {
+    let disk = MemDisk::new();
+    let mut options = StorageOptions::new("/data");
+    options.log.preallocation = 0;
+    let storage = Storage::on(Arc::new(disk.clone()), options);
+    storage.recover().unwrap();
+    let (mut replica, mut tree) = (Replica::new(storage.clone(), Zxid(0)), Tree::new());
+    for (epoch, counter) in [(1, 1), (1, 2), (1, 3), (2, 1), (2, 2), (2, 3)] {
+        let entry = Entry::opening(1, Zxid::new(epoch, counter), None);
+        entry.apply_to(&mut tree);
+        replica.append(std::slice::from_ref(&entry)).unwrap();
+        if counter == 3 {
+            replica.roll().unwrap();
+        }
+        if (epoch + counter) % 2 == 1 {
+            let mut source = StillTree::new(&tree);
+            source.tail.last_zxid = source.tail.last_zxid.max(Some(Zxid::new(1, 3)));
+            storage.write_snapshot(&mut source).unwrap();
+        }
+    }
+    assert!(disk.damage("/data/version-2/snapshot.200000001", 40, 1));
+    (disk, replica)
+}
+
+#[test]
+fn truncation_has_the_same_outcome_with_and_without_a_tree() {
+    let files = |disk: &MemDisk| {
+        let names = disk.names("/data/version-2").into_iter();
+        Vec::from_iter(names.map(|name| (disk.get(format!("/data/version-2/{name}")), name)))
+    };
+    for zxid in (1..=2).flat_map(|epoch| (0..=4).map(move |counter| Zxid::new(epoch, counter))) {
+        let [(rebuilt, mut with_tree), (shortened, mut without)] = [member(), member()];
+        let is_possible = (1..=3).contains(&zxid.counter());
+        assert_eq!(with_tree.truncate(zxid).unwrap().is_some(), is_possible);
+        assert_eq!(without.truncate_log(zxid).unwrap(), is_possible);
+        assert!(files(&shortened) == files(&rebuilt), "{zxid:#x}");
+    }
 }

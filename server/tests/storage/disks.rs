@@ -126,6 +126,21 @@ fn power_loss_keeps_any_subset_of_unsynced_names() {
 }
 
 #[test]
+fn data_of_a_failed_fsync_stays_readable_and_is_durable_only_if_written_again() {
+    let disk = MemDisk::new();
+    disk.put("/d/f", &[1; 512]);
+    let file = disk.open(Path::new("/d/f"), Access::Write).unwrap();
+    file.write_at(&[2; 1536], 0).unwrap();
+    disk.fail(Verb::Sync, disk.syncs() + 1, ErrorKind::Other);
+    file.sync().unwrap_err();
+    file.write_at(&[2], 1100).unwrap();
+    file.sync().unwrap();
+    assert_eq!(disk.kill().get("/d/f").unwrap(), [2; 1536]);
+    let durable = [[1; 512], [0; 512], [2; 512]].concat();
+    assert_eq!(disk.lose_power(0).get("/d/f").unwrap(), durable);
+}
+
+#[test]
 fn memory_disk_injects_errors_hangs_and_corruption() {
     let disk = MemDisk::new();
     disk.put("/d/f", b"abc");
@@ -136,6 +151,7 @@ fn memory_disk_injects_errors_hangs_and_corruption() {
         assert_eq!(file.sync().unwrap_err().kind(), ErrorKind::StorageFull);
     }
     disk.set_failing(Verb::Sync, None);
+    file.write_at(b"x", 0).unwrap();
     file.sync().unwrap();
 
     assert!(disk.damage("/d/f", 2, 1) && !disk.damage("/d/f", 3, 1));

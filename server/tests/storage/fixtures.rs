@@ -119,7 +119,7 @@ fn recovers(name: &str) -> Recovered {
 
 #[test]
 fn data_of_earlier_releases_recovers() {
-    for release in ["70cb0dc", "f4f83f3", "a799ab18", "c2c809db"] {
+    for release in ["70cb0dc", "f4f83f3", "a799ab18", "c2c809db", "d8a9a160"] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.
         for _ in 0..2 {

@@ -10,6 +10,7 @@ mod cases;
 mod crash;
 mod damage;
 mod disks;
+mod failed_fsync;
 mod fixtures;
 mod fuzzy;
 mod golden;

@@ -26,6 +26,8 @@ pub enum Flaw {
     LostEpochs,
     /// The marker of a pending log truncation is not fsynced.
     MarksUnsynced,
+    /// Data that a file already shows is not written again, even if its fsync has failed.
+    CacheTrusted,
 }
 
 /// A disk with a flaw.
@@ -110,6 +112,12 @@ impl DiskFile for FlawedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if self.flaw == Flaw::CacheTrusted {
+            let mut cached = vec![0; bytes.len()];
+            if self.file.read_at(&mut cached, offset)? == bytes.len() && cached == bytes {
+                return Ok(());
+            }
+        }
         self.file.write_at(bytes, offset)
     }
 

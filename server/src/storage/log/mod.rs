@@ -9,6 +9,7 @@ mod index;
 mod range;
 mod read_ahead;
 mod reader;
+mod redirty;
 mod writer;
 
 pub(super) use corruption::CorruptLogs;
@@ -21,4 +22,5 @@ pub(super) use index::LogIndex;
 pub use range::LogRange;
 pub(super) use range::recent;
 pub use reader::LogReader;
+pub(super) use redirty::redirty;
 pub use writer::{LogOptions, LogWriter};
