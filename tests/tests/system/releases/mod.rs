@@ -12,9 +12,11 @@
 mod release_70cb0dc;
 mod release_a799ab18;
 mod release_c2c809db;
+mod release_d8a9a160;
 mod release_f4f83f3;
 mod stored_a799ab18;
 mod stored_c2c809db;
+mod stored_d8a9a160;
 
 use quorate_server::Ensemble;
 

@@ -2,6 +2,7 @@
 //! killed together with its server.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
@@ -17,25 +18,43 @@ const FIXTURE: &str = "../server/tests/fixtures/quorate/c2c809db/data/version-2"
 
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {
+    let (_server, client) = serve(Path::new(FIXTURE)).await;
+    continue_recipes(&client).await;
+}
+
+/// Starts a server on a copy of a `version-2` directory, and connects to its recipes' znodes.
+pub(super) async fn serve(data: &Path) -> (Server, Client) {
     let mut config = quorate_server::config::Config::temporary().unwrap();
     config.extended_types_enabled = true;
-    let data = config.snapshot_dir();
-    fs::create_dir_all(&data).unwrap();
-    for file in fs::read_dir(FIXTURE).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), data.join(file.file_name())).unwrap();
-    }
+    copy_files(data, &config.snapshot_dir());
     let server = Server::start(config).await.unwrap();
     let client = Client::connect(&format!("{}/recipes", server.client_addr().unwrap()))
         .await
         .unwrap();
+    (server, client)
+}
+
+pub(super) fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let copy = to.join(file.file_name());
+        if file.path().is_dir() {
+            copy_files(&file.path(), &copy);
+        } else {
+            fs::copy(file.path(), copy).unwrap();
+        }
+    }
+}
+
+pub(super) async fn continue_recipes(client: &Client) {
     // The first lock is granted when the application's session has expired.
-    soon("the grants", Box::pin(grants(&client))).await.unwrap();
-    soon("the values", Box::pin(values(&client))).await.unwrap();
-    soon("the queues", Box::pin(queues(&client))).await.unwrap();
-    soon("the members", Box::pin(members(&client)))
+    soon("the grants", Box::pin(grants(client))).await.unwrap();
+    soon("the values", Box::pin(values(client))).await.unwrap();
+    soon("the queues", Box::pin(queues(client))).await.unwrap();
+    soon("the members", Box::pin(members(client)))
         .await
         .unwrap();
-    soon("the cluster", Box::pin(cluster(&client)))
+    soon("the cluster", Box::pin(cluster(client)))
         .await
         .unwrap();
 }
