@@ -53,6 +53,7 @@ const MAX_SESSION_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 #[must_use]
 pub struct ClientBuilder {
     session_timeout: Duration,
+    guard_margin: Option<Duration>,
     connect_timeout: Option<Duration>,
     fail_fast: bool,
     session: Option<Session>,
@@ -98,6 +99,7 @@ impl Default for ClientBuilder {
     fn default() -> Self {
         ClientBuilder {
             session_timeout: Duration::from_secs(30),
+            guard_margin: None,
             connect_timeout: None,
             fail_fast: false,
             session: None,
@@ -134,6 +136,20 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets the time that a holder has to stop: the guard of a lock or leadership is lost this long
+    /// before the ensemble can expire the session. The default is a fifth of the negotiated session
+    /// timeout. The client limits the margin to between 1 % and 40 % of that timeout, so
+    /// [`Duration::ZERO`] and [`Duration::MAX`] select those bounds.
+    ///
+    /// A guard survives a stall of 80 % of the timeout, less the margin. With Apache ZooKeeper and
+    /// Quorate before 0.4, it survives less than half of the timeout, less the margin. Do not raise
+    /// the margin there: with the largest, no guard is granted unless the round trip to the leader
+    /// is below a fortieth of the timeout.
+    pub fn guard_margin(mut self, margin: Duration) -> Self {
+        self.guard_margin = Some(margin);
+        self
+    }
+
     /// Sets how long [`connect`](Self::connect) tries to reach a server. The default is the session
     /// timeout. The servers share this time, so that an unresponsive one cannot use it up.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
@@ -155,7 +171,9 @@ impl ClientBuilder {
     /// Resumes a session from [`Client::session`] or [`Client::detach`] instead of creating one.
     ///
     /// The session keeps its ephemeral znodes, but not its watches or credentials. Any other client
-    /// that still uses the session loses its connection.
+    /// that still uses the session loses its connection. A longer
+    /// [`session_timeout`](Self::session_timeout) than the session's applies only to later
+    /// sessions. So does a shorter one, except on Apache ZooKeeper and Quorate before 0.5.
     ///
     /// Locks and other recipe state held through the session cannot be taken over.
     /// [`detach`](Client::detach) releases them. If the previous client did not detach, waiters
@@ -437,6 +455,7 @@ impl ClientBuilder {
         let settings = Settings {
             servers,
             timeout: self.session_timeout,
+            guard_margin: self.guard_margin,
             connect_timeout: self
                 .connect_timeout
                 .filter(|limit| *limit < self.session_timeout),

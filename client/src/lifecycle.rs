@@ -198,14 +198,21 @@ impl Client {
         deadline
     }
 
+    /// Returns how long before the [`session_deadline`](Client::session_deadline) guards are lost;
+    /// see [`ClientBuilder::guard_margin`](crate::ClientBuilder::guard_margin). The result depends
+    /// on the negotiated timeout, so it is meaningful only after the first connection.
+    pub fn guard_margin(&self) -> Duration {
+        self.shared().status.guard_margin()
+    }
+
     /// Declares that the caller relies on this session, for example for a lock backed by an
     /// ephemeral znode, until the returned value is dropped. Recipes do this automatically.
     ///
     /// While a hold exists, the client sends ten heartbeats per timeout through the ensemble's
     /// leader, which advances [`session_deadline`](Client::session_deadline). If the leader does
-    /// not respond through the connected server, the client fails over to another server after a
-    /// quarter of the timeout, or after up to five seconds if the deadline allows. Replies arrive
-    /// in order, so a read that follows a heartbeat waits for the leader too.
+    /// not respond through the connected server, the client fails over after a quarter of the
+    /// timeout, or after up to five seconds if the deadline allows. Replies arrive in order, so a
+    /// read that follows a heartbeat waits for the leader too.
     ///
     /// # Examples
     ///

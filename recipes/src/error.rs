@@ -193,7 +193,7 @@ impl Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LostReason {
-    /// The leader has not confirmed the session for so long that the session may have expired.
+    /// The leader has not confirmed the session for so long that the session may soon expire.
     Unconfirmed,
     /// The ensemble has expired the session.
     SessionExpired,

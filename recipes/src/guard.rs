@@ -71,9 +71,11 @@ impl Guard {
     /// The guard becomes lost before the ensemble can expire the session and grant the resource to
     /// another client, even if this client receives nothing. Only heartbeats confirmed by the
     /// leader count, because the connected server may itself be partitioned. Without confirmation,
-    /// the guard is lost after about nine tenths of the session timeout, or half of it with Apache
+    /// the guard is lost after 70 to 80 % of the session timeout, or 30 to 40 % with Apache
     /// ZooKeeper and Quorate before 0.4; see [`valid_until`](Guard::valid_until) and the
-    /// [timeline](crate::guide#timeline-of-a-guard).
+    /// [timeline](crate::guide#timeline-of-a-guard). The holder then has the
+    /// [guard margin](Client::guard_margin) to stop, by default a fifth of the timeout. Dropping the
+    /// guard ends that time early.
     ///
     /// # Apache ZooKeeper
     ///
@@ -214,8 +216,8 @@ impl Guard {
     /// Returns the deadline until which the guard stays valid without further contact with a
     /// server.
     ///
-    /// The deadline advances whenever the leader confirms the session; see
-    /// [`Client::session_deadline`]. For a lost guard, it is no later than the time of the loss.
+    /// It precedes [`Client::session_deadline`] by [`Client::guard_margin`], and advances whenever
+    /// the leader confirms the session. For a lost guard, it is no later than the time of the loss.
     pub fn valid_until(&self) -> Option<Instant> {
         self.hold.valid_until()
     }

@@ -78,17 +78,14 @@ async fn dial_each(
     params: &HandshakeParams,
     limit: Limit,
 ) -> Result<Handshake, ConnectError> {
-    let begun = Instant::now();
+    let (begun, hosts) = (Instant::now(), hosts(addresses));
     let mut refused = None;
     for (tried, address) in addresses.iter().enumerate() {
-        let within = limit.share(begun.elapsed(), addresses.len() - tried);
+        let within = limit.share(begun.elapsed(), addresses.len() - tried, hosts);
         let attempt = handshake(server, *address, security, params, within);
         let outcome = timeout(within, attempt).await;
         match outcome.unwrap_or_else(|_| Err(timed_out(within).into())) {
-            Ok(attached) => {
-                let hosts = hosts(addresses);
-                return Ok(Handshake { hosts, ..attached });
-            }
+            Ok(attached) => return Ok(Handshake { hosts, ..attached }),
             Err(ConnectError::Expired) => return Err(ConnectError::Expired),
             // An authentication failure is more informative than an unreachable address.
             Err(ConnectError::Unreachable(_))
@@ -272,6 +269,9 @@ mod tests {
             servers: 1,
             untried: false,
             failures: 0,
+            slow_failures: 0,
+            fastest: None,
+            is_held: false,
             timeout: T,
             silence: Some(T / 3),
             short_lived: 0,

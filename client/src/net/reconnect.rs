@@ -13,6 +13,12 @@ const MAX_ROUND_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SESSION_PAUSE: Duration = Duration::from_secs(10);
 /// The minimum timeout of an attempt, regardless of the number of servers.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(1);
+/// The initial timeout for the only host, until the duration of a handshake is known.
+const FIRST_HOST_ATTEMPT: Duration = Duration::from_secs(2);
+/// The minimum timeout for the only host. A failure that takes half of this is slow.
+pub(crate) const MIN_HOST_ATTEMPT: Duration = Duration::from_millis(500);
+/// The timeout for the only host doubles after this many slow failures.
+const ATTEMPTS_PER_DOUBLING: u32 = 4;
 /// The longest stall that a holder waits out although it could fail over, unless a quarter of its
 /// session timeout is longer.
 const MAX_STALL: Duration = Duration::from_secs(5);
@@ -26,6 +32,12 @@ pub(crate) struct History {
     pub(crate) untried: bool,
     /// The number of attempts since the last connection that served a request.
     pub(crate) failures: u32,
+    /// The number of attempts since the last handshake that were slow to fail.
+    pub(crate) slow_failures: u32,
+    /// The duration of the fastest successful attempt.
+    pub(crate) fastest: Option<Duration>,
+    /// Whether a guard relies on the session.
+    pub(crate) is_held: bool,
     /// The session timeout: the negotiated one or, before there is one, the requested one.
     pub(crate) timeout: Duration,
     /// The time since the last contact with a server; `None` without a session.
@@ -49,14 +61,21 @@ pub(crate) struct Limit {
     pub(crate) within: Duration,
     /// The minimum time for each address.
     least: Duration,
+    /// The maximum time for each address, if all of them belong to one host.
+    most: Duration,
 }
 
 impl Limit {
     /// Returns the time limit for the next address, given the time `elapsed` and the number of
-    /// addresses `left`. Each address may belong to a different server.
-    pub(crate) fn share(&self, elapsed: Duration, left: usize) -> Duration {
+    /// addresses `left`. All addresses of the name belong to this many `hosts`.
+    pub(crate) fn share(&self, elapsed: Duration, left: usize, hosts: usize) -> Duration {
         let rest = self.within.saturating_sub(elapsed);
-        (rest / divisor(left)).max(self.least)
+        let share = (rest / divisor(left)).max(self.least);
+        if hosts == 1 {
+            share.min(self.most)
+        } else {
+            share
+        }
     }
 }
 
@@ -78,15 +97,37 @@ pub(crate) fn plan(history: &History, chance: f64) -> Attempt {
         // While the session can still be saved, the delay must leave time for attempts.
         after = after.min(left / divisor(2 * servers));
     }
+    if history.is_held {
+        // After the longest stall that a guard survives, a tenth of the timeout is left.
+        after = after.min(history.timeout / 50);
+    }
     // Each server gets an equal share of the time left to save the session, or else of the session
     // timeout.
     let least = MIN_ATTEMPT_TIME.min(history.timeout);
     let share = left.unwrap_or(history.timeout) / divisor(servers);
     let within = share.max(least);
+    let most = match servers {
+        1 => only_host_limit(history),
+        _ => Duration::MAX,
+    };
     Attempt {
         after,
-        limit: Limit { within, least },
+        limit: Limit {
+            within,
+            least,
+            most,
+        },
     }
+}
+
+/// Returns the time limit of an attempt if the client knows only one host.
+///
+/// That host may be a load balancer that sends some connections to a dead server, so the client
+/// needs many short attempts. It may also be a slow server, so the attempts get longer.
+fn only_host_limit(history: &History) -> Duration {
+    let first = history.fastest.map_or(FIRST_HOST_ATTEMPT, |took| took * 3);
+    let first = first.max(history.timeout / 30).max(MIN_HOST_ATTEMPT);
+    first.saturating_mul(2u32.saturating_pow(history.slow_failures / ATTEMPTS_PER_DOUBLING))
 }
 
 /// Returns the delay before an attempt.
@@ -131,7 +172,7 @@ pub(crate) struct Timing {
     pub(crate) min_sync_timeout: Duration,
     /// Wait up to this long for it, if the lease allows.
     pub(crate) max_sync_timeout: Duration,
-    /// The last part of the lease, which is reserved for reaching another server.
+    /// The time before the loss of a guard that is reserved for reaching another server.
     pub(crate) failover: Duration,
 }
 
@@ -141,8 +182,9 @@ impl Timing {
     ///
     /// A reply from the leader proves that the session lives for its whole timeout or, if the
     /// leader reports no renewal, for six tenths of it (see `SessionLease`). One tenth passes until
-    /// the next heartbeat and one quarter is reserved for failover, which leaves 65 % or 25 % to
-    /// wait for the reply.
+    /// the next heartbeat, one fifth is reserved for failover, and by default one fifth is the
+    /// guard margin. That leaves half of the timeout to wait for the reply. Without renewals, the
+    /// minimum wait takes part of the time for failover.
     pub(crate) fn new(timeout: Duration) -> Self {
         Timing {
             heartbeat: (timeout / 3).min(Duration::from_secs(10)),
@@ -150,7 +192,7 @@ impl Timing {
             sync: timeout / 10,
             min_sync_timeout: timeout / 4,
             max_sync_timeout: (timeout / 4).max(MAX_STALL),
-            failover: timeout / 4,
+            failover: timeout / 5,
         }
     }
 }
@@ -168,6 +210,9 @@ mod tests {
             servers,
             untried: false,
             failures,
+            slow_failures: 0,
+            fastest: None,
+            is_held: false,
             timeout: T,
             silence: Some(silence),
             short_lived: 0,
@@ -176,12 +221,10 @@ mod tests {
 
     fn unconnected(short_lived: u32) -> History {
         History {
-            servers: 3,
             untried: true,
-            failures: 0,
-            timeout: T,
             silence: None,
             short_lived,
+            ..lost(3, 0, Duration::ZERO)
         }
     }
 
@@ -238,11 +281,36 @@ mod tests {
     #[test]
     fn addresses_of_one_name_share_its_time_limit() {
         let limit = plan(&lost(1, 0, T * 2 / 3), 0.0).limit;
-        assert_eq!(limit.share(Duration::ZERO, 3), T / 9);
-        assert_eq!(limit.share(T / 9, 2), T / 9);
+        assert_eq!(limit.share(Duration::ZERO, 3, 3), T / 9);
+        assert_eq!(limit.share(T / 9, 2, 3), T / 9);
         // An address that fails immediately leaves its time to the others.
-        assert_eq!(limit.share(Duration::ZERO, 2), T / 6);
-        assert_eq!(limit.share(T, 1), MIN_ATTEMPT_TIME);
+        assert_eq!(limit.share(Duration::ZERO, 2, 3), T / 6);
+        assert_eq!(limit.share(T, 1, 3), MIN_ATTEMPT_TIME);
+    }
+
+    #[test]
+    fn backoff_is_short_while_a_guard_is_held() {
+        let history = History {
+            is_held: true,
+            ..lost(1, 20, T / 2)
+        };
+        assert_eq!(tried(&history, 1.0).0, T / 50);
+    }
+
+    #[test]
+    fn only_host_gets_short_attempts_that_grow() {
+        let millis = |fastest: Option<u64>, slow_failures| {
+            let history = History {
+                fastest: fastest.map(Duration::from_millis),
+                slow_failures,
+                ..lost(1, slow_failures, Duration::ZERO)
+            };
+            let limit = plan(&history, 0.0).limit;
+            limit.share(Duration::ZERO, 1, 1).as_millis()
+        };
+        let limits = [0, 3, 4, 8, 99].map(|failures| millis(Some(1), failures));
+        assert_eq!(limits, [500, 500, 1_000, 2_000, T.as_millis()]);
+        assert_eq!((millis(None, 0), millis(Some(900), 0)), (2_000, 2_700));
     }
 
     #[test]
@@ -268,6 +336,9 @@ mod tests {
                 servers,
                 untried,
                 failures,
+                slow_failures: failures,
+                fastest: None,
+                is_held: false,
                 timeout,
                 silence: silence.map(Duration::from_millis),
                 short_lived,

@@ -13,8 +13,9 @@ use tokio::time::Instant;
 
 use crate::error::is_read;
 use crate::metrics::{Levels, Metrics};
+use crate::net::dial::Handshake;
 use crate::net::transport::Transport;
-use crate::net::wire::{Frame, Wire, write_request};
+use crate::net::wire::{Frame, write_request};
 use crate::session::command::Credential;
 use crate::session::events::{catch_up, notify};
 use crate::session::heartbeat::Heartbeats;
@@ -77,26 +78,24 @@ pub(crate) struct Received {
 }
 
 impl Connection {
-    /// Creates a connection from a handshake that was sent at `handshake_sent`. Its xids start at
-    /// `next_xid`, and it takes over the recovery of the `in_doubt` writes.
+    /// Creates a connection from a handshake. Its xids start at `next_xid`, and it takes over the
+    /// recovery of the `in_doubt` writes.
     pub(crate) fn new(
-        wire: Wire<Transport>,
-        timeout: Duration,
-        handshake_sent: Instant,
-        read_only: bool,
+        handshake: Handshake,
+        guard_margin: Duration,
         next_xid: i32,
         in_doubt: InDoubtWrites,
     ) -> Self {
         Connection {
-            pipeline: Pipeline::new(wire, next_xid),
-            heartbeats: Heartbeats::new(timeout, handshake_sent),
-            watch_checks: WatchChecks::new(timeout),
+            pipeline: Pipeline::new(handshake.wire, next_xid),
+            heartbeats: Heartbeats::new(handshake.timeout, guard_margin, handshake.sent_at),
+            watch_checks: WatchChecks::new(handshake.timeout),
             in_doubt,
             auths: VecDeque::new(),
             barrier: Barrier::Unknown,
             synced: ErrorCode::OK,
             last_zxid: 0,
-            read_only,
+            read_only: handshake.read_only,
             has_replied: false,
             requires_auth: false,
             rejected_all: false,
@@ -361,7 +360,7 @@ impl Connection {
         }
     }
 
-    /// Handles the reply to the oldest request in flight, and returns when that request was sent.
+    /// Handles the reply to a request in flight, and returns when that request was sent.
     fn handle_reply(
         &mut self,
         frame: Frame,
@@ -377,12 +376,7 @@ impl Connection {
                 "the servers have lost data that the client has already seen",
             ));
         }
-        let oldest = self.pipeline.in_flight.front().map(|request| request.xid);
-        let expected = if oldest == Some(frame.header.xid) {
-            self.pipeline.in_flight.pop_front()
-        } else {
-            None
-        };
+        let expected = self.pipeline.take_request(&frame.header);
         let expected = expected.ok_or_else(|| unexpected(&frame))?;
         self.heartbeats.progress = self.heartbeats.last_received;
         self.note_reply(frame.header.zxid, status);
@@ -490,15 +484,9 @@ impl Connection {
     /// Sends the heartbeats that are due. Ready with an error if the server has timed out.
     ///
     /// Call this after reading all available input: after a stall, replies may already be waiting.
-    pub(crate) fn poll_timer(
-        &mut self,
-        cx: &mut Context<'_>,
-        status: &Status,
-        has_others: bool,
-    ) -> Poll<io::Error> {
+    pub(crate) fn poll_timer(&mut self, cx: &mut Context<'_>, status: &Status) -> Poll<io::Error> {
         let held = self.is_held(status).then_some(status);
-        self.heartbeats
-            .poll_timer(cx, &mut self.pipeline, held, has_others)
+        self.heartbeats.poll_timer(cx, &mut self.pipeline, held)
     }
 
     /// Starts the heartbeats for a new hold. The first one precedes the holder's requests, so that

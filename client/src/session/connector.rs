@@ -17,7 +17,7 @@ use crate::net::dial::{Handshake, HandshakeParams, dial};
 use crate::net::error::{ConnectError, is_permanent};
 use crate::net::host_provider::HostProvider;
 use crate::net::probe::{self, Found};
-use crate::net::reconnect::{Attempt, History, Timing, plan};
+use crate::net::reconnect::{Attempt, History, MIN_HOST_ATTEMPT, Timing, plan};
 use crate::net::resolver::ServerNames;
 use crate::net::transport::Security;
 use crate::session::closing::SessionEnd;
@@ -35,6 +35,14 @@ pub(super) struct Connector {
     status: Arc<Status>,
     /// The number of attempts since the last connection that served a request.
     failures: u32,
+    /// The number of attempts since the last handshake that were slow to fail.
+    slow_failures: u32,
+    /// When the latest attempt began, after its backoff.
+    attempt_begun: Instant,
+    /// How long that attempt took, if it has failed.
+    failed_after: Duration,
+    /// The duration of the fastest successful attempt.
+    fastest: Option<Duration>,
     /// The number of consecutive failures that a retry cannot fix.
     permanent_failures: usize,
     /// The number of consecutive servers that rejected a credential.
@@ -63,6 +71,10 @@ impl Connector {
             security,
             status,
             failures: 0,
+            slow_failures: 0,
+            attempt_begun: Instant::now(),
+            failed_after: Duration::ZERO,
+            fastest: None,
             permanent_failures: 0,
             auth_failures: 0,
             auth_demands: 0,
@@ -81,7 +93,7 @@ impl Connector {
     }
 
     /// Returns the estimated number of hosts behind all names in the server list.
-    pub(super) fn hosts(&self) -> usize {
+    fn hosts(&self) -> usize {
         self.servers.list().len() * self.hosts_per_name
     }
 
@@ -120,11 +132,17 @@ impl Connector {
             servers: self.servers.list().len(),
             untried: self.servers.is_untried(),
             failures: self.failures,
+            slow_failures: self.slow_failures,
+            fastest: self.fastest,
+            is_held: self.status.has_holds(),
             timeout,
             silence: last_contact.map(|at| at.elapsed()),
             short_lived: self.short_lived,
         };
         let Attempt { after, limit } = plan(&history, fastrand::f64());
+        // An attempt that was slow to fail has already spared the servers for that long.
+        let after = after.saturating_sub(std::mem::take(&mut self.failed_after));
+        self.attempt_begun = Instant::now() + after;
         self.moving_since = None;
         let server = self.servers.next(fastrand::f64());
         let (target, security) = (server.clone(), self.security.clone());
@@ -175,6 +193,9 @@ impl Connector {
 
     fn count_failure(&mut self, error: io::Error, is_permanent: bool) {
         self.failures = self.failures.saturating_add(1);
+        self.failed_after = self.attempt_begun.elapsed();
+        let is_slow = self.failed_after >= MIN_HOST_ATTEMPT / 2;
+        self.slow_failures = self.slow_failures.saturating_add(is_slow.into());
         self.status.metrics.attempt_failed();
         self.permanent_failures = if is_permanent {
             self.permanent_failures.saturating_add(1)
@@ -189,6 +210,9 @@ impl Connector {
 
     /// Records a successful handshake.
     pub(super) fn connected(&mut self, handshake: &Handshake) {
+        let took = self.attempt_begun.elapsed();
+        self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
+        self.slow_failures = 0;
         self.hosts_per_name = handshake.hosts;
         self.servers.on_connected();
         self.status.set_server(handshake.server);

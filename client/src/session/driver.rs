@@ -50,6 +50,7 @@ pub(crate) struct Driver {
     /// The settings, without the servers and credentials, which `connector` and `queue` own.
     settings: Settings,
     session: Option<(SessionId, [u8; 16])>,
+    /// The session's timeout; until the first connection, the one to request.
     negotiated: Duration,
     /// The xid of the next request. It keeps counting across connections: servers match a
     /// transaction to its request by session and xid, and a request from an earlier connection may
@@ -73,7 +74,7 @@ impl Driver {
     pub(crate) fn new(common: Arc<Common>, mut settings: Settings) -> (Arc<Shared>, Self) {
         let (commands, command_receiver) = mpsc::channel(common.max_queued);
         let (control, control_receiver) = mpsc::unbounded_channel();
-        let status = Arc::new(Status::new(settings.saved.clone()));
+        let status = Arc::new(Status::new(settings.saved.clone(), settings.guard_margin));
         let shared = Shared::new(common, commands, control, Arc::clone(&status));
         let (servers, credentials) = (take(&mut settings.servers), take(&mut settings.credentials));
         let driver = Driver {
@@ -81,13 +82,13 @@ impl Driver {
             queue: CommandQueue::new(command_receiver, credentials),
             control: control_receiver,
             closing: Closing::default(),
-            status,
+            status: Arc::clone(&status),
             registry: Registry::default(),
             in_doubt: InDoubtWrites::new(settings.recover_lost_replies),
             // Assume that a resumed session has its full timeout left.
             last_contact: settings.saved.as_ref().map(|_| Instant::now()),
             session: settings.saved.take().map(|it| (it.id(), it.password())),
-            negotiated: settings.timeout,
+            negotiated: status.limit_timeout(settings.timeout),
             next_xid: 1,
             wait_deadline: None,
             renewer: Weak::new(),
@@ -302,7 +303,10 @@ impl Driver {
         HandshakeParams {
             session: self.session,
             last_zxid: self.status.last_zxid(),
-            timeout: self.settings.timeout,
+            timeout: match self.session {
+                Some(_) => self.negotiated,
+                None => self.settings.timeout,
+            },
             read_only: self.settings.read_only,
         }
     }
@@ -310,6 +314,9 @@ impl Driver {
     /// Restores the session's credentials and watches on a new connection.
     fn open_connection(&mut self, mut handshake: Handshake) -> Connection {
         let (id, password) = handshake.session;
+        if self.session.is_some() {
+            handshake.timeout = self.status.limit_timeout(handshake.timeout);
+        }
         // A session created by a read-only server is local to it and cannot be resumed.
         if !handshake.read_only || self.session.is_some() {
             self.session = Some((id, password));
@@ -323,12 +330,14 @@ impl Driver {
         }
         self.closing.close_sent = false;
         handshake.wire.max_reply = self.settings.max_reply;
+        let read_only = handshake.read_only;
+        let heartbeat = (!read_only).then_some(handshake.sent_at);
+        self.status
+            .attached(id, password, handshake.timeout, heartbeat);
         let recovers = self.settings.recover_lost_replies;
         let mut connection = Connection::new(
-            handshake.wire,
-            handshake.timeout,
-            handshake.sent_at,
-            handshake.read_only,
+            handshake,
+            self.status.guard_margin(),
             self.next_xid,
             replace(&mut self.in_doubt, InDoubtWrites::new(recovers)),
         );
@@ -346,10 +355,7 @@ impl Driver {
             .pipeline
             .send_watches(&mut self.registry, self.status.last_reply_zxid());
         self.status.metrics.connected();
-        let heartbeat = (!handshake.read_only).then_some(handshake.sent_at);
-        self.status
-            .attached(id, password, handshake.timeout, heartbeat);
-        self.status.set_state(if handshake.read_only {
+        self.status.set_state(if read_only {
             State::ConnectedReadOnly
         } else {
             State::Connected
@@ -380,11 +386,8 @@ impl Driver {
                     return Poll::Ready(Ok(end));
                 }
                 progressed = true;
-            } else {
-                let has_others = self.connector.hosts() > 1;
-                if let Poll::Ready(error) = connection.poll_timer(cx, &self.status, has_others) {
-                    return Poll::Ready(Err(error));
-                }
+            } else if let Poll::Ready(error) = connection.poll_timer(cx, &self.status) {
+                return Poll::Ready(Err(error));
             }
             if self.closing.requested().is_none() && !self.registry.is_behind() {
                 connection.check_watches(cx, &self.registry);

@@ -46,11 +46,11 @@ pub(super) struct Heartbeats {
 
 impl Heartbeats {
     /// Starts the timers after a handshake that was sent at `handshake_sent`.
-    pub(super) fn new(timeout: Duration, handshake_sent: Instant) -> Self {
+    pub(super) fn new(timeout: Duration, margin: Duration, handshake_sent: Instant) -> Self {
         let now = Instant::now();
         Heartbeats {
             timing: Timing::new(timeout),
-            lease: SessionLease::new(timeout, handshake_sent, now),
+            lease: SessionLease::new(timeout, margin, handshake_sent, now),
             pings: VecDeque::new(),
             sync_sent: None,
             rejected_since: None,
@@ -132,20 +132,18 @@ impl Heartbeats {
 
     /// Sends the heartbeats that are due. Ready with an error if the server has timed out.
     ///
-    /// `held` is the session's status if it is held. `has_others` is whether there is another
-    /// server to fail over to if this one has lost its leader.
+    /// `held` is the session's status if it is held.
     pub(super) fn poll_timer(
         &mut self,
         cx: &mut Context<'_>,
         pipeline: &mut Pipeline,
         held: Option<&Status>,
-        has_others: bool,
     ) -> Poll<io::Error> {
         // A task that has read a lot may have exhausted its cooperative scheduling budget.
         while std::mem::take(&mut self.overdue)
             || pin!(unconstrained(self.timer.as_mut())).poll(cx).is_ready()
         {
-            match self.send_heartbeats(pipeline, Instant::now(), held, has_others) {
+            match self.send_heartbeats(pipeline, Instant::now(), held) {
                 Ok(next) => self.timer.as_mut().reset(next),
                 Err(error) => return Poll::Ready(error),
             }
@@ -159,13 +157,15 @@ impl Heartbeats {
         pipeline: &mut Pipeline,
         now: Instant,
         held: Option<&Status>,
-        has_others: bool,
     ) -> io::Result<Instant> {
-        // Until then, a holder can wait for this server and still fail over within its lease.
-        let wait_until = held
-            .and_then(|status| status.deadline()?.checked_sub(self.timing.failover))
-            .unwrap_or(now);
-        let read_deadline = wait_until.max(self.last_received + self.timing.read_timeout);
+        // Until then, a holder can wait for this server and still fail over before `deadline`.
+        let failover = self.timing.failover;
+        let wait_until = |deadline: Option<Instant>| {
+            let until = deadline.and_then(|deadline| deadline.checked_sub(failover));
+            until.unwrap_or(now)
+        };
+        let read_deadline = wait_until(held.and_then(Status::deadline))
+            .max(self.last_received + self.timing.read_timeout);
         if now >= read_deadline {
             return Err(timed_out(
                 "no response from the server",
@@ -173,13 +173,14 @@ impl Heartbeats {
             ));
         }
         let mut next = read_deadline;
-        if held.is_some() {
+        if let Some(status) = held {
             self.sync_if_due(pipeline, now);
             if self.sync_sent.is_none() {
                 next = next.min(self.next_sync);
             }
-            if let Some(since) = self.unconfirmed_since().filter(|_| has_others) {
-                let sync_deadline = wait_until.clamp(
+            // Even the only address may lead to other servers, through a load balancer.
+            if let Some(since) = self.unconfirmed_since() {
+                let sync_deadline = wait_until(status.guard_deadline()).clamp(
                     since + self.timing.min_sync_timeout,
                     since + self.timing.max_sync_timeout,
                 );

@@ -27,7 +27,8 @@ impl SessionHold {
         SessionHold { shared }
     }
 
-    /// Waits until the session is guaranteed to live for another quarter of its timeout.
+    /// Waits until the session is guaranteed to live for another quarter of its timeout, plus the
+    /// [guard margin](crate::Client::guard_margin).
     ///
     /// This returns immediately in a new session or if another hold exists. Otherwise it takes one
     /// or two round trips to the leader. After a long stall, it can take up to half the timeout.

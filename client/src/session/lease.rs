@@ -6,6 +6,10 @@
 //! serves pings and reads locally, even for some time after it has been partitioned. A holder's
 //! heartbeat is therefore a `sync`, which passes through the leader.
 //!
+//! A leader uses either the timeout with which the session was created or that of a later
+//! handshake. The timeout of a lease is therefore the shortest that the session has been granted,
+//! and the client requests that one whenever it resumes the session.
+//!
 //! # Replies that report a renewal
 //!
 //! If the reply to a `sync` that was sent at `s` reports a renewal (spec: extensions, section 6),
@@ -17,8 +21,7 @@
 //!    before it responds, and it reports no renewal for a session that is not in its tree.
 //! 2. The leader completed the `sync` only after a quorum had confirmed it, after `s`. Every later
 //!    leader therefore starts after `s`, and gives the session its full timeout then. Apache
-//!    ZooKeeper and all releases of Quorate do that. (They use the timeout that the session was
-//!    created with, so no lease is safe for a session that was resumed with a longer one.)
+//!    ZooKeeper and all releases of Quorate do that.
 //!
 //! Each reply speaks only for the leader that completed its `sync`, so the leader may change to any
 //! other while the connection stays open. A local session is not in the tree, and gets no such
@@ -95,6 +98,8 @@ struct Exchange {
 pub(crate) struct SessionLease {
     /// The session's timeout.
     timeout: Duration,
+    /// The last part of the lease, in which guards are already lost.
+    margin: Duration,
     /// Recent requests that received a response, oldest first.
     heard: VecDeque<Exchange>,
     /// The send time of the last request that passed through the leader.
@@ -116,9 +121,15 @@ impl SessionLease {
     }
 
     /// Starts a lease from a handshake that was sent at `sent` and completed at `answered`.
-    pub(crate) fn new(timeout: Duration, sent: Instant, answered: Instant) -> Self {
+    pub(crate) fn new(
+        timeout: Duration,
+        margin: Duration,
+        sent: Instant,
+        answered: Instant,
+    ) -> Self {
         SessionLease {
             timeout,
+            margin,
             heard: VecDeque::from([Exchange { sent, answered }]),
             relayed: sent,
             proven: sent,
@@ -191,7 +202,7 @@ impl SessionLease {
     fn can_extend(&self, known: Instant) -> bool {
         let two_syncs = self.timeout / 20;
         self.next_proof()
-            .is_none_or(|proof| proof + two_syncs <= known + self.timeout)
+            .is_none_or(|proof| proof + two_syncs + self.margin <= known + self.timeout)
     }
 
     /// Records that the machine was suspended until `now` at the latest.
@@ -201,9 +212,9 @@ impl SessionLease {
         self.handshake_sent = None;
     }
 
-    /// Returns whether `deadline` is closer than regular `sync`s keep it.
+    /// Returns whether `deadline` is closer than regular `sync`s keep it, or too close for guards.
     pub(crate) fn is_behind(&self, deadline: Instant, now: Instant) -> bool {
-        deadline < now + self.timeout / 2
+        deadline < now + (self.timeout / 2).max(self.margin + self.timeout * 3 / 10)
     }
 
     /// Returns the earliest time at which a `sync` helps to extend the lease.
@@ -229,7 +240,7 @@ mod tests {
     fn lease_extends_only_once_the_follower_must_have_reported_the_heartbeat() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
         lease.heard(at(30), at(31));
         // The follower may not have reported it before this reply, but the leader has confirmed the
         // session.
@@ -243,7 +254,7 @@ mod tests {
     fn lease_ignores_requests_in_flight_during_a_suspension() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
         lease.wake(at(10));
         lease.heard(at(9), at(10));
         assert_eq!(lease.relayed(at(9), at(10)), None);
@@ -256,7 +267,7 @@ mod tests {
     fn lease_ignores_a_renewal_in_flight_during_a_suspension() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
         lease.wake(at(10));
         assert_eq!(lease.renewed(at(9), at(10)), None);
         assert_eq!(lease.renewed(at(20), at(21)), Some(at(20)));
@@ -265,7 +276,7 @@ mod tests {
     #[test]
     fn lease_stays_over_half_a_timeout_ahead_with_regular_syncs() {
         let begin = Instant::now();
-        let mut lease = SessionLease::new(TIMEOUT, begin, begin);
+        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
         for beat in 1..100 {
             let sent = at(begin, beat * 10);
             let known = lease.relayed(sent, sent + Duration::from_secs(1));
@@ -278,7 +289,7 @@ mod tests {
     #[test]
     fn lease_history_is_bounded_on_a_busy_connection() {
         let begin = Instant::now();
-        let mut lease = SessionLease::new(TIMEOUT, begin, begin);
+        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
         for second in 0..10_000 {
             lease.heard(at(begin, second), at(begin, second));
         }
@@ -296,7 +307,7 @@ mod tests {
             pause in 1u64..20,
         ) {
             let begin = Instant::now();
-            let mut lease = SessionLease::new(TIMEOUT, begin, begin);
+            let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
             // Each report covers everything that the follower received before it.
             let mut touched = 0;
             let (mut heard, mut now, mut known) = (0, 0, begin);

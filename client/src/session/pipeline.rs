@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    AddWatchMode, MultiHeader, OpCode, PathRecord, SetWatches, WatchRequest as WatchRecord, xid,
+    AddWatchMode, ErrorCode, MultiHeader, OpCode, PathRecord, ReplyHeader, SetWatches,
+    WatchRequest as WatchRecord, xid,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -170,6 +171,18 @@ impl Pipeline {
             end: self.wire.end(),
             role,
         });
+    }
+
+    /// Removes and returns the request that a reply belongs to.
+    ///
+    /// That is the oldest one, except that Apache ZooKeeper with `enableEagerACLCheck` rejects a
+    /// write ahead of earlier replies, with zxid 0.
+    pub(super) fn take_request(&mut self, reply: &ReplyHeader) -> Option<InFlight> {
+        let may_overtake = reply.zxid == 0 && reply.err != ErrorCode::OK;
+        let candidates = if may_overtake { usize::MAX } else { 1 };
+        let mut requests = self.in_flight.iter().take(candidates);
+        let position = requests.position(|request| request.xid == reply.xid)?;
+        self.in_flight.remove(position)
     }
 
     /// Removes and returns the application's requests in flight, for resending after a server has

@@ -42,6 +42,8 @@ pub(crate) struct Settings {
     /// The servers in the order in which to try them.
     pub(crate) servers: Vec<Server>,
     pub(crate) timeout: Duration,
+    /// `None` selects the default, which depends on the negotiated timeout.
+    pub(crate) guard_margin: Option<Duration>,
     /// The time limit of the first connection, if it is shorter than the session timeout.
     pub(crate) connect_timeout: Option<Duration>,
     pub(crate) read_only: bool,

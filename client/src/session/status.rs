@@ -41,9 +41,14 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session from a saved id and password. The timeout is negotiated again. Without
+    /// Creates a session from a saved id and password. Without
     /// [`with_last_zxid`](Self::with_last_zxid), the client may connect to a server that has not
     /// caught up with the session's earlier reads and writes.
+    ///
+    /// Save the [`timeout`](Self::timeout) too, and pass it to
+    /// [`ClientBuilder::session_timeout`](crate::ClientBuilder::session_timeout). Apache ZooKeeper
+    /// and Quorate before 0.5 grant a longer one, but their next leader reverts it, so that two
+    /// clients could hold the same lock.
     pub fn new(id: SessionId, password: [u8; 16]) -> Self {
         Session {
             id,
@@ -70,7 +75,7 @@ impl Session {
     }
 
     /// Returns the negotiated timeout. The ensemble expires the session after receiving nothing
-    /// from it for this long.
+    /// from it for this long. It never increases during the session.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -104,6 +109,8 @@ pub(crate) struct Status {
     last_reply_zxid: AtomicI64,
     /// The time before which the ensemble cannot expire the session.
     deadline: watch::Sender<Option<Deadline>>,
+    /// The application's [margin](crate::ClientBuilder::guard_margin), if it has set one.
+    guard_margin: Option<Duration>,
     /// The number of [`SessionHold`](crate::SessionHold)s.
     pub(crate) holds: AtomicUsize,
     /// The connection that outlives the runtime for the sake of those holds.
@@ -161,12 +168,13 @@ struct Live {
 }
 
 impl Status {
-    pub(crate) fn new(saved: Option<Session>) -> Self {
+    pub(crate) fn new(saved: Option<Session>, guard_margin: Option<Duration>) -> Self {
         Status {
             state: watch::Sender::new(State::Connecting),
             last_zxid: AtomicI64::new(saved.as_ref().map_or(0, |s| s.last_zxid)),
             last_reply_zxid: AtomicI64::new(0),
             deadline: watch::Sender::new(None),
+            guard_margin,
             holds: AtomicUsize::new(0),
             parking: Parking::default(),
             implicit_hold: Mutex::new(None),
@@ -340,8 +348,8 @@ impl Status {
         let before = implicit_hold
             .take()
             .filter(|implicit_hold| implicit_hold.until > now);
-        let is_served =
-            before.is_some_and(|implicit_hold| implicit_hold.is_served) || self.is_confirmed();
+        let is_served = before.is_some_and(|implicit_hold| implicit_hold.is_served)
+            || known >= Some(now + self.timeout() / 4);
         *implicit_hold = Some(ImplicitHold { until, is_served });
         if is_served {
             return known;
@@ -366,10 +374,32 @@ impl Status {
         });
     }
 
-    /// Returns whether the session is guaranteed to live for another quarter of its timeout.
+    /// Returns whether guards are guaranteed to last for another quarter of the timeout.
     pub(crate) fn is_confirmed(&self) -> bool {
-        let soon = Instant::now() + self.timeout() / 4;
-        self.deadline().is_some_and(|deadline| soon <= deadline)
+        self.guard_deadline() >= Some(Instant::now() + self.timeout() / 4)
+    }
+
+    /// Returns when guards are lost, unless the leader confirms the session again.
+    pub(crate) fn guard_deadline(&self) -> Option<Instant> {
+        self.deadline()?.checked_sub(self.guard_margin())
+    }
+
+    /// Returns the time from the loss of a guard to the session's deadline.
+    pub(crate) fn guard_margin(&self) -> Duration {
+        let timeout = self.timeout();
+        let margin = self.guard_margin.unwrap_or(timeout / 5);
+        // The minimum covers clock drift and late timers.
+        let least = (timeout / 100).max(Duration::from_millis(2));
+        margin.min(timeout * 2 / 5).max(least)
+    }
+
+    /// Limits `timeout` to the session's current one, if that is known. A later leader may use any
+    /// timeout that the session has had.
+    pub(crate) fn limit_timeout(&self, timeout: Duration) -> Duration {
+        match self.timeout() {
+            Duration::ZERO => timeout,
+            current => timeout.min(current),
+        }
     }
 
     /// Returns whether a [`SessionHold`](crate::SessionHold) exists.

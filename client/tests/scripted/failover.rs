@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::network::{BUFFER_BYTES, client_builder};
 use super::server::{
-    Hello, LONG, PASSWORD, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
+    Hello, LONG, PASSWORD, Peer, SESSION, Server, connect_with, connected, connected_to_one_of_two,
+    stat,
 };
 
 #[tokio::test(start_paused = true)]
@@ -35,7 +36,7 @@ async fn failover_leaves_an_unresponsive_server_and_keeps_the_session() {
             session: SESSION,
             password: PASSWORD.to_vec(),
             last_zxid: 42,
-            timeout: 30_000,
+            timeout: 3_000,
             read_only: Some(false),
         }
     );
@@ -187,4 +188,54 @@ async fn data_loss_on_the_servers_is_eventually_accepted_and_fires_watches() {
     let watches: SetWatches<'_> = watches.decode();
     assert_eq!((watches.relative_zxid, watches.data), (0, vec!["/a"]));
     drop(watch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumed_session_keeps_the_shortest_timeout_that_it_was_granted() {
+    let server = Server::start();
+    let seconds = Duration::from_secs;
+    let (mut client, mut peer) = connect_with(client_builder(), &server, "", seconds(6)).await;
+    // Each server has other limits, and the last is reached after a detach.
+    for (detaches, requested, granted, kept) in [
+        (false, 6_000, 20, 6),
+        (false, 6_000, 4, 4),
+        (false, 4_000, 6, 4),
+        (true, 4_000, 30, 4),
+    ] {
+        if detaches {
+            let builder = client_builder().session(client.detach().await.unwrap());
+            client = builder.connect_lazy(&server.address()).unwrap();
+        }
+        drop(peer);
+        peer = server.accept().await;
+        assert_eq!(peer.hello().await.timeout, requested);
+        peer.welcome(seconds(granted)).await;
+        let hold = client.hold_session();
+        peer.answer(OpCode::Sync, &"/").await;
+        soon("the confirmation", hold.confirmed()).await.unwrap();
+        assert_eq!(client.session().unwrap().timeout(), seconds(kept));
+        assert!(client.session_deadline().unwrap() <= Instant::now() + seconds(kept));
+    }
+}
+
+/// Plays a load balancer that sends six connections to a dead server, and then one to a live one.
+async fn serve_seventh(server: &Server, timeout: Duration) -> Peer {
+    for _ in 0..6 {
+        server.accept().await.gone().await;
+    }
+    server.serve(timeout).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_address_is_retried_in_time_to_connect_and_to_keep_a_guard() {
+    let (server, timeout) = (Server::start(), Duration::from_secs(30));
+    let address = server.address();
+    let connecting = client_builder().connect(&address);
+    let (client, peer) = tokio::join!(connecting, serve_seventh(&server, timeout));
+    let client = client.unwrap();
+    let _hold = client.hold_session();
+    let lost = client.session_deadline().unwrap() - client.guard_margin();
+    peer.gone().await;
+    serve_seventh(&server, timeout).await;
+    assert!(Instant::now() < lost);
 }

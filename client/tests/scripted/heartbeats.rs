@@ -85,6 +85,7 @@ async fn hold_is_confirmed_by_the_leader() {
     let mut next = server.accept().await;
     let known = client.session_deadline();
     assert_eq!(known, Some(left + timeout / 4));
+    assert!(known > Some(left + client.guard_margin()));
     assert_eq!(next.hello().await.session, SESSION);
     next.welcome(timeout).await;
 
@@ -130,6 +131,7 @@ async fn deadline_that_is_confirmed_after_a_stall_does_not_pass() {
             },
         }
         let left = least_left_until(Instant::now() + timeout, &client, &mut peer).await;
+        let left = left.saturating_sub(client.guard_margin());
         assert!(left > timeout / 50, "{left:?} after a stall of {percent} %");
     }
 }
@@ -166,7 +168,7 @@ async fn hold_tolerates_a_server_that_is_sending_a_large_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hold_stays_on_the_only_server_while_its_leader_pauses() {
+async fn hold_stays_on_its_server_while_the_leader_pauses() {
     let server = Server::start();
     let timeout = Duration::from_millis(1500);
     let (client, mut peer) = connect_with(client_builder(), &server, "", timeout).await;
@@ -174,7 +176,6 @@ async fn hold_stays_on_the_only_server_while_its_leader_pauses() {
     let sync = peer.expect(OpCode::Sync).await;
     let write = client.set_data("/a", "", None);
     let request = peer.expect(OpCode::SetData).await;
-    // Longer than the client would wait if there were another server.
     sleep(timeout / 3).await;
     peer.ok(&sync, &"/").await;
     peer.ok(&request, &stat()).await;
@@ -232,7 +233,7 @@ async fn deadline_counts_from_a_heartbeat_only_if_its_reply_reports_a_renewal() 
 
 #[tokio::test(start_paused = true)]
 async fn hold_waits_out_a_short_stall_but_leaves_time_for_failover() {
-    for (seconds, waited_millis) in [(2, 1_300), (6, 3_900), (10, 5_000), (30, 7_500)] {
+    for (seconds, waited_millis) in [(2, 1_000), (6, 3_000), (10, 5_000), (30, 7_500)] {
         let timeout = Duration::from_secs(seconds);
         let (client, mut peer, _servers) = connected_to_one_of_two(timeout).await;
         let _hold = client.hold_session();
@@ -261,7 +262,7 @@ async fn heartbeats_continue_after_an_error_reply() {
     let (_server, client, mut peer) = connected().await;
     let _hold = client.hold_session();
     let granted = client.session_deadline();
-    for _ in 0..8 {
+    for _ in 0..2 {
         let rejected = peer.deny(OpCode::Sync, ErrorCode::THROTTLED_OP);
         soon("the next heartbeat", rejected).await;
     }
@@ -279,5 +280,22 @@ async fn hold_leaves_a_server_that_rejects_every_heartbeat() {
     while let Some(request) = peer.any_request().await {
         assert!(client.session_deadline() > Some(Instant::now() + timeout / 4));
         peer.refuse(&request, ErrorCode::THROTTLED_OP).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_margin_is_a_fifth_of_the_negotiated_timeout_unless_it_is_set() {
+    let (server, timeout) = (Server::start(), Duration::from_secs(10));
+    for (builder, millis) in [
+        (client_builder(), 2_000),
+        (client_builder().guard_margin(Duration::from_secs(3)), 3_000),
+        (client_builder().guard_margin(Duration::ZERO), 100),
+        (client_builder().guard_margin(Duration::MAX), 4_000),
+    ] {
+        let (client, mut peer) = connect_with(builder, &server, "", timeout).await;
+        assert_eq!(client.guard_margin(), Duration::from_millis(millis));
+        let (closed, ()) =
+            tokio::join!(client.close(), peer.answer(OpCode::CloseSession, &Nothing));
+        closed.unwrap();
     }
 }

@@ -20,7 +20,7 @@ use quorate_testkit::raw::Nothing;
 use quorate_testkit::{assert_matches, becomes, soon};
 
 use super::network::client_builder;
-use super::server::{LONG, Server, connect_with, connected, connected_to_app};
+use super::server::{LONG, Server, connect_with, connected, connected_to_app, stat};
 
 const STAT: Stat = Stat {
     czxid: 1,
@@ -647,4 +647,18 @@ async fn create_sends_the_given_acl_and_mode() {
     );
     assert_eq!(record.acl.as_deref(), Some(quorate_client::OPEN_ACL));
     assert!(pending.now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn eager_rejection_of_a_write_may_overtake_earlier_replies() {
+    let (_server, client, mut peer) = connected().await;
+    let allowed = client.set_data("/a", "", None);
+    let forbidden = client.set_data("/b", "", None);
+    let first = peer.expect(OpCode::SetData).await;
+    let second = peer.expect(OpCode::SetData).await;
+    peer.reply(&second, 0, ErrorCode::NO_AUTH, &Nothing).await;
+    peer.ok(&first, &stat()).await;
+    let rejected = soon("the rejection", forbidden).await;
+    assert_matches!(rejected, Err(Error::NoAuth { .. }));
+    soon("the earlier write", allowed).await.unwrap();
 }

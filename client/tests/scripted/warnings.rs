@@ -53,10 +53,12 @@ async fn unreachable_server_is_logged_immediately() {
     let (closed, silent) = (Server::start().address(), Server::start());
     for (address, what, after) in [
         (closed, "cannot connect", Duration::ZERO),
-        // The attempt itself may take half a minute.
+        // The attempt itself may take 15 s.
         (silent.address(), "no response yet", Duration::from_secs(2)),
     ] {
-        let _client = client_builder().connect_lazy(&address).unwrap();
+        let servers = format!("{address},{}", Server::start().address());
+        let builder = client_builder().shuffle(false);
+        let _client = builder.connect_lazy(&servers).unwrap();
         sleep(after + CONNECT_TIME * 2).await;
         assert!(
             warnings.contain(what) && warnings.contain(&address),

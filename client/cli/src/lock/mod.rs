@@ -4,7 +4,6 @@ mod args;
 mod contest;
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_recipes::Error;
@@ -55,12 +54,12 @@ pub(crate) async fn run(
         attempt = acquire(shell, args, contest) => Ok(attempt),
     };
     let (code, is_ctrl_c) = match attempt {
-        Ok(Ok((Attempt::Won(held), timeout))) => {
+        Ok(Ok((Attempt::Won(held), client))) => {
             let code = match command {
                 Some(command) => {
                     let on_lingering = |pids: &[i32]| note_lingering(held.path(), pids);
                     let outcome = command
-                        .run(&held, timeout, &mut signals, on_lingering)
+                        .run(&held, &client, &mut signals, on_lingering)
                         .await;
                     finish(held, outcome, args).await
                 }
@@ -86,12 +85,12 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Connects and competes within the time limit of `args`. Also returns the session timeout.
+/// Connects and competes within the time limit of `args`. Also returns the client.
 async fn acquire(
     shell: &mut Shell,
     args: &LockArgs,
     contest: impl FnOnce(&Client, &LockArgs) -> Contest,
-) -> Result<(Attempt, Duration), Failure> {
+) -> Result<(Attempt, Client), Failure> {
     if shell.settings.connects_first {
         shell.client().await?;
     }
@@ -104,8 +103,7 @@ async fn acquire(
     let left = limit.map(|limit| limit.saturating_sub(started.elapsed()));
     let contest = contest(&client, args);
     let attempt = contest.enter(&client, &args.path, left).await?;
-    let timeout = client.session().map(|session| session.timeout());
-    Ok((attempt, timeout.unwrap_or(shell.settings.session_timeout)))
+    Ok((attempt, client))
 }
 
 fn note_lingering(path: &str, pids: &[i32]) {

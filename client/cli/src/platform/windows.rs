@@ -8,7 +8,7 @@ use std::os::windows::io::AsHandle;
 use std::time::Duration;
 
 use crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
-use quorate_recipes::Guard;
+use quorate_recipes::{Client, Guard};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -133,7 +133,7 @@ impl Supervised {
     pub(crate) async fn run(
         self,
         _guard: &Guard,
-        _session_timeout: Duration,
+        _client: &Client,
         _signals: &mut Signals,
         _on_lingering: impl Fn(&[i32]),
     ) -> Outcome {

@@ -29,9 +29,6 @@ use crate::internal::session::is_own;
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
 
-/// The safety margin for clock drift and late timers, as a divisor of the session timeout.
-const RESERVE_DIVISOR: u32 = 100;
-
 /// The interval at which a holder rechecks its deadline, as a divisor of the session timeout.
 /// Timers stop while the machine is suspended, and fire late afterwards.
 const RECHECK_DIVISOR: u32 = 10;
@@ -189,11 +186,11 @@ pub(crate) async fn confirm(node: &Protected) -> Result<Option<Confirmed>, Clien
     }
 }
 
-/// Returns the earliest time at which the ensemble could expire the session, less a safety margin.
+/// Returns the earliest time at which the ensemble could expire the session, less the guard margin.
 fn valid_until(client: &Client) -> Option<Instant> {
-    let timeout = client.session()?.timeout();
-    let reserve = (timeout / RESERVE_DIVISOR).max(Duration::from_millis(2));
-    client.session_deadline()?.checked_sub(reserve)
+    client
+        .session_deadline()?
+        .checked_sub(client.guard_margin())
 }
 
 /// Returns when to recheck the deadline.
@@ -234,7 +231,7 @@ pub(crate) async fn unless_unreachable<T: Send + 'static>(
     None
 }
 
-/// Returns whether the session is certain not to have expired yet.
+/// Returns whether the session is confirmed recently enough for a guard.
 fn is_valid(client: &Client) -> bool {
     valid_until(client).is_some_and(|until| Instant::now() < until)
 }
@@ -367,7 +364,30 @@ impl Hold {
         let is_held = self.ended.get().is_none();
         let cleanup = is_held.then(|| Cleanup::begin(&self.client, &self.node));
         if let (Some(mut node), Some(cleanup)) = (self.end(reason), cleanup) {
-            node.abandon(cleanup);
+            if reason != LostReason::Unconfirmed {
+                return node.abandon(cleanup);
+            }
+            // If the connection recovers, an immediate delete would take away the time to stop.
+            let stopped = self.stopped();
+            self.client.spawn(async move {
+                stopped.await;
+                node.abandon(cleanup);
+            });
+        }
+    }
+
+    /// Waits until the holder of a lost guard has dropped it, or the guard margin has passed.
+    fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lost = self.valid_until().unwrap_or_else(Instant::now);
+        let end = lost + self.client.guard_margin();
+        let (mut state, detaching) = (self.subscribe(), detaching(&self.client));
+        async move {
+            tokio::select! {
+                biased;
+                () = async { while state.changed().await.is_ok() {} } => {}
+                () = detaching => {}
+                () = sleep_until(end) => {}
+            }
         }
     }
 
@@ -403,7 +423,7 @@ impl Hold {
         Some(held.node)
     }
 
-    /// Marks the hold as lost if the session has ended or may have expired. The monitoring task
+    /// Marks the hold as lost if the session has ended or may soon expire. The monitoring task
     /// cannot be relied on for this: it may be late, or its runtime may be gone.
     fn expire(&self) {
         if self.state.borrow().is_lost() {

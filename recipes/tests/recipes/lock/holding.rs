@@ -205,6 +205,21 @@ async fn lock_is_lost_before_the_next_grant_if_the_holder_is_partitioned() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_lock_leaves_time_to_stop_even_if_the_connection_recovers() {
+    let server = Servers::start(Duration::from_millis(300)).await;
+    let relay = Relay::to(server.address());
+    let timeout = Duration::from_secs(3);
+    let holder = connect(relay.address(), timeout).await;
+    let guard = lock(&holder).acquire().await.unwrap();
+    let next = lock(&server.client(LONG).await);
+    relay.cut();
+    soon("loss", guard.lost()).await;
+    relay.heal();
+    let _next = soon("the next grant", next.acquire()).await.unwrap();
+    assert!(guard.valid_until().unwrap() + timeout / 5 <= Instant::now());
+}
+
 /// The holder's server is partitioned from the leader and has not noticed. It still acknowledges
 /// heartbeats, while the leader receives none and expires the session.
 #[tokio::test(flavor = "multi_thread")]

@@ -9,9 +9,8 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::pin::pin;
 use std::process::{Child, Command, ExitStatus};
-use std::time::Duration;
 
-use quorate_recipes::Guard;
+use quorate_recipes::{Client, Guard};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,12 +22,10 @@ use super::supervisor;
 use crate::platform::system::uptime;
 use crate::platform::types::{Outcome, Received, SIGNALLED};
 
-/// SIGTERM and SIGKILL precede the end of the guard's validity by the session timeout divided by
-/// these numbers.
-const TERMINATE_DIVISOR: u32 = 10;
-const KILL_DIVISOR: u32 = 50;
-/// How often per session timeout the supervisor's lease is renewed.
-const RENEWALS: u32 = 50;
+/// The share of the guard margin between SIGTERM and SIGKILL. The rest covers late timers.
+const GRACE_PERCENT: u32 = 85;
+/// How often per guard margin the supervisor's lease is renewed.
+const RENEWALS: u32 = 10;
 
 const UNCONFIRMED: &str = "the session was not confirmed in time";
 
@@ -74,16 +71,16 @@ impl Supervised {
         status.is_ok_and(|status| status.signal() == Some(Signal::INT.as_raw()))
     }
 
-    /// Runs the command while `guard` is held, in a session with this timeout. `on_lingering` gets
-    /// the descendants that outlive the command, and must not block.
+    /// Runs the command while `client` holds `guard`. `on_lingering` gets the descendants that
+    /// outlive the command, and must not block.
     pub(crate) async fn run(
         mut self,
         guard: &Guard,
-        session_timeout: Duration,
+        client: &Client,
         signals: &mut Signals,
         on_lingering: impl Fn(&[i32]),
     ) -> Outcome {
-        let mut lease = current_lease(guard, session_timeout);
+        let mut lease = current_lease(guard, client);
         let token = guard.fencing_token().to_string();
         let environment = vec![
             ("QUORATE_FENCING_TOKEN".to_owned(), token),
@@ -112,9 +109,9 @@ impl Supervised {
                 },
                 reason = &mut lost => break reason.to_string(),
                 received = signals.next() => self.forward(received, is_lingering),
-                () = sleep(session_timeout / RENEWALS) => {}
+                () = sleep(client.guard_margin() / RENEWALS) => {}
             }
-            lease = current_lease(guard, session_timeout);
+            lease = current_lease(guard, client);
             if lease.terminate_at <= uptime() {
                 break UNCONFIRMED.to_owned();
             }
@@ -170,14 +167,14 @@ fn exit_code(status: ExitStatus) -> Option<u8> {
     u8::try_from(status.code().or_else(signal)?).ok()
 }
 
-fn current_lease(guard: &Guard, session_timeout: Duration) -> Lease {
+fn current_lease(guard: &Guard, client: &Client) -> Lease {
     // This clock is read first, so that a pause in between shortens the lease.
     let now = uptime();
     let until = guard.valid_until();
     let left = until.map(|until| until.saturating_duration_since(Instant::now()));
     let end = now + left.unwrap_or_default();
     Lease {
-        terminate_at: end.saturating_sub(session_timeout / TERMINATE_DIVISOR),
-        kill_at: end.saturating_sub(session_timeout / KILL_DIVISOR),
+        terminate_at: end,
+        kill_at: end + client.guard_margin() * GRACE_PERCENT / 100,
     }
 }
