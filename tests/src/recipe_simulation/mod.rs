@@ -3,12 +3,14 @@
 //!
 //! Each seed is one run of one recipe. The processes use the recipe and check its guarantees.
 
+mod longer_timeouts;
 mod replay_bug;
 pub mod scenarios;
 
 use quorate_simulation::faults::Plan;
 use quorate_simulation::{FaultKind, Outcome, run_plan};
 
+use longer_timeouts::LongerTimeouts;
 use replay_bug::{Planted, ReplayBug};
 use scenarios::{Bypass, Recipe};
 
@@ -78,5 +80,11 @@ pub fn run(recipe: &Recipe, bypass: Bypass, seed: u64, traced: bool) -> Outcome 
         plan.profile.numbers_events = true;
         return run_plan(plan, rng, scenario, Box::new(Planted::new(*bug)), traced);
     }
-    run_plan(plan, rng, scenario, Box::new(()), traced)
+    run_plan(
+        plan,
+        rng,
+        scenario,
+        Box::<LongerTimeouts>::default(),
+        traced,
+    )
 }

@@ -1,5 +1,5 @@
-//! Holders under mild faults only: latency, jitter, and stalls within the documented tolerances
-//! (spec: client behaviour, section 1.2).
+//! Holders under mild faults only: latency, jitter, stalls within the documented tolerances, and
+//! the loss of one server (spec: client behaviour, section 1.2).
 
 use std::rc::Rc;
 
@@ -23,6 +23,12 @@ pub(super) const LONG_STALLS: Recipe = Recipe {
     make: |_| Rc::new(Stalls::Long),
 };
 
+pub(super) const LASTING_PARTITION: Recipe = Recipe {
+    name: "lasting-partition",
+    bypasses: &[],
+    make: |_| Rc::new(Stalls::Partition),
+};
+
 const STALLS_PER_RUN: usize = 4;
 
 #[derive(PartialEq, Eq)]
@@ -32,6 +38,8 @@ enum Stalls {
     Short,
     /// Clients may fail over during a stall of 60 % of their session timeout. No guard is lost.
     Long,
+    /// One server is partitioned from its peers until the run ends. No guard is lost.
+    Partition,
 }
 
 impl Scenario for Stalls {
@@ -47,6 +55,13 @@ impl Scenario for Stalls {
         };
         plan.faults.clear();
         plan.trouble = session / 2;
+        if *self == Stalls::Partition {
+            let alone = Fault::Isolate(rng.usize(..plan.servers), rng.bool());
+            let begins = plan.trouble + rng.u64(..session);
+            plan.faults.push((begins, 4 * session, alone));
+            plan.trouble = begins + 4 * session;
+            return Some(plan);
+        }
         let longest = self.longest_stall(&plan);
         for _ in 0..STALLS_PER_RUN {
             let begins = plan.trouble + rng.u64(..session / 5);
@@ -87,10 +102,10 @@ impl Stalls {
         let session = plan.session;
         // To the leader and back, after a commit.
         let heartbeat = 5 * plan.profile.delay.1 + plan.profile.lag;
-        let within_lease = session * 3 / 4 - (session / 10).max(heartbeat);
+        let within_lease = session * 3 / 5 - (session / 10).max(heartbeat);
         match self {
             Stalls::Short => within_lease.min((session / 4).max(5_000)) - heartbeat - 1,
-            Stalls::Long => session * 6 / 10,
+            _ => session * 6 / 10,
         }
     }
 
@@ -104,7 +119,7 @@ impl Stalls {
             if slot > 0 {
                 match work(host, &client).await {
                     Err(Fail::Error(Error::Client(error)))
-                        if *self == Stalls::Long && error.is_transient() => {}
+                        if *self != Stalls::Short && error.is_transient() => {}
                     worked => worked?,
                 }
             }

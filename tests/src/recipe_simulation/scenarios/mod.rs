@@ -17,6 +17,7 @@ mod leases;
 mod lives;
 mod lock_requests;
 mod locks;
+mod margins;
 mod mild;
 mod neighbours;
 mod numbers;
@@ -108,6 +109,8 @@ pub const RECIPES: &[Recipe] = &[
     slow::SLOW_NETWORK,
     mild::MILD,
     mild::LONG_STALLS,
+    mild::LASTING_PARTITION,
+    margins::MARGIN,
     deadlines::DEADLINE,
     outcomes::OUTCOMES,
     watches::WATCHES,
