@@ -1,4 +1,4 @@
-//! What clients notice when the leader, its disk or the network stalls for a few seconds.
+//! What clients notice when the leader, its disk or the network stalls, or a server is partitioned.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,13 +31,16 @@ const WRITE_PAUSE: Duration = Duration::from_millis(10);
 const RECOVERY: Duration = Duration::from_secs(5);
 
 /// The faults, with their durations in seconds.
-const FAULTS: [Fault; 9] = [
+const FAULTS: [Fault; 11] = [
     Fault::Pause(1.0),
     Fault::Pause(3.0),
     Fault::Disk(1.5),
     Fault::Disk(3.0),
     Fault::PartitionLeader(1.0),
     Fault::PartitionLeader(3.0),
+    // These last long enough for every client of that server to fail over.
+    Fault::PartitionLeader(20.0),
+    Fault::PartitionFollower(20.0),
     Fault::PartitionAll(1.0),
     Fault::PartitionAll(3.0),
     Fault::Kill,
@@ -73,6 +76,7 @@ enum Fault {
     Pause(f64),
     Disk(f64),
     PartitionLeader(f64),
+    PartitionFollower(f64),
     PartitionAll(f64),
     Kill,
 }
@@ -83,6 +87,7 @@ impl fmt::Display for Fault {
             Fault::Pause(seconds) => write!(f, "Leader paused, {seconds} s"),
             Fault::Disk(seconds) => write!(f, "Leader's fsync stalled, {seconds} s"),
             Fault::PartitionLeader(seconds) => write!(f, "Leader partitioned, {seconds} s"),
+            Fault::PartitionFollower(seconds) => write!(f, "Follower partitioned, {seconds} s"),
             Fault::PartitionAll(seconds) => write!(f, "All servers partitioned, {seconds} s"),
             Fault::Kill => f.write_str("Leader killed"),
         }
@@ -175,6 +180,7 @@ impl Ensemble {
                 disk.set_sync_latency(Duration::ZERO);
             }
             Fault::PartitionLeader(seconds) => partition(&[leader], seconds),
+            Fault::PartitionFollower(seconds) => partition(&[leader % 3 + 1], seconds),
             Fault::PartitionAll(seconds) => partition(&self.cluster.ids(), seconds),
             Fault::Kill => self.cluster.kill(leader),
         }
