@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use super::disk_faults::DiskFaults;
 use super::error::StorageError;
 use super::fsync_watchdog::FsyncWatchdog;
+use crate::blocking::assert_may_block;
 use crate::platform;
 
 /// The size of a sector, which a drive writes atomically.
@@ -110,7 +111,15 @@ impl RealDisk {
         RealDisk { watchdog, ..self }
     }
 
+    /// Checks that no Tokio worker uses a running server's disk, which alone has a watchdog.
+    fn check_thread(&self) {
+        if self.watchdog.is_some() {
+            assert_may_block();
+        }
+    }
+
     fn open_with(&self, path: &Path, options: &fs::OpenOptions) -> io::Result<Box<dyn DiskFile>> {
+        self.check_thread();
         Ok(Box::new(RealFile {
             file: options.open(path).map_err(|err| or_dangling(path, err))?,
             path: path.into(),
@@ -119,6 +128,7 @@ impl RealDisk {
     }
 
     fn fsync(&self, path: &Arc<Path>, fsync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.check_thread();
         let fsync = || {
             self.faults.inject();
             fsync()
@@ -132,6 +142,7 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        self.check_thread();
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir).map_err(|err| or_dangling(dir, err))? {
             let entry = entry?;
@@ -223,6 +234,7 @@ impl Disk for RealDisk {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
+        self.check_thread();
         let disk = platform::disk_space(dir)?;
         if disk.total == 0 {
             // ramfs and some FUSE file systems report no size. They are not full.
@@ -256,6 +268,7 @@ struct RealFile {
 
 impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.disk.check_thread();
         let mut done = 0;
         while done < buf.len() {
             match platform::read_at(&self.file, &mut buf[done..], offset + done as u64) {
@@ -269,6 +282,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.disk.check_thread();
         platform::write_all_at(&self.file, bytes, offset)
     }
 
