@@ -20,9 +20,11 @@ const WINDOW: usize = 3;
 const READS: Range<u8> = 58..CLOSE;
 /// The last request kind, which closes the session.
 const CLOSE: u8 = 99;
-/// How long a client may wait for a reply while one member is partitioned: three ticks on that
-/// member, and 2.5 s to detect the partition and to fail over.
-const LONGEST_WAIT: Micros = 8_500 * MILLI;
+/// How long a client may wait for a reply once its member has stopped serving: three ticks, and
+/// 1.5 s to fail over.
+const LONGEST_WAIT: Micros = 7_500 * MILLI;
+/// How long a member may take to detect a partition: its adaptive timeout can reach `syncLimit`.
+const LONGEST_DETECTION: Micros = 10 * SECOND;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -39,6 +41,8 @@ pub struct Client {
     pub failovers: usize,
     /// Since when it has needed a reply, on any of its connections.
     pub unserved_since: Option<Micros>,
+    /// When it last had a connection to a member that was serving.
+    pub last_hosted: Micros,
     /// The highest zxid that it has seen.
     pub seen: Zxid,
     /// The number of its last request.
@@ -145,14 +149,10 @@ impl World {
     pub(super) fn client_acts(&mut self, at: usize) -> Checked {
         let delay = self.rng.u64(MILLI..=self.plan.thinks.max(2 * MILLI));
         self.after(delay, Event::Client(at));
+        if self.plan.severity == Severity::Lasting {
+            self.check_wait(at)?;
+        }
         let (client, is_usual) = (&self.clients[at], self.plan.has_usual_clients());
-        let waited = client.unserved_since.map_or(0, |since| self.now - since);
-        demand!(
-            "wait",
-            self.plan.severity != Severity::Lasting || waited <= LONGEST_WAIT,
-            "client {at} can reach a quorum, but has had no reply for {} ms",
-            waited / MILLI
-        );
         let waits = !client.connected || !client.waiting.is_empty();
         if !waits && self.now < client.rests_until {
             return Ok(());
@@ -170,6 +170,27 @@ impl World {
             None if client.content && client.session.is_some() => {}
             None => self.client_connects(at),
         }
+        Ok(())
+    }
+
+    /// Fails if a client that can reach a quorum has waited too long for a reply.
+    fn check_wait(&mut self, at: usize) -> Checked {
+        let client = &mut self.clients[at];
+        let conn = client.conn.and_then(|conn| self.conns.get(&conn));
+        let process = conn.and_then(|conn| self.members[conn.member].process.as_ref());
+        if process.is_some_and(|process| process.service.serves()) {
+            client.last_hosted = self.now;
+        }
+        let waited = client.unserved_since.map_or(0, |since| self.now - since);
+        let leaderless = waited.min(self.now - client.last_hosted);
+        demand!(
+            "wait",
+            leaderless <= LONGEST_WAIT && waited <= LONGEST_DETECTION + LONGEST_WAIT,
+            "client {at} can reach a quorum, but has had no reply for {} ms, the last {} ms \
+             without a leader",
+            waited / MILLI,
+            leaderless / MILLI
+        );
         Ok(())
     }
 
