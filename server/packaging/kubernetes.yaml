@@ -1,7 +1,7 @@
 # A three-server ensemble for Kubernetes 1.31 or later. See server/packaging/README.md for deployment and scaling.
 # Quorate's client connects to quorate:2181. Give other clients the three pods, because they can spend a whole session
 # timeout on the pod of a dead node behind that one address:
-# quorate-0.quorate-servers:2181,quorate-1.quorate-servers:2181,quorate-2.quorate-servers:2181
+# quorate-1.quorate-servers:2181,quorate-2.quorate-servers:2181,quorate-3.quorate-servers:2181
 apiVersion: v1
 kind: Service
 metadata:

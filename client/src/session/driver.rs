@@ -300,13 +300,11 @@ impl Driver {
         if since.is_some_and(|since| since.elapsed() > self.negotiated * 8 / 3) {
             self.status.forget_zxid();
         }
+        let resumed_timeout = self.session.map(|_| self.negotiated);
         HandshakeParams {
             session: self.session,
             last_zxid: self.status.last_zxid(),
-            timeout: match self.session {
-                Some(_) => self.negotiated,
-                None => self.settings.timeout,
-            },
+            timeout: resumed_timeout.unwrap_or(self.settings.timeout),
             read_only: self.settings.read_only,
         }
     }

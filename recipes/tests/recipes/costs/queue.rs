@@ -76,8 +76,8 @@ async fn bytes_with_backlog(kind: Kind, backlog: u16) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_item_and_length_cost_the_same_with_any_backlog() {
     for kind in KINDS {
-        let short = bytes_with_backlog(kind, 150).await;
-        let long = bytes_with_backlog(kind, 600).await;
+        let short = Box::pin(bytes_with_backlog(kind, 150)).await;
+        let long = Box::pin(bytes_with_backlog(kind, 600)).await;
         assert!(long < short * 11 / 10, "{kind:?}: {short} and {long} bytes");
     }
 }
