@@ -153,6 +153,8 @@ fn gauges_of_member(service: &Service, roster: &Roster, gauges: &mut Vec<Metric<
         quorum_size = voters,
         /// Observers synchronized with this server.
         synced_observers = observers,
+        /// Servers of other ensembles that have contacted this one in the last minute.
+        foreign_servers = service.quorum.foreign_servers(),
     });
     if !leads {
         return;

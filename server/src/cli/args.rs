@@ -230,7 +230,7 @@ pub(crate) enum Command {
         /// Snapshot file, optionally compressed
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Epoch of the restored data, if higher than the epochs of the server and the snapshot;
+        /// Epoch of the restored data, which must exceed those of the server and the snapshot;
         /// decimal, or hexadecimal with 0x. The default exceeds every epoch that clients may have
         /// seen
         #[arg(long, value_name = "N", value_parser = epoch, default_value = "0", hide_default_value = true)]

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -143,13 +144,13 @@ fn prepare(
     known
         .servers
         .retain(|id, it| it.role == PeerType::Participant || new.servers.contains_key(id));
-    if let Some(id) = running_peer(&known, own) {
+    if let Some((id, address)) = running_peer(config, &known, own) {
         let remedy = if new.servers.contains_key(&id) {
             "stop all survivors, and start none until all are recovered"
         } else {
             "stop it, and add it to --survivors if it has its data"
         };
-        return refuse(format!("server {id} is running; {remedy}"));
+        return refuse(format!("server {id} is running at {address}; {remedy}"));
     }
     Ok(Survivor {
         _lock: lock,
@@ -160,16 +161,18 @@ fn prepare(
     })
 }
 
-/// Returns another member that accepts connections. A running survivor would follow this server
+/// Returns another member that responds, and its address. A running survivor would follow this server
 /// into its new epoch, and discard any writes that this server lacks.
-fn running_peer(members: &Members, own: ServerId) -> Option<ServerId> {
+fn running_peer(
+    config: &Config,
+    members: &Members,
+    own: ServerId,
+) -> Option<(ServerId, SocketAddr)> {
     // A wildcard address would lead to this machine.
     let hidden: Vec<ServerId> = members.hidden().collect();
     let servers = members.servers.iter();
     let mut peers = servers.filter(|(id, _)| **id != own && !hidden.contains(id));
-    peers
-        .find(|(_, member)| restore::is_listening(member))
-        .map(|(id, _)| *id)
+    peers.find_map(|(id, member)| Some((*id, restore::responding_address(config, member)?)))
 }
 
 /// Returns the lines of `zoo.cfg` for an ensemble of these members.
@@ -214,7 +217,7 @@ fn store(config: &Config, members: &Members, epoch: u32, is_updated: bool) -> io
     };
     // Members adopt the newest version that they see in a vote, so it must exceed that of the lost
     // members.
-    let (version, members) = (Zxid::new(epoch, 0), members.clone());
+    let (version, members) = (Membership::recovery_version(epoch), members.clone());
     let stored = files.activate(&Membership { version, members });
     stored.map_err(|error| {
         io::Error::other(format!(

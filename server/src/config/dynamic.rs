@@ -15,6 +15,7 @@ use crate::membership::{Members, Membership, ServerId};
 use crate::properties::{self, hexadecimal};
 use crate::storage::StorageError;
 use crate::storage::disk::{self, Disk, RealDisk, directory};
+use crate::storage::epoch::is_across_recovery;
 
 /// Keys that a dynamic configuration replaces.
 const REPLACED: [&str; 2] = ["dynamicConfigFile", "peerType"];
@@ -28,7 +29,9 @@ const MAX_FILE_BYTES: usize = 4 << 20;
 /// A member's dynamic configuration files.
 ///
 /// They are stored next to the configuration file, as in Apache ZooKeeper, or in the data directory
-/// if that file is absent or cannot be rewritten. Without `reconfigEnabled`, none are used.
+/// if that file is absent or cannot be rewritten. There they would override the `server` lines, so
+/// none is stored until `reconfig` or `recover` has changed the membership. Without
+/// `reconfigEnabled`, none are used.
 #[derive(Debug)]
 pub struct DynamicFiles {
     /// All locations are read. Writes go to the first, which is dropped if a write fails.
@@ -49,6 +52,8 @@ struct Location {
     base: PathBuf,
     /// Whether `base` is a configuration file that points to the committed configuration.
     named: bool,
+    /// Whether the `server` lines apply instead until the membership has changed.
+    defers_to_lines: bool,
 }
 
 impl DynamicFiles {
@@ -62,7 +67,7 @@ impl DynamicFiles {
                 let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
                 locations.push(Location::beside(disk.clone(), id, file));
             }
-            locations.push(Location::within(disk, id, &config.data_dir));
+            locations.push(Location::behind_lines(disk, id, &config.data_dir));
         }
         let version = config.ensemble.as_ref().map(|ensemble| ensemble.version);
         DynamicFiles {
@@ -77,6 +82,16 @@ impl DynamicFiles {
     pub fn within(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
         DynamicFiles {
             locations: vec![Location::within(disk, id, dir)],
+            is_provisional: false,
+            lines: OnceLock::new(),
+        }
+    }
+
+    /// Returns the files of a member whose configuration file is read-only, on any disk.
+    #[doc(hidden)]
+    pub fn behind_lines(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
+        DynamicFiles {
+            locations: vec![Location::behind_lines(disk, id, dir)],
             is_provisional: false,
             lines: OnceLock::new(),
         }
@@ -122,8 +137,11 @@ impl DynamicFiles {
     ) -> Result<EffectiveMembership, StorageError> {
         let mut kept: Option<Membership> = None;
         for location in &self.locations {
-            let found = location.read_membership(&location.proposed())?;
-            kept = kept.into_iter().chain(found).max_by_key(|c| c.version);
+            if let Some(found) = location.read_membership(&location.proposed())?
+                && location.stores(&found)?
+            {
+                kept = kept.into_iter().chain([found]).max_by_key(|c| c.version);
+            }
         }
         let mut effective = self.committed(configured, shown.as_ref(), kept.as_ref())?;
         let newer = |config: &Membership| config.version > effective.committed.version;
@@ -163,6 +181,10 @@ impl DynamicFiles {
         let Some(data_dir) = self.data_dir() else {
             return choose(Zxid(0), configured, None);
         };
+        if data_dir.obeys_lines()? {
+            // A pending change needs the record of the lines.
+            return choose(proposed.map_or(Zxid::MAX, |_| Zxid(0)), configured, None);
+        }
         let Some(stored) = data_dir.committed_after(configured.version)? else {
             return choose(configured.version, configured, None);
         };
@@ -240,14 +262,28 @@ impl DynamicFiles {
             && self.is_provisional
             && !config.members.servers.contains_key(&data_dir.id)
         {
-            data_dir.record_lines(self.lines.get(), config)?;
-            return data_dir.activate(config);
+            return data_dir.store(self.lines.get(), config, |it| it.activate(config));
         }
         self.is_provisional = false;
         self.write(config, |location| location.activate(config))?;
+        self.warn_of_ignored_lines(config);
         // Older files would override the configuration file if that is regenerated.
         let mut unused = self.locations.iter().skip(1);
         unused.try_for_each(|location| location.forget_before(config.version))
+    }
+
+    fn warn_of_ignored_lines(&self, config: &Membership) {
+        let differs = self.lines.get().is_some_and(|it| *it != config.members);
+        if let [data_dir] = &self.locations[..]
+            && differs
+            && config.is_initial()
+            && config.members.servers.contains_key(&data_dir.id)
+        {
+            tracing::warn!(
+                "the server lines differ from the members of the running ensemble, and take effect \
+                 once all servers have stopped. To change the members now, use `reconfig`"
+            );
+        }
     }
 
     /// Writes to the first writable location, and permanently drops the ones before it. The
@@ -257,19 +293,16 @@ impl DynamicFiles {
         config: &Membership,
         write: impl Fn(&Location) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let write = |location: &Location| {
-            location.record_lines(self.lines.get(), config)?;
-            write(location)
-        };
+        let write = |location: &Location| location.store(self.lines.get(), config, &write);
         while let [location, next, ..] = &self.locations[..] {
             let Err(err) = write(location) else {
                 return Ok(());
             };
             let dir = directory(&next.base).display();
-            tracing::warn!(
+            tracing::info!(
                 %err,
                 "cannot store the dynamic configuration next to the configuration file; using \
-                 {dir} from now on"
+                 {dir} for changes of the membership"
             );
             self.locations.remove(0);
         }
@@ -286,6 +319,7 @@ impl Location {
             id,
             base: file.into(),
             named: true,
+            defers_to_lines: false,
         }
     }
 
@@ -296,7 +330,43 @@ impl Location {
             id,
             base: dir.join("members"),
             named: false,
+            defers_to_lines: false,
         }
+    }
+
+    /// Returns the location in the data directory of a member that has `server` lines.
+    fn behind_lines(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
+        Location {
+            defers_to_lines: true,
+            ..Location::within(disk, id, dir)
+        }
+    }
+
+    /// Returns true if the `server` lines apply, because no file here records a change.
+    fn obeys_lines(&self) -> Result<bool, StorageError> {
+        // Releases before 0.5 also stored the version that a leader had assigned to the lines, and
+        // gave a recovery a version of the same form.
+        let is_assigned = |it: &Zxid| it.counter() == 0 && !is_across_recovery(0, it.epoch());
+        Ok(self.defers_to_lines && self.versions()?.iter().all(is_assigned))
+    }
+
+    /// Returns true if `config` is to be stored here.
+    fn stores(&self, config: &Membership) -> Result<bool, StorageError> {
+        Ok(!config.is_initial() || !self.obeys_lines()?)
+    }
+
+    /// Runs `write` if `config` is to be stored here.
+    fn store(
+        &self,
+        lines: Option<&Members>,
+        config: &Membership,
+        write: impl Fn(&Location) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        if !self.stores(config)? {
+            return Ok(());
+        }
+        self.record_lines(lines, config)?;
+        write(self)
     }
 
     /// Returns the newest committed configuration, if its version exceeds `known`.

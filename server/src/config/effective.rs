@@ -1,13 +1,13 @@
 //! The membership that a server starts with, and how it relates to the `server` lines
 //! (spec: server semantics, section 7.3).
 
-use std::net::{IpAddr, TcpListener};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use quorate_proto::Zxid;
 
 use super::values;
-use crate::membership::{Member, Members, Membership, PeerAddress, ServerId};
+use crate::membership::{Member, Members, Membership, PeerAddress, ServerId, is_wildcard};
 use crate::storage::{StorageError, disk::directory};
 
 /// The membership that a server starts with.
@@ -60,54 +60,41 @@ pub(super) fn is_foreign(
     mut earlier: impl Iterator<Item = Members>,
 ) -> bool {
     // A server without peers contacts no other ensemble.
-    if stored.servers.keys().all(|id| *id == own) || describes(own, lines, stored) {
-        return false;
-    }
-    // The lines may predate reconfigurations, unless this is no longer the member's machine.
-    has_moved(own, lines, stored)
-        || !earlier.any(|old| describes(own, lines, &old) && !has_moved(own, &old, stored))
+    stored.servers.keys().any(|id| *id != own)
+        && !describes(own, lines, stored)
+        && !earlier.any(|old| describes(own, lines, &old))
 }
 
-/// Returns true if the `lines` put server `own` on another machine than `members` does.
-fn has_moved(own: ServerId, lines: &Members, members: &Members) -> bool {
-    let entries = lines.servers.get(&own).zip(members.servers.get(&own));
-    entries.is_some_and(|(line, entry)| {
-        !is_same_server(line, entry, |a, b| a == b || is_wildcard(a)) && !is_local(entry)
-    })
-}
-
-/// Returns true if the `lines` of server `own` describe the ensemble of `members`. One common server
-/// does not show that, because an operator who edits a copy may overlook a line.
+/// Returns true if the `lines` of server `own` put most voters where `members` does. One common
+/// server does not show that, because an operator who edits a copy may overlook a line.
 fn describes(own: ServerId, lines: &Members, members: &Members) -> bool {
     let agrees = |id, is_same_host: &dyn Fn(&str, &str) -> bool| {
-        Some(is_same_server(
-            lines.servers.get(&id)?,
-            members.servers.get(&id)?,
-            is_same_host,
-        ))
+        let (line, entry) = (lines.servers.get(&id)?, members.servers.get(&id)?);
+        Some(is_same_server(line, entry, is_same_host))
     };
-    let half_agree = |is_same_host: &dyn Fn(ServerId, &str, &str) -> bool| {
+    let most_agree = |is_same_host: &dyn Fn(ServerId, &str, &str) -> bool| {
         let common = lines
             .voters()
             .filter_map(|(id, _)| agrees(id, &|a, b| is_same_host(id, a, b)));
         let (same, moved): (Vec<bool>, Vec<bool>) = common.partition(|is_same| *is_same);
         let is_tied = !same.is_empty() && same.len() == moved.len();
-        same.len() > moved.len() || is_tied && !has_moved(own, lines, members)
+        same.len() > moved.len()
+            || is_tied && agrees(own, &|a, b| a == b || is_wildcard(a)) != Some(false)
     };
     // A cloned machine may resolve the name of its original to itself, so the own name proves nothing.
-    let is_own_ip =
-        |a: &str, b: &str| a == b && a.parse::<IpAddr>().is_ok() && !is_wildcard(a) && can_bind(a);
-    half_agree(&|_, a, b| a == b)
+    let is_own_ip = |a: &str, b: &str| a == b && a.parse::<IpAddr>().is_ok() && !is_wildcard(a);
+    most_agree(&|_, a, b| a == b)
         || agrees(own, &is_own_ip) == Some(true)
-        || half_agree(&|id, a, b| a == b || id != own && is_alias(a, b))
+        || most_agree(&|id, a, b| a == b || (id != own || qualifies(a, b)) && is_alias(a, b))
 }
 
 /// Returns the error for a `file` that [is foreign](is_foreign).
 pub(super) fn foreign_error(file: PathBuf) -> StorageError {
     let reason = format!(
-        "this stored membership has other addresses than the server lines, so the server could join \
-         another ensemble. If the data is a copy, or the ensemble has moved, remove {} on every \
-         server that has these lines. Otherwise correct the lines",
+        "this membership, which `reconfig` or `recover` has stored, has other addresses than the \
+         server lines. If this server is still a member of that ensemble, put its addresses into the \
+         lines. If the data is a copy, or all servers have moved, remove {} on every server that has \
+         these lines",
         all_files(&file).display()
     );
     StorageError::Content { path: file, reason }
@@ -129,20 +116,10 @@ fn is_alias(one: &str, other: &str) -> bool {
     resolve(one).is_some_and(|ip| Some(ip) == resolve(other))
 }
 
-/// Returns true if this machine has an address of `member`.
-fn is_local(member: &Member) -> bool {
-    member
-        .addresses
-        .iter()
-        .any(|address| can_bind(&address.host))
-}
-
-fn is_wildcard(host: &str) -> bool {
-    host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
-}
-
-fn can_bind(host: &str) -> bool {
-    TcpListener::bind((host, 0)).is_ok()
+/// Returns true if `name` is `short` with a domain.
+fn qualifies(name: &str, short: &str) -> bool {
+    name.strip_prefix(short)
+        .is_some_and(|rest| rest.starts_with('.'))
 }
 
 fn voters(members: &Members) -> String {

@@ -8,7 +8,7 @@ use quorate_proto::jute::{Decode, DecodeError, Encode, Reader};
 use quorate_proto::{Id, Zxid};
 use thiserror::Error;
 
-use crate::zab::{Entry, Features, Packet, Request, ServerId};
+use crate::zab::{EnsembleId, Entry, Features, IdProposal, Packet, Request, ServerId};
 
 /// The only supported version of the protocol.
 const PROTOCOL_VERSION: i32 = 0x1_0000;
@@ -19,7 +19,7 @@ const NO_ZXID: Zxid = Zxid(-1);
 /// The maximum number of identities in a request. A client has few; each takes at least eight
 /// bytes.
 const MAX_IDS: usize = 1 << 12;
-/// The maximum size of a learner's first packet, which identifies it and normally takes 40 bytes.
+/// The maximum size of a learner's first packet, which identifies it and normally takes 68 bytes.
 pub(super) const MAX_FIRST_PACKET_BYTES: usize = 1 << 10;
 
 mod kind {
@@ -46,6 +46,10 @@ mod kind {
     pub(super) const HAND_OVER: i32 = 0x5155_0001;
     /// A Quorate extension.
     pub(super) const DIVERGED: i32 = 0x5155_0002;
+    /// A Quorate extension.
+    pub(super) const PROPOSE_ID: i32 = 0x5155_0003;
+    /// A Quorate extension.
+    pub(super) const COMMIT_ID: i32 = 0x5155_0004;
 }
 
 /// An error decoding a quorum packet.
@@ -132,27 +136,42 @@ pub(super) fn encode(packet: &Packet, out: &mut Vec<u8>) {
         Packet::HandOver { to } => {
             encode_parts(kind::HAND_OVER, NO_ZXID, Some(&to.0.to_be_bytes()), out);
         }
+        Packet::ProposeId(id) => encode_parts(kind::PROPOSE_ID, NO_ZXID, Some(&id_bytes(*id)), out),
+        Packet::CommitId(id) => encode_parts(kind::COMMIT_ID, NO_ZXID, Some(&id_bytes(*id)), out),
         Packet::LearnerInfo {
             observer,
             accepted,
             history,
             sid,
             config_version,
+            ensemble,
         } => {
             let kind = if *observer {
                 kind::OBSERVER_INFO
             } else {
                 kind::FOLLOWER_INFO
             };
-            let mut data = Vec::with_capacity(20);
+            let mut data = Vec::with_capacity(48);
             sid.0.encode(&mut data);
             PROTOCOL_VERSION.encode(&mut data);
             config_version.encode(&mut data);
+            if let Some((id, proposal)) = ensemble {
+                data.extend(id_bytes(*id));
+                data.extend(proposal.epoch.to_be_bytes());
+                data.extend(id_bytes(proposal.id));
+            }
             // Apache ZooKeeper sends 0 in the lower half, and ignores it.
             encode_parts(kind, Zxid::new(*accepted, *history), Some(&data), out);
         }
-        Packet::LeaderInfo { epoch, features } => {
-            let data = with_features(PROTOCOL_VERSION, *features);
+        Packet::LeaderInfo {
+            epoch,
+            features,
+            ensemble_id,
+        } => {
+            let mut data = with_features(PROTOCOL_VERSION, *features);
+            if features.extended() && *ensemble_id != EnsembleId::NONE {
+                data.extend(id_bytes(*ensemble_id));
+            }
             encode_parts(kind::LEADER_INFO, Zxid::new(*epoch, 0), Some(&data), out);
         }
         Packet::AckEpoch {
@@ -181,6 +200,14 @@ fn with_features(number: i32, features: Features) -> Vec<u8> {
         data.extend_from_slice(&features.0.to_be_bytes());
     }
     data
+}
+
+fn id_bytes(id: EnsembleId) -> Vec<u8> {
+    [
+        &id.restore_epoch.to_be_bytes()[..],
+        &id.number.to_be_bytes(),
+    ]
+    .concat()
 }
 
 fn encode_parts(kind: i32, zxid: Zxid, data: Option<&[u8]>, out: &mut Vec<u8>) {
@@ -326,6 +353,8 @@ fn packet_of(
         kind::HAND_OVER => Packet::HandOver {
             to: ServerId(reader.read()?),
         },
+        kind::PROPOSE_ID => Packet::ProposeId(ensemble_id(&mut reader)?),
+        kind::COMMIT_ID => Packet::CommitId(ensemble_id(&mut reader)?),
         kind::FOLLOWER_INFO | kind::OBSERVER_INFO => {
             let sid = ServerId(reader.read()?);
             let version = optional(&mut reader)?.unwrap_or(PROTOCOL_VERSION);
@@ -338,6 +367,7 @@ fn packet_of(
                 history: zxid.counter(),
                 sid,
                 config_version: optional::<Zxid>(&mut reader)?.unwrap_or_default(),
+                ensemble: learner_ensemble(&mut reader).ok(),
             }
         }
         kind::LEADER_INFO => {
@@ -349,6 +379,7 @@ fn packet_of(
             Packet::LeaderInfo {
                 epoch: zxid.epoch(),
                 features,
+                ensemble_id: ensemble_id(&mut reader).unwrap_or_default(),
             }
         }
         kind::ACK_EPOCH => {
@@ -374,6 +405,19 @@ fn optional<'a, T: Decode<'a>>(reader: &mut Reader<'a>) -> Result<Option<T>, Dec
 fn features(reader: &mut Reader<'_>) -> Result<Features, DecodeError> {
     let features = optional::<i32>(reader)?.unwrap_or(0).cast_unsigned();
     Ok(Features(features & Features::ALL.0))
+}
+
+fn ensemble_id(reader: &mut Reader<'_>) -> Result<EnsembleId, DecodeError> {
+    Ok(EnsembleId {
+        restore_epoch: reader.read::<i32>()?.cast_unsigned(),
+        number: reader.read::<i64>()?.cast_unsigned(),
+    })
+}
+
+fn learner_ensemble(reader: &mut Reader<'_>) -> Result<(EnsembleId, IdProposal), DecodeError> {
+    let wanted = ensemble_id(reader)?;
+    let (epoch, id) = (reader.read::<i32>()?.cast_unsigned(), ensemble_id(reader)?);
+    Ok((wanted, IdProposal { epoch, id }))
 }
 
 fn request(mut data: Bytes, ids: &[u8]) -> Result<Request, DecodeError> {
@@ -432,6 +476,7 @@ mod tests {
                     history: 0,
                     sid: ServerId(99),
                     config_version: Zxid(0),
+                    ensemble: None,
                 },
                 "00000010 0000000000000000 00000014 0000000000000063 00010000 0000000000000000 ffffffff",
             ),
@@ -439,6 +484,7 @@ mod tests {
                 Packet::LeaderInfo {
                     epoch: 2,
                     features: Features::default(),
+                    ensemble_id: EnsembleId::NONE,
                 },
                 "00000011 0000000200000000 00000004 00010000 ffffffff",
             ),
@@ -528,15 +574,50 @@ mod tests {
     }
 
     #[test]
-    fn leader_info_carries_the_features() {
-        let packet = Packet::LeaderInfo {
+    fn extensions_follow_the_fields_of_apache_zookeeper() {
+        let id = EnsembleId {
+            restore_epoch: 5,
+            number: 0xab,
+        };
+        let leader_info = |ensemble_id| Packet::LeaderInfo {
             epoch: 2,
             features: Features::ALL,
+            ensemble_id,
         };
-        both_ways(
-            &packet,
-            &hex("00000011 0000000200000000 00000008 00010000 00000007 ffffffff"),
-        );
+        let learner_info = Packet::LearnerInfo {
+            observer: false,
+            accepted: 0,
+            history: 0,
+            sid: ServerId(9),
+            config_version: Zxid(0),
+            ensemble: Some((EnsembleId::NONE, IdProposal { epoch: 3, id })),
+        };
+        let samples = [
+            (
+                leader_info(EnsembleId::NONE),
+                "00000011 0000000200000000 00000008 00010000 00000007 ffffffff",
+            ),
+            (
+                leader_info(id),
+                "00000011 0000000200000000 00000014 00010000 00000007 00000005 00000000000000ab ffffffff",
+            ),
+            (
+                learner_info,
+                "0000000b 0000000000000000 00000030 0000000000000009 00010000 0000000000000000 \
+                 00000000 0000000000000000 00000003 00000005 00000000000000ab ffffffff",
+            ),
+            (
+                Packet::ProposeId(id),
+                "51550003 ffffffffffffffff 0000000c 00000005 00000000000000ab ffffffff",
+            ),
+            (
+                Packet::CommitId(id),
+                "51550004 ffffffffffffffff 0000000c 00000005 00000000000000ab ffffffff",
+            ),
+        ];
+        for (packet, bytes) in samples {
+            both_ways(&packet, &hex(bytes));
+        }
     }
 
     #[test]

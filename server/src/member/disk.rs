@@ -11,7 +11,7 @@ use crate::storage::StorageError;
 use crate::storage::epoch::EpochFile;
 use crate::storage::replica::Replica;
 use crate::tree::Tree;
-use crate::zab::{Entry, Input, Link, Membership, Position};
+use crate::zab::{Entry, Identity, Input, Link, Membership, Position};
 
 /// A disk operation.
 #[derive(Debug)]
@@ -29,6 +29,13 @@ pub enum DiskWork {
         file: EpochFile,
         /// The epoch to write.
         epoch: u32,
+    },
+    /// See [`Output::WriteIdentity`](crate::zab::Output::WriteIdentity).
+    WriteIdentity(Identity),
+    /// See [`Output::SetAside`](crate::zab::Output::SetAside).
+    SetAside {
+        /// The start of the other ensemble's epoch.
+        zxid: Zxid,
     },
     /// See [`Output::Truncate`](crate::zab::Output::Truncate).
     Truncate {
@@ -149,6 +156,11 @@ impl MemberDisk {
                 let last_zxid = self.truncate(zxid, host)?.then_some(zxid);
                 host.tell(Input::Truncated { last_zxid });
             }
+            DiskWork::WriteIdentity(identity) => {
+                self.replica.write_identity(identity)?;
+                host.tell(Input::IdentityWritten);
+            }
+            DiskWork::SetAside { zxid } => self.replica.set_aside(zxid)?,
             DiskWork::ProposeConfig(config) => self.files.propose(&config)?,
             DiskWork::Activate(config) => self.files.activate(&config)?,
             DiskWork::Install {
@@ -162,7 +174,10 @@ impl MemberDisk {
                 }
                 let committed = self.replica.newest_committed()?;
                 let shared = diverged_after.map_or(zxid, |after| after.min(zxid));
-                if committed > shared || host.is_lost_in(&tree, committed) {
+                if committed > shared
+                    || self.replica.has_missed_recovery(zxid)?
+                    || host.is_lost_in(&tree, committed)
+                {
                     self.replica.set_aside(zxid)?;
                 }
                 self.replica.install(&tree)?;

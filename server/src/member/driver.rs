@@ -211,6 +211,10 @@ impl<S: Socket> MemberDriver<S> {
     pub fn handle(&self, env: &impl MemberEnv<Socket = S>, input: Input) {
         if let Input::Notified { from, notification } = &input
             && self.config().members.servers.contains_key(from)
+            && !self
+                .peer()
+                .ensemble_id()
+                .is_foreign(notification.ensemble_id)
         {
             // Only ZooKeeper 3.4 sends votes without a configuration.
             let is_3_4 = notification.config.is_empty();
@@ -575,6 +579,8 @@ impl<S: Socket> MemberDriver<S> {
             Output::WriteEpoch { file, epoch } => {
                 env.work(DiskWork::WriteEpoch { file, epoch });
             }
+            Output::WriteIdentity(identity) => env.work(DiskWork::WriteIdentity(identity)),
+            Output::SetAside { zxid } => env.work(DiskWork::SetAside { zxid }),
             Output::Truncate { zxid } => env.work(DiskWork::Truncate { zxid }),
             Output::Apply { entries } => {
                 self.service.apply(entries);
@@ -713,12 +719,11 @@ fn warn_of_lost_data(leader: ServerId, last_zxid: Zxid) {
     tracing::error!(
         %leader,
         zxid = %last_zxid,
-        "not joining the leader: this server has transactions of a newer epoch than its \
-         ensemble. The other servers have lost their data, were left out of a recovery, or belong \
-         to another ensemble. This server keeps its files. To continue with its data, stop the \
-         other servers, start only as many as form a quorum with this one, and start the rest \
-         once it serves. To discard its data, stop this server and move its version-2 away. Until \
-         then it can win the next election, and the others then take its data"
+        "not joining the leader: this server has transactions of a newer epoch than the leader's. \
+         It keeps its files. To continue with its data, stop the other servers, start only as many \
+         as form a quorum with this one, and start the rest once it serves. To discard its data, \
+         stop this server and move its version-2 away. Until then it can win the next election, and \
+         the others then take its data"
     );
 }
 

@@ -9,7 +9,7 @@ use super::codec::{self, PacketError};
 use crate::storage::snapshot::TreeReceiver;
 use crate::storage::{StorageError, log};
 use crate::tree::Tree;
-use crate::zab::{Millis, Packet, ServerId};
+use crate::zab::{EnsembleId, Millis, Packet, ServerId};
 
 /// The maximum size of a packet from a leader. A learner must accept any entry of the leader's log,
 /// or it could never catch up.
@@ -76,11 +76,13 @@ impl Inbox {
         self.tree.is_some()
     }
 
-    /// Returns the server id in a learner's first packet, while that is complete and not yet taken.
-    pub(crate) fn peek_learner_id(&self) -> Option<ServerId> {
+    /// Returns the ids in a learner's first packet, while that is complete and not yet taken.
+    pub(crate) fn peek_learner_ids(&self) -> Option<(ServerId, EnsembleId)> {
         self.longest_later?;
         match codec::decode(&mut self.input.clone(), self.longest) {
-            Ok(Some(Packet::LearnerInfo { sid, .. })) => Some(sid),
+            Ok(Some(Packet::LearnerInfo { sid, ensemble, .. })) => {
+                Some((sid, ensemble.unwrap_or_default().0))
+            }
             _ => None,
         }
     }

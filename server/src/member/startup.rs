@@ -103,6 +103,7 @@ impl<S: Socket> Startup<S> {
         };
         Ok(Recovered {
             epochs,
+            identity: self.storage.identity()?,
             last_zxid,
             recent: self.storage.recent(last_zxid, count, bytes)?,
             committed,

@@ -32,10 +32,25 @@ impl Membership {
         self.is_voter(sid) && self.members.weight(sid) != 0
     }
 
-    /// Returns whether a reconfiguration created it. The version of an initial configuration is 0
-    /// or the start of an epoch.
+    /// Returns the version that `recover` assigns in an epoch. No transaction has that zxid.
+    #[doc(hidden)]
+    pub fn recovery_version(epoch: u32) -> Zxid {
+        Zxid::new(epoch, u32::MAX)
+    }
+
+    /// Returns whether a reconfiguration created it.
     pub fn is_change(&self) -> bool {
-        self.version.counter() != 0
+        Membership::is_version_of_change(self.version)
+    }
+
+    /// Returns whether `version` is the zxid of a reconfiguration.
+    pub(crate) fn is_version_of_change(version: Zxid) -> bool {
+        version.counter() != 0 && version != Membership::recovery_version(version.epoch())
+    }
+
+    /// Returns whether it comes from `server` lines. Its version is then 0 or the start of an epoch.
+    pub(crate) fn is_initial(&self) -> bool {
+        self.version.counter() == 0
     }
 
     /// Returns the configuration stored in a tree.

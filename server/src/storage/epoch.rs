@@ -20,11 +20,12 @@ pub const LAST_EPOCH: u32 = i32::MAX.cast_unsigned();
 /// also exceeds the epochs since an earlier restore, because elections rarely average one per hour.
 /// A smaller unit would produce zxids that JavaScript and Prometheus round.
 ///
-/// Members recognize a restore, like a recovery, by the gap between two epochs. If the hours leave
-/// no such gap, as in a second restore, the epoch is raised in the steps of a recovery.
+/// Members that miss the restore keep electing, and follow only a leader whose epoch they have not
+/// passed. If the hours leave no room for that, as in a second restore, the epoch is raised in the
+/// steps of a recovery.
 pub fn after_restore(known: u32, now: SystemTime) -> u32 {
     const HOUR: u64 = 3600;
-    /// More than `is_across_recovery` needs, because members that were not restored keep electing.
+    /// More than `is_across_recovery` needs, so that members without an id keep a copy too.
     const MIN_GAP: u32 = RECOVERY_STEP / 4 * 3;
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let hours = u32::try_from(since_1970.as_secs() / HOUR).unwrap_or(LAST_EPOCH);
@@ -54,6 +55,7 @@ pub(super) fn after_recovery(epochs: Epochs, last_zxid: Zxid) -> Option<Epochs> 
         return Some(epochs);
     }
     let current = epochs.current.saturating_add(RECOVERY_STEP);
+    // Rule `recovery-margin`.
     let accepted = epochs.accepted.max(current.saturating_add(RECOVERY_MARGIN));
     (accepted < LAST_EPOCH).then_some(Epochs { accepted, current })
 }

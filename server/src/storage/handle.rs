@@ -11,6 +11,7 @@ use quorate_proto::Zxid;
 use super::disk::{Disk, LatchedDisk, RealDisk};
 use super::epoch::{self, EpochFile, Epochs};
 use super::files::{Dirs, FileKind, Files, RESTORING, VERSION_DIR};
+use super::identity::{EnsembleId, Identity};
 use super::log::{self, CorruptLogs, Entry, LogIndex, LogRange, LogWriter};
 use super::purge::{self, Purged};
 use super::recovery::{self, Recovered, RecoveryReport};
@@ -320,19 +321,29 @@ impl Storage {
         Ok(epoch::read(&self.files.disk, &self.files.dirs.data, EpochFile::Current)?.is_some())
     }
 
+    /// Reads the file `ensembleId`.
+    pub(crate) fn identity(&self) -> Result<Identity, StorageError> {
+        Identity::read(&self.files)
+    }
+
     /// Raises the epochs of a stopped survivor of a lost quorum above all that the lost members can
-    /// reach, and returns them. The history, which ends with `last_zxid`, is not changed.
+    /// reach, and returns them. The history, which ends with `last_zxid`, keeps its ensemble id.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error, or if no higher epoch is left.
     #[doc(hidden)]
     pub fn raise_epochs(&self, last_zxid: Zxid) -> Result<Epochs, StorageError> {
-        let raised = epoch::after_recovery(self.inspect_epochs(last_zxid)?, last_zxid);
+        let (epochs, identity) = (self.inspect_epochs(last_zxid)?, self.identity()?);
+        let raised = epoch::after_recovery(epochs, last_zxid);
         let raised = raised.ok_or_else(|| StorageError::Content {
             path: self.files.dirs.data.clone(),
             reason: "no higher epoch is left; export the data into a new ensemble".to_owned(),
         })?;
+        if identity.id_in(epochs.current) != EnsembleId::NONE {
+            let epoch = identity.epoch.max(raised.current);
+            Identity { epoch, ..identity }.write(&self.files)?;
+        }
         // In this order, because the current epoch must never exceed the accepted one.
         self.write_epoch(EpochFile::Accepted, raised.accepted)?;
         self.write_epoch(EpochFile::Current, raised.current)?;

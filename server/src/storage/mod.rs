@@ -16,6 +16,8 @@ mod error;
 mod files;
 pub(crate) mod fsync_watchdog;
 mod handle;
+#[doc(hidden)]
+pub mod identity;
 mod lock;
 pub mod log;
 #[doc(hidden)]

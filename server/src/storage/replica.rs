@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use quorate_proto::Zxid;
 
-use super::epoch::EpochFile;
+use super::epoch::{EpochFile, is_across_recovery};
 use super::error::StorageError;
 use super::files::Files;
+use super::identity::Identity;
 use super::log::{Entry, LogWriter, encode_record, follows};
 use super::rewrite::Rewrite;
 use super::snapshot::StillTree;
@@ -204,6 +205,18 @@ impl Replica {
         Ok(())
     }
 
+    /// Writes the ensemble id, durably.
+    pub(crate) fn write_identity(&self, identity: Identity) -> Result<(), StorageError> {
+        identity.write(&self.storage.files)
+    }
+
+    /// Returns whether a recovery or a restore that this member has missed lies between its history
+    /// and `zxid`. Either may have discarded transactions that the member has acknowledged.
+    pub(crate) fn has_missed_recovery(&self, zxid: Zxid) -> Result<bool, StorageError> {
+        let current = self.storage.inspect_epochs(self.last_zxid)?.current;
+        Ok(self.last_zxid > Zxid(0) && is_across_recovery(current, zxid.epoch()))
+    }
+
     /// Keeps a copy of the data before it is replaced by a leader's history that ends with `zxid`
     /// and may lack some of it.
     ///
@@ -222,7 +235,7 @@ impl Replica {
             copy = %copy.display(),
             %own,
             leader = %zxid,
-            "the leader's history lacks committed data of this server, and replaces it. A copy is kept: compare it \
+            "the leader's history replaces this server's, and may lack committed data of it. A copy is kept: compare it \
              with a backup of the leader using `quorate-server snapshot diff`, and if it has the data that you need, \
              restore it on all servers using `quorate-server restore`"
         );

@@ -7,6 +7,7 @@ use quorate_proto::Zxid;
 
 use super::epoch::{self, EpochFile};
 use super::files::{Files, REPLACED_DIR};
+use super::identity::{EnsembleId, Identity};
 use super::recovery::{self, Recovered};
 use super::replica::Replica;
 use super::rewrite::Rewrite;
@@ -29,7 +30,7 @@ impl Storage {
     /// The data starts a new epoch, because clients would treat lower zxids as data loss. That is
     /// `epoch`, or [an unused one](epoch::after_restore) if the server knows of later epochs. Set
     /// `member` for an ensemble member; all other members then need the same backup and epoch
-    /// before any of them starts.
+    /// before any of them starts. The data also gets a new ensemble id.
     ///
     /// The restore is atomic: after an interruption, startup finds either the old or the new data.
     ///
@@ -42,6 +43,20 @@ impl Storage {
         epoch: u32,
         member: bool,
     ) -> Result<Restored, StorageError> {
+        self.restore_in(backup, epoch, member, |known| {
+            Ok(epoch::after_restore(known, SystemTime::now()))
+        })
+    }
+
+    /// Like [`restore`](Storage::restore), but `replace` chooses the epoch if `epoch` has been used.
+    /// It gets the highest known one.
+    pub(crate) fn restore_in(
+        &self,
+        backup: Loader,
+        epoch: u32,
+        member: bool,
+        replace: impl FnOnce(u32) -> Result<u32, StorageError>,
+    ) -> Result<Restored, StorageError> {
         self.find_dirs()?;
         let Files { disk, dirs } = &*self.files;
         let (last_zxid, replaced) = self.set_aside()?;
@@ -52,11 +67,25 @@ impl Storage {
             let accepted = epoch::read(disk, &dirs.data, EpochFile::Accepted)?;
             known = known.max(accepted.unwrap_or(0));
         }
-        let epoch = if epoch > known {
+        // A restore may be repeated until its epoch has a successor or a transaction.
+        let is_repeated = self
+            .identity()
+            .is_ok_and(|it| it.id == EnsembleId::restored_in(epoch))
+            && epoch == known
+            && last_zxid <= Zxid::new(epoch, 0)
+            && backup.newest().epoch() < epoch;
+        let epoch = if epoch > known || is_repeated {
             epoch
         } else {
-            epoch::after_restore(known, SystemTime::now())
+            replace(known)?
         };
+        // First, so that the new data never has the id of its original.
+        let identity = Identity {
+            id: EnsembleId::restored_in(epoch),
+            epoch,
+            ..Identity::default()
+        };
+        identity.write(&self.files)?;
         if member {
             self.write_epoch(EpochFile::Accepted, epoch)?;
         }

@@ -3,7 +3,9 @@
 use quorate_proto::Zxid;
 
 use super::election::Notification;
-use super::{Entry, Features, Link, LogRead, Membership, Millis, Packet, Position, ServerId};
+use super::{
+    Entry, Features, Identity, Link, LogRead, Membership, Millis, Packet, Position, ServerId,
+};
 use crate::storage::epoch::EpochFile;
 
 /// How often a member reports [`Input::Busy`], in milliseconds.
@@ -80,6 +82,8 @@ pub enum Input {
         /// The epoch that it holds.
         epoch: u32,
     },
+    /// The oldest pending [`Output::WriteIdentity`] is durable.
+    IdentityWritten,
     /// The truncation requested by [`Output::Truncate`] is durable.
     Truncated {
         /// The last remaining transaction. `None` means that the log does not reach back that far
@@ -227,6 +231,13 @@ pub enum Output {
         file: EpochFile,
         /// The epoch to write.
         epoch: u32,
+    },
+    /// Write the file `ensembleId`, then report [`Input::IdentityWritten`].
+    WriteIdentity(Identity),
+    /// Keep a copy of all data, because the history of another ensemble is about to replace it.
+    SetAside {
+        /// The start of that ensemble's epoch.
+        zxid: Zxid,
     },
     /// Truncate the log after a transaction, roll the tree back if it has applied more, then report
     /// [`Input::Truncated`].

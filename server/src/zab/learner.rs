@@ -8,8 +8,8 @@ use quorate_proto::Zxid;
 use super::history::follows;
 use super::peer_state::{PeerState, RoleEnded, StepResult};
 use super::{
-    Entry, Features, Link, MORE_FOLLOWS, Membership, Millis, NEXT_PING_SOON, Output, Packet,
-    PacketSource, Position, ServerId,
+    EnsembleId, Entry, Features, IdProposal, Link, MORE_FOLLOWS, Membership, Millis,
+    NEXT_PING_SOON, Output, Packet, PacketSource, Position, ServerId,
 };
 use crate::storage::epoch::EpochFile;
 
@@ -26,13 +26,16 @@ const MAX_HELD_BYTES: usize = 256 << 20;
 pub(super) struct Learner {
     leader: ServerId,
     observer: bool,
-    /// Whether the member abstained from this leader's election because it has no data.
-    abstained: bool,
+    standing: Standing,
     phase: LearnerPhase,
     /// The connection, or the attempt to connect.
     link: Option<Link>,
     epoch: u32,
     features: Features,
+    /// The id that the leader announced with its epoch.
+    ensemble_id: EnsembleId,
+    /// An id proposal whose acknowledgement waits for the disk.
+    proposed_id: Option<EnsembleId>,
     /// When the last packet arrived.
     last_heard: Millis,
     /// Whether the leader's last PING announced frequent PINGs.
@@ -55,6 +58,17 @@ pub(super) struct Learner {
     held_bytes: usize,
     /// The leader's configuration, if it is newer.
     config: Option<Membership>,
+}
+
+/// Whether the learner's history counts in its leader's ensemble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It does.
+    Member,
+    /// The learner has no data, and abstained from this leader's election.
+    Abstained,
+    /// The learner leaves its own ensemble for this one.
+    Joining(EnsembleId),
 }
 
 /// The learner's progress in joining its leader.
@@ -98,7 +112,7 @@ enum PendingAck {
 
 impl Learner {
     /// Connects to a leader.
-    pub(super) fn new(member: &mut PeerState, leader: ServerId, abstained: bool) -> Self {
+    pub(super) fn new(member: &mut PeerState, leader: ServerId, standing: Standing) -> Self {
         // The short timeout applies only if the leader sends PINGs from the start.
         let expects_ping_soon = member.pings_early(leader);
         let first_ping_by = member.now + member.failures.first_ping_limit(member.now);
@@ -115,11 +129,13 @@ impl Learner {
         Learner {
             leader,
             observer: member.is_observer(),
-            abstained,
+            standing,
             phase,
             link: Some(member.connect(leader)),
             epoch: 0,
             features: Features::default(),
+            ensemble_id: EnsembleId::NONE,
+            proposed_id: None,
             last_heard: member.now,
             expects_ping_soon,
             first_ping_by,
@@ -249,12 +265,20 @@ impl Learner {
     pub(super) fn connected(&mut self, member: &mut PeerState, link: Link) {
         self.phase = LearnerPhase::AwaitingLeaderInfo;
         self.last_heard = member.now;
+        let (history, ensemble) = match self.standing {
+            Standing::Joining(id) => (0, (id, IdProposal::default())),
+            Standing::Member | Standing::Abstained => (
+                member.history.last().epoch(),
+                (member.ensemble_id(), member.identity.proposal),
+            ),
+        };
         let info = Packet::LearnerInfo {
             observer: self.observer,
             accepted: member.requested_epochs.accepted,
-            history: member.history.last().epoch(),
+            history,
             sid: member.id(),
             config_version: member.committed.version,
+            ensemble: Some(ensemble),
         };
         member.send(link, info);
     }
@@ -331,7 +355,20 @@ impl Learner {
         packet: Packet,
     ) -> StepResult {
         match (self.phase, packet) {
-            (LearnerPhase::AwaitingLeaderInfo, Packet::LeaderInfo { epoch, features }) => {
+            (
+                LearnerPhase::AwaitingLeaderInfo,
+                Packet::LeaderInfo {
+                    epoch,
+                    features,
+                    ensemble_id,
+                },
+            ) => {
+                if matches!(self.standing, Standing::Joining(id) if id != ensemble_id) {
+                    return Err(RoleEnded::because(
+                        "leader has another ensemble id than its vote",
+                    ));
+                }
+                self.ensemble_id = ensemble_id.joined();
                 self.handle_leader_info(member, epoch, features)
             }
             (LearnerPhase::AwaitingSync, Packet::Snapshot { zxid }) => {
@@ -391,14 +428,21 @@ impl Learner {
         }
         self.epoch = epoch;
         self.features = features;
+        if let Standing::Joining(id) = self.standing {
+            tracing::warn!(
+                "leaving ensemble {} for ensemble {id}, which a quorum of this server's voters serves",
+                member.ensemble_id()
+            );
+            member.leave_ensemble(epoch);
+        }
         let is_new = epoch > member.requested_epochs.accepted;
         if is_new {
             member.write_epoch(EpochFile::Accepted, epoch);
         }
         // A member that may have lost its data cannot vouch for the leader's history. It requests a
         // snapshot, because a partial DIFF would look like a valid history in the next election.
-        member.needs_snapshot |= self.abstained;
-        let counts = is_new && !self.abstained;
+        member.needs_snapshot |= self.standing != Standing::Member;
+        let counts = is_new && self.standing == Standing::Member;
         self.phase = LearnerPhase::WritingAcceptedEpoch { counts };
         self.epoch_written(member);
         Ok(())
@@ -635,6 +679,15 @@ impl Learner {
                 member.out.push(Output::Deliver { from, packet });
                 Ok(())
             }
+            Packet::ProposeId(id) => {
+                member.accept_id(self.epoch, id);
+                self.proposed_id = Some(id);
+                Ok(())
+            }
+            Packet::CommitId(id) => {
+                member.take_id(self.epoch, id);
+                Ok(())
+            }
             Packet::HandOver { to } if self.features.extended() => Err(RoleEnded {
                 reason: "leader is transferring leadership",
                 next_leader: Some(to).filter(|to| member.is_voter(*to)),
@@ -739,15 +792,17 @@ impl Learner {
         let Some(link) = self.link else {
             return;
         };
+        if let Some(id) = self.proposed_id.take_if(|_| member.is_identity_durable()) {
+            member.send(link, Packet::ProposeId(id));
+        }
         let durable = member.history.durable();
         let mut last = None;
         while let Some(ack) = self.pending_acks.front().copied() {
             match ack {
                 PendingAck::NewLeader { after } if after <= durable => {
-                    if member.durable_epochs.current != self.epoch {
-                        if member.requested_epochs.current != self.epoch {
-                            member.write_epoch(EpochFile::Current, self.epoch);
-                        }
+                    member.enter_epoch(self.epoch, self.ensemble_id);
+                    if member.durable_epochs.current != self.epoch || !member.is_identity_durable()
+                    {
                         break;
                     }
                     let zxid = Zxid::new(self.epoch, 0);

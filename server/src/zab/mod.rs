@@ -12,6 +12,7 @@
 pub mod election;
 mod failure_detector;
 mod history;
+mod identity;
 mod io;
 mod leader;
 mod learner;
@@ -32,4 +33,5 @@ pub use settings::Settings;
 pub use types::{Millis, Position, Role};
 
 pub use crate::membership::{Link, Membership, ServerId};
+pub use crate::storage::identity::{EnsembleId, IdProposal, Identity};
 pub use crate::storage::log::{Entry, LogRead};

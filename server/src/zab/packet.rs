@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::{Id, SessionId, Zxid};
 
-use super::{Entry, ServerId};
+use super::{EnsembleId, Entry, IdProposal, ServerId};
 
 /// Extensions to the Apache ZooKeeper quorum protocol. A leader appends its features to LEADERINFO,
 /// and only then does a learner append its own to ACKEPOCH. Apache ZooKeeper ignores both.
@@ -71,6 +71,9 @@ pub enum Packet {
         sid: ServerId,
         /// The version of its committed configuration.
         config_version: Zxid,
+        /// The ensemble that it wants to join, and the newest id proposal that it has stored; `None`
+        /// if it knows no ensemble ids.
+        ensemble: Option<(EnsembleId, IdProposal)>,
     },
     /// LEADERINFO: the leader proposes a new epoch.
     LeaderInfo {
@@ -78,6 +81,8 @@ pub enum Packet {
         epoch: u32,
         /// The leader's features.
         features: Features,
+        /// The leader's ensemble.
+        ensemble_id: EnsembleId,
     },
     /// ACKEPOCH: the learner accepts the epoch.
     AckEpoch {
@@ -172,6 +177,10 @@ pub enum Packet {
         /// The next leader.
         to: ServerId,
     },
+    /// PROPOSEID: the leader proposes an ensemble id, or a learner has stored that proposal.
+    ProposeId(EnsembleId),
+    /// COMMITID: a quorum has stored this ensemble id.
+    CommitId(EnsembleId),
     /// A packet of an unknown type; it is ignored.
     Unknown {
         /// The type.

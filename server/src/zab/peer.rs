@@ -6,9 +6,12 @@ use quorate_proto::Zxid;
 
 use super::election::{Abstention, Decision, Election, Notification, Superseded};
 use super::leader::Leader;
-use super::learner::Learner;
+use super::learner::{Learner, Standing};
 use super::peer_state::{PeerState, RoleEnded, StepResult};
-use super::{Input, Link, Membership, Millis, Output, Packet, Recovered, Role, ServerId, Settings};
+use super::{
+    EnsembleId, Input, Link, Membership, Millis, Output, Packet, Recovered, Role, ServerId,
+    Settings,
+};
 
 /// The Zab state machine of one server. It decides which messages are sent, and when.
 #[derive(Debug)]
@@ -67,7 +70,7 @@ impl QuorumPeer {
     /// Creates the peer at startup. It starts an election at its first wake-up, which is due
     /// immediately. `seed` seeds its random number generator.
     pub fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
-        let member = PeerState::new(settings, recovered, now);
+        let member = PeerState::new(settings, recovered, seed, now);
         let (committed, proposed) = (member.committed.clone(), member.proposed.clone());
         QuorumPeer {
             election: Election::new(&member.settings, committed, proposed),
@@ -114,6 +117,11 @@ impl QuorumPeer {
     /// Returns the member's id.
     pub fn id(&self) -> ServerId {
         self.member.id()
+    }
+
+    /// Returns the id of the member's ensemble.
+    pub fn ensemble_id(&self) -> EnsembleId {
+        self.member.ensemble_id()
     }
 
     /// Returns the member's role.
@@ -247,6 +255,7 @@ impl QuorumPeer {
             Input::Closed { link } => self.closed(link),
             Input::Durable { .. }
             | Input::EpochWritten { .. }
+            | Input::IdentityWritten
             | Input::Truncated { .. }
             | Input::Installed { .. } => self.handle_disk(input),
             Input::Drained { .. }
@@ -259,6 +268,12 @@ impl QuorumPeer {
     }
 
     fn notified(&mut self, from: ServerId, notification: &Notification) -> StepResult {
+        // Rule `foreign-vote`: its epoch, history and members are those of another ensemble.
+        if self.ensemble_id().is_foreign(notification.ensemble_id) {
+            let (now, out) = (self.member.now, &mut self.member.out);
+            let decision = self.election.receive_foreign(now, from, notification, out);
+            return self.apply_decision(decision);
+        }
         self.member.heard_vote(from, notification);
         let (now, out) = (self.member.now, &mut self.member.out);
         let decision = self.election.receive(now, from, notification, out);
@@ -299,6 +314,9 @@ impl QuorumPeer {
         match input {
             Input::Durable { position } => member.history.mark_durable(position, member.now),
             Input::EpochWritten { file, epoch } => member.epoch_written(file, epoch),
+            Input::IdentityWritten => {
+                member.identity_writes = member.identity_writes.saturating_sub(1);
+            }
             Input::Truncated { last_zxid } => member.on_truncated(last_zxid),
             Input::Installed {
                 zxid, ref shown, ..
@@ -312,7 +330,10 @@ impl QuorumPeer {
             (State::Leading(leader), Input::EpochWritten { .. }) => {
                 return leader.epoch_written(member);
             }
-            (State::Learning(learner), Input::Durable { .. }) => learner.acknowledge(member),
+            (State::Leading(leader), Input::IdentityWritten) => leader.agree_on_id(member),
+            (State::Learning(learner), Input::Durable { .. } | Input::IdentityWritten) => {
+                learner.acknowledge(member);
+            }
             (State::Learning(learner), Input::EpochWritten { .. }) => learner.epoch_written(member),
             (State::Learning(learner), Input::Truncated { last_zxid }) => {
                 return learner.on_truncated(member, last_zxid);
@@ -530,7 +551,7 @@ impl QuorumPeer {
                 let out = &mut self.member.out;
                 if let Some(leader) = next_leader {
                     self.election.appoint(leader, candidacy.last_zxid, out);
-                    return self.take_role(leader, None, false);
+                    return self.take_role(leader, None, Standing::Member);
                 }
                 let decision = self.election.start(self.member.now, candidacy, out);
                 self.apply_decision(decision)
@@ -553,7 +574,14 @@ impl QuorumPeer {
                 leader,
                 round,
                 abstained,
-            }) => self.take_role(leader, Some(round), abstained),
+            }) if abstained => self.take_role(leader, Some(round), Standing::Abstained),
+            Some(Decision::Elected { leader, round, .. }) => {
+                self.take_role(leader, Some(round), Standing::Member)
+            }
+            Some(Decision::Joins {
+                leader,
+                ensemble_id,
+            }) => self.take_role(leader, None, Standing::Joining(ensemble_id)),
             Some(Decision::Reconfigured(config)) => {
                 self.member.activate_config(config);
                 match self.state {
@@ -572,10 +600,15 @@ impl QuorumPeer {
 
     /// Starts leading, or follows a leader that was elected in `round` or appointed by its
     /// predecessor.
-    fn take_role(&mut self, leader: ServerId, round: Option<i64>, abstained: bool) -> StepResult {
+    fn take_role(
+        &mut self,
+        leader: ServerId,
+        round: Option<i64>,
+        standing: Standing,
+    ) -> StepResult {
         self.role_began_at = Some(self.member.now);
         if leader != self.member.id() {
-            let learner = Learner::new(&mut self.member, leader, abstained);
+            let learner = Learner::new(&mut self.member, leader, standing);
             self.state = State::Learning(Box::new(learner));
             // These learners chose this member, and need a new election.
             for link in std::mem::take(&mut self.early_learners).into_keys() {

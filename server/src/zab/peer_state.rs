@@ -8,7 +8,8 @@ use super::election::{Candidacy, Notification};
 use super::failure_detector::FailureDetector;
 use super::history::History;
 use super::{
-    Entry, Features, Link, Membership, Millis, Output, Packet, Position, Role, ServerId, Settings,
+    Entry, Features, Identity, Link, Membership, Millis, Output, Packet, Position, Role, ServerId,
+    Settings,
 };
 use crate::membership::PeerType;
 use crate::storage::epoch::{EpochFile, Epochs, LAST_EPOCH, is_across_recovery};
@@ -18,6 +19,8 @@ use crate::storage::epoch::{EpochFile, Epochs, LAST_EPOCH, is_across_recovery};
 pub struct Recovered {
     /// The epoch files.
     pub epochs: Epochs,
+    /// The file `ensembleId`.
+    pub identity: Identity,
     /// The last transaction in the log; -1 for a missing database, which must not vote.
     pub last_zxid: Zxid,
     /// The last transactions of the log, without a gap up to `last_zxid`: as many as are to be kept
@@ -48,6 +51,12 @@ pub(super) struct PeerState {
     pub(super) durable_epochs: Epochs,
     /// The contents of the epoch files once all requested writes are durable.
     pub(super) requested_epochs: Epochs,
+    /// The contents of the file `ensembleId` once all requested writes are durable.
+    pub(super) identity: Identity,
+    /// The number of those writes that are in progress.
+    pub(super) identity_writes: u32,
+    /// The source of the numbers of new ensemble ids.
+    pub(super) random_number: u64,
     pub(super) committed: Membership,
     pub(super) proposed: Option<Membership>,
     /// Whether the configurations have changed in this step.
@@ -127,7 +136,7 @@ impl RoleEnded {
 pub(super) type StepResult = Result<(), RoleEnded>;
 
 impl PeerState {
-    pub(super) fn new(settings: Settings, recovered: Recovered, now: Millis) -> Self {
+    pub(super) fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
         let proposed = recovered.proposed.as_ref();
         assert!(
             proposed.is_none_or(|proposed| proposed.version > recovered.committed.version),
@@ -148,6 +157,9 @@ impl PeerState {
             history,
             durable_epochs: recovered.epochs,
             requested_epochs: recovered.epochs,
+            identity: recovered.identity,
+            identity_writes: 0,
+            random_number: seed,
             committed: recovered.committed,
             proposed: recovered.proposed,
             reconfigured: false,
@@ -326,6 +338,7 @@ impl PeerState {
         Candidacy {
             last_zxid: self.last_zxid(),
             current_epoch: self.durable_epochs.current,
+            ensemble_id: self.ensemble_id(),
             committed: self.known_committed,
             declared_new: self.declared_new,
             was_standalone: self.was_standalone,
@@ -454,6 +467,7 @@ impl PeerState {
     pub(super) fn is_all_durable(&self) -> bool {
         self.history.durable() == self.history.appended()
             && self.durable_epochs == self.requested_epochs
+            && self.is_identity_durable()
             && !self.truncating
             && self.installing.is_none()
     }

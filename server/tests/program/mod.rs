@@ -657,8 +657,8 @@ fn restore_replaces_the_data() {
     assert_eq!(site.run("check").end_of_data(), before);
     let restored = site.run("restore backup");
     restored.ends_with(0).has("the old data is in");
-    // The snapshot and the high watermarks.
-    assert_eq!(files("data/version-2"), 2);
+    // The snapshot, the high watermarks and the ensemble id.
+    assert_eq!(files("data/version-2"), 3);
     // All of the old data was moved aside.
     assert_eq!(files("data/replaced"), 1);
     site.run("check").ends_with(0);
@@ -667,20 +667,45 @@ fn restore_replaces_the_data() {
 #[test]
 fn restore_is_rejected_while_another_member_is_running() {
     let [quorum, election, theirs, port] = [(); 4].map(|()| free_port());
-    let other = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let lines =
         format!("server.1=127.0.0.1:{quorum}:{election}\nserver.2=127.0.0.1:{theirs}:{port}\n");
-    let site = Site::member(1, &lines);
+    let (site, other) = (Site::member(1, &lines), Site::member(2, &lines));
+    other.run("start").ends_with(0);
     site.copy_fixture("standalone-plain");
     let snapshot = site.path("data/version-2/snapshot.53");
     fs::copy(snapshot, site.path("backup")).unwrap();
-    site.run("restore backup")
-        .ends_with(1)
-        .has("nothing was changed: server 2 is running; stop all members of the ensemble first");
-    drop(other);
+    site.run("restore backup").ends_with(1).has(&format!(
+        "nothing was changed: server 2 is running at 127.0.0.1:{port}"
+    ));
+    other.run("stop").ends_with(0);
+    // A proxy accepts connections for the stopped server.
+    let _proxy = TcpListener::bind(("127.0.0.1", port)).unwrap();
     site.run("restore backup")
         .ends_with(0)
         .has("restore the same file on all other members");
+}
+
+#[test]
+fn explicit_epoch_of_a_restore_is_used_or_rejected() {
+    let [quorum, election] = [(); 2].map(|()| free_port());
+    let lines = format!("standaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}\n");
+    let site = Site::member(1, &lines);
+    site.copy_fixture("standalone-plain");
+    fs::copy(site.path("data/version-2/snapshot.0"), site.path("backup")).unwrap();
+    for _ in 0..2 {
+        site.run("restore --epoch 700 backup")
+            .ends_with(0)
+            .has("--epoch 700,");
+    }
+    site.run("restore --epoch 699 backup")
+        .ends_with(1)
+        .has("must be greater than 700");
+    site.run("start").ends_with(0);
+    drop(site.connect());
+    site.run("stop").ends_with(0);
+    site.run("restore --epoch 700 backup")
+        .ends_with(1)
+        .has("must be greater than 701");
 }
 
 #[test]

@@ -84,10 +84,10 @@ fn startup_rejects_only_the_lines_of_another_ensemble() {
         ),
         ("other ports", vec![at(here, 2, 1)], at(here, 1, 0), false),
         (
-            "retired hosts",
+            "addresses behind NAT",
             vec![at(here, 1, 1), at(elsewhere, 1, 2)],
             at(here, 1, 0),
-            false,
+            true,
         ),
         (
             "stale lines",
@@ -118,8 +118,9 @@ fn startup_rejects_the_proposed_membership_of_another_ensemble() {
     let mut config = server_with(&Membership::default());
     config.file = None;
     let mut files = DynamicFiles::new(&config);
-    files.propose(&at("127.0.0.1", 2, 1 << 32)).unwrap();
-    let error = files.load(at("127.0.0.1", 1, 0), None).unwrap_err();
+    files.propose(&at("127.0.0.1", 2, (1 << 32) + 1)).unwrap();
+    let shown = at("127.0.0.1", 2, (1 << 32) + 1);
+    let error = files.load(at("127.0.0.1", 1, 0), Some(shown)).unwrap_err();
     assert!(
         error.to_string().contains("members.dynamic.next"),
         "{error}"
@@ -170,7 +171,7 @@ fn own_line_decides_if_the_peers_do_not() {
         ("1 2", "any 2", true),
         ("1 2", "here 2", false),
         ("1 2 3, 1 5 6", "any 2 3", true),
-        ("1 2 3, 1 5 6", "here 2 3", false),
+        ("1 2 3, 1 5 6", "here 7 8", false),
     ] {
         let mut config = server_with(&Membership::default());
         config.file = None;

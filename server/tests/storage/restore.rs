@@ -110,7 +110,10 @@ fn restore_sets_corrupt_data_aside_unchanged() {
     let restored = storage(&disk).restore(backup, 0, false).unwrap();
     assert_eq!(disk.get(restored.replaced.join("log.a")), Some(log));
     let snapshot = format!("snapshot.{:x}", restored.zxid);
-    assert_eq!(disk.names(DATA), ["highWatermarks", &snapshot]);
+    assert_eq!(
+        disk.names(DATA),
+        ["ensembleId", "highWatermarks", &snapshot]
+    );
     let tree = recover(&disk).tree;
     assert_eq!(tree.digest(), digest_at(BACKUP));
 }

@@ -12,7 +12,8 @@ use quorate_server::member::{DiskWork, Links, MemberEnv, SnapshotSender, Socket}
 use quorate_server::pipeline::{QuorumHandle, Service};
 use quorate_server::zab::election::Notification;
 use quorate_server::zab::{
-    Features, Input, Link, Membership, Millis, Output, Packet, QuorumPeer, Role, ServerId,
+    EnsembleId, Features, Input, Link, Membership, Millis, Output, Packet, QuorumPeer, Role,
+    ServerId,
 };
 use quorate_simulation::executor::lock;
 
@@ -211,17 +212,25 @@ impl Around {
         match input {
             Input::Notified { from, notification } if own || is_foreign(*from) => {
                 notification.features = Features::default();
+                notification.ensemble_id = EnsembleId::NONE;
             }
             Input::Received { link, packet } => {
                 let link = self.handle.links.get(*link);
                 let other = link.is_some_and(|link| self.foreign.contains(&link.socket.other));
                 match packet {
-                    Packet::LeaderInfo { features, .. } | Packet::AckEpoch { features, .. }
-                        if own || other =>
-                    {
-                        *features = Features::default();
+                    Packet::LeaderInfo {
+                        features,
+                        ensemble_id,
+                        ..
+                    } if own || other => {
+                        (*features, *ensemble_id) = (Features::default(), EnsembleId::NONE);
                     }
-                    Packet::LearnerInfo { history, .. } if own || other => *history = 0,
+                    Packet::AckEpoch { features, .. } if own || other => {
+                        *features = Features::default()
+                    }
+                    Packet::LearnerInfo {
+                        history, ensemble, ..
+                    } if own || other => (*history, *ensemble) = (0, None),
                     _ => {}
                 }
             }

@@ -4,11 +4,11 @@ use quorate_server::member::{
     Flushed, LinkEnd, Progress, SnapshotProgress, SnapshotSender, Socket as _, TreeReplaced,
 };
 use quorate_server::zab::election::Notification;
-use quorate_server::zab::{Input, Link};
+use quorate_server::zab::{Input, Link, ServerId};
 use quorate_simulation::{Checked, Violation};
 
 use super::around::WireSocket;
-use super::checker::{Name, demand, sid};
+use super::checker::{Name, demand};
 use super::member::TREE_BYTES;
 use super::network::{BUSY_MICROS, Load, MAX_SHORT_BYTES, WireEnd, WireId};
 use super::plan::{MILLI, SECOND, Severity};
@@ -28,7 +28,8 @@ pub struct SentTree {
 
 impl World {
     /// A member connects to another.
-    pub(super) fn dial(&mut self, at: usize, link: Link, to: usize) {
+    pub(super) fn dial(&mut self, at: usize, link: Link, to: ServerId) {
+        let to = self.net.resolve(at, to).expect("the leader has a host");
         let due = self.arrival();
         let id = self.net.connect(at, self.members[at].life, link, to);
         self.members[at].running().links.insert(link, (id, 0));
@@ -71,8 +72,8 @@ impl World {
         };
         let socket = WireSocket::new((id, 0), leader, &process.around.handle.deeds);
         let link = LinkEnd::new(number, socket);
-        link.identify(sid(leader));
         end.link = Some(link.clone());
+        link.identify(self.net.id(leader));
         self.using(at, |member, around| member.connected(around, link))
     }
 
@@ -410,14 +411,26 @@ impl World {
         self.arm_wire(id);
     }
 
-    pub(super) fn send_vote(&mut self, from: usize, to: usize, vote: Notification) {
-        if to >= self.members.len() {
+    /// Sends a vote to the host that has the name of server `to`, and to one that has connected with
+    /// that id. A real server keeps only one of the two connections at a time.
+    pub(super) fn send_vote(&mut self, from: usize, to: ServerId, vote: &Notification) {
+        let Some(named) = self.net.resolve(from, to) else {
             return;
+        };
+        let connected = self
+            .net
+            .twin(named)
+            .filter(|it| self.net.has_votes(from, *it));
+        for host in [named].into_iter().chain(connected) {
+            self.send_vote_to_host(from, host, vote.clone());
         }
+    }
+
+    fn send_vote_to_host(&mut self, from: usize, to: usize, vote: Notification) {
         let due = self.arrival();
         if !self.members[to].is_up() && !self.net.votes_are_cut(from, to) && self.rng.u8(..8) > 0 {
             // The port refuses the connection, unless the whole machine is off.
-            let (sid, reachable) = (sid(to), false);
+            let (sid, reachable) = (self.net.id(to), false);
             self.later(from, Call::Hear(Input::Reachable { sid, reachable }));
         }
         let (pair, lane) = self.net.vote_lane(from, to);
@@ -450,7 +463,7 @@ impl World {
             && let Some(notification) = pair.lanes[lane].pop(now)
             && self.members[to].is_up()
         {
-            let from = sid(from);
+            let from = self.net.id(from);
             let vote = Input::Notified { from, notification };
             self.using(to, |member, around| member.handle(around, vote))?;
         }
@@ -463,7 +476,9 @@ impl World {
         let cut = self.net.votes_are_cut(a, b) || self.net.votes_are_cut(b, a);
         let knows = |at: usize, other| {
             let process = self.members[at].process.as_ref();
-            process.is_some_and(|it| it.around.has_address(sid(other)))
+            let sid = self.net.id(other);
+            let has_name = process.is_some_and(|it| it.around.has_address(sid));
+            has_name && self.net.id(at) != sid && self.net.resolve(at, sid) == Some(other)
         };
         // Whether rival ensembles find each other depends on the addresses that they know.
         let are_unrelated = !self.has_one_history() && !knows(a, b) && !knows(b, a);
@@ -479,7 +494,7 @@ impl World {
         }
         pair.up = true;
         for (from, to) in [(a, b), (b, a)] {
-            let (sid, reachable) = (sid(to), true);
+            let (sid, reachable) = (self.net.id(to), true);
             self.later(from, Call::Hear(Input::Reachable { sid, reachable }));
         }
         Ok(())
@@ -493,7 +508,7 @@ impl World {
         }
         pair.lanes.iter_mut().for_each(|lane| lane.truncate(0));
         for (from, to) in [(a, b), (b, a)] {
-            let (sid, reachable) = (sid(to), false);
+            let (sid, reachable) = (self.net.id(to), false);
             self.later(from, Call::Hear(Input::Reachable { sid, reachable }));
         }
         let delay = self.rng.u64(MILLI..100 * MILLI);

@@ -17,11 +17,13 @@ use quorate_server::storage::purge::MIN_RETAINED;
 use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
 use quorate_server::storage::{Storage, StorageError, StorageOptions};
 use quorate_server::tree::{NodeWalk, Tree};
-use quorate_server::zab::{Input, Link, Membership, Millis, Packet, Recovered, Role, Settings};
+use quorate_server::zab::{
+    Input, Link, Membership, Millis, Packet, Recovered, Role, ServerId, Settings,
+};
 
 use super::Micros;
 use super::around::{Around, Handle, WireSocket};
-use super::checker::{Change, Seen, sid};
+use super::checker::{Change, Seen};
 use super::clock::Clock;
 use super::flaw::{Flaw, FlawedDisk};
 use super::links::SentTree;
@@ -53,8 +55,12 @@ pub struct Rot {
 /// A member of the ensemble.
 #[derive(Debug)]
 pub struct Member {
-    /// Its index in the world. Its id is the index plus one.
+    /// Its index in the world.
     pub index: usize,
+    /// Its server id.
+    pub id: ServerId,
+    /// Whether it stores only a changed membership.
+    pub has_read_only_config: bool,
     /// Its clock.
     pub clock: Clock,
     /// Its disk, as the next process finds it.
@@ -378,14 +384,18 @@ pub struct Boot {
 impl Member {
     /// Runs the server's startup path on `disk`.
     pub fn boot(&self, disk: &MemDisk, boot: Boot) -> Result<Found, StorageError> {
-        let (id, disk) = (sid(self.index), FlawedDisk::put(disk, boot.flaw));
+        let (id, disk) = (self.id, FlawedDisk::put(disk, boot.flaw));
         let storage = Storage::on(disk.clone(), options(self.blank));
         let (handle, clock) = (Arc::<Handle>::default(), Arc::new(AtomicU64::new(boot.now)));
         let startup = Startup {
             config: service::config(id, &self.configured, boot.service_tick),
             settings: boot.settings,
             storage: storage.clone(),
-            files: DynamicFiles::within(disk, id, Path::new(DATA)),
+            files: if self.has_read_only_config {
+                DynamicFiles::behind_lines(disk, id, Path::new(DATA))
+            } else {
+                DynamicFiles::within(disk, id, Path::new(DATA))
+            },
             clock: pipeline::Clock::simulated(Arc::clone(&clock)),
             quorum: Arc::clone(&handle) as _,
             history: None,

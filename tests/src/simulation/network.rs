@@ -10,10 +10,11 @@ use fastrand::Rng;
 use quorate_proto::Zxid;
 use quorate_server::member::{Inbox, LinkEnd};
 use quorate_server::zab::election::Notification;
-use quorate_server::zab::{BUSY_INTERVAL, Link};
+use quorate_server::zab::{BUSY_INTERVAL, Link, ServerId};
 
 use super::Micros;
 use super::around::WireSocket;
+use super::checker::{index, sid};
 use super::plan::{MILLI, Ports};
 
 /// The interval at which a member is notified that more data is readable.
@@ -25,7 +26,7 @@ const RETRANSMISSION: Micros = 200 * MILLI;
 /// The maximum size of a learner's packet.
 const MAX_PACKET_BYTES: usize = 1 << 20;
 /// The size threshold between control packets and data packets.
-pub const MAX_SHORT_BYTES: usize = 64;
+pub const MAX_SHORT_BYTES: usize = 68;
 
 /// An ordered queue of items in flight in one direction.
 #[derive(Debug)]
@@ -231,11 +232,16 @@ pub struct Network {
     /// Members whose data packets are black-holed, which also stalls later traffic on the
     /// connection.
     pub narrow: BTreeSet<usize>,
+    /// The number of hosts per site. Both sites use the same server ids and host names.
+    site_size: usize,
+    /// The members whose name leads to the other site's host instead.
+    pub misrouted: BTreeSet<usize>,
 }
 
 impl Network {
-    /// The network of some members.
-    pub fn new(members: usize, latency: (Micros, Micros)) -> Self {
+    /// Creates the network of one or two sites.
+    pub fn new(sites: usize, site_size: usize, latency: (Micros, Micros)) -> Self {
+        let members = sites * site_size;
         let pairs = (0..members).flat_map(|a| (a + 1..members).map(move |b| (a, b)));
         Network {
             wires: BTreeMap::new(),
@@ -246,7 +252,36 @@ impl Network {
             slowness: 1,
             transfer: 0,
             narrow: BTreeSet::new(),
+            site_size,
+            misrouted: BTreeSet::new(),
         }
+    }
+
+    /// Returns a member's server id.
+    pub fn id(&self, member: usize) -> ServerId {
+        sid(member % self.site_size)
+    }
+
+    /// Returns the host with the same server id at the other site, if there is one.
+    pub fn twin(&self, member: usize) -> Option<usize> {
+        let twin = (member + self.site_size) % self.cuts.len();
+        (twin != member).then_some(twin)
+    }
+
+    /// Returns the host to which the name of server `to` leads a member, if there is one.
+    pub fn resolve(&self, from: usize, to: ServerId) -> Option<usize> {
+        let own = (index(to) < self.site_size).then(|| from - from % self.site_size + index(to))?;
+        if self.misrouted.contains(&own) {
+            self.twin(own)
+        } else {
+            Some(own)
+        }
+    }
+
+    /// Returns whether two members have an election connection.
+    pub fn has_votes(&self, a: usize, b: usize) -> bool {
+        let pair = self.votes.get(&(a.min(b), a.max(b)));
+        pair.is_some_and(|pair| pair.up)
     }
 
     /// Returns a random delay, biased towards the minimum.

@@ -65,6 +65,8 @@ pub struct Deployment {
     pub reconfig: bool,
     /// The value of `unanimousBootstrap`.
     pub unanimous_bootstrap: bool,
+    /// Whether `zoo.cfg` is read-only, so that only a changed membership is stored.
+    pub read_only: bool,
 }
 
 /// How much harm the faults of a plan may do.

@@ -9,7 +9,7 @@ use quorate_server::zab::{Entry, Input, Link, Output, Packet, Settings};
 use quorate_simulation::Checked;
 
 use super::around::{Around, Deed, WireSocket};
-use super::checker::{Change, Name, Z, demand, index, sid};
+use super::checker::{Change, Name, Z, demand};
 use super::member::{Boot, Effects, Found, Process};
 use super::member_bug::MemberBug;
 use super::network::{WireEnd, WireId};
@@ -163,7 +163,11 @@ impl World {
 
     /// Returns the settings of a `zoo.cfg` with the usual limits.
     pub(super) fn default_settings(&self, member: usize) -> Settings {
-        let config = service::config(sid(member), &self.members[member].configured, USUAL_TICK);
+        let config = service::config(
+            self.members[member].id,
+            &self.members[member].configured,
+            USUAL_TICK,
+        );
         let deployment = self.plan.deployment;
         Settings {
             commit_log_count: self.plan.commit_log_count,
@@ -380,8 +384,8 @@ impl World {
                 self.note(|| format!("{} > {}", at + 1, Show(&output)));
                 self.decides(at, output)?;
             }
-            Deed::Votes(to, vote) => self.send_vote(at, index(to), vote),
-            Deed::Dials(link, to) => self.dial(at, link, index(to)),
+            Deed::Votes(to, vote) => self.send_vote(at, to, &vote),
+            Deed::Dials(link, to) => self.dial(at, link, to),
             Deed::Works(work) => self.queue_work(at, work)?,
             Deed::ReadsLog(link, after, upto) => self.read_log(at, link, after, upto),
             Deed::SendsTree(tree) => self.send_snapshot(at, tree),

@@ -42,6 +42,8 @@ impl fmt::Display for Show<'_, Packet> {
             Packet::AckEpoch {
                 last_zxid, current, ..
             } => write!(f, "ACKEPOCH {}, current {current:?}", Z(*last_zxid)),
+            Packet::ProposeId(_) => write!(f, "PROPOSEID"),
+            Packet::CommitId(_) => write!(f, "COMMITID"),
             Packet::UpToDate => write!(f, "UPTODATE"),
             Packet::HandOver { to } => write!(f, "HANDOVER to {to}"),
             Packet::CommitAndActivate { zxid, leader } => {

@@ -130,9 +130,13 @@ impl World {
             own.or_insert_with(|| reconfig::member(index, index % 2 == 0, false));
             config
         };
-        let known: Vec<Membership> = (0..count).map(configured).collect();
+        // An operator may run a second ensemble.
+        let sites = if plan.deployment.is_some() { 2 } else { 1 };
+        let known: Vec<Membership> = (0..sites).flat_map(|_| 0..count).map(configured).collect();
         let member = |index| Member {
             index,
+            id: sid(index % count),
+            has_read_only_config: plan.deployment.is_some_and(|it| it.read_only),
             clock: Clock::new(rng.u64(..1_000_000)),
             disk: Default::default(),
             life: 0,
@@ -148,14 +152,14 @@ impl World {
             interrupted: None,
             configured: known[index].clone(),
         };
-        let members = (0..count).map(member).collect();
+        let members = (0..known.len()).map(member).collect();
         let mut world = World {
             now: 0,
             mutant,
             queue: BinaryHeap::new(),
             events: 0,
             members,
-            net: Network::new(count, plan.latency),
+            net: Network::new(sites, count, plan.latency),
             clients: (0..plan.clients).map(|_| Client::default()).collect(),
             conns: BTreeMap::new(),
             replies: VecDeque::new(),

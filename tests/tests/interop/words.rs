@@ -90,6 +90,7 @@ fn four_letter_word_responses_match_apache() {
         "zk_digest_zxid",
         "zk_disk_free_bytes",
         "zk_diverged_copies",
+        "zk_foreign_servers",
         "zk_learner_snapshot_count",
         "zk_learner_truncation_count",
         "zk_unbound_metrics_ports",

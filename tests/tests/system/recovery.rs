@@ -14,7 +14,7 @@ use quorate_proto::ErrorCode;
 use quorate_testkit::{files, manual, wait_until};
 
 use hosts::Hosts;
-use membership::{adding_a_server, moving_an_ensemble};
+use membership::{adding_a_server, moving_an_ensemble, server_of_another_ensemble};
 
 const BACKUP: &str = "quorate-server backup backups zoo.cfg";
 
@@ -45,6 +45,7 @@ procedures! {
     "recovery", "Readmitting lost servers" => readmission,
     "recovery", "Readmitting lost servers with reconfig" => readmission_with_reconfig,
     "recovery", "Superseded server" => superseded_server,
+    "recovery", "Server of another ensemble" => server_of_another_ensemble,
     "recovery", "Member with a newer epoch" => member_with_a_newer_epoch,
     "recovery", "Replaced data" => replaced_data,
     "maintenance", "Restoring host by host" => restoring_host_by_host,

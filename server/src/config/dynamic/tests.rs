@@ -279,6 +279,39 @@ fn dynamic_files_fall_back_to_the_data_directory() {
 }
 
 #[test]
+fn server_lines_apply_until_the_membership_has_changed() {
+    let disk = disk();
+    disk.create_dir(Path::new("/data")).unwrap();
+    let (shared, dir) = (Arc::new(disk.clone()), Path::new("/data"));
+    let files = || DynamicFiles::behind_lines(shared.clone(), ServerId(2), dir);
+    let (assigned, edited) = (membership(0x1_0000_0000, 1..=3), membership(0, 1..=5));
+    let loaded = || {
+        files()
+            .load(edited.clone(), Some(assigned.clone()))
+            .unwrap()
+    };
+    files().propose(&assigned).unwrap();
+    files().activate(&assigned).unwrap();
+    assert_eq!(disk.names("/data"), [""; 0]);
+
+    // Release 0.4.0 stored both.
+    let mut earlier = DynamicFiles::within(shared.clone(), ServerId(2), dir);
+    earlier.activate(&assigned).unwrap();
+    earlier.propose(&membership(0x2_0000_0000, 1..=3)).unwrap();
+    assert_eq!(loaded(), (edited.clone(), None));
+    assert_eq!(disk.names("/data"), [""; 0]);
+
+    let recovered_by_0_4 = membership(Zxid::new(100_001, 0).0, 1..=2);
+    earlier.activate(&recovered_by_0_4).unwrap();
+    assert_eq!(loaded(), (recovered_by_0_4, None));
+    for version in [Membership::recovery_version(200_001), Zxid::new(210_002, 1)] {
+        let changed = membership(version.0, 2..=3);
+        files().activate(&changed).unwrap();
+        assert_eq!(loaded(), (changed, None));
+    }
+}
+
+#[test]
 fn dynamic_files_are_unused_without_reconfig() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());

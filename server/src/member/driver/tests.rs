@@ -118,6 +118,7 @@ fn member() -> MemberDriver<SinkSocket> {
             accepted: 0,
             current: 0,
         },
+        identity: Default::default(),
         last_zxid: Zxid(0),
         recent: Vec::new(),
         committed: members,

@@ -33,6 +33,11 @@ pub trait QuorumHandle: Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns the number of servers of other ensembles that have recently contacted this member.
+    fn foreign_servers(&self) -> usize {
+        0
+    }
+
     /// Returns the learners of this leader. Called with no lock held.
     fn learners(&self) -> Vec<ConnectedLearner> {
         Vec::new()

@@ -1,15 +1,15 @@
-//! Keeps two hosts with the same server id from replacing each other's connections
+//! Keeps two hosts with the same server id from replacing each other's quorum connections
 //! (spec: quorum protocol, section 3).
+//!
+//! A claim ends with its connection, which the leader closes when it stops delivering packets.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::refusal_log::RefusalLog;
 use super::resolver;
@@ -20,13 +20,10 @@ use crate::zab::ServerId;
 /// The wait also limits the rate at which a rejected host retries.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a host may take to respond. This allows for one retransmission.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-
 /// Reserves a server id for the host of a connection, until it is dropped.
 pub(super) type Claim = Arc<IpAddr>;
 
-/// The hosts from which members are connected to one port.
+/// The hosts from which learners are connected.
 #[derive(Debug)]
 pub(super) struct Claims {
     holders: Mutex<BTreeMap<ServerId, Weak<IpAddr>>>,
@@ -52,14 +49,14 @@ impl Claims {
         listed: Vec<HostPort>,
     ) -> Option<Claim> {
         let claim = Arc::new(from.to_canonical());
-        // Servers outside the configuration, such as probes, may share an id.
-        let Some(port) = listed.first().map(|address| address.port) else {
+        // Servers outside the configuration may share an id.
+        if listed.is_empty() {
             return Some(claim);
-        };
+        }
         let Err(holder) = self.try_claim(sid, &claim) else {
             return Some(claim);
         };
-        if is_listed(*claim, listed).await || !responds(holder, port).await {
+        if is_listed(*claim, listed).await {
             if self.replacements.is_new(*claim, sid) {
                 tracing::warn!("server {sid} has connected from {claim}, replacing {holder}");
             }
@@ -73,7 +70,7 @@ impl Claims {
         if self.refusals.is_new(*claim, sid) {
             tracing::error!(
                 "connection refused: duplicate server id {sid}: {claim} uses the same id as {holder}, \
-                 which is still connected. Stop the host that was replaced, or correct its myid"
+                 whose connection has not timed out. If both are running, stop one, or correct its myid"
             );
         }
         None
@@ -88,15 +85,6 @@ impl Claims {
         }
         *holder = Arc::downgrade(claim);
         Ok(())
-    }
-}
-
-/// Returns whether a host is up. Its connections stay open for a while after it has lost power.
-async fn responds(host: IpAddr, port: u16) -> bool {
-    match timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-        Err(_) => false,
     }
 }
 
@@ -116,34 +104,12 @@ async fn is_listed(ip: IpAddr, listed: Vec<HostPort>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpSocket};
-
     use super::*;
-
-    #[tokio::test]
-    async fn unresponsive_host_loses_its_claim() {
-        // With a full backlog, the kernel ignores further connections.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let listener = socket.listen(0).unwrap();
-        let address = listener.local_addr().unwrap();
-        let _queued = TcpStream::connect(address).await.unwrap();
-        let claims = Claims::new();
-        let listed = vec![HostPort::new("127.0.0.1", address.port())];
-        let _old = claims
-            .admit(ServerId(3), address.ip(), listed.clone())
-            .await
-            .unwrap();
-        let moved = claims.admit(ServerId(3), [127, 0, 0, 2].into(), listed);
-        assert!(moved.await.is_some());
-    }
 
     #[tokio::test]
     async fn connected_host_yields_only_to_itself_and_to_the_listed_host() {
         let claims = Claims::new();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let listed = || vec![HostPort::new("127.0.0.1", port)];
+        let listed = || vec![HostPort::new("127.0.0.1", 2888)];
         let admit = |host| claims.admit(ServerId(3), IpAddr::from([127, 0, 0, host]), listed());
         let _first = admit(2).await.unwrap();
         let _again = admit(2).await.unwrap();

@@ -9,6 +9,7 @@ mod claims;
 mod disk_queue;
 mod election;
 mod faults;
+mod foreign;
 mod heartbeat;
 mod kerberos;
 mod link;
@@ -172,8 +173,14 @@ impl QuorumHandle for MemberIo {
             return Vec::new();
         };
         let mut obstacles = quorum.security.obstacles();
+        obstacles.extend(quorum.election.foreign().reports());
         obstacles.extend(quorum.member.obstacles());
         obstacles
+    }
+
+    fn foreign_servers(&self) -> usize {
+        let quorum = self.quorum();
+        quorum.map_or(0, |quorum| quorum.election.foreign().reports().len())
     }
 
     fn learners(&self) -> Vec<ConnectedLearner> {

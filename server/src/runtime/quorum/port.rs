@@ -230,8 +230,11 @@ impl MemberRuntime {
             if !more {
                 return Ok(());
             }
-            if let Some(sid) = inbox.peek_learner_id() {
+            if let Some((sid, ensemble_id)) = inbox.peek_learner_ids() {
                 let (from, listed) = (link.socket.address.ip(), self.addresses_of(sid));
+                if self.election.foreign().note(sid, from, ensemble_id) {
+                    return Ok(());
+                }
                 let Some(claim) = self.claims.admit(sid, from, listed).await else {
                     return Ok(());
                 };

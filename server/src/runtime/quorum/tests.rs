@@ -323,6 +323,7 @@ async fn second_host_with_the_id_of_a_connected_learner_is_rejected() {
             history: 0,
             sid: ServerId(2),
             config_version: Zxid(0),
+            ensemble: None,
         });
         stream.writable().await.unwrap();
         outbox.send(|bytes| stream.try_write(bytes));

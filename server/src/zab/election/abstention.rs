@@ -218,6 +218,7 @@ impl Search {
         // A superseded voter sends the vote of an observer.
         let is_hidden = vote.zxid == Vote::NONE.zxid && view.is_candidate(from);
         let report = &mut view.voters.entry(from).report;
+        (report.ensemble_id, report.foreign) = (notification.ensemble_id, None);
         report.history = match notification.state {
             Role::Looking if is_eligible => History::AtMost(vote),
             Role::Looking if shows_history => History::Weightless,

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! Idle --start--> Looking --a candidate is accepted--> Decided --stop--> Idle
-//!                    ^                                    ^
-//!                    v                                    `--appoint-- Idle
-//!                Superseded
+//!                  ^   `--> Joining --serve-------------^ ^
+//!                  v                                      `--appoint-- Idle
+//!              Superseded
 //! ```
 //!
 //! The `view` outlives these states, and has one record per `voter`. A `search` counts the votes
@@ -13,6 +13,7 @@
 
 mod abstention;
 mod change;
+mod foreign;
 mod notification;
 mod restart;
 mod rival;
@@ -33,11 +34,7 @@ use self::rival::{Encounter, Reaction};
 use self::search::{POLL_INTERVAL, Search};
 use self::view::View;
 use self::vote::Vote;
-use super::{Membership, Millis, Output, Role, ServerId, Settings};
-
-/// How long the member's own ensemble may take to serve, before the member adopts the configuration
-/// of a server that may be a stray.
-const DEFERRAL: Millis = 5_000;
+use super::{EnsembleId, Membership, Millis, Output, Role, ServerId, Settings};
 
 /// A server's credentials in an election: how recent its durable history is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,6 +43,8 @@ pub struct Candidacy {
     pub last_zxid: Zxid,
     /// The epoch of the last leader it followed.
     pub current_epoch: u32,
+    /// The ensemble that the history belongs to.
+    pub ensemble_id: EnsembleId,
     /// The last transaction that this member knows to be committed; 0 if it has not served since
     /// startup. A server that lacks it must not lead.
     pub committed: Zxid,
@@ -73,6 +72,13 @@ pub enum Decision {
         /// Whether the member abstained. If so, it must not count toward the leader's epoch either.
         abstained: bool,
     },
+    /// A quorum of the member's voters serves in another ensemble, which the member joins.
+    Joins {
+        /// The leader of that ensemble.
+        leader: ServerId,
+        /// Its id.
+        ensemble_id: EnsembleId,
+    },
     /// Another server has a newer committed configuration, which the caller must persist. An
     /// election restarts with it, and a wake-up is due. A role must end.
     Reconfigured(Membership),
@@ -99,6 +105,8 @@ enum State {
     Looking(Box<Search>),
     /// Leads, follows or observes, and reports the vote that won.
     Decided(Role, Vote),
+    /// Joins the leader of another ensemble. It has no vote until it serves there.
+    Joining(Vote),
     /// Neither serves nor votes, and polls the other members until that is resolved.
     Superseded { poll_at: Millis },
 }
@@ -151,13 +159,17 @@ impl Election {
     /// regardless of how it found the leader.
     pub fn serve(&mut self, candidacy: Candidacy, out: &mut Vec<Output>) {
         let view = &mut self.view;
+        if let State::Joining(vote) = self.state {
+            self.state = State::Decided(view.role_under(vote.leader), vote);
+        }
+        let is_news = !view.is_serving || view.candidacy.ensemble_id != candidacy.ensemble_id;
         view.candidacy = candidacy;
         if let State::Decided(_, vote) = &mut self.state
-            && !std::mem::replace(&mut view.is_serving, true)
+            && is_news
         {
+            view.is_serving = true;
             view.leader_epoch = i64::from(candidacy.current_epoch);
             vote.epoch = view.leader_epoch;
-            view.deferred = None;
             // Two ensembles that both have a leader would otherwise never exchange a vote.
             self.notify_all(out);
         }
@@ -165,7 +177,7 @@ impl Election {
 
     /// Returns why the member neither serves nor votes, if another ensemble supersedes its own.
     pub fn superseded(&self) -> Option<Superseded> {
-        self.view.superseded
+        self.view.superseded.as_ref().map(|(reason, _)| *reason)
     }
 
     /// Returns whether so many voters are down or vote for another server that this leader cannot
@@ -245,38 +257,24 @@ impl Election {
     /// Returns when [`Election::wake`] is due.
     pub fn deadline(&self) -> Option<Millis> {
         match &self.state {
-            State::Looking(search) => {
-                let deferred = self.view.deferred.as_ref();
-                Some(
-                    search
-                        .deadline()
-                        .min(deferred.map_or(Millis::MAX, |(due, _)| *due)),
-                )
-            }
+            State::Looking(search) => Some(search.deadline()),
             State::Superseded { poll_at } => Some(*poll_at),
-            State::Idle | State::Decided(..) => None,
+            State::Idle | State::Joining(_) | State::Decided(..) => None,
         }
     }
 
     /// Handles expiry of [`Election::deadline`].
     pub fn wake(&mut self, now: Millis, out: &mut Vec<Output>) -> Option<Decision> {
-        match &mut self.state {
-            State::Superseded { poll_at } if *poll_at <= now => {
-                *poll_at = now + POLL_INTERVAL;
-                self.notify_all(out);
-            }
-            State::Looking(_) => {
-                let due = self.view.deferred.take_if(|(due, _)| *due <= now);
-                if let Some((_, config)) = due.filter(|(_, it)| self.view.is_newer(it)) {
-                    return Some(self.adopt(now, config));
-                }
-            }
-            _ => {}
+        if let State::Superseded { poll_at } = &mut self.state
+            && *poll_at <= now
+        {
+            *poll_at = now + POLL_INTERVAL;
+            self.notify_all(out);
         }
         self.advance(out, |search, view, out| search.wake(view, now, out))
     }
 
-    /// Handles a vote.
+    /// Handles a vote that is not [foreign](EnsembleId::is_foreign).
     pub fn receive(
         &mut self,
         now: Millis,
@@ -284,38 +282,72 @@ impl Election {
         notification: &Notification,
         out: &mut Vec<Output>,
     ) -> Option<Decision> {
-        if matches!(self.state, State::Idle) {
+        if matches!(self.state, State::Idle | State::Joining(_)) {
             return None;
         }
         self.view.voters.record_response(from);
-        let reaction = self.reaction_to(from, notification);
-        if let Some(superseded) = self.view.superseded {
-            if superseded.by != from || matches!(reaction, Reaction::Stop(_)) {
+        if let Some((superseded, config)) = &self.view.superseded {
+            // Rule `stays-stopped`: the evidence can vanish with the sender's leader or its disk.
+            let is_fellow = self
+                .view
+                .candidacy
+                .ensemble_id
+                .is_same(notification.ensemble_id);
+            if superseded.by != from || !is_fellow || notification.config == config {
                 return None;
             }
-            tracing::info!("server {from} no longer supersedes this server");
+            tracing::info!(
+                "server {from}, which superseded this server, has another configuration"
+            );
             self.view.superseded = None;
             self.begin(now);
         }
-        match reaction {
+        match self.reaction_to(from, notification) {
             Reaction::Keep => self.count(now, from, notification, out),
             Reaction::Adopt(config) => {
                 self.view.evidence.has_history |= !notification.is_founding;
                 Some(self.adopt(now, config))
             }
-            Reaction::Defer(config) => {
-                self.view.deferred.get_or_insert((now + DEFERRAL, config));
-                None
-            }
             Reaction::Stop(cause) => {
                 let superseded = Superseded { by: from, cause };
                 tracing::error!("server {}: {superseded}", self.view.id);
-                self.view.superseded = Some(superseded);
+                self.view.superseded = Some((superseded, notification.config.clone()));
                 let had_role = self.leader().is_some();
                 self.begin(now);
                 had_role.then_some(Decision::Superseded)
             }
         }
+    }
+
+    /// Handles the vote of a server of another ensemble.
+    pub fn receive_foreign(
+        &mut self,
+        now: Millis,
+        from: ServerId,
+        notification: &Notification,
+        out: &mut Vec<Output>,
+    ) -> Option<Decision> {
+        if !matches!(self.state, State::Looking(_) | State::Decided(..)) {
+            return None;
+        }
+        if let Some(config) = self.view.forgotten_config(from, notification) {
+            return Some(self.adopt(now, config));
+        }
+        if self.leader().is_some() {
+            // The sender may be about to join this ensemble.
+            if notification.state == Role::Looking {
+                self.notify(from, out);
+            }
+            return None;
+        }
+        let vote = self.view.count_foreign(now, from, notification)?;
+        self.stop();
+        self.view.round = self.view.round.max(vote.round);
+        self.state = State::Joining(vote);
+        Some(Decision::Joins {
+            leader: vote.leader,
+            ensemble_id: notification.ensemble_id,
+        })
     }
 
     fn leader(&self) -> Option<ServerId> {
@@ -453,7 +485,7 @@ impl Election {
     fn notify(&mut self, to: ServerId, out: &mut Vec<Output>) {
         let view = &self.view;
         match &mut self.state {
-            State::Idle => {}
+            State::Idle | State::Joining(_) => {}
             State::Superseded { .. } => out.push(view.notify(
                 to,
                 Role::Looking,

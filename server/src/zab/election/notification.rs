@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_proto::Zxid;
 use thiserror::Error;
 
-use crate::zab::{Features, Role, ServerId};
+use crate::zab::{EnsembleId, Features, Role, ServerId};
 
 /// The format version of outgoing votes.
 const FORMAT: i32 = 2;
@@ -45,6 +45,8 @@ pub struct Notification {
     pub is_founding: bool,
     /// The voters that an abstaining sender waits for.
     pub awaited: Vec<ServerId>,
+    /// The sender's ensemble.
+    pub ensemble_id: EnsembleId,
 }
 
 /// An invalid election notification.
@@ -67,7 +69,7 @@ pub enum BadNotification {
 impl Notification {
     /// Encodes the vote in the newest format, ignoring `format`.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(52 + self.config.len() + self.proposed.len());
+        let mut bytes = BytesMut::with_capacity(65 + self.config.len() + self.proposed.len());
         bytes.put_i32(match self.state {
             Role::Looking => 0,
             Role::Following => 1,
@@ -85,11 +87,11 @@ impl Notification {
         bytes.put_u32(
             self.features.0 | bit(SERVING, self.is_serving) | bit(FOUNDING, self.is_founding),
         );
-        if !self.awaited.is_empty() {
-            let awaited = self.awaited.iter().take(usize::from(u8::MAX));
-            bytes.put_u8(u8::try_from(awaited.len()).unwrap_or(u8::MAX));
-            awaited.for_each(|sid| bytes.put_i64(sid.0));
-        }
+        let awaited = self.awaited.iter().take(usize::from(u8::MAX));
+        bytes.put_u8(u8::try_from(awaited.len()).unwrap_or(u8::MAX));
+        awaited.for_each(|sid| bytes.put_i64(sid.0));
+        bytes.put_u32(self.ensemble_id.restore_epoch);
+        bytes.put_u64(self.ensemble_id.number);
         bytes.freeze()
     }
 
@@ -120,7 +122,7 @@ impl Notification {
             _ => bytes.try_get_i32().map_err(short("format"))?,
         };
         let (mut config, mut proposed, mut features) = (Bytes::new(), Bytes::new(), 0);
-        let mut awaited = Vec::new();
+        let (mut awaited, mut ensemble_id) = (Vec::new(), EnsembleId::NONE);
         if format >= FORMAT {
             let missing = "end of configuration";
             config = decode_config(&mut bytes).ok_or(BadNotification::Short { length, missing })?;
@@ -129,6 +131,7 @@ impl Notification {
                 features = bytes.try_get_u32().unwrap_or_default();
                 let count = bytes.try_get_u8().unwrap_or_default();
                 awaited.extend((0..count).map_while(|_| bytes.try_get_i64().ok().map(ServerId)));
+                ensemble_id = decode_id(&mut bytes).unwrap_or_default();
             }
         }
         Ok(Notification {
@@ -144,6 +147,7 @@ impl Notification {
             is_serving: features & SERVING != 0,
             is_founding: features & FOUNDING != 0,
             awaited,
+            ensemble_id,
         })
     }
 }
@@ -156,4 +160,11 @@ fn encode_config(config: &[u8], bytes: &mut BytesMut) {
 fn decode_config(bytes: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(bytes.try_get_i32().ok()?).ok()?;
     (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+fn decode_id(bytes: &mut Bytes) -> Option<EnsembleId> {
+    Some(EnsembleId {
+        restore_epoch: bytes.try_get_u32().ok()?,
+        number: bytes.try_get_u64().ok()?,
+    })
 }

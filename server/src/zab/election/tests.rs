@@ -1,6 +1,5 @@
 mod data_loss;
 mod exhaustive;
-mod rivals;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,6 +30,7 @@ fn having(last_zxid: i64, current_epoch: u32) -> Candidacy {
     Candidacy {
         last_zxid: Zxid(last_zxid),
         current_epoch,
+        ensemble_id: EnsembleId::NONE,
         committed: Zxid(0),
         declared_new: false,
         was_standalone: false,
@@ -203,7 +203,7 @@ impl Net {
     fn leader(&self, sid: i64) -> Option<i64> {
         match self.decided.get(&sid)? {
             Decision::Elected { leader, .. } => Some(leader.0),
-            Decision::Reconfigured(_) | Decision::Superseded => None,
+            Decision::Joins { .. } | Decision::Reconfigured(_) | Decision::Superseded => None,
         }
     }
 
@@ -969,6 +969,7 @@ fn votes_are_resent_with_exponential_backoff() {
 fn malformed_notifications_are_rejected() {
     let mut whole = vote!(Role::Leading, leader: 1, zxid: 2, round: 3, epoch: 4);
     whole.config = Bytes::from_static(b"server.1=h:1:2");
+    whole.ensemble_id = EnsembleId::restored_in(5);
     let bytes = whole.encode();
     assert_eq!(Notification::decode(bytes.clone()).unwrap(), whole);
     let mut longer = bytes.to_vec();
@@ -983,14 +984,16 @@ fn malformed_notifications_are_rejected() {
     whole.proposed = Bytes::from_static(b"server.2=h:1:2");
     let longer = whole.encode();
     assert_eq!(Notification::decode(longer.clone()).unwrap(), whole);
-    for length in known..longer.len() {
+    // The awaited voters and the ensemble id follow the features.
+    let features_end = longer.len() - 13;
+    for length in known..features_end {
         let cut = Notification::decode(longer.slice(..length)).unwrap();
         assert_eq!(cut.features, Features::default(), "{length}");
-        let has_all_of_it = length >= longer.len() - 4;
+        let has_all_of_it = length >= features_end - 4;
         assert!(cut.proposed.is_empty() || has_all_of_it, "{length}");
     }
     let mut claiming = bytes.to_vec();
-    for length in [i32::MAX, -1, 23] {
+    for length in [i32::MAX, -1, 36] {
         claiming[40..44].copy_from_slice(&length.to_be_bytes());
         assert!(Notification::decode(claiming.clone().into()).is_err());
     }

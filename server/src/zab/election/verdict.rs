@@ -67,6 +67,10 @@ impl Search {
 
     /// Returns whether the proposal has every committed write that this member may have lost.
     fn is_safe(&self, view: &View) -> bool {
+        // Rule `one-ensemble`: the member cannot know which of the two it belongs to.
+        if view.hears_two_ensembles() {
+            return false;
+        }
         // The change may be committed, and the member may have acknowledged writes under it.
         if view.configs.pending().any(Membership::is_change) {
             return false;

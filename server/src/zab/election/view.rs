@@ -21,9 +21,8 @@ pub(super) struct View {
     pub(super) candidacy: Candidacy,
     pub(super) is_serving: bool,
     pub(super) configs: Configs,
-    /// The configuration of a server that may be a stray, and when it is adopted.
-    pub(super) deferred: Option<(Millis, Membership)>,
-    pub(super) superseded: Option<Superseded>,
+    /// Why the member has stopped, and the configuration in the vote that showed it.
+    pub(super) superseded: Option<(Superseded, Bytes)>,
     pub(super) voters: Voters,
     /// The current round (ZooKeeper's logical clock). It never decreases, and is not persisted.
     pub(super) round: i64,
@@ -31,6 +30,8 @@ pub(super) struct View {
     pub(super) leader_epoch: i64,
     /// A leader that this member failed to follow, and the time until which it is avoided.
     pub(super) avoided: Option<(ServerId, Millis)>,
+    /// The earliest time for another attempt to join a foreign leader.
+    pub(super) next_join_at: Millis,
     pub(super) evidence: Evidence,
     pub(super) restart_wait: RestartWait,
 }
@@ -98,12 +99,12 @@ impl View {
             candidacy: Candidacy::default(),
             is_serving: false,
             configs,
-            deferred: None,
             superseded: None,
             voters: Voters::default(),
             round: 0,
             leader_epoch: Vote::NONE.epoch,
             avoided: None,
+            next_join_at: 0,
             evidence: Evidence::default(),
             restart_wait: RestartWait::default(),
         }
@@ -173,6 +174,7 @@ impl View {
             is_serving: self.is_serving,
             is_founding: self.is_founding(),
             awaited,
+            ensemble_id: self.candidacy.ensemble_id,
         };
         if self.superseded.is_some() {
             // No other server must adopt the configurations of a superseded one.

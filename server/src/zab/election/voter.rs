@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Index;
 
 use super::Abstention;
+use super::foreign::ForeignVote;
 use super::vote::{ReceivedVote, Vote};
-use crate::zab::{Millis, ServerId};
+use crate::zab::{EnsembleId, Millis, ServerId};
 
 /// One record per voter, including the member itself, and per connected server. An unknown ID has
 /// an empty record.
@@ -35,6 +36,9 @@ pub(super) struct Report {
     /// Its newest FOLLOWING or LEADING vote, from any round.
     pub(super) established: Option<ReceivedVote>,
     pub(super) history: History,
+    pub(super) ensemble_id: EnsembleId,
+    /// The newest vote with its server id from another ensemble, if that serves.
+    pub(super) foreign: Option<ForeignVote>,
     /// Its history, if it votes only in a proposed configuration and is not a candidate yet.
     pub(super) offer: Option<Vote>,
     /// Set if it has reported an empty database.

@@ -18,12 +18,13 @@
 
 use quorate_proto::Zxid;
 
+use super::ensemble_id::IdStage;
 use super::handover::Resignation;
 use super::learner_progress::{JoinStage, UNSENT};
 use super::{Leader, LeaderPhase};
 use crate::storage::epoch::{EpochFile, LAST_EPOCH};
 use crate::zab::peer_state::{PeerState, RoleEnded, StepResult};
-use crate::zab::{Features, Link, Millis, Output, Packet};
+use crate::zab::{Features, Link, Membership, Millis, Output, Packet};
 
 /// The logged reason for rejecting a learner that is ahead of the ensemble.
 const LOST: &str = "learner has transactions that this ensemble has lost; see its log";
@@ -48,16 +49,17 @@ impl Leader {
             history,
             sid,
             config_version,
+            ensemble,
         } = *packet
         else {
             return Ok(());
         };
-        // Without `reconfigEnabled`, this member does not persist the version that an epoch
-        // assigned to its configuration.
-        let forgotten = !member.settings.reconfig && config_version.counter() == 0;
-        let refusal = if sid == member.id() {
+        // Rule `foreign-learner`: it would displace the member with its id, and raise the epoch.
+        let refusal = if ensemble.is_some_and(|(id, _)| id.is_foreign(member.ensemble_id())) {
+            Some("learner belongs to another ensemble")
+        } else if sid == member.id() {
             Some("learner has the same ID as this server")
-        } else if config_version > member.committed.version && !forgotten {
+        } else if is_newer_config(member, config_version) {
             Some(NEWER_CONFIG)
         } else if accepted >= LAST_EPOCH {
             Some("learner has accepted the highest possible epoch")
@@ -70,11 +72,7 @@ impl Leader {
         }
         if self.lacks_epoch(history) {
             // The learner rejects an epoch older than its history, and logs the conflict.
-            let info = Packet::LeaderInfo {
-                epoch: self.previous_epoch,
-                features: Features::ALL,
-            };
-            member.send(link, info);
+            member.send(link, leader_info(member, self.previous_epoch));
             self.drop_learner(member, link, LOST);
             return Ok(());
         }
@@ -89,6 +87,7 @@ impl Leader {
             learner.sid = sid;
             learner.observer = observer;
             learner.stage = JoinStage::Introduced;
+            learner.id_stage = ensemble.map_or(IdStage::Unsupported, |it| IdStage::Reported(it.1));
         }
         if member.is_in_ensemble(sid) {
             member.newest_promised_epoch = member.newest_promised_epoch.max(accepted);
@@ -174,11 +173,10 @@ impl Leader {
         for (link, learner) in &mut self.learners {
             if learner.stage == JoinStage::Introduced {
                 learner.stage = JoinStage::AwaitingEpochAck;
-                let packet = Packet::LeaderInfo {
-                    epoch: self.epoch,
-                    features: Features::ALL,
-                };
-                member.send(*link, packet);
+                if learner.id_stage != IdStage::Unsupported && member.ensemble_id().is_agreed() {
+                    learner.id_stage = IdStage::Informed;
+                }
+                member.send(*link, leader_info(member, self.epoch));
             }
         }
     }
@@ -221,7 +219,7 @@ impl Leader {
     fn try_take_epoch(&mut self, member: &mut PeerState) {
         if self.is_quorum(member, |learner| learner.counts_for_epoch) {
             self.phase = LeaderPhase::WritingCurrentEpoch;
-            member.write_epoch(EpochFile::Current, self.epoch);
+            member.enter_epoch(self.epoch, Leader::initial_id(member));
         }
     }
 
@@ -349,5 +347,23 @@ impl Leader {
                 }
             }
         }
+        self.agree_on_id(member);
     }
+}
+
+fn leader_info(member: &PeerState, epoch: u32) -> Packet {
+    Packet::LeaderInfo {
+        epoch,
+        features: Features::ALL,
+        ensemble_id: member.ensemble_id(),
+    }
+}
+
+/// Returns whether a learner's configuration is one that the ensemble has not reached.
+fn is_newer_config(member: &PeerState, version: Zxid) -> bool {
+    // Rule `relabelled`: a member may forget the version that an earlier leader assigned to the
+    // `server` lines, and `recover` assigns a different version on each survivor.
+    let is_past = !member.settings.reconfig || version.epoch() <= member.requested_epochs.current;
+    let is_relabelled = is_past && !Membership::is_version_of_change(version);
+    version > member.committed.version && !is_relabelled
 }

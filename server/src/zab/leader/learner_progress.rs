@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use quorate_proto::Zxid;
 
+use super::ensemble_id::IdStage;
 use super::read_index::PendingSyncs;
 use super::sync_plan::{SyncPlan, back_to, plan};
 use crate::zab::peer_state::PeerState;
@@ -30,6 +31,7 @@ pub(super) struct LearnerProgress {
     pub(super) observer: bool,
     pub(super) features: Features,
     pub(super) stage: JoinStage,
+    pub(super) id_stage: IdStage,
     /// The time of its last packet or other progress.
     pub(super) last_heard: Millis,
     /// Whether its ACKEPOCH counts toward the quorum.
@@ -135,6 +137,7 @@ impl LearnerProgress {
             observer: false,
             features: Features::default(),
             stage: JoinStage::Connected,
+            id_stage: IdStage::Unsupported,
             last_heard: now,
             counts_for_epoch: false,
             unverified_digest: None,

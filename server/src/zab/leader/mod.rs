@@ -2,6 +2,7 @@
 
 mod broadcast;
 mod discovery;
+mod ensemble_id;
 mod handover;
 mod learner_progress;
 mod read_index;
@@ -10,13 +11,16 @@ mod sync_plan;
 use std::collections::BTreeMap;
 
 pub(crate) use self::discovery::NEWER_CONFIG;
+use self::ensemble_id::IdStage;
 use self::handover::{PendingHandover, Resignation};
 use self::learner_progress::{JoinStage, LeaderStatus, LearnerProgress};
 use self::read_index::HeartbeatRounds;
 use quorate_proto::Zxid;
 
 use super::peer_state::{PeerState, RoleEnded, StepResult};
-use super::{Link, LogRead, MORE_FOLLOWS, Millis, Output, Packet, PacketSource, ServerId};
+use super::{
+    EnsembleId, Link, LogRead, MORE_FOLLOWS, Millis, Output, Packet, PacketSource, ServerId,
+};
 
 /// The state of a LEADING member, active or not.
 #[derive(Debug)]
@@ -47,6 +51,8 @@ pub(super) struct Leader {
     round: Option<i64>,
     /// When it steps down because its voters appear to have elected another leader.
     step_down_at: Option<Millis>,
+    /// The ensemble id that it has proposed, until a quorum has stored it.
+    proposed_id: Option<EnsembleId>,
 }
 
 /// The leader's progress in establishing its epoch.
@@ -93,6 +99,7 @@ impl Leader {
             handover: None,
             round,
             step_down_at: None,
+            proposed_id: None,
         };
         member.activated.clear();
         member.searching.clear();
@@ -396,6 +403,12 @@ impl Leader {
                 if zxid != MORE_FOLLOWS {
                     learner.ping_answered();
                     self.confirm_leadership(member);
+                }
+            }
+            (JoinStage::Serving, Packet::ProposeId(_)) => {
+                if learner.id_stage == IdStage::Proposed {
+                    learner.id_stage = IdStage::Accepted;
+                    self.agree_on_id(member);
                 }
             }
             (JoinStage::Synced, Packet::Ping { .. })

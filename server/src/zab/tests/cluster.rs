@@ -146,6 +146,7 @@ macro_rules! vote {
             is_serving: false,
             is_founding: false,
             awaited: Vec::new(),
+            ensemble_id: $crate::zab::EnsembleId::NONE,
         }
     };
 }
@@ -261,6 +262,7 @@ impl Cluster {
         });
         let recovered = Recovered {
             epochs,
+            identity: Default::default(),
             last_zxid: tree.last().map_or(Zxid(0), |entry| entry.zxid),
             recent: log[log.len().saturating_sub(500)..].to_vec(),
             committed: committed.clone(),
@@ -406,10 +408,15 @@ impl Cluster {
             {
                 *features = Features::default();
             }
-            if let Packet::LearnerInfo { sid, history, .. } = packet
-                && self.plain.contains(&sid.0)
+            if let Packet::LearnerInfo {
+                sid: from,
+                history,
+                ensemble,
+                ..
+            } = packet
+                && self.plain.contains(&from.0)
             {
-                *history = 0;
+                (*history, *ensemble) = (0, None);
             }
         }
         let Some(node) = self.nodes.get_mut(&sid) else {
@@ -516,6 +523,9 @@ impl Cluster {
                 (node.committed, node.proposed) = (config, None);
                 return;
             }
+            // The members restart without it, like those of an earlier release.
+            DiskWork::WriteIdentity(_) => Input::IdentityWritten,
+            DiskWork::SetAside { .. } => return,
             DiskWork::Install { .. } => unreachable!("snapshots are installed directly"),
         };
         if node.slow_disk {

@@ -492,8 +492,12 @@ fn any_packet() -> impl Strategy<Value = Packet> {
     ];
     let epoch = prop_oneof![0..4_u32, Just(i32::MAX.cast_unsigned()), Just(u32::MAX)];
     let sid = prop_oneof![0..5_i64, Just(i64::MIN)].prop_map(ServerId);
-    (0..17, zxid, epoch, sid, any::<bool>()).prop_map(|(kind, zxid, epoch, sid, flag)| {
+    (0..19, zxid, epoch, sid, any::<bool>()).prop_map(|(kind, zxid, epoch, sid, flag)| {
         let features = Features(if flag { Features::ALL.0 } else { 0 });
+        let id = crate::zab::EnsembleId {
+            restore_epoch: epoch,
+            number: zxid.0.cast_unsigned(),
+        };
         match kind {
             0 => Packet::LearnerInfo {
                 observer: flag,
@@ -501,8 +505,15 @@ fn any_packet() -> impl Strategy<Value = Packet> {
                 history: zxid.epoch(),
                 sid,
                 config_version: Zxid(0),
+                ensemble: flag.then_some((id, crate::zab::IdProposal { epoch, id })),
             },
-            1 => Packet::LeaderInfo { epoch, features },
+            1 => Packet::LeaderInfo {
+                epoch,
+                features,
+                ensemble_id: id,
+            },
+            17 => Packet::ProposeId(id),
+            18 => Packet::CommitId(id),
             2 => Packet::AckEpoch {
                 last_zxid: zxid,
                 current: flag.then_some(epoch),

@@ -23,7 +23,7 @@ pub enum Change {
     Install(Zxid),
     /// A local snapshot is written, which covers everything up to this transaction.
     Snapshot(Zxid),
-    /// Another configuration is written.
+    /// A configuration, the ensemble id or a copy of the data is written.
     Config,
 }
 
@@ -45,7 +45,10 @@ impl Change {
                 DiskWork::WriteEpoch { file, epoch } => Change::Epoch(*file, *epoch),
                 DiskWork::Truncate { zxid } => Change::Truncate(*zxid),
                 DiskWork::Install { tree, .. } => Change::Install(tree.last_zxid()),
-                DiskWork::ProposeConfig(_) | DiskWork::Activate(_) => Change::Config,
+                DiskWork::ProposeConfig(_)
+                | DiskWork::Activate(_)
+                | DiskWork::WriteIdentity(_)
+                | DiskWork::SetAside { .. } => Change::Config,
             },
             Job::Snapshot(snapshot) => Change::Snapshot(snapshot.zxid()),
         }

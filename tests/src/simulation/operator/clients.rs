@@ -13,20 +13,20 @@ impl Operator {
     #[track_caller]
     pub fn write(&mut self, host: usize) {
         let path = self.retry(host, |operator| operator.create(host));
-        self.kept.insert(path);
+        self.site.kept.insert(path);
     }
 
     /// Creates a znode in a rival ensemble, whose history must not prevail.
     #[track_caller]
     pub fn write_to_rival(&mut self, host: usize) {
         let path = self.retry(host, |operator| operator.create(host));
-        self.discarded.insert(path);
+        self.site.discarded.insert(path);
     }
 
     /// Changes the members with `reconfig`.
     #[track_caller]
     pub fn reconfigure(&mut self, host: usize, config: &Membership) {
-        self.intended = config.clone();
+        self.site.intended = config.clone();
         self.retry(host, |operator| operator.call(host, reconfig_to(config)));
     }
 
@@ -106,7 +106,10 @@ impl Operator {
         let conn = self.world.next_conn;
         self.world
             .note(|| format!("a client of {host} asks {ask:?}"));
-        require(self.world.serve(host - 1, |service| service.ask(conn, ask)));
+        require(
+            self.world
+                .serve(self.at(host), |service| service.ask(conn, ask)),
+        );
     }
 }
 

@@ -81,7 +81,7 @@ impl Operator {
     }
 
     #[track_caller]
-    fn expect_right_data(&self) {
+    pub(super) fn expect_right_data(&self) {
         if let Some(wrong) = self.wrong_data() {
             panic!("{wrong}: {}", self.describe());
         }
@@ -99,13 +99,13 @@ impl Operator {
             Some("no service")
         } else {
             let is_wrong = self.peer(leader, |it| {
-                it.membership().0.members != self.intended.members
+                it.membership().0.members != self.site.intended.members
             })?;
             is_wrong.then_some("wrong members")
         }
     }
 
-    fn leaders(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn leaders(&self) -> impl Iterator<Item = usize> {
         (1..=HOSTS).filter(|host| self.peer(*host, QuorumPeer::is_active_leader) == Some(true))
     }
 
@@ -113,7 +113,7 @@ impl Operator {
         (1..=HOSTS)
             .filter(|host| self.is_serving(*host))
             .find_map(|host| {
-                let tree = self.world.members[host - 1]
+                let tree = self.world.members[self.at(host)]
                     .process
                     .as_ref()?
                     .service
@@ -122,6 +122,7 @@ impl Operator {
                     return Some(format!("lost write: {host} serves without {path}"));
                 }
                 let path = self
+                    .site
                     .discarded
                     .iter()
                     .find(|path| tree.get(path).is_some())?;
@@ -130,7 +131,7 @@ impl Operator {
     }
 
     fn missing_from(&self, tree: &Tree) -> Option<&String> {
-        self.kept.iter().find(|path| tree.get(path).is_none())
+        self.site.kept.iter().find(|path| tree.get(path).is_none())
     }
 
     /// Describes each running server on a line.

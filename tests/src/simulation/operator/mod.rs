@@ -5,12 +5,14 @@
 //! invariants do not apply. A run is instead judged by what its clients and its operator can see.
 //! It is either a scenario that a test scripts with [`play`], or a random plan of [`run`].
 //!
-//! Hosts are numbered like their servers, from 1. A violation is a panic.
+//! Hosts are numbered like their servers, from 1. A second site has hosts with the same numbers and
+//! names; see [`Operator::at_other_site`]. A violation is a panic.
 
 mod clients;
 mod expectations;
 mod offline;
 mod plans;
+mod sites;
 
 use std::collections::BTreeSet;
 
@@ -19,12 +21,13 @@ use quorate_server::zab::{Membership, QuorumPeer};
 use quorate_simulation::{Checked, Trace, catch};
 
 pub use self::offline::Backup;
+use self::sites::Site;
 use super::checker::sid;
 use super::plan::{Death, Deployment, Plan, Ports, SECOND, Severity};
 use super::world::World;
 use super::{Micros, Outcome, reconfig};
 
-/// The number of hosts.
+/// The number of hosts per site.
 const HOSTS: usize = 7;
 /// How long a state that must come may take. It exceeds the longest interval between two votes.
 const TIMEOUT: Micros = 150 * SECOND;
@@ -34,6 +37,7 @@ pub fn run(seed: u64, traced: bool) -> Outcome {
     let deployment = Deployment {
         reconfig: !seed.is_multiple_of(3),
         unanimous_bootstrap: seed.is_multiple_of(4),
+        read_only: seed % 5 < 2,
     };
     play(seed, deployment, traced, Operator::follow_random_plan)
 }
@@ -59,9 +63,8 @@ pub fn play(
     };
     let mut operator = Operator {
         world: World::new(plan, rng, None, Trace::new(traced)),
-        intended: Membership::default(),
-        kept: BTreeSet::new(),
-        discarded: BTreeSet::new(),
+        site: Site::starting_at(0),
+        other_site: Site::starting_at(HOSTS),
         cuts: Vec::new(),
     };
     let checked = catch(|| {
@@ -83,12 +86,9 @@ pub fn voters(hosts: &[usize]) -> Membership {
 #[derive(Debug)]
 pub struct Operator {
     world: World,
-    /// The members that the ensemble must have.
-    intended: Membership,
-    /// The znodes of the acknowledged writes that no command has discarded.
-    kept: BTreeSet<String>,
-    /// The znodes that must not return.
-    discarded: BTreeSet<String>,
+    /// The site that the operator works at.
+    site: Site,
+    other_site: Site,
     /// The blocked directions, by the members' indexes.
     cuts: Vec<(usize, usize)>,
 }
@@ -104,7 +104,7 @@ impl Operator {
     /// Starts the servers that are not running.
     pub fn start(&mut self, hosts: &[usize]) {
         for host in hosts {
-            require(self.world.start(host - 1));
+            require(self.world.start(self.at(*host)));
         }
     }
 
@@ -121,9 +121,10 @@ impl Operator {
 
     fn crash(&mut self, hosts: &[usize], death: Death) {
         for host in hosts {
-            self.world.crash(host - 1, death);
+            let at = self.at(*host);
+            self.world.crash(at, death);
             // Otherwise the next start may fail, and be repeated at a time that nobody chose.
-            self.world.members[host - 1].interrupted = None;
+            self.world.members[at].interrupted = None;
         }
     }
 
@@ -133,8 +134,9 @@ impl Operator {
             .note(|| format!("! partition {hosts:?} from {others:?}"));
         for (a, b) in hosts
             .iter()
-            .flat_map(|a| others.iter().map(move |b| (a - 1, b - 1)))
+            .flat_map(|a| others.iter().map(move |b| (*a, *b)))
         {
+            let (a, b) = (self.at(a), self.at(b));
             for (from, to) in [(a, b), (b, a)] {
                 self.world.net.cut(from, to, Ports::All, true);
                 self.cuts.push((from, to));
@@ -154,7 +156,8 @@ impl Operator {
 
     /// Keeps a server from reading its quorum connections for a while. It still receives votes.
     pub fn stall(&mut self, host: usize, time: Micros) {
-        self.world.members[host - 1].full_until = self.world.now + time;
+        let at = self.at(host);
+        self.world.members[at].full_until = self.world.now + time;
     }
 
     /// Advances the time.
@@ -182,9 +185,14 @@ impl Operator {
         true
     }
 
+    /// Returns the index of a host in the world.
+    fn at(&self, host: usize) -> usize {
+        self.site.first + host - 1
+    }
+
     /// Reads the state of a server; `None` if it is stopped.
     pub fn peer<T>(&self, host: usize, read: impl FnOnce(&QuorumPeer) -> T) -> Option<T> {
-        let process = self.world.members[host - 1].process.as_ref()?;
+        let process = self.world.members[self.at(host)].process.as_ref()?;
         Some(read(&process.member.peer()))
     }
 
@@ -196,7 +204,7 @@ impl Operator {
     /// Returns whether a server has received only a part of a snapshot.
     pub fn is_receiving_snapshot(&self, host: usize) -> bool {
         let mut ends = self.world.net.wires.values().map(|wire| &wire.ends[0]);
-        ends.any(|end| end.member == host - 1 && end.inbox.awaits_tree())
+        ends.any(|end| end.member == self.at(host) && end.inbox.awaits_tree())
     }
 }
 

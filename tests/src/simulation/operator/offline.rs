@@ -12,13 +12,13 @@ use quorate_proto::Zxid;
 use quorate_server::config::DynamicFiles;
 use quorate_server::storage::disk::{Disk as _, LatchedDisk};
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::{INITIALIZE, Storage, backup, epoch, snapshot};
+use quorate_server::storage::{INITIALIZE, REPLACED_DIR, Storage, backup, epoch, snapshot};
 use quorate_server::tree::{Loader, Tree};
 use quorate_server::zab::Membership;
 
 use super::{Operator, voters};
 use crate::simulation::checker::sid;
-use crate::simulation::member::{DATA, options};
+use crate::simulation::member::{DATA, Member, options};
 
 /// The wall clock of every `restore`.
 const SINCE_1970: Duration = Duration::from_secs(500_000 * 3600);
@@ -51,15 +51,18 @@ impl Operator {
     /// Runs `recover` on all survivors. They owe each write that every majority of them has.
     pub fn recover(&mut self, survivors: &[usize]) {
         self.recover_only(survivors, survivors);
-        self.intended = voters(survivors);
+        self.site.intended = voters(survivors);
         let trees: Vec<Tree> = survivors
             .iter()
             .map(|host| self.stored_tree(*host))
             .collect();
         let copies = |path: &str| trees.iter().filter(|tree| tree.get(path).is_some()).count();
-        self.discarded
-            .extend(self.kept.extract_if(.., |path| copies(path) == 0));
-        self.kept.retain(|path| 2 * copies(path) >= trees.len());
+        self.site
+            .discarded
+            .extend(self.site.kept.extract_if(.., |path| copies(path) == 0));
+        self.site
+            .kept
+            .retain(|path| 2 * copies(path) >= trees.len());
     }
 
     /// Runs `recover` on some of the survivors.
@@ -73,7 +76,7 @@ impl Operator {
                 .raise_epochs(storage.inspect().unwrap().last_zxid)
                 .unwrap();
             if self.has_reconfig() {
-                let version = Zxid::new(epochs.current, 0);
+                let version = Membership::recovery_version(epochs.current);
                 self.store(
                     host,
                     &Membership {
@@ -82,7 +85,7 @@ impl Operator {
                     },
                 );
             } else {
-                self.world.members[host - 1].configured = voters(survivors);
+                self.member(host).configured = voters(survivors);
             }
         }
     }
@@ -94,7 +97,7 @@ impl Operator {
         Backup {
             disk,
             path,
-            kept: self.kept.clone(),
+            kept: self.site.kept.clone(),
         }
     }
 
@@ -128,15 +131,26 @@ impl Operator {
                 .restore(backup.load(), epoch, is_member)
                 .unwrap();
         }
-        self.discarded.append(&mut self.kept);
-        self.discarded.retain(|path| !backup.kept.contains(path));
-        self.kept.clone_from(&backup.kept);
+        self.site.discarded.append(&mut self.site.kept);
+        self.site
+            .discarded
+            .retain(|path| !backup.kept.contains(path));
+        self.site.kept.clone_from(&backup.kept);
     }
 
     /// Regenerates configurations in order to change the members of the ensemble.
     pub fn edit_members(&mut self, hosts: &[usize], config: &Membership) {
-        self.intended = config.clone();
+        self.site.intended = config.clone();
         self.regenerate(hosts, config);
+    }
+
+    /// Edits the `server` lines of a read-only `zoo.cfg`, and leaves the data directory unchanged.
+    pub fn edit_lines(&mut self, hosts: &[usize], config: &Membership) {
+        self.stop(hosts);
+        self.site.intended = config.clone();
+        for &host in hosts {
+            self.member(host).configured = config.clone();
+        }
     }
 
     /// Replaces `zoo.cfg`, and with it the committed dynamic configuration. A proposed one stays.
@@ -149,7 +163,7 @@ impl Operator {
             )
         });
         for &host in hosts {
-            let member = &mut self.world.members[host - 1];
+            let member = self.member(host);
             for file in committed_files(&member.disk) {
                 member.disk.remove(&file).unwrap();
                 member.disk.sync_dir(Path::new(DATA)).unwrap();
@@ -164,26 +178,23 @@ impl Operator {
         self.stop(hosts);
         self.world.note(|| format!("! new disks for {hosts:?}"));
         for host in hosts {
-            self.world.members[host - 1].disk = MemDisk::new();
+            self.member(*host).disk = MemDisk::new();
         }
     }
 
     /// Removes the data, but not the dynamic configuration.
     pub fn remove_data(&mut self, host: usize) {
-        let old = self.world.members[host - 1].disk.clone();
+        let old = self.disk(host);
         self.replace_disks(&[host]);
         for file in committed_files(&old) {
-            self.world.members[host - 1]
-                .disk
-                .put(&file, &old.get(&file).unwrap());
+            self.disk(host).put(&file, &old.get(&file).unwrap());
         }
     }
 
     /// Creates the file `initialize`.
     pub fn initialize(&mut self, host: usize) {
         self.stop(&[host]);
-        self.world.members[host - 1]
-            .disk
+        self.disk(host)
             .put(Path::new("/data").join(INITIALIZE), b"");
     }
 
@@ -192,12 +203,61 @@ impl Operator {
         self.storage(host).inspect_epochs(Zxid(0)).unwrap()
     }
 
+    /// Removes the file `ensembleId`, which a release before 0.5 does not write.
+    pub fn remove_ensemble_id(&mut self, hosts: &[usize]) {
+        self.stop(hosts);
+        for &host in hosts {
+            let disk = self.disk(host);
+            disk.remove(&Path::new(DATA).join("ensembleId")).unwrap();
+            disk.sync_dir(Path::new(DATA)).unwrap();
+        }
+    }
+
+    /// Raises the epochs as a release before 0.5 does when it follows a new leader.
+    pub fn advance_epochs_without_id(&mut self, hosts: &[usize], epoch: u32) {
+        self.stop(hosts);
+        for &host in hosts {
+            for file in [epoch::EpochFile::Accepted, epoch::EpochFile::Current] {
+                self.storage(host).write_epoch(file, epoch).unwrap();
+            }
+        }
+    }
+
+    /// Requires that a host has all writes of `backup` in a copy in `replaced`.
+    #[track_caller]
+    pub fn expect_copy(&self, host: usize, backup: &Backup) {
+        let (disk, directory) = (self.disk(host), Path::new("/data").join(REPLACED_DIR));
+        let files = LatchedDisk::new(Arc::new(disk.clone()));
+        let has_all = |name: &String| {
+            let copy = Backup {
+                disk: files.clone(),
+                path: directory.join(name),
+                kept: BTreeSet::new(),
+            };
+            let tree = copy.load().finish(Zxid::MAX);
+            backup.kept.iter().all(|path| tree.get(path).is_some())
+        };
+        assert!(
+            disk.names(&directory).iter().any(has_all),
+            "lost write: {host} kept no copy"
+        );
+    }
+
+    pub(super) fn member(&mut self, host: usize) -> &mut Member {
+        let at = self.at(host);
+        &mut self.world.members[at]
+    }
+
+    pub(super) fn disk(&self, host: usize) -> MemDisk {
+        self.world.members[self.at(host)].disk.clone()
+    }
+
     pub(super) fn has_reconfig(&self) -> bool {
         self.world.plan.deployment.is_some_and(|it| it.reconfig)
     }
 
     fn store(&self, host: usize, config: &Membership) {
-        let disk = Arc::new(self.world.members[host - 1].disk.clone());
+        let disk = Arc::new(self.disk(host));
         DynamicFiles::within(disk, sid(host - 1), Path::new(DATA))
             .activate(config)
             .unwrap();
@@ -212,10 +272,7 @@ impl Operator {
     }
 
     fn storage(&self, host: usize) -> Storage {
-        Storage::on(
-            Arc::new(self.world.members[host - 1].disk.clone()),
-            options(false),
-        )
+        Storage::on(Arc::new(self.disk(host)), options(false))
     }
 }
 

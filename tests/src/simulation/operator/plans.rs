@@ -1,11 +1,11 @@
 //! Random sequences of the manual's procedures, among lagging members, crashes and partitions.
 //!
 //! Each procedure may run twice in a row, and so may its command. The ensemble owes full service
-//! after each.
+//! after each. In the end, a second ensemble swaps addresses with it.
 
 use super::{Backup, Operator, voters};
 use crate::simulation::checker::index;
-use crate::simulation::plan::{Death, MILLI};
+use crate::simulation::plan::{Death, MILLI, SECOND};
 
 const ALL: [usize; 5] = [1, 2, 3, 4, 5];
 
@@ -33,6 +33,80 @@ impl Operator {
             }
             self.readmit(&members);
         }
+        self.start_second_ensemble(&backups);
+        for _ in 0..3 {
+            self.swap_an_address();
+        }
+    }
+
+    /// Founds an ensemble at the other site, or restores one of this site's backups there.
+    fn start_second_ensemble(&mut self, backups: &[Backup]) {
+        let (original, size) = (self.members(), self.world.rng.usize(1..=ALL.len()));
+        let hosts = if self.world.rng.bool() {
+            original
+        } else {
+            self.draw(&ALL, size)
+        };
+        self.at_other_site(|it| {
+            if it.world.rng.bool() {
+                let backup = &backups[it.world.rng.usize(..backups.len())];
+                it.restore(&hosts, backup);
+            }
+            it.deploy(&hosts);
+            if it.has_reconfig() && hosts.len() > 1 && it.world.rng.bool() {
+                it.resize();
+            }
+            if hosts.len() > 1 && it.world.rng.u8(..4) == 0 {
+                it.lose_quorum();
+                it.expect_service(&it.members());
+            }
+        });
+    }
+
+    /// Lets the name of one server lead to the other site, from one site or from both, while servers
+    /// of both restart. Neither ensemble may be affected by the other.
+    fn swap_an_address(&mut self) {
+        let (host, sites) = (self.draw(&ALL, 1)[0], self.world.rng.u8(1..4));
+        let mut terms = [None; 2];
+        for (site, term) in [1, 2].into_iter().zip(&mut terms) {
+            if sites & site != 0 {
+                self.misroute(host);
+            }
+            *term = self.term_without(host);
+            self.switch_sites();
+        }
+        self.at_both_sites(|it| it.start(&it.members()));
+        self.pass(3 * SECOND);
+        for term in terms {
+            assert!(
+                term.is_none() || self.term() == term,
+                "outage: {}",
+                self.describe()
+            );
+            self.switch_sites();
+        }
+        self.at_both_sites(Self::restart_some);
+        self.correct_routes();
+        self.at_both_sites(|it| it.expect_service(&it.members()));
+    }
+
+    /// Stops `host`. Returns the leader and epoch of the other members, if they can keep them.
+    fn term_without(&mut self, host: usize) -> Option<(usize, u32)> {
+        self.stop(&[host]);
+        let others = without(&self.members(), &[host]);
+        if 2 * others.len() <= self.members().len() {
+            return None;
+        }
+        self.expect_service(&others);
+        self.term()
+    }
+
+    fn restart_some(&mut self) {
+        let members = self.members();
+        let count = self.world.rng.usize(1..=members.len());
+        let hosts = self.draw(&members, count);
+        self.crash(&hosts, Death::Power);
+        self.start_among_faults(&members);
     }
 
     /// Adds or removes a voter.
@@ -162,14 +236,15 @@ impl Operator {
             }
             let member = self.draw(&self.members(), 1)[0];
             let acknowledged = self.create(member);
-            self.kept.extend(acknowledged);
+            self.site.kept.extend(acknowledged);
         }
         self.heal();
         self.start(hosts);
     }
 
     fn members(&self) -> Vec<usize> {
-        self.intended
+        self.site
+            .intended
             .members
             .voters()
             .map(|(sid, _)| index(sid) + 1)

@@ -20,12 +20,11 @@ fn regenerate_rival(op: &mut Operator) {
 }
 
 /// Restarts all five servers, so that the rivals vote before the others have a quorum.
-fn elect_with_rivals(op: &mut Operator) {
+fn restart_with_rivals(op: &mut Operator) {
     op.stop(FIVE);
     op.heal();
     op.boot(THREE);
     op.start(FIVE);
-    op.expect_service(&[3, 4, 5]);
 }
 
 #[test]
@@ -52,13 +51,32 @@ fn wiped_founder_rejoins_the_ensemble_that_grew_from_it() {
 }
 
 #[test]
+fn members_with_old_files_rejoin_although_they_serve() {
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        let old = stored(op, 1);
+        grow(op, &[4, 5], FIVE);
+        op.partition(&[1, 2], &[3, 4, 5]);
+        op.regenerate(&[1, 2], &old);
+        op.boot(&[1, 2]);
+        op.heal();
+        op.expect_service(FIVE);
+    });
+}
+
+/// With a transaction, the rival is another ensemble, and keeps serving (spec: election, section 10.4).
+#[test]
 fn rival_with_more_writes_wins_no_election() {
     play(RECONFIG, |op| {
         found_rival(op);
         for _ in 0..4 {
             op.write_to_rival(1);
         }
-        elect_with_rivals(op);
+        restart_with_rivals(op);
+        op.write(3);
+        for host in 3..=5 {
+            op.expect_last_copy(host);
+        }
     });
 }
 
@@ -68,7 +86,8 @@ fn rival_with_a_later_epoch_wins_no_election() {
         found_rival(op);
         op.stop(&[1, 2]);
         op.boot(&[1, 2]);
-        elect_with_rivals(op);
+        restart_with_rivals(op);
+        op.expect_service(FIVE);
     });
 }
 

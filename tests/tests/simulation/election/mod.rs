@@ -7,6 +7,7 @@
 mod abstention;
 mod adoption;
 mod divergence;
+mod identity;
 mod recovery;
 
 use quorate_server::zab::Membership;
@@ -17,10 +18,15 @@ use quorate_tests::simulation::plan::{Deployment, MILLI, SECOND};
 const STATIC: Deployment = Deployment {
     reconfig: false,
     unanimous_bootstrap: false,
+    read_only: false,
 };
 const RECONFIG: Deployment = Deployment {
     reconfig: true,
     ..STATIC
+};
+const READ_ONLY: Deployment = Deployment {
+    read_only: true,
+    ..RECONFIG
 };
 const UNANIMOUS: Deployment = Deployment {
     unanimous_bootstrap: true,

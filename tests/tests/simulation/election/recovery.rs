@@ -43,13 +43,10 @@ fn late_survivor_does_not_outvote_new_writes() {
 }
 
 #[test]
-fn late_survivor_with_a_newer_version_joins_at_the_next_election() {
+fn late_survivor_with_a_newer_version_joins() {
     play(RECONFIG, |op| {
         serve_without_the_newest_survivor(op);
         op.start(&[3]);
-        op.expect_no_outage(&[1, 2]);
-        op.stop(&[1, 2]);
-        op.start(&[1, 2]);
         op.expect_service(THREE);
     });
 }
@@ -243,9 +240,9 @@ fn observer_follows_the_survivors() {
     });
 }
 
-/// Another ensemble has taken over the address of server 1, and knows it by another name.
+/// A file copy of server 1 has taken over its address, and lists itself by another name.
 #[test]
-fn recovered_server_of_another_ensemble_stops_no_member() {
+fn recovered_file_copy_stops_no_member() {
     play(RECONFIG, |op| {
         op.deploy(THREE);
         op.recover(&[1]);

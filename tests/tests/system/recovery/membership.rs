@@ -31,6 +31,8 @@ pub(super) fn moving_an_ensemble(procedure: &mut Procedure) {
     old.create(1, "/before");
     old.assert_have(&old.ids, "/before");
     old.on(&old.ids, procedure.block(0));
+    // Only a changed membership is stored.
+    old.on(&old.ids, "quorate-server recover --survivors 1,2,3 zoo.cfg");
     for id in [1, 2, 3] {
         let data = old.home(id).data_dir();
         new.on(
@@ -62,15 +64,7 @@ fn recover_stores_the_members_if_the_settings_are_flags() {
     };
     hosts.on(&hosts.ids, &with_flags("start"));
     hosts.create(3, "/before");
-    let said = hosts.run(3, CHECK);
-    assert!(
-        !said.has("members.dynamic.").out.contains(OVERRIDDEN),
-        "{said:?}"
-    );
-    // Peers do not use this line, so it is no error that the server listens elsewhere.
-    let edit = "sed -E 's/^server.3=[^:]*/server.3=0.0.0.0/' zoo.cfg > edited.cfg";
-    let said = hosts.run(3, &format!("{edit}; quorate-server check edited.cfg"));
-    said.ends_with(0).has(OVERRIDDEN);
+    hosts.run(3, CHECK).has("from the server lines");
     hosts.stop(&hosts.ids);
     hosts.on(&[3], &with_flags("recover --survivors 3"));
     hosts
@@ -83,6 +77,29 @@ fn recover_stores_the_members_if_the_settings_are_flags() {
         .ends_with(0)
         .has(OVERRIDDEN);
     hosts.assert_have(&[3], "/before");
+    // Peers do not use this line, so it is no error that the server listens elsewhere.
+    let edit = "sed -E 's/^server.3=[^:]*/server.3=0.0.0.0/' zoo.cfg > edited.cfg";
+    let said = hosts.run(3, &format!("{edit}; quorate-server check edited.cfg"));
+    said.ends_with(0).has(OVERRIDDEN);
+}
+
+/// The operator restores one member alone.
+pub(super) fn server_of_another_ensemble(procedure: &mut Procedure) {
+    let hosts = Hosts::running(3, "");
+    hosts.on(&[1], super::BACKUP);
+    hosts.create(1, "/since");
+    hosts.assert_have(&hosts.ids, "/since");
+    hosts.stop(&hosts.ids);
+    hosts.on(&[1], "quorate-server restore backups/snapshot.* zoo.cfg");
+    hosts.start(&hosts.ids);
+    hosts.assert_have(&[2, 3], "/since");
+    hosts.await_output(1, procedure.block(0), "belongs to another ensemble");
+    hosts.await_output(2, "quorate-cli doctor", "a server of another ensemble");
+
+    let mut procedure = Procedure::find("recovery", "Corrupt or missing files");
+    hosts.on(&[1], procedure.block(1));
+    hosts.on(&[1], procedure.block(3));
+    hosts.assert_have(&[1], "/since");
 }
 
 #[test]

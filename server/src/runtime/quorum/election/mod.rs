@@ -34,8 +34,8 @@ use tokio::time::timeout;
 
 use self::initial_message::{InitialMessage, Refusal};
 use self::peer_task::{PeerEvent, PeerTask};
-use super::claims::Claims;
 use super::faults::Faults;
+use super::foreign::ForeignServers;
 use super::refusal_log::RefusalLog;
 use super::security::MemberSecurity;
 use super::tcp;
@@ -79,7 +79,7 @@ struct Port {
     /// The runtime for spawning tasks, because votes are also sent from threads outside it.
     runtime: Handle,
     unidentified: Arc<HandshakeLimit>,
-    claims: Claims,
+    foreign: ForeignServers,
     refusals: RefusalLog<(Discriminant<Refusal>, String)>,
 }
 
@@ -122,7 +122,7 @@ impl ElectionPort {
             tasks: Mutex::default(),
             runtime: Handle::current(),
             unidentified: Arc::default(),
-            claims: Claims::new(),
+            foreign: ForeignServers::default(),
             refusals: RefusalLog::new(),
         });
         let this = ElectionPort { port };
@@ -163,6 +163,11 @@ impl ElectionPort {
         self.port.send(to, notification);
     }
 
+    /// Returns the servers of other ensembles that have contacted this member.
+    pub(super) fn foreign(&self) -> &ForeignServers {
+        &self.port.foreign
+    }
+
     /// Closes the port and all connections, and waits for its tasks to end.
     pub(crate) async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.port.tasks.lock());
@@ -179,6 +184,7 @@ impl Drop for ElectionPort {
 
 impl Port {
     fn send(self: &Arc<Self>, to: ServerId, notification: &Notification) {
+        self.foreign.set_own_id(notification.ensemble_id);
         let mut peers = self.peers.lock();
         if !peers.contains_key(&to) && !self.addresses.read().contains_key(&to) {
             tracing::debug!(server = %to, "dropping a vote for a server without a known address");
@@ -249,14 +255,7 @@ impl Port {
         let is_secured = stream.is_secured();
         let event = if greeting.sid > self.id {
             tcp::adjust(stream.tcp(), self.connect_timeout);
-            let listed = self.addresses.read().get(&greeting.sid).cloned();
-            let admitted =
-                self.claims
-                    .admit(greeting.sid, address.ip(), listed.unwrap_or_default());
-            let Some(claim) = admitted.await else {
-                return Ok(());
-            };
-            PeerEvent::Accepted((stream, Some(claim)))
+            PeerEvent::Accepted(stream)
         } else {
             PeerEvent::CallBack(greeting.addresses)
         };

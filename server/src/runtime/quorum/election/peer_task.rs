@@ -10,12 +10,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::initial_message::Refusal;
 use super::{Port, VoteOutbox};
 use crate::config::HostPort;
-use crate::runtime::quorum::claims::Claim;
 use crate::runtime::quorum::security::is_permanent;
 use crate::runtime::quorum::{sasl, tcp};
 use crate::runtime::stream::Stream;
@@ -38,15 +37,15 @@ const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection that ends sooner than this was closed deliberately, by the other server or by a
 /// proxy that cannot reach it, so the task backs off before reconnecting.
 pub(super) const MIN_CONNECTION_LIFE: Duration = Duration::from_secs(1);
-
-/// A stream, with its claim to the server id if the other server has opened it.
-type Connection = (Stream, Option<Claim>);
+/// How long a connection to a server of another ensemble stays open, so that it gets this member's
+/// vote too.
+const FOREIGN_CONNECTION_LIFE: Duration = Duration::from_millis(200);
 
 /// An event from the accept loop.
 #[derive(Debug)]
 pub(super) enum PeerEvent {
     /// The server has connected; this connection replaces the current one.
-    Accepted(Connection),
+    Accepted(Stream),
     /// The server requests a connection, at one of these addresses if none is configured.
     CallBack(Vec<HostPort>),
 }
@@ -116,7 +115,7 @@ impl PeerTask {
     }
 
     /// Waits until a connection is needed, and returns it if one was established.
-    async fn wait(&mut self) -> Option<Connection> {
+    async fn wait(&mut self) -> Option<Stream> {
         let (outbox, not_before, retry_at) = (&self.outbox, self.not_before, self.retry_at);
         // Even without a vote to send: Zab's timeouts depend on which members are reachable.
         let retries = self.is_member() || !outbox.is_empty();
@@ -137,7 +136,7 @@ impl PeerTask {
     }
 
     /// Connects, unless the other server connects first.
-    async fn connect(&mut self) -> Option<Connection> {
+    async fn connect(&mut self) -> Option<Stream> {
         let (port, hint) = (Arc::clone(&self.port), self.hint.clone());
         let mut dialing = pin!(dial(&port, self.sid, &hint));
         let (since, mut may_restart) = (Instant::now(), true);
@@ -157,7 +156,7 @@ impl PeerTask {
             }
         };
         match dialed {
-            Ok(Some(stream)) => return Some((stream, None)),
+            Ok(Some(stream)) => return Some(stream),
             Ok(None) => {
                 self.not_before = Instant::now() + CALL_BACK_TIMEOUT;
                 self.retry_at = self.not_before;
@@ -171,7 +170,7 @@ impl PeerTask {
     }
 
     /// Exchanges votes until the connection ends, and returns its replacement, if any.
-    async fn talk(&mut self, (stream, claim): Connection) -> Option<Connection> {
+    async fn talk(&mut self, stream: Stream) -> Option<Stream> {
         let since = Instant::now();
         // The queued vote may be from an election that has ended. The report yields a current one.
         self.outbox.take();
@@ -197,12 +196,11 @@ impl PeerTask {
                 tokio::select! {
                     end = &mut conversation => break end,
                     dialed = dial(&port, self.sid, &hint) => if let Ok(Some(newer)) = dialed {
-                        return Some((newer, None));
+                        return Some(newer);
                     }
                 }
             }
         };
-        drop(claim);
         if let Err(error) = end {
             self.explain(&error);
         }
@@ -368,10 +366,14 @@ async fn read(
         if read? == 0 {
             return Ok(());
         }
+        let mut has_foreign_vote = false;
         while let Some(frame) = take_frame(&mut buffer)? {
             match Notification::decode(frame) {
                 Ok(notification) => {
                     port.security.forget_obstacle(sid);
+                    let id = notification.ensemble_id;
+                    has_foreign_vote |=
+                        address.is_some_and(|at| port.foreign.note(sid, at.ip(), id));
                     (port.on_event)(Input::Notified {
                         from: sid,
                         notification,
@@ -383,6 +385,11 @@ async fn read(
                     }
                 }
             }
+        }
+        if has_foreign_vote {
+            // The connection has displaced that of the member with this server id.
+            sleep(FOREIGN_CONNECTION_LIFE).await;
+            return Ok(());
         }
         buffer.reserve(READ_BYTES);
     }

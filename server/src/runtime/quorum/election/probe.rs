@@ -17,7 +17,7 @@ use crate::config::{Config, HostPort};
 use crate::runtime::quorum::security::{MemberSecurity, is_permanent};
 use crate::runtime::stream::{HANDSHAKE, Stream};
 use crate::zab::election::Notification;
-use crate::zab::{Features, Membership, Role, ServerId};
+use crate::zab::{EnsembleId, Features, Membership, Role, ServerId};
 
 /// How long to wait for a newer vote, because a server may first repeat an older one.
 const LATER_VOTE_WAIT: Duration = Duration::from_millis(100);
@@ -91,6 +91,29 @@ pub async fn ask(
         .await?;
     let vote = exchange(stream, config, time_limit).await?;
     Ok(Answer { sid: None, vote })
+}
+
+/// Returns whether a server responds to [`ask`], if only by rejecting the probe's credentials.
+#[cfg(feature = "program")]
+pub(crate) async fn responds(
+    config: &Config,
+    host: &str,
+    address: SocketAddr,
+    time_limit: Duration,
+) -> bool {
+    match ask(config, host, address, time_limit).await {
+        Ok(answer) => answer.sid.is_some() || answer.vote.is_some(),
+        // A closed connection looks like a TLS mismatch.
+        Err(error) if error.to_string() == ONE_USES_TLS => false,
+        // The probe may lack a key or a ticket, and then cannot tell a server from a proxy.
+        Err(error) if is_permanent(&error) => {
+            matches!(
+                timeout(time_limit, TcpStream::connect(address)).await,
+                Ok(Ok(_))
+            )
+        }
+        Err(_) => false,
+    }
 }
 
 impl ProbeTarget<'_> {
@@ -179,6 +202,7 @@ async fn exchange(
         is_serving: false,
         is_founding: false,
         awaited: Vec::new(),
+        ensemble_id: EnsembleId::NONE,
     };
     let mut buffer = BytesMut::new();
     let first = async {

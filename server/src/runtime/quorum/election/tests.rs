@@ -150,6 +150,7 @@ fn vote(round: i64) -> Notification {
         proposed: Bytes::new(),
         features: Features::ALL,
         awaited: Vec::new(),
+        ensemble_id: crate::zab::EnsembleId::NONE,
     }
 }
 
@@ -525,14 +526,24 @@ proptest! {
 }
 
 #[tokio::test]
-async fn second_host_with_the_id_of_a_connected_server_casts_no_vote() {
-    let [mut one, two] = nodes([1, 2]).await;
-    two.tells(&mut one, 1).await;
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
-    let mut twin = socket.connect(one.address()).await.unwrap();
-    let bytes = [two.port.port.greeting(), to_frame(&vote(99))].concat();
-    twin.write_all(&bytes).await.unwrap();
-    assert!(timeout(PATIENCE, twin.read_u8()).await.unwrap().is_err());
-    two.tells(&mut one, 2).await;
+async fn server_of_another_ensemble_gets_a_vote_and_is_reported_and_disconnected() {
+    let [one, two] = nodes([1, 2]).await;
+    let vote_in = |epoch| Notification {
+        ensemble_id: crate::zab::EnsembleId::restored_in(epoch),
+        ..vote(1)
+    };
+    one.current.lock().insert(ServerId(2), vote_in(5));
+    let greeting = two.port.port.greeting();
+    two.port.shutdown().await;
+    let mut foreign = TcpStream::connect(one.address()).await.unwrap();
+    let bytes = [greeting, to_frame(&vote_in(7))].concat();
+    foreign.write_all(&bytes).await.unwrap();
+    assert_eq!(read_vote(&mut foreign).await, vote_in(5));
+    assert!(timeout(PATIENCE, foreign.read_u8()).await.unwrap().is_err());
+    let [report] = &one.port.foreign().reports()[..] else {
+        panic!("not one report");
+    };
+    for part in ["server 2 at 127.0.0.1", "is 7-0000", "is 5-0000"] {
+        assert!(report.contains(part), "{report}");
+    }
 }

@@ -574,3 +574,18 @@ fn empty_members_elect_a_standalone_server_that_was_restored() {
         assert_eq!([1, 2, 3].map(|sid| net.leader(sid)), [leader; 3]);
     }
 }
+
+#[test]
+fn newer_history_of_weight_0_does_not_block_a_candidate_with_data() {
+    let lines: String = (1..=3).map(|sid| format!("server.{sid}=h:1:2\n")).collect();
+    let config = membership(&format!("{lines}group.1=1:2:3\nweight.3=0\n"));
+    let mut net = Net::of(&config, [1, 2]);
+    net.start(1, having(0, 0));
+    net.start(2, having(LAGGING, 1));
+    let ahead = vote!(Role::Looking, leader: 3, zxid: LAGGING + 1, round: 1, epoch: 1);
+    for sid in [1, 2] {
+        net.give(sid, 3, &ahead);
+    }
+    net.pass(60_000);
+    assert_eq!(net.leaders(), all(1..=2, 2));
+}
