@@ -15,7 +15,7 @@ spec:
   ports:
     - {name: client, port: 2181}
 ---
-# Peer DNS names such as quorate-1.quorate-servers. They must resolve before the pods are ready.
+# Peer DNS names such as quorate-1.quorate-servers.NAMESPACE.svc. They must resolve before the pods are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -87,14 +87,16 @@ spec:
           env:
             - name: ZOO_MY_ID
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # The last line for a server id wins. The first three servers are therefore voters, and any further
             # server is a non-voter until `reconfig` promotes it.
             - name: ZOO_SERVERS
               value: >-
-                server.$(ZOO_MY_ID)=quorate-$(ZOO_MY_ID).quorate-servers:2888:3888:observer;2181
-                server.1=quorate-1.quorate-servers:2888:3888;2181
-                server.2=quorate-2.quorate-servers:2888:3888;2181
-                server.3=quorate-3.quorate-servers:2888:3888;2181
+                server.$(ZOO_MY_ID)=quorate-$(ZOO_MY_ID).quorate-servers.$(POD_NAMESPACE).svc:2888:3888:observer;2181
+                server.1=quorate-1.quorate-servers.$(POD_NAMESPACE).svc:2888:3888;2181
+                server.2=quorate-2.quorate-servers.$(POD_NAMESPACE).svc:2888:3888;2181
+                server.3=quorate-3.quorate-servers.$(POD_NAMESPACE).svc:2888:3888;2181
             # With unanimousBootstrap, pods that have lost their volumes cannot form a second, empty ensemble.
             # memoryLimit leaves room in the pod's memory for connections, and for a backup's copy of the data.
             # The ACL of / authorizes snapshots over HTTP, and any client can change it until you restrict it.

@@ -22,6 +22,7 @@ tests:
   - {series: 'certificate_seconds_left{job="quorate", instance="a"}', values: '1300000+0x10'}
   - {series: 'corrupt_log_files{job="quorate", instance="a"}', values: '0+0x10'}
   - {series: 'diverged_copies{job="quorate", instance="a"}', values: '0+0x10'}
+  - {series: 'foreign_servers{job="quorate", instance="a"}', values: '0+0x10'}
   - {series: 'digest_mismatches_count{job="quorate", instance="a"}', values: '0+0x10'}
   - {series: 'audit_lines_lost{job="quorate", instance="a"}', values: '7+0x10'}
   promql_expr_test:
@@ -49,6 +50,7 @@ tests:
   - {series: 'certificate_seconds_left{job="quorate", instance="a"}', values: '1200000+0x10'}
   - {series: 'corrupt_log_files{job="quorate", instance="a"}', values: '1+0x10'}
   - {series: 'diverged_copies{job="quorate", instance="a"}', values: '1+0x10'}
+  - {series: 'foreign_servers{job="quorate", instance="a"}', values: '1+0x10'}
   - {series: 'digest_mismatches_count{job="quorate", instance="a"}', values: '0 0 1+0x8'}
   - {series: 'audit_lines_lost{job="quorate", instance="a"}', values: '0 0 7+0x8'}
   promql_expr_test:
@@ -66,6 +68,7 @@ tests:
     - {labels: '{alertname="CorruptLog", instance="a"}', value: 1}
     - {labels: '{alertname="AuditLinesLost", instance="a"}', value: 1}
     - {labels: '{alertname="HistoryDiverged", instance="a"}', value: 1}
+    - {labels: '{alertname="ForeignServer", instance="a"}', value: 1}
     - {labels: '{alertname="DigestMismatch", instance="a"}', value: 1}
 
 - name: a standalone server needs no leader

@@ -146,6 +146,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} had committed data that its leader lacked."
       description: It kept a copy in the directory `replaced`. Run `quorate-cli doctor`.
+  - alert: ForeignServer
+    expr: foreign_servers{job="quorate"} > 0
+    labels:
+      severity: warning
+    annotations:
+      summary: A server of another ensemble contacts {{ $labels.instance }}.
+      description: Its log has the address and both ensemble ids. Run `quorate-cli doctor`.
   - alert: DigestMismatch
     expr: increase(digest_mismatches_count{job="quorate"}[1h]) > 0
     labels:

@@ -147,6 +147,22 @@ pub(super) fn replaced_data(seen: &[Inspection], findings: &mut Findings) {
     }
 }
 
+/// Reports servers that a server of another ensemble contacts.
+pub(super) fn foreign_servers(seen: &[Inspection], findings: &mut Findings) {
+    for one in seen {
+        let count = one.sample().and_then(|it| it.number("foreign_servers"));
+        if count > Some(0.0) {
+            findings.add(
+                Severity::Warning,
+                format!("a server of another ensemble contacts {}, which ignores it", one.name()),
+                "The log has its IP address and both ensemble ids. If that address is wrong, correct the server \
+                 lines or the name service. If one of the two has the wrong data, stop it and move its version-2 \
+                 directories away.",
+            );
+        }
+    }
+}
+
 /// Returns the zxid for which the most servers reported a digest, preferring the newest.
 fn common_transaction(seen: &[Inspection]) -> Option<i64> {
     let mut reported: BTreeMap<i64, usize> = BTreeMap::new();

@@ -64,6 +64,7 @@ pub(super) async fn doctor(shell: &mut Shell) -> Result<CommandOutput, Failure> 
         quorum::roles,
         quorum::lag,
         consistency::replaced_data,
+        consistency::foreign_servers,
         consistency::clocks,
         consistency::versions,
         consistency::settings,
