@@ -280,8 +280,8 @@ impl DynamicFiles {
             && config.members.servers.contains_key(&data_dir.id)
         {
             tracing::warn!(
-                "the server lines differ from the members of the running ensemble, and take effect \
-                 once all servers have stopped. To change the members now, use `reconfig`"
+                "the server lines differ from the members of the running ensemble, which keeps its \
+                 members. Change them with `reconfig`, or stop all servers before any starts with new lines"
             );
         }
     }

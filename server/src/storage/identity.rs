@@ -22,8 +22,7 @@ pub struct EnsembleId {
 impl EnsembleId {
     /// The id of a server that does not know its ensemble.
     pub const NONE: EnsembleId = EnsembleId::restored_in(0);
-    /// The id of every ensemble of one that no other server has joined. Several such servers can
-    /// still form an ensemble.
+    /// The id of every ensemble of one that no other server has joined.
     pub const SINGLE_SERVER: EnsembleId = EnsembleId::restored_in(u32::MAX);
 
     /// Returns the id that a `restore` in this epoch assigns.
@@ -41,10 +40,13 @@ impl EnsembleId {
 
     /// Returns whether the two ids are known to be of different ensembles.
     pub fn is_foreign(self, other: EnsembleId) -> bool {
-        if self.is_agreed() && other.is_agreed() {
-            return self.number != other.number;
+        match (self.is_agreed(), other.is_agreed()) {
+            (true, true) => self.number != other.number,
+            (true, false) => other != Self::NONE && other.restore_epoch != self.restore_epoch,
+            (false, true) => other.is_foreign(self),
+            // Hosts that are restored without `--epoch` may get different epochs.
+            (false, false) => false,
         }
-        self != Self::NONE && other != Self::NONE && self.restore_epoch != other.restore_epoch
     }
 
     /// Returns whether the two ids are known to be of the same ensemble.
@@ -173,7 +175,8 @@ mod tests {
         let (original, restored, agreed) = (id(0, 7), id(500, 0), id(500, 8));
         assert!(restored.is_foreign(original) && original.is_foreign(agreed));
         assert!(!restored.is_foreign(restored) && !restored.is_foreign(agreed));
-        assert!(agreed.is_foreign(id(500, 9)) && restored.is_foreign(id(501, 0)));
+        assert!(agreed.is_foreign(id(500, 9)) && agreed.is_foreign(id(501, 0)));
+        assert!(!restored.is_foreign(id(501, 0)));
         assert!(agreed.is_same(agreed) && !restored.is_same(restored));
         assert!(!EnsembleId::NONE.is_foreign(original) && !restored.is_foreign(EnsembleId::NONE));
     }

@@ -42,7 +42,7 @@ impl PeerState {
     }
 
     /// Prepares for the history of another ensemble: keeps a copy of the data, and takes an id that
-    /// no other server has.
+    /// no other server has. The member must have no transaction of a later epoch.
     pub(super) fn leave_ensemble(&mut self, leader_epoch: u32) {
         if self.history.last() > Zxid(0) {
             let zxid = Zxid::new(leader_epoch, 0);
@@ -51,6 +51,12 @@ impl PeerState {
         // Rule `leave-first`: after a crash, neither ensemble may elect the other's history.
         let id = self.draw_id(EnsembleId::NONE);
         self.write_identity(id, u32::MAX, IdProposal::default());
+        // The epochs of the old ensemble would force an election in the new one.
+        if self.requested_epochs.accepted > leader_epoch {
+            self.write_epoch(EpochFile::Current, self.history.last().epoch());
+            self.write_epoch(EpochFile::Accepted, leader_epoch);
+        }
+        (self.newest_promised_epoch, self.newest_heard_epoch) = (leader_epoch, 0);
     }
 
     /// Returns `id` with a new random number.

@@ -265,16 +265,17 @@ impl Learner {
     pub(super) fn connected(&mut self, member: &mut PeerState, link: Link) {
         self.phase = LearnerPhase::AwaitingLeaderInfo;
         self.last_heard = member.now;
-        let (history, ensemble) = match self.standing {
-            Standing::Joining(id) => (0, (id, IdProposal::default())),
+        let (accepted, history, ensemble) = match self.standing {
+            Standing::Joining(id) => (0, 0, (id, IdProposal::default())),
             Standing::Member | Standing::Abstained => (
+                member.requested_epochs.accepted,
                 member.history.last().epoch(),
                 (member.ensemble_id(), member.identity.proposal),
             ),
         };
         let info = Packet::LearnerInfo {
             observer: self.observer,
-            accepted: member.requested_epochs.accepted,
+            accepted,
             history,
             sid: member.id(),
             config_version: member.committed.version,
@@ -406,6 +407,15 @@ impl Learner {
         epoch: u32,
         features: Features,
     ) -> StepResult {
+        if let Standing::Joining(id) = self.standing
+            && member.history.last().epoch() <= epoch
+        {
+            tracing::warn!(
+                "leaving ensemble {} for ensemble {id}, which a quorum of this server's voters serves",
+                member.ensemble_id()
+            );
+            member.leave_ensemble(epoch);
+        }
         if epoch < member.requested_epochs.accepted {
             let last_zxid = member.history.last();
             if epoch < last_zxid.epoch() {
@@ -428,13 +438,6 @@ impl Learner {
         }
         self.epoch = epoch;
         self.features = features;
-        if let Standing::Joining(id) = self.standing {
-            tracing::warn!(
-                "leaving ensemble {} for ensemble {id}, which a quorum of this server's voters serves",
-                member.ensemble_id()
-            );
-            member.leave_ensemble(epoch);
-        }
         let is_new = epoch > member.requested_epochs.accepted;
         if is_new {
             member.write_epoch(EpochFile::Accepted, epoch);

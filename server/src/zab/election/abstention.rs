@@ -188,6 +188,12 @@ impl Search {
         if now < self.started_at + LOG_AFTER {
             return;
         }
+        if view.hears_two_ensembles() && self.logged.insert(Obstacle::TwoEnsembles) {
+            tracing::error!(
+                "the other voters belong to two ensembles, and their logs have the ids. Stop the \
+                 server that has the wrong data, and move its version-2 directories away"
+            );
+        }
         for abstention in self.abstentions(view) {
             let obstacle = Obstacle::Abstention(abstention.member, abstention.awaited.len());
             if self.logged.insert(obstacle) {

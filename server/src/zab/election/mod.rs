@@ -286,24 +286,23 @@ impl Election {
             return None;
         }
         self.view.voters.record_response(from);
-        if let Some((superseded, config)) = &self.view.superseded {
+        if let Some((superseded, members)) = &self.view.superseded {
             // Rule `stays-stopped`: the evidence can vanish with the sender's leader or its disk.
-            let is_fellow = self
-                .view
-                .candidacy
-                .ensemble_id
-                .is_same(notification.ensemble_id);
-            if superseded.by != from || !is_fellow || notification.config == config {
+            let own = self.view.candidacy.ensemble_id;
+            let is_fellow = own == EnsembleId::NONE || own.is_same(notification.ensemble_id);
+            if superseded.by != from || !is_fellow || notification.members() == members {
                 return None;
             }
-            tracing::info!(
-                "server {from}, which superseded this server, has another configuration"
-            );
+            tracing::info!("server {from}, which superseded this server, has other members");
             self.view.superseded = None;
             self.begin(now);
         }
         match self.reaction_to(from, notification) {
             Reaction::Keep => self.count(now, from, notification, out),
+            Reaction::Reply => {
+                self.notify(from, out);
+                None
+            }
             Reaction::Adopt(config) => {
                 self.view.evidence.has_history |= !notification.is_founding;
                 Some(self.adopt(now, config))
@@ -311,7 +310,7 @@ impl Election {
             Reaction::Stop(cause) => {
                 let superseded = Superseded { by: from, cause };
                 tracing::error!("server {}: {superseded}", self.view.id);
-                self.view.superseded = Some((superseded, notification.config.clone()));
+                self.view.superseded = Some((superseded, notification.members()));
                 let had_role = self.leader().is_some();
                 self.begin(now);
                 had_role.then_some(Decision::Superseded)

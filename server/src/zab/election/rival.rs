@@ -14,7 +14,7 @@ use super::Notification;
 use super::view::View;
 use crate::membership::{Member, PeerAddress, is_wildcard};
 use crate::storage::epoch::is_across_recovery;
-use crate::zab::{Membership, Role, ServerId};
+use crate::zab::{EnsembleId, Membership, Role, ServerId};
 
 /// How a member reacts to the configuration in a vote.
 #[derive(Debug)]
@@ -23,6 +23,8 @@ pub(super) enum Reaction {
     Keep,
     /// It lags, and switches to this configuration.
     Adopt(Membership),
+    /// It keeps its own configuration, and sends its vote so that the sender stops.
+    Reply,
     /// It neither serves nor votes.
     Stop(Cause),
 }
@@ -41,7 +43,7 @@ pub(super) enum Cause {
     Lost,
     /// A recovery lists this member as a survivor, but has not run here.
     NotRecovered,
-    /// This member's `server` lines have replaced a reconfiguration that is still in use.
+    /// This member's `server` lines have replaced members that still serve.
     Diverged,
 }
 
@@ -62,11 +64,13 @@ impl Encounter<'_> {
         if is_across_recovery(self.their_epoch(), own.current_epoch) {
             return Reaction::Keep;
         }
-        let is_recovered = own.ensemble_id.is_same(self.vote.ensemble_id)
-            && is_across_recovery(own.current_epoch, self.their_epoch());
+        let is_recovered =
+            self.is_own_ensemble() && is_across_recovery(own.current_epoch, self.their_epoch());
         match self.is_fellow() {
             true if is_recovered && self.has_other_voters() => self.after_recovery(),
-            true if self.has_replaced_their_change() => Reaction::Stop(Cause::Diverged),
+            _ if self.has_replaced_their_members() => Reaction::Stop(Cause::Diverged),
+            // Rule `change-first`: any server that starts with other lines gets a newer version.
+            true if self.is_rival() && self.theirs.is_initial() => Reaction::Reply,
             // Rule `adopt-rival`: the member's quorum may not intersect the sender's.
             true if self.is_rival() => self.adopt_if_newer(),
             // Rule `rehearsal`: an operator may have run `recover` on a copy or a removed server.
@@ -76,16 +80,24 @@ impl Encounter<'_> {
         }
     }
 
+    fn is_own_ensemble(&self) -> bool {
+        let (own, theirs) = (self.view.candidacy, self.vote.ensemble_id);
+        // Rule `lost-without-id`: members that were lost before an id was agreed never get one. Until
+        // they have a leader, stopping them is safer than counting the sender's vote.
+        let may_be_lost = own.ensemble_id == EnsembleId::NONE
+            && own.current_epoch > 0
+            && self.leader.is_none()
+            && theirs.joined().restore_epoch == 0;
+        own.ensemble_id.is_same(theirs) || may_be_lost
+    }
+
     /// Returns whether the sender is a member of this ensemble. A file copy has the same id, but
     /// may list itself at another address.
     fn is_fellow(&self) -> bool {
         let [ours, theirs] =
             [self.ours(), &self.theirs].map(|it| it.members.servers.get(&self.from));
         // Rule `fellow`: no other server stops or reconfigures a member that has a leader.
-        self.view
-            .candidacy
-            .ensemble_id
-            .is_same(self.vote.ensemble_id)
+        self.is_own_ensemble()
             && ours.is_some_and(|ours| theirs.is_none_or(|theirs| is_same_server(ours, theirs)))
     }
 
@@ -114,26 +126,30 @@ impl Encounter<'_> {
     }
 
     /// Returns whether a leader has assigned a version to the member's `server` lines, although the
-    /// sender still serves with a reconfiguration.
-    fn has_replaced_their_change(&self) -> bool {
+    /// sender still serves with the members from before.
+    fn has_replaced_their_members(&self) -> bool {
         let (ours, theirs) = (self.ours(), &self.theirs);
+        let is_listed = self.is_own_ensemble() && theirs.is_voter(self.view.id);
+        // Without a leader of its own, the member can join one that merely has other lines.
+        let is_split = self.vote.is_serving
+            && self.has_other_leader()
+            && (self.leader.is_some() || theirs.is_change());
         // Rule `diverged`: that version cannot be lowered, and the member's history could win.
         self.view.settings.reconfig
-            && self.vote.is_serving
+            && (is_listed || self.is_fellow())
+            && is_split
             && ours.is_initial()
-            && theirs.is_change()
             && theirs.version < ours.version
             && theirs.members != ours.members
     }
 
-    /// Returns whether the sender has other members, which take precedence if they are newer.
+    /// Returns whether the member has a leader, and the sender has newer, other members.
     fn is_rival(&self) -> bool {
-        let has_other_leader = self.has_leader() && self.leader != Some(self.vote.leader);
         // Rule `learner-waits`: a learner may be about to receive them from its own leader.
-        let is_news = self.leader == Some(self.view.id) || has_other_leader;
-        // Rule `change-first`: members that forget a change assign a newer version to their lines.
-        let is_outranked = self.theirs.is_initial() && !self.ours().is_initial();
-        is_news && !is_outranked && self.theirs.members != self.ours().members
+        let is_news = |leader| leader == self.view.id || self.has_other_leader();
+        self.leader.is_some_and(is_news)
+            && self.view.is_newer(&self.theirs)
+            && self.theirs.members != self.ours().members
     }
 
     fn adopt_if_newer(self) -> Reaction {
@@ -144,7 +160,8 @@ impl Encounter<'_> {
             && self.view.configs.proposed.is_none()
             && self.theirs.members != self.ours().members;
         // Rule `void`: the survivors of a recovery have since started without their data.
-        let is_void = self.has_leader() && is_across_recovery(self.their_epoch(), version.epoch());
+        let is_void =
+            self.has_other_leader() && is_across_recovery(self.their_epoch(), version.epoch());
         if self.view.is_newer(&self.theirs) && !is_outdated && !is_void {
             Reaction::Adopt(self.theirs)
         } else {
@@ -152,10 +169,11 @@ impl Encounter<'_> {
         }
     }
 
-    /// Returns whether a quorum of the sender's configuration has chosen a leader.
-    fn has_leader(&self) -> bool {
+    /// Returns whether a quorum of the sender's configuration has chosen another leader.
+    fn has_other_leader(&self) -> bool {
         // Apache ZooKeeper and earlier releases do not report whether they serve.
-        self.vote.is_serving || self.vote.state == Role::Leading
+        (self.vote.is_serving || self.vote.state == Role::Leading)
+            && self.leader != Some(self.vote.leader)
     }
 
     fn ours(&self) -> &Membership {
@@ -189,7 +207,7 @@ impl fmt::Display for Superseded {
                 "stop all survivors, and run `quorate-server recover` here as well",
             ),
             Cause::Diverged => (
-                "serves with a reconfiguration that its own server lines have bypassed",
+                "still serves with the members that its own server lines have replaced",
                 "back it up first (`quorate-server backup`), because it may have writes that the \
                  other ensemble lacks. To keep them, restore that backup on all servers. To \
                  discard them, stop it, move its version-2 directories and dynamic configuration \

@@ -50,6 +50,8 @@ struct Resend {
 pub(super) enum Obstacle {
     /// A member abstains, and waits for this many voters.
     Abstention(ServerId, usize),
+    /// A member without data hears from two ensembles.
+    TwoEnsembles,
     /// The best candidate lacks committed transactions.
     IncompleteCandidate,
 }

@@ -21,7 +21,7 @@ pub(super) struct View {
     pub(super) candidacy: Candidacy,
     pub(super) is_serving: bool,
     pub(super) configs: Configs,
-    /// Why the member has stopped, and the configuration in the vote that showed it.
+    /// Why the member has stopped, and the members in the vote that showed it.
     pub(super) superseded: Option<(Superseded, Bytes)>,
     pub(super) voters: Voters,
     /// The current round (ZooKeeper's logical clock). It never decreases, and is not persisted.

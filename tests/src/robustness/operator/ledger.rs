@@ -133,6 +133,11 @@ impl Ledger {
         known.any(|voters| voters.is_quorum(|id| self.is_empty(id)))
     }
 
+    /// Returns whether empty hosts may have founded another ensemble, which keeps serving.
+    pub(super) fn may_have_founders(&self) -> bool {
+        self.settings.autocreate && self.has_empty_quorum()
+    }
+
     /// Returns the hosts that may found an ensemble which never meets this one: an empty quorum of a
     /// `zoo.cfg` that lists neither a member nor a host with data. To them, this is a first start.
     pub(super) fn unrelated_hosts(&self) -> Vec<usize> {
@@ -238,7 +243,7 @@ impl Ledger {
             |id| !self.voters.contains(id) || self.unconfirmed.iter().any(|it| !it.contains(id));
         let mut known = self.empty.iter().filter_map(|id| self.configured.get(id));
         let waits = known.any(|voters| voters.ids().into_iter().any(has_left));
-        !(waits || self.settings.autocreate && self.has_empty_quorum())
+        !(waits || self.may_have_founders())
     }
 }
 

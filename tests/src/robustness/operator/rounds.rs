@@ -136,7 +136,9 @@ fn inspect(
     let modes = ensemble
         .ids()
         .filter_map(|id| Some((id, ensemble.mode(id)?)));
-    let modes: BTreeMap<usize, Role> = modes.collect();
+    let mut modes: BTreeMap<usize, Role> = modes.collect();
+    // Neither ensemble may change the other (spec: election, section 10.4).
+    modes.retain(|id, _| !(ledger.may_have_founders() && lacks_parent(ensemble, *id)));
     if modes.values().filter(|mode| **mode == Role::Leader).count() > 1 {
         return Err(Violation::TwoLeaders(format!("after healing: {modes:?}")));
     }
@@ -166,6 +168,11 @@ fn inspect(
     }
     note(format_args!("checked {} writes on {modes:?}", acks.len()));
     Ok(voters.cloned())
+}
+
+/// Returns whether a member serves an ensemble that empty hosts have founded.
+fn lacks_parent(ensemble: &Ensemble, id: usize) -> bool {
+    read_tree(ensemble, id).is_some_and(|tree| !tree.contains_key(PARENT))
 }
 
 /// Commits a transaction that changes no znode, which shows that the member can write.

@@ -34,6 +34,8 @@ impl Operator {
             self.readmit(&members);
         }
         self.start_second_ensemble(&backups);
+        // A sole voter is a quorum, so its non-members would follow any leader at its address.
+        self.at_both_sites(|it| it.stop(&without(&ALL, &it.members())));
         for _ in 0..3 {
             self.swap_an_address();
         }

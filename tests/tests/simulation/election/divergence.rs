@@ -287,3 +287,17 @@ fn member_that_missed_a_change_joins_after_a_restore_in_the_next_epoch() {
         op.expect_service(FOUR);
     });
 }
+
+#[test]
+fn member_that_starts_with_only_its_own_line_stops() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        op.regenerate(&[1], &voters(&[1]));
+        op.write(3);
+        op.start(&[1]);
+        op.expect_no_outage(&[2, 3]);
+        op.stop(&[2, 3]);
+        op.start(&[2, 3]);
+        op.expect_service(&[2, 3]);
+    });
+}

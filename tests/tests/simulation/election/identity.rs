@@ -54,10 +54,10 @@ fn restored_volume_on_one_host_wins_no_election() {
 fn member_does_not_follow_the_leader_of_another_ensemble() {
     play(STATIC, |op| {
         op.at_both_sites(|op| op.deploy(THREE));
+        op.at_other_site(|op| op.stop(&[1]));
         op.misroute(3);
         restart(op, &[1]);
         op.expect_no_loss();
-        op.at_other_site(|op| op.expect_service(THREE));
     });
 }
 
@@ -195,5 +195,34 @@ fn lost_member_without_an_id_keeps_a_copy() {
         op.start(&[1]);
         op.expect_service(THREE);
         op.expect_copy(1, &all);
+    });
+}
+
+#[test]
+fn volume_with_a_higher_epoch_but_no_later_write_joins_without_an_election() {
+    play(STATIC, |op| {
+        op.at_both_sites(|op| op.deploy(THREE));
+        op.at_other_site(|op| op.recover(&[1]));
+        op.copy_disk_from_other_site(1);
+        op.start(&[1]);
+        op.expect_no_outage(&[2, 3]);
+        op.expect_service(THREE);
+        restart(op, THREE);
+        op.expect_service(THREE);
+        assert!(op.epochs(1).accepted < 10, "the epoch has jumped");
+    });
+}
+
+#[test]
+fn lost_members_without_an_id_stop() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.remove_ensemble_id(THREE);
+        op.recover(&[3]);
+        op.start(&[3]);
+        op.write(3);
+        op.start(&[1, 2]);
+        op.expect_no_rival();
+        op.expect_service(&[3]);
     });
 }

@@ -528,8 +528,11 @@ proptest! {
 #[tokio::test]
 async fn server_of_another_ensemble_gets_a_vote_and_is_reported_and_disconnected() {
     let [one, two] = nodes([1, 2]).await;
-    let vote_in = |epoch| Notification {
-        ensemble_id: crate::zab::EnsembleId::restored_in(epoch),
+    let vote_in = |number| Notification {
+        ensemble_id: crate::zab::EnsembleId {
+            restore_epoch: 0,
+            number,
+        },
         ..vote(1)
     };
     one.current.lock().insert(ServerId(2), vote_in(5));
@@ -543,7 +546,11 @@ async fn server_of_another_ensemble_gets_a_vote_and_is_reported_and_disconnected
     let [report] = &one.port.foreign().reports()[..] else {
         panic!("not one report");
     };
-    for part in ["server 2 at 127.0.0.1", "is 7-0000", "is 5-0000"] {
+    for part in [
+        "server 2 at 127.0.0.1",
+        "is 0-0000000000000007",
+        "is 0-0000000000000005",
+    ] {
         assert!(report.contains(part), "{report}");
     }
 }
