@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join};
-use quorate_client::{Error as ClientError, Stat};
+
+use quorate_client::Error as ClientError;
 use tracing::warn;
 
 use super::backlog::Snapshot;
@@ -15,7 +15,7 @@ use super::item::{Item, Source};
 use super::items::Items;
 use super::listing::Entry;
 use super::order::{Order, milliseconds};
-use super::reading::Unchanged;
+use super::reading::read_with;
 use super::view::View;
 use crate::error::Error;
 use crate::guard::Guard;
@@ -172,13 +172,25 @@ impl<T: Payload> Items<T> {
     ) -> Result<Claim<P>, Error> {
         let (client, path) = (self.client(), self.znodes.item(&entry.name));
         let (connection, _session) = (client.watch_state(), client.hold_session());
+        let create = self.create_claim(&entry.name);
         // Under contention, most consumers would read the item in vain.
-        let early = (!self.history.is_contended()).then(|| Unchanged::read(client, &path));
-        let (node, early) = join(self.create_claim(&entry.name), OptionFuture::from(early)).await;
+        let (node, early) = if self.history.is_contended() {
+            (create.await, None)
+        } else {
+            read_with(client, &path, create).await
+        };
         let Some(node) = node? else {
             return Ok(Claim::Gone);
         };
-        let (data, stat, unchanged) = match self.read_claimed(&path, early.flatten()).await {
+        // A read as of the claim or later shows a completion that preceded the claim.
+        let found = match early {
+            Some((data, stat, watch)) => Ok((data, stat, Some(watch))),
+            None => {
+                let found = session_retry().run(|| client.get_data(&path)).await;
+                found.map(|(data, stat)| (data, stat, None))
+            }
+        };
+        let (data, stat, watch) = match found {
             Ok(found) => found,
             Err(ClientError::NoNode { .. }) => {
                 view.listing().remove(&entry.name);
@@ -204,29 +216,13 @@ impl<T: Payload> Items<T> {
             path,
             stat,
             data,
-            unchanged,
+            _watch: watch,
         });
         Ok(Claim::Item(Item {
             guard: Guard::new(hold),
             source,
             payloads,
         }))
-    }
-
-    /// Returns the item at `path` as of its claim or later, which shows a completion that preceded the
-    /// claim. The `early` read may be older than the claim, if the create was retried.
-    async fn read_claimed(
-        &self,
-        path: &str,
-        early: Option<(Bytes, Stat, Unchanged)>,
-    ) -> Result<(Bytes, Stat, Option<Unchanged>), ClientError> {
-        if let Some((data, stat, unchanged)) = early
-            && let Some(unchanged) = unchanged.verify()
-        {
-            return Ok((data, stat, Some(unchanged)));
-        }
-        let (data, stat) = session_retry().run(|| self.client().get_data(path)).await?;
-        Ok((data, stat, None))
     }
 
     /// Creates the znode that claims an item; returns `None` if another consumer has.

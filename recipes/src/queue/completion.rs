@@ -8,7 +8,6 @@ use quorate_client::{
     Acl, Client, CreateMode, CreateOptions, Error, ErrorCode, Outcome, Stat, Transaction, path,
 };
 
-use super::reading::Unchanged;
 use super::znodes::Znodes;
 use crate::internal::paths::{create_parents, server_path};
 use crate::internal::runtime::backoff::{Backoff, session_retry};
@@ -24,8 +23,6 @@ pub(super) struct Completion {
     /// The stat of the item when it was claimed.
     pub(super) stat: Stat,
     pub(super) fate: Fate,
-    /// If present, the first attempt relies on the watches of the claim and the item.
-    pub(super) unchanged: Option<Unchanged>,
 }
 
 /// What happens to the item.
@@ -87,14 +84,11 @@ impl Completion {
     /// that attempt may have taken effect.
     async fn commit(&self, in_doubt: &mut Option<Error>) -> Result<Ending, Error> {
         let mut backoff = Backoff::default();
-        let mut known = self.unchanged.as_ref().map(|_| (true, Some(self.stat)));
+
         loop {
             let is_retry = in_doubt.is_some();
             let inspect = || self.inspect(is_retry);
-            let (has_claim, item) = match known.take() {
-                Some(known) => known,
-                None => session_retry().run_idempotent(inspect).await?,
-            };
+            let (has_claim, item) = session_retry().run_idempotent(inspect).await?;
             *in_doubt = None;
             match (has_claim, item) {
                 (false, item) if is_retry && self.is_applied_to(item) => {

@@ -4,12 +4,12 @@ use std::ops::Deref;
 use std::sync::Weak;
 
 use bytes::Bytes;
-use quorate_client::{Error as ClientError, OpCode, Stat, path};
+use quorate_client::{Error as ClientError, OneshotWatch, OpCode, Stat, path};
 use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::completion::{Completion, Fate};
-use super::reading::Unchanged;
+
 use super::view::View;
 use super::znodes::Znodes;
 use crate::error::Error;
@@ -42,7 +42,8 @@ pub(super) struct Source {
     pub(super) path: String,
     pub(super) stat: Stat,
     pub(super) data: Bytes,
-    pub(super) unchanged: Option<Unchanged>,
+    /// Left to be fired by the delete, which saves the request to remove it.
+    pub(super) _watch: Option<OneshotWatch>,
 }
 
 impl<T> Item<T> {
@@ -82,6 +83,9 @@ impl<T> Item<T> {
 
     /// Acknowledges the item by deleting it from the queue.
     ///
+    /// While a queue has consumers, empty it instead of deleting its path. A re-created queue reuses
+    /// the names of items, and a delayed request could delete a new item of the same name.
+    ///
     /// # Errors
     ///
     /// [`Error::Lost`] if the claim was lost, in which case the item is delivered again. It may
@@ -102,11 +106,7 @@ impl<T> Item<T> {
     /// Releases the claim, and applies `fate` to the item in the same transaction.
     pub(super) async fn end(self, fate: Fate) -> Result<(), Error> {
         let Source {
-            path,
-            stat,
-            view,
-            unchanged,
-            ..
+            path, stat, view, ..
         } = *self.source;
         let (lost, client) = (self.guard.deleted(), self.guard.client().clone());
         let is_removal = !matches!(fate, Fate::Rewrite(_));
@@ -115,9 +115,6 @@ impl<T> Item<T> {
             path: path.clone(),
             stat,
             fate,
-            unchanged: unchanged
-                .filter(Unchanged::is_recent)
-                .and_then(Unchanged::verify),
         };
         let in_doubt = || {
             Err(ClientError::ConnectionLoss {

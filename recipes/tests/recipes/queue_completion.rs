@@ -10,8 +10,9 @@ use quorate_recipes::{Acl, Client, DelayQueue, Error, Items, Layout, Perms, Prio
 use quorate_testkit::relay::Fault;
 use quorate_testkit::{assert_matches, soon};
 
+use crate::clock::with_stopped_clock;
 use crate::support::{
-    PATH, assert_node_deleted, dropped_after, nothing_left, one_client, relayed, set_acl,
+    LONG, PATH, assert_node_deleted, dropped_after, nothing_left, one_client, relayed, set_acl,
 };
 
 async fn queue_of(client: &Client, texts: &[&str]) -> Queue<String> {
@@ -185,4 +186,28 @@ async fn queue_completion_spares_a_new_item_with_the_same_name() {
     let queue = queue_of(&client, &["new"]).await;
     item.done().await.unwrap();
     assert_eq!(drain(&queue).await, ["new"]);
+}
+
+/// The consumer has not received the events, and its read of the item is recent.
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_completion_does_not_trust_a_quiet_watch() {
+    let (server, producer) = one_client().await;
+    let runtime = tokio::runtime::Handle::current();
+    queue_of(&producer, &["old"]).await;
+    with_stopped_clock(async || {
+        let queue = Queue::<String>::new(&server.client(LONG).await, PATH);
+        let item = queue.take().await.unwrap();
+        let path = item.item_node();
+        let replace = producer.transaction().delete(path, None);
+        let replace = replace.create(path, "new", Persistent).commit();
+        // Blocks the consumer's runtime.
+        std::thread::scope(|scope| scope.spawn(|| runtime.block_on(replace)).join().unwrap())
+            .unwrap();
+        let path = path.to_owned();
+        item.done().await.unwrap();
+        assert_eq!(
+            producer.linearizable().get_data(&path).await.unwrap().0,
+            "new"
+        );
+    });
 }

@@ -104,7 +104,7 @@ async fn queue_competing_consumers_list_once_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queue_item_costs_a_sole_consumer_two_writes_and_four_reads() {
+async fn queue_item_costs_a_sole_consumer_two_writes_and_seven_reads() {
     let (_server, relay, client, producer) = relayed_and_direct().await;
     let kind = Kind::Fifo(Layout::Curator);
     kind.put(&producer, 21).await;
@@ -117,7 +117,7 @@ async fn queue_item_costs_a_sole_consumer_two_writes_and_four_reads() {
         consumer.pop().await.unwrap();
     }
     let cost = before.since(&relay, &clients).await;
-    assert!(cost.requests / 20 <= 6, "{cost:?}");
+    assert!(cost.requests / 20 <= 9, "{cost:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

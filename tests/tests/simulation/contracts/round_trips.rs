@@ -234,10 +234,10 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
     ("queue, take", [2, 2, 1], code!(|it| {
         it.time(it.backlog().await?.take()).await?;
     })),
-    ("queue, done", [1, 2, 1], code!(|it| {
+    ("queue, done", [2, 4, 1], code!(|it| {
         it.time(it.backlog().await?.take().await?.done()).await?;
     })),
-    ("queue, item", [3, 4, 2], code!(|it| {
+    ("queue, item", [4, 6, 2], code!(|it| {
         let queue = it.backlog().await?;
         it.time(async { queue.take().await?.done().await }).await?;
     })),
