@@ -89,7 +89,8 @@
 //!
 //! The znodes of a dropped future or value are deleted in the background. The client's next call on
 //! the same path behaves as if that had finished: for example, [`Lock::try_acquire`] never fails
-//! because of a guard that was just dropped. The exception is a delete that a server rejects.
+//! because of a guard that was just dropped. The exceptions are a delete that a server rejects, and
+//! streams and caches, which may still show the znode at first.
 //!
 //! A waiter's future must be polled when it is woken. If it is not polled within five seconds, for
 //! example in a `select!` loop while another branch runs, it loses its position in the queue.
@@ -99,7 +100,8 @@
 //! The timeout of a method such as [`Lock::acquire_timeout`] limits the wait for other clients, so
 //! even a timeout of zero acquires a free resource. For that, the first attempt may outlast the
 //! timeout unless the connection is lost: it has one second in all or, if the timeout is zero, one
-//! second for each response. Use `tokio::time::timeout` for a strict limit.
+//! second for each response. A queue's claim that has been sent is completed as long as the servers
+//! respond. Use `tokio::time::timeout` for a strict limit.
 //!
 //! # Metrics
 //!

@@ -23,6 +23,21 @@ use crate::internal::writes::protect::Protected;
 /// The maximum number of deletes in flight.
 const MAX_DELETES_IN_FLIGHT: usize = 256;
 
+/// The name, in a round's directory, of the znode of the client that closes the round. It only saves
+/// requests: the protocol is correct with any number of closers.
+pub(super) const CLOSER: &str = "closer";
+
+/// Creates the [`CLOSER`] znode. Returns `None` if the round is closed.
+pub(super) async fn become_closer(
+    znodes: &Znodes,
+    round: &Round,
+) -> Result<Option<Protected>, ClientError> {
+    let if_open = znodes.client().transaction().check(&round.token(), None);
+    znodes
+        .create_ephemeral(&round.directory, CLOSER.into(), if_open)
+        .await
+}
+
 /// Waits until the members of `round` are gone, and closes it. Any number of clients may do so
 /// concurrently. `closer` is the znode whose deletion wakes the finished members.
 pub(super) async fn close(

@@ -21,7 +21,7 @@ use crate::internal::grants::hold::unless_unreachable;
 use crate::internal::paths::join;
 use crate::internal::reads::watched_read::list_synced;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::timeout::{blocked, within};
+use crate::internal::runtime::timeout::{blocked, finishing, within};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::Cleanup;
 
@@ -46,7 +46,8 @@ use crate::internal::writes::cleanup::Cleanup;
 ///
 /// - All members need the same [permissions](DoubleBarrier::acl), and must be able to read each
 ///   other's znodes.
-/// - Members that only enter, and drop their guards, need permissions only on the path.
+/// - Members that only enter, and drop their guards, need permissions only on the path, if that is
+///   used once. To reuse it they need the sibling, or a member may miss the opening.
 /// - To leave, they need them on the sibling too. If they may not create it, create it in advance.
 /// - The records inherit the sibling's permissions to create and delete, but servers hide `digest`
 ///   ids from clients without the admin permission. Such members need an [`acl`](DoubleBarrier::acl)
@@ -217,6 +218,7 @@ impl Inside {
         let departure = Departure {
             round: self.admission?,
             cleanup: Cleanup::begin(&client, self.guard.node()),
+            finishing: finishing(),
             member: self.guard.into_node()?,
             presence: self.presence,
             needs_report,
@@ -224,7 +226,7 @@ impl Inside {
         let (sender, report) = oneshot::channel();
         // Sending fails only if the caller has stopped waiting.
         client.spawn(Box::pin(departure.run(|left| drop(sender.send(left)))));
-        // The departure continues in the background, so a timeout may expire at any point.
+        // Once the finish is recorded, a timeout may expire at any point.
         blocked();
         let reason = LostReason::Unconfirmed;
         match unless_unreachable(&client, report).await {
@@ -233,8 +235,9 @@ impl Inside {
         }
     }
 
-    /// Like [`leave`](Self::leave), but stops waiting after `time`. The member still counts as
-    /// finished, and leaves in the background.
+    /// Like [`leave`](Self::leave), but stops waiting for the others after `time`. The member
+    /// still counts as finished, even if its client is closed next. Only if the servers do not
+    /// respond does that depend on the client, which keeps trying in the background.
     ///
     /// # Errors
     ///

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use futures::future::{self, FutureExt};
 use quorate_client::{Error as ClientError, OneshotWatch};
+use tokio::sync::OwnedMutexGuard;
 
-use super::closing::{close, delete_directory, log_failed_cleanup};
+use super::closing::{CLOSER, become_closer, close, delete_directory, log_failed_cleanup};
 use super::foreign::let_kazoo_enter;
 use super::presence::Presence;
 use super::round::Round;
@@ -16,15 +17,13 @@ use crate::internal::runtime::backoff::session_retry;
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
 
-/// The name, in a round's directory, of the znode of the finished member that watches the others.
-/// It only saves requests: the protocol is correct with any number of closers.
-const CLOSER: &str = "closer";
-
 /// A member that is about to leave. Its fields must be dropped in this order.
 pub(super) struct Departure {
     pub(super) member: Protected,
     /// Keeps the client from entering again while the member's znode exists.
     pub(super) cleanup: Cleanup,
+    /// Keeps a timeout from expiring before the finish is recorded.
+    pub(super) finishing: Option<OwnedMutexGuard<()>>,
     pub(super) presence: Presence,
     pub(super) round: Round,
     pub(super) needs_report: bool,
@@ -35,7 +34,14 @@ impl Departure {
     /// there is one. Then completes the cleanup.
     pub(super) async fn run(mut self, notify: impl FnOnce(Result<Option<Bytes>, Error>)) {
         let (znodes, round) = (&*self.presence.znodes, &self.round);
-        let left = leave(znodes, round, self.member, self.cleanup, self.needs_report);
+        let until_finished = (self.cleanup, self.finishing);
+        let left = leave(
+            znodes,
+            round,
+            self.member,
+            until_finished,
+            self.needs_report,
+        );
         let (leaving, report) = match left.await {
             Ok(left) => left,
             Err(error) => return notify(Err(error)),
@@ -55,7 +61,7 @@ async fn leave(
     znodes: &Znodes,
     round: &Round,
     member: Protected,
-    cleanup: Cleanup,
+    until_finished: impl Sized,
     needs_report: bool,
 ) -> Result<(Protected, Option<Bytes>), Error> {
     let finish = async move {
@@ -65,7 +71,7 @@ async fn leave(
         round.finish(znodes, member).await
     };
     let (leaving, closer) = future::join(finish, watch_closer(znodes, round)).await;
-    drop(cleanup);
+    drop(until_finished);
     let leaving = leaving?;
     let report = wait_for_report(znodes, round, closer?, needs_report).await?;
     if report.is_none() && znodes.stat(leaving.path()).await?.is_none() {
@@ -89,11 +95,7 @@ async fn wait_for_report(
                 return Ok(Some(report));
             }
         }
-        let if_open = znodes.client().transaction().check(&round.token(), None);
-        match znodes
-            .create_ephemeral(&round.directory, CLOSER.into(), if_open)
-            .await
-        {
+        match become_closer(znodes, round).await {
             Ok(None) => break,
             Ok(node) => break Box::pin(close(znodes, round, node)).await?,
             Err(ClientError::NodeExists { .. }) => closer = watch_closer(znodes, round).await?,

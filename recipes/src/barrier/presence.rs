@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_client::{SessionId, path};
+use quorate_client::{Error as ClientError, SessionId, path};
 use tracing::debug;
 
-use super::closing::{close, delete_all, delete_stale_ready};
+use super::closing::{become_closer, close, delete_all, delete_directory, delete_stale_ready};
 use super::foreign;
 use super::round::Round;
 use super::znodes::Znodes;
@@ -80,11 +80,20 @@ async fn close_if_abandoned(znodes: &Znodes) -> Result<(), Error> {
     if state.parent.num_children > i32::from(state.ready.is_some()) {
         return Ok(());
     }
-    match (state.round, state.ready) {
-        (Some(round), _) => Box::pin(close(znodes, &Round::decode(znodes, &round)?, None)).await,
-        (None, Some((_, ready))) => delete_stale_ready(znodes, ready.czxid).await,
-        (None, None) => Ok(()),
-    }
+    let round = match (state.round, state.ready) {
+        (Some(round), _) => Round::decode(znodes, &round)?,
+        (None, Some((_, ready))) => return delete_stale_ready(znodes, ready.czxid).await,
+        (None, None) => return Ok(()),
+    };
+    // Of the members that drop their guards together, only one reads the roster.
+    let closer = match become_closer(znodes, &round).await {
+        Ok(Some(closer)) => closer,
+        Ok(None) | Err(ClientError::NodeExists { .. }) => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+    Box::pin(close(znodes, &round, None)).await?;
+    closer.delete().await?;
+    Ok(delete_directory(znodes, &round.directory).await?)
 }
 
 /// The server paths of a client's members whose znodes may exist, by session. If the client abandons

@@ -63,7 +63,8 @@ impl Barrier {
     /// closed.
     ///
     /// The write is executed exactly once, so a retry never closes a barrier that was opened in the
-    /// meantime.
+    /// meantime. If a server has rejected the delete of this client's
+    /// [guard](Self::close_while_held), this waits while that is retried, for up to ten minutes.
     ///
     /// # Errors
     ///

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::{Either, select, select_all, try_join};
 use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, path};
 use quorate_proto::recipes::names;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::instrument;
 
 use super::turn::{Turn, create_in_turn, turn_queue};
@@ -26,7 +26,7 @@ use crate::internal::reads::synced::synced;
 use crate::internal::reads::watched_read::list_synced;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::{Backoff, session_retry};
-use crate::internal::runtime::timeout::{blocked, within_or_try};
+use crate::internal::runtime::timeout::{Progress, blocked, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::if_version::set_data_if;
@@ -147,9 +147,9 @@ impl Semaphore {
     /// Acquires a permit if one is free, and returns `None` otherwise.
     ///
     /// This does not wait for a release, but does wait for contenders that are currently taking
-    /// permits: ten concurrent calls all succeed if ten permits are free. If an earlier contender
-    /// needs more permits than are free, this returns `None` after one second in which no permit is
-    /// taken or released.
+    /// permits: ten concurrent calls all succeed if ten permits are free. Behind an earlier
+    /// contender, which may need more permits than are free, this returns `None` after one second
+    /// in which no permit is taken or released.
     ///
     /// # Errors
     ///
@@ -164,10 +164,11 @@ impl Semaphore {
         after_cleanups(&turns.client, &semaphore.permits().path).await;
         let mut backoff = Backoff::default();
         loop {
+            let progress = Progress::default();
             let turn = tokio::select! {
                 biased;
-                hopeless = semaphore.until_exhausted() => return hopeless.map(|()| None),
-                turn = turn_queue(&turns).acquire() => turn?,
+                hopeless = semaphore.until_exhausted(&progress) => return hopeless.map(|()| None),
+                turn = progress.track(turn_queue(&turns).acquire()) => turn?,
             };
             if !turn.with_watchdog(semaphore.has_room(1, None)).await? {
                 return Ok(None);
@@ -405,8 +406,9 @@ impl Semaphore {
         Ok(Some(guards))
     }
 
-    /// Waits until no permit is free, or none was taken or released for [`TRY_ACQUIRE_TIMEOUT`].
-    async fn until_exhausted(&self) -> Result<(), Error> {
+    /// Waits until no permit is free, or none was taken or released for [`TRY_ACQUIRE_TIMEOUT`]
+    /// after the request for the `turn` has found another waiter ahead.
+    async fn until_exhausted(&self, turn: &Progress) -> Result<(), Error> {
         let mut unchanged = None;
         loop {
             let usage = self.usage().await?;
@@ -414,9 +416,10 @@ impl Semaphore {
             if taken >= usage.limit || unchanged == Some(taken) {
                 return Ok(());
             }
-            unchanged = match timeout(TRY_ACQUIRE_TIMEOUT, usage.changed()).await {
-                Ok(changed) => changed.map(|()| None)?,
-                Err(_) => Some(taken),
+            unchanged = tokio::select! {
+                biased;
+                changed = usage.changed() => changed.map(|()| None)?,
+                () = turn.until_blocked().then(|()| sleep(TRY_ACQUIRE_TIMEOUT)) => Some(taken),
             };
         }
     }

@@ -24,6 +24,7 @@ use crate::internal::reads::shared_listing::list;
 use crate::internal::reads::watched_read::{MAX_READS_IN_FLIGHT, list_synced};
 use crate::internal::runtime::backoff::{Backoff, session_retry};
 use crate::internal::runtime::env::{now, unique};
+use crate::internal::runtime::timeout::finishing;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::Protected;
@@ -172,6 +173,8 @@ impl<T: Payload> Items<T> {
     ) -> Result<Claim<P>, Error> {
         let (client, path) = (self.client(), self.znodes.item(&entry.name));
         let (connection, _session) = (client.watch_state(), client.hold_session());
+        // The next call would wait for the cleanup of an abandoned claim, and so time out in its own.
+        let _finishing = finishing();
         let create = self.create_claim(&entry.name);
         // Under contention, most consumers would read the item in vain.
         let (node, early) = if self.history.is_contended() {

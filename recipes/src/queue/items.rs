@@ -98,7 +98,8 @@ impl<T: Payload> Items<T> {
         in_any_session(self.client(), || self.in_this_session().claim_or_wait()).await
     }
 
-    /// Like [`take`](Self::take), but times out after `time`.
+    /// Like [`take`](Self::take), but times out after `time`. A claim that has been sent by then
+    /// is completed, as long as the servers respond.
     ///
     /// # Errors
     ///

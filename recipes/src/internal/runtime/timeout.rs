@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::{Client, State};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
@@ -22,14 +22,43 @@ const RESPONSE_TIME: Duration = Duration::from_secs(1);
 const CHECKS: u32 = 10;
 
 tokio::task_local! {
-    /// Notified when the future that [`within`] is polling starts to wait for another client.
-    static BLOCKED: Arc<Notify>;
+    /// That of the innermost future that is being [tracked](Progress::track).
+    static PROGRESS: Progress;
+}
+
+/// What an attempt has reported about itself.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Progress {
+    is_blocked: watch::Sender<bool>,
+    /// Locked during a step that is [finishing]. The mutex is fair, so no such step can start
+    /// once a timeout waits for it.
+    step: Arc<Mutex<()>>,
+}
+
+impl Progress {
+    /// Runs `attempt`, and records its reports.
+    pub(crate) fn track<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
+        PROGRESS.scope(self.clone(), attempt)
+    }
+
+    /// Waits until the attempt has had to wait for another client.
+    pub(crate) async fn until_blocked(&self) {
+        // Cannot fail, since `self` is a sender.
+        let _ = self.is_blocked.subscribe().wait_for(|it| *it).await;
+    }
 }
 
 /// Reports that the current future is about to wait for another client.
 pub(crate) fn blocked() {
     // Fails if the future has no timeout.
-    let _ = BLOCKED.try_with(|blocked| blocked.notify_one());
+    let _ = PROGRESS.try_with(|progress| progress.is_blocked.send_replace(true));
+}
+
+/// Defers the current future's timeout until the result is dropped, as long as the servers respond.
+/// This is for a step that waits only for the servers, and is costly to abandon.
+pub(crate) fn finishing() -> Option<OwnedMutexGuard<()>> {
+    let step = PROGRESS.try_with(|progress| Arc::clone(&progress.step));
+    step.ok()?.try_lock_owned().ok()
 }
 
 /// Like [`within`], but a timeout of zero runs `try_acquire`, which decides for itself how long to
@@ -49,7 +78,7 @@ where
     }
     let once = async {
         let attempt = Box::pin(in_any_session(client, try_acquire));
-        if let Some(acquired) = BLOCKED.scope(Arc::default(), attempt).await? {
+        if let Some(acquired) = Progress::default().track(attempt).await? {
             return Ok(acquired);
         }
         blocked();
@@ -59,15 +88,15 @@ where
 }
 
 /// Runs `acquire` with a timeout of `within`. Past the timeout, it continues only until it is
-/// [blocked] or the servers fail to respond.
+/// [blocked] and not [finishing], or the servers fail to respond.
 pub(crate) async fn within<T>(
     client: &Client,
     path: &str,
     within: Duration,
     acquire: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let blocked = Arc::new(Notify::new());
-    let mut acquire = pin!(BLOCKED.scope(Arc::clone(&blocked), Box::pin(acquire)));
+    let progress = Progress::default();
+    let mut acquire = pin!(progress.track(Box::pin(acquire)));
     if !within.is_zero()
         && let Ok(outcome) = timeout(within, &mut acquire).await
     {
@@ -76,8 +105,7 @@ pub(crate) async fn within<T>(
     tokio::select! {
         biased;
         outcome = acquire => return outcome,
-        () = blocked.notified() => {}
-        () = unanswered(client, within) => {}
+        () = expired(client, within, &progress) => {}
     }
     Err(Error::TimedOut {
         path: path.to_owned(),
@@ -86,16 +114,20 @@ pub(crate) async fn within<T>(
     })
 }
 
-/// Waits until a first attempt that has already run for its timeout of `within` must be abandoned.
-async fn unanswered(client: &Client, within: Duration) {
+/// Waits until an attempt that has already run for its timeout of `within` must be abandoned.
+async fn expired(client: &Client, within: Duration, progress: &Progress) {
     // Zero cannot be meant as a limit on round trips.
     let session = client.session().filter(|_| within.is_zero());
     let limit = session.map_or(RESPONSE_TIME, |it| it.timeout().max(RESPONSE_TIME));
+    let overdue = async {
+        let _ = timeout(limit.saturating_sub(within), progress.until_blocked()).await;
+        drop(progress.step.lock().await);
+    };
     let mut state = client.watch_state();
     tokio::select! {
         biased;
         true = async { state.wait_for(|state| *state == State::Disconnected).await.is_ok() } => {}
-        () = sleep(limit.saturating_sub(within)) => {}
+        () = overdue => {}
         () = unresponsive(client) => {}
     }
 }

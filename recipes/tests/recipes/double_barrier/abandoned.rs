@@ -80,3 +80,14 @@ async fn double_barrier_member_does_not_rejoin_the_round_that_it_is_leaving() {
     assert!(double(&client, 2).members().await.unwrap().is_empty());
     assert_waits_alone(&client).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_that_is_abandoned_by_all_is_read_by_one() {
+    let (_server, relay, client) = relayed().await;
+    let members = enter_all(&double(&client, 20), ["member"; 20]).await;
+    let before = relay.traffic().requests(OpCode::GetData);
+    drop(members);
+    assert_no_znodes(&client).await;
+    let reads = relay.traffic().requests(OpCode::GetData) - before;
+    assert!(reads < 10, "{reads} reads");
+}

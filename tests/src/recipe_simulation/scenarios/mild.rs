@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use fastrand::Rng;
-use quorate_recipes::{Client, Election, Error, Lock};
+use quorate_recipes::{Client, Election, Error, Lock, Semaphore, SimpleLock};
 use quorate_simulation::ensemble::Millis;
 use quorate_simulation::faults::{Component, Fault, FaultProfile, Plan};
 use quorate_simulation::world::{Host, broken};
@@ -136,8 +136,36 @@ impl Stalls {
     }
 }
 
-/// Writes and reads under a contended lock, without retries.
+/// Tries a resource that no other process uses. However slow the attempt is, it must succeed.
+async fn try_free(host: &Host, client: &Client) -> Round {
+    let path = |kind| format!("/{kind}-{}", host.process.slot);
+    let (kind, guard) = match fastrand::u8(..4) {
+        0 => ("lock", Lock::new(client, path("lock")).try_acquire().await?),
+        1 => (
+            "simple lock",
+            SimpleLock::new(client, path("simple"))
+                .try_acquire()
+                .await?,
+        ),
+        _ => (
+            "semaphore",
+            Semaphore::new(client, path("permits"), 1)
+                .try_acquire()
+                .await?,
+        ),
+    };
+    match guard {
+        Some(guard) => Ok(guard.release().await?),
+        None => Ok(broken(
+            "free",
+            format!("{host:?} was refused a free {kind}"),
+        )?),
+    }
+}
+
+/// Tries a free resource, and then writes and reads under a contended lock, without retries.
 async fn work(host: &Host, client: &Client) -> Round {
+    try_free(host, client).await?;
     let guard = Lock::new(client, "/lock").acquire().await?;
     client.set_data("/", "", None).await?;
     client.get_data("/").await?;

@@ -5,6 +5,7 @@ mod cache_lag;
 mod current_state;
 mod permissions;
 mod round_trips;
+mod slow_servers;
 
 use std::cell::Cell;
 use std::rc::Rc;
