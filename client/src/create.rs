@@ -88,7 +88,7 @@ impl<'a> From<Option<&'a [u8]>> for Data<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct CreateOptions<'a> {
     mode: CreateMode,
-    acl: &'a [Acl<'a>],
+    pub(crate) acl: &'a [Acl<'a>],
     ttl: Option<Duration>,
 }
 

@@ -179,6 +179,7 @@ mod session;
 #[doc(hidden)]
 pub mod simulation;
 mod state;
+mod subtree;
 mod suspension;
 mod transaction;
 mod watch;
@@ -205,6 +206,8 @@ pub use retry::RetryPolicy;
 pub use session::hold::SessionHold;
 pub use session::status::Session;
 pub use state::State;
+#[doc(hidden)]
+pub use subtree::Subtree;
 #[cfg(feature = "tls")]
 pub use tokio_rustls::rustls;
 pub use transaction::{MultiRead, ReadResult, Transaction, TransactionResult};

@@ -158,9 +158,65 @@ pub fn join(parent: &str, name: &str) -> String {
     }
 }
 
+/// Turns any key, such as a file name or a URL, into one valid znode name. Different keys get
+/// different names.
+///
+/// ASCII letters, digits and `-._~` are kept, except for a leading dot. Every other byte becomes `%`
+/// and two uppercase hexadecimal digits, as in a URL. The empty key becomes `%`. This mapping never
+/// changes, so programs of all versions agree on the name.
+///
+/// # Examples
+///
+/// ```
+/// use quorate_proto::path;
+/// assert_eq!(path::escape("docs/2026/report.pdf"), "docs%2F2026%2Freport.pdf");
+/// ```
+#[doc(alias("encode", "quote"))]
+pub fn escape(key: impl AsRef<[u8]>) -> String {
+    let mut name = String::with_capacity(key.as_ref().len());
+    for &byte in key.as_ref() {
+        let is_inner_dot = byte == b'.' && !name.is_empty();
+        if byte.is_ascii_alphanumeric() || b"-_~".contains(&byte) || is_inner_dot {
+            name.push(byte.into());
+        } else {
+            let digit = |digit: u8| char::from(b"0123456789ABCDEF"[usize::from(digit)]);
+            name.extend(['%', digit(byte >> 4), digit(byte & 15)]);
+        }
+    }
+    if name.is_empty() { "%".into() } else { name }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escape_gives_each_key_one_valid_name() {
+        let keys = [
+            "",
+            "%",
+            ".",
+            "..",
+            "a/b",
+            "a%2Fb",
+            "\0",
+            "\u{1f600}",
+            "a-Z_0.~",
+        ];
+        let names = [
+            "%",
+            "%25",
+            "%2E",
+            "%2E.",
+            "a%2Fb",
+            "a%252Fb",
+            "%00",
+            "%F0%9F%98%80",
+            "a-Z_0.~",
+        ];
+        assert_eq!(keys.map(escape), names);
+        assert!(names.iter().all(|name| validate(&join("/", name)).is_ok()));
+    }
 
     #[test]
     fn validate_accepts_the_same_paths_as_zookeeper() {

@@ -222,3 +222,55 @@ async fn dropped_watch_is_removed_before_later_requests() {
     try_join_all(created).await.unwrap();
     assert_eq!(relay.traffic().notifications(), 0);
 }
+
+#[tokio::test]
+async fn missing_parents_are_created_below_the_chroot_with_the_same_acl() {
+    let server = start_server().await;
+    let client = chrooted(&address(&server)).await;
+    let acl = [Acl::world(Perms::READ | Perms::CREATE)];
+    let options = CreateOptions::new(EphemeralSequential).acl(&acl);
+    let created = client.create_with_parents("/a/b/c/", "x", options).await;
+    assert_eq!(created.unwrap().path, "/a/b/c/0000000000");
+    let (found, stat) = client.get_acl("/a").await.unwrap();
+    assert_eq!((&found[..], stat.ephemeral_owner), (&acl[..], 0));
+    let again = client.create_with_parents("/a/b", "", Persistent).await;
+    assert_matches!(again, Err(Error::NodeExists { .. }));
+    let outside = client.with_chroot("/missing").unwrap();
+    for path in ["/a", "/a/b/c"] {
+        let created = outside.create_with_parents(path, "", Persistent).await;
+        assert_matches!(created, Err(Error::NoNode { .. }));
+    }
+}
+
+#[tokio::test]
+async fn recursive_delete_removes_one_subtree_or_reports_why_not() {
+    let server = start_server().await;
+    let client = chrooted(&address(&server)).await;
+    let wide = (0..600).map(|n| format!("/a/{n}/leaf"));
+    let paths = Vec::from_iter(wide.chain(["/ab/secret/x".to_owned()]));
+    let creates = paths
+        .iter()
+        .map(|path| client.create_with_parents(path, "", Persistent));
+    try_join_all(creates).await.unwrap();
+    for _ in 0..2 {
+        client.delete_recursive("/a").await.unwrap();
+    }
+    assert_matches!(
+        client.delete_recursive("/").await,
+        Err(Error::InvalidArgument { .. })
+    );
+    assert_matches!(
+        client.delete_recursive("ab").await,
+        Err(Error::InvalidPath(_))
+    );
+    assert_eq!(client.get_children("/").await.unwrap(), ["ab"]);
+    let unreadable = [Acl::world(Perms::DELETE)];
+    client
+        .set_acl("/ab/secret", &unreadable, None)
+        .await
+        .unwrap();
+    assert_matches!(
+        client.delete_recursive("/ab").await,
+        Err(Error::NoAuth { .. })
+    );
+}

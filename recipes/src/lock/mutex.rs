@@ -72,6 +72,7 @@ impl Lock {
     /// The znode is created on demand. With [`Layout::Curator`](crate::Layout::Curator) it is a
     /// container, which the servers delete once it is empty. Its ancestors are persistent, so
     /// `/orders/ID/lock` leaves a znode for every order; prefer `/locks/orders/ID`.
+    /// [`escape`](quorate_client::path::escape) turns any key, such as a file name, into one name.
     pub fn new(client: &Client, path: impl Into<String>) -> Self {
         Lock {
             settings: Settings::new(client, path),

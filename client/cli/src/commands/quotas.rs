@@ -1,6 +1,6 @@
 //! Commands for quotas.
 
-use quorate_client::{Client, CreateMode, Data, Error};
+use quorate_client::{Client, CreateMode, Data, Error, OPEN_ACL};
 use quorate_proto::path;
 use serde_json::{Value, json};
 
@@ -160,7 +160,7 @@ async fn refuse_overlap(client: &Client, path: &str) -> Result<(), Failure> {
         above = path::parent(ancestor);
     }
     let own = quota_path(path);
-    let below = match subtree::walk(client, &own).await {
+    let below = match client.list_subtree(&own).await {
         Err(Error::NoNode { .. }) => return Ok(()),
         result => result?,
     };
@@ -187,10 +187,10 @@ fn overlap(path: &str, relation: &str, other: &str) -> Failure {
 
 /// Creates a znode and its missing ancestors.
 async fn create_all(client: &Client, path: &str) -> Result<(), Error> {
-    for (end, _) in path.match_indices('/').skip(1) {
-        create(client, &path[..end], Data::NULL).await?;
-    }
-    create(client, path, Data::NULL).await
+    client
+        .ensure_path(path, Data::NULL, 0, OPEN_ACL)
+        .await
+        .map(drop)
 }
 
 async fn create(client: &Client, path: &str, data: Data<'_>) -> Result<(), Error> {

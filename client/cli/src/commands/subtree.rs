@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt};
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, Subtree};
 use quorate_proto::path;
 use serde_json::json;
 
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The number of requests in flight while walking a subtree.
+/// The number of ACL changes in flight.
 const IN_FLIGHT: usize = 256;
 
 /// Confirms an operation on the whole tree, because a script with an empty variable also passes
@@ -58,50 +58,10 @@ const ROOT: Flag = switch("-root", "required for / itself, unless there is a chr
 /// The servers' reserved znode, which cannot be deleted.
 const RESERVED: &str = "/zookeeper";
 
-/// A subtree, as far as it could be listed.
-pub(super) struct Subtree {
-    /// All paths in order, each parent before its children.
-    pub(super) paths: Vec<String>,
-    /// The znodes whose children could not be listed, with the errors.
-    pub(super) unlisted: BTreeMap<String, Error>,
-}
-
-/// Lists a subtree. Fails if the root does not exist or the session ends. Any other error only
-/// omits the descendants of one znode.
-pub(super) async fn walk(client: &Client, root: &str) -> Result<Subtree, Error> {
-    let mut paths = Vec::new();
-    let mut unlisted = BTreeMap::new();
-    let mut level = vec![root.to_owned()];
-    while !level.is_empty() {
-        let listings = level
-            .iter()
-            .map(|path| client.retry(|| client.get_children(path)));
-        let listings: Vec<_> = stream::iter(listings).buffered(IN_FLIGHT).collect().await;
-        let mut next = Vec::new();
-        for (path, listing) in level.into_iter().zip(listings) {
-            match listing {
-                Ok(names) => next.extend(names.iter().map(|name| path::join(&path, name))),
-                // It was deleted after its parent was listed.
-                Err(Error::NoNode { .. }) if path != root => continue,
-                Err(error @ Error::NoNode { .. }) => return Err(error),
-                Err(error) if error.is_session_over() => return Err(error),
-                Err(error) => {
-                    unlisted.insert(path.clone(), error);
-                }
-            }
-            paths.push(path);
-        }
-        level = next;
-    }
-    // Compare by component, so that descendants directly follow their parent.
-    paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
-    Ok(Subtree { paths, unlisted })
-}
-
 async fn tree(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let root = shell.path_or_cwd(args);
     let client = shell.client().await?;
-    let Subtree { paths, unlisted } = walk(&client, &root).await?;
+    let Subtree { paths, unlisted } = client.list_subtree(&root).await?;
     let text = draw(&paths);
     let output = CommandOutput::new(text, json!({ "paths": paths }));
     let failures = unlisted.into_iter().map(self::unlisted).collect();
@@ -166,7 +126,7 @@ async fn deleteall(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
     let root = args.word(0);
     let client = shell.client().await?;
     confirm(&client, root, args)?;
-    let mut found = walk(&client, root).await?;
+    let mut found = client.list_subtree(root).await?;
     // The root and the servers' own znodes are kept.
     found.paths.retain(|path| path != "/");
     if root == "/" && client.chroot() == "/" {
@@ -222,7 +182,7 @@ async fn set_acl(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failur
     let client = shell.client().await?;
     let found = if args.has("-R") {
         confirm(&client, root, args)?;
-        walk(&client, root).await?
+        client.list_subtree(root).await?
     } else {
         Subtree {
             paths: vec![root.to_owned()],

@@ -1,7 +1,7 @@
 //! Commands for reading and writing single znodes.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self};
 use std::time::Duration;
 
 use futures::future::try_join;
@@ -194,7 +194,7 @@ async fn ls(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     if args.has("-R") {
         args.exclusive("-R", "-s")?;
         args.exclusive("-R", "-w")?;
-        let Subtree { paths, unlisted } = subtree::walk(&client, path).await?;
+        let Subtree { paths, unlisted } = client.list_subtree(path).await?;
         let text: String = paths.iter().flat_map(|path| [path, "\n"]).collect();
         let output = CommandOutput::new(text, json!({ "paths": paths }));
         let failures = unlisted.into_iter().map(subtree::unlisted).collect();

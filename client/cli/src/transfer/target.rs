@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::future::{LocalBoxFuture, join_all, try_join};
 use futures::stream::FuturesOrdered;
 use quorate_client::{
-    Client, CreateMode, CreateOptions, Created, Data, Error, Outcome, Reply, Stat, path,
+    Client, CreateMode, CreateOptions, Created, Data, Error, OPEN_ACL, Outcome, Reply, Stat, path,
 };
 
 use super::counters::{self, Counters};
@@ -380,23 +380,13 @@ impl Done {
 /// Creates the missing parents of a znode, those of the chroot included, and returns how many.
 pub(crate) async fn make_parents(client: &Client, path: &str) -> Result<u64, Error> {
     let full = moved(path, "/", client.chroot()).unwrap_or_default();
-    let client = client.at_root();
-    let create = |path: &str| client.create(path, Data::NULL, CreateMode::Persistent);
-    let mut missing = Vec::new();
-    let mut next = path::parent(&full);
-    let mut made = 0;
-    while let Some(path) = next {
-        match create(path).await {
-            Ok(_) => made += 1,
-            Err(Error::NodeExists { .. }) => {}
-            Err(Error::NoNode { .. }) => {
-                missing.push(path);
-                next = path::parent(path);
-                continue;
-            }
-            Err(error) => return Err(error),
+    match path::parent(&full) {
+        None | Some("/") => Ok(0),
+        Some(parent) => {
+            client
+                .at_root()
+                .ensure_path(parent, Data::NULL, 0, OPEN_ACL)
+                .await
         }
-        next = missing.pop();
     }
-    Ok(made)
 }
