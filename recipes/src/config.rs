@@ -12,11 +12,10 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
-use crate::internal::reads::watched_read::{
-    Found, is_unbroken, read_synced, watch_node, watch_node_and_connection,
-};
+use crate::internal::reads::watched_read::{is_unbroken, watch_node, watch_node_and_connection};
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::RetryLoop;
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::require_writable;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
@@ -169,7 +168,7 @@ impl<T: Payload> Config<T> {
     ///
     /// This method is cancel safe.
     pub async fn get(&self) -> Result<Option<Versioned<T>>, Error> {
-        self.read(read_synced(&self.settings.client, self.path()).await?)
+        self.read(self.settings.requests().get(self.path()).await?)
     }
 
     /// Sets the value unconditionally.
@@ -225,7 +224,7 @@ impl<T: Payload> Config<T> {
         require_writable(client, self.path())?;
         let mut backoff = Backoff::between(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
-            let found = read_synced(client, self.path()).await?;
+            let found = Requests::new(client).get(self.path()).await?;
             let version = found.as_ref().map(|(_, stat)| stat.version);
             let value = self.read(found)?.map(|versioned| versioned.value);
             let Some(changed) = change(value)? else {
@@ -257,7 +256,7 @@ impl<T: Payload> Config<T> {
     pub async fn exchange(&self, read: &Versioned<T>, value: &T) -> Result<bool, Error> {
         let client = &self.settings.client;
         require_writable(client, self.path())?;
-        let found = read_synced(client, self.path()).await?;
+        let found = Requests::new(client).get(self.path()).await?;
         if found.is_none_or(|(_, stat)| stat.mzxid != read.zxid) {
             return Ok(false);
         }
@@ -317,7 +316,7 @@ impl<T: Payload> Config<T> {
         match create.await {
             Ok(()) => Ok(true),
             Err(ClientError::NodeExists { .. }) => {
-                let found = session_retry().run(|| client.exists(path)).await?;
+                let found = Requests::new(client).stat(path).await?;
                 match found.filter(is_empty_parent) {
                     Some(stat) => self.overwrite(Some(stat.version), data).await,
                     None => Ok(false),

@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_client::{Client, Error as ClientError, SessionId, Stat};
+use quorate_client::{Client, SessionId, Stat};
 
 use crate::error::Error;
 use crate::fencing::FencingToken;
 use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Requests, optional};
 use crate::payload::{Payload, decode};
 
 /// A holder of or waiter for a lock, permit, leadership or claim.
@@ -84,11 +84,9 @@ pub(crate) async fn read_contenders(
         for (node, found) in paths.iter().zip(reads) {
             let mut queued = Some(found);
             let read = || queued.take().unwrap_or_else(|| client.get_data(node));
-            match session_retry().run(read).await {
-                Ok((data, stat)) => contenders.push(Contender::new(node.clone(), data, &stat)),
-                // The contender left after the listing.
-                Err(ClientError::NoNode { .. }) => {}
-                Err(error) => return Err(error.into()),
+            // The contender may have left after the listing.
+            if let Some((data, stat)) = optional(Requests::new(client).retry(read).await)? {
+                contenders.push(Contender::new(node.clone(), data, &stat));
             }
         }
     }

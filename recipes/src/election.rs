@@ -17,8 +17,8 @@ use crate::guard::Guard;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::succession::{First, Succession};
 use crate::internal::grants::wait_queue::WaitQueue;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::{RetryLoop, delay_if_closed, wait_for_outcome};
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::CleanupOnDrop;
@@ -266,22 +266,10 @@ impl Election {
             if let Some((leader, watch)) = succession.first(self.wait_queue()).await? {
                 return Ok((Some(leader), watch));
             }
-            match session_retry()
-                .run(|| client.get_children_watched(path))
-                .await
-            {
-                Ok((names, _, watch)) if names.iter().all(is_unrelated) => {
-                    return Ok((None, watch));
-                }
-                // A candidate has joined.
-                Ok(_) => {}
-                Err(ClientError::NoNode { .. }) => {
-                    let (stat, watch) = session_retry().run(|| client.exists_watched(path)).await?;
-                    if stat.is_none() {
-                        return Ok((None, watch));
-                    }
-                }
-                Err(error) => return Err(error.into()),
+            let (names, _, watch) = Requests::new(client).names_watched(path).await?;
+            // Otherwise a candidate has joined.
+            if names.iter().all(is_unrelated) {
+                return Ok((None, watch));
             }
         }
     }

@@ -17,11 +17,12 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
-use crate::internal::paths::{create_parents, join};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::paths::join;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::require_writable;
 use crate::internal::writes::if_version::ANY_VERSION;
-use crate::internal::writes::path_creation::CreatePath;
+use crate::internal::writes::path_creation::{CreatePath, create_parents};
 use crate::internal::writes::protect::{DetachedNode, NodeSpec, Protected};
 use crate::layout::Layout;
 
@@ -211,7 +212,7 @@ impl ExactlyOnce {
                     }
                 })
             };
-            let committed = session_retry().run_idempotent(commit).await;
+            let committed = Requests::new(&self.client).retry_idempotent(commit).await;
             return match (committed, in_doubt.into_inner()) {
                 (Ok(results), _) => {
                     receipt.version = receipt.version.wrapping_add(1);

@@ -12,7 +12,7 @@ use crate::error::{Error, LostReason};
 use crate::fencing::{FencedTransaction, FencingToken};
 use crate::internal::grants::hold::{Hold, HoldState, servers_unreachable};
 use crate::internal::grants::poll_watchdog::with_watchdog;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::Requests;
 use crate::internal::writes::protect::Protected;
 
 /// An RAII guard for a distributed resource, such as a [`Lock`](crate::Lock).
@@ -151,12 +151,8 @@ impl Guard {
     /// Sets the data of the znode that represents the holder.
     pub(crate) async fn set_data(&self, data: &[u8]) -> Result<(), Error> {
         self.check()?;
-        let set = || self.client().set_data(self.node(), data, None);
-        match session_retry().run_idempotent(set).await {
-            Ok(_) => Ok(()),
-            Err(ClientError::NoNode { .. }) => Err(self.deleted()),
-            Err(error) => Err(error.into()),
-        }
+        let exists = Requests::new(self.client()).set(self.node(), data).await?;
+        exists.then_some(()).ok_or_else(|| self.deleted())
     }
 
     /// Creates or overwrites a znode that only the holder of the guard writes. Retries after a lost
@@ -180,7 +176,7 @@ impl Guard {
                 outcome => Ok(outcome),
             }
         };
-        match session_retry().run_idempotent(commit).await {
+        match Requests::new(self.client()).retry_idempotent(commit).await {
             Ok(outcome) => outcome.map(drop),
             // Only the holder creates it, so an earlier attempt succeeded.
             Err(ClientError::Transaction { source, .. })

@@ -16,9 +16,10 @@ use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::{Found, read_synced, watch_node};
+use crate::internal::reads::watched_read::watch_node;
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::{RetryLoop, in_any_session};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
 use crate::layout::Layout;
@@ -347,7 +348,7 @@ impl Job {
     }
 
     async fn read_last_run(&self) -> Result<Option<SystemTime>, Error> {
-        self.read(read_synced(&self.settings.client, &self.record_path()).await?)
+        self.read(self.settings.requests().get(&self.record_path()).await?)
     }
 
     /// Returns the latest moment that was missed before `now`, or else the next one.
@@ -381,14 +382,11 @@ impl Job {
             guard = lock.wait_queue().acquire_notifying(|| queued = Instant::now()) => guard?,
         };
         let client = guard.client();
-        let found = read_synced(client, &self.record_path()).await?;
+        let found = Requests::new(client).get(&self.record_path()).await?;
         let exists = found.is_some();
         // The `ctime` of the lock's znode is a reading of the leader's clock from before the wait.
-        let own = session_retry().run(|| client.get_data(guard.node())).await;
-        let (data, stat) = match own {
-            Err(ClientError::NoNode { .. }) => return Err(guard.deleted()),
-            own => own?,
-        };
+        let own = Requests::new(client).data(guard.node()).await?;
+        let (data, stat) = own.ok_or_else(|| guard.deleted())?;
         let there = Contender::new(guard.node().to_owned(), data, &stat).since + queued.elapsed();
         let now = there.min(env::now(client));
         let latest = self.next_moment(schedule, now);
@@ -420,7 +418,7 @@ impl Job {
             done = work => done,
         };
         if self.at_least_once {
-            let found = read_synced(run.client(), &self.record_path()).await?;
+            let found = Requests::new(run.client()).get(&self.record_path()).await?;
             self.record_run(run, found.is_some()).await?;
         }
         Ok(done)

@@ -14,15 +14,16 @@ use tracing::{debug, warn};
 
 use crate::error::Error;
 use crate::internal::grants::hold::unless_unreachable;
-use crate::internal::paths::{create_parents, server_path};
-use crate::internal::reads::synced::synced;
-use crate::internal::reads::watched_read::{Found, read_watched};
+use crate::internal::paths::server_path;
+use crate::internal::reads::watched_read::read_watched;
+use crate::internal::requests::{Found, Requests, optional};
 use crate::internal::runtime::background::{RetryLoop, wait_for_outcome};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::is_own;
 use crate::internal::writes::cleanup::{CleanupOnDrop, TaskCleanup};
 use crate::internal::writes::deletion::{delete_created, fence_earlier_requests, retry_delete};
 use crate::internal::writes::if_version::set_data_if;
+use crate::internal::writes::path_creation::create_parents;
 
 /// An ephemeral znode that is kept alive for the lifetime of this value.
 ///
@@ -391,17 +392,14 @@ impl NodeTask {
     async fn delete(&self, client: &Client, must_fence: bool) -> Result<(), ClientError> {
         if must_fence {
             let fence = || fence_earlier_requests(client);
-            session_retry().run_idempotent(fence).await?;
+            Requests::new(client).retry_idempotent(fence).await?;
         }
-        match synced(client, &self.path, || client.get_data(&self.path)).await {
-            Ok((_, stat)) if is_own(client, &stat) => {
-                delete_created(client, &self.path, stat.czxid)
-                    .await
-                    .map(drop)
-            }
-            Ok(_) | Err(ClientError::NoNode { .. }) => Ok(()),
-            Err(error) => Err(error),
+        let read = || client.get_data(&self.path);
+        let found = optional(Requests::new(client).synced(&self.path, read).await)?;
+        if let Some((_, stat)) = found.filter(|(_, stat)| is_own(client, stat)) {
+            delete_created(client, &self.path, stat.czxid).await?;
         }
+        Ok(())
     }
 
     /// Maintains the znode across sessions until a fatal error occurs.
@@ -504,7 +502,7 @@ impl NodeTask {
                 };
                 if found != data {
                     let set = || set_data_if(client, &self.path, &data, stat.version);
-                    match session_retry().run_idempotent(set).await {
+                    match Requests::new(client).retry_idempotent(set).await {
                         Ok(_)
                         | Err(ClientError::NoNode { .. } | ClientError::BadVersion { .. }) => {}
                         Err(error) => return Err(error),
@@ -538,7 +536,7 @@ impl NodeTask {
         let Self { path, acl, .. } = self;
         let options = CreateOptions::new(CreateMode::Ephemeral).acl(acl);
         let create = || client.create(path, data, options);
-        match session_retry().run_idempotent(create).await {
+        match Requests::new(client).retry_idempotent(create).await {
             Ok(_) | Err(ClientError::NodeExists { .. }) => Ok(()),
             Err(error @ ClientError::NoNode { .. }) => match path::parent(path) {
                 Some(parent) if parent != "/" => {

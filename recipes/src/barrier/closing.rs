@@ -11,12 +11,11 @@ use tracing::warn;
 use super::foreign::{self, is_foreign};
 use super::report::Roster;
 use super::round::{REPORT, Round};
-use super::znodes::{Znodes, commit, ignore_conflict, optional};
+use super::znodes::{Znodes, ignore_conflict};
 use crate::error::Error;
 use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
-use crate::internal::reads::shared_listing::list;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Requests, optional};
 use crate::internal::writes::deletion::delete_created;
 use crate::internal::writes::protect::Protected;
 
@@ -45,7 +44,7 @@ pub(super) async fn close(
     round: &Round,
     closer: Option<Protected>,
 ) -> Result<(), Error> {
-    let directory = znodes.read(&round.directory).err_into();
+    let directory = znodes.requests().data(&round.directory).err_into();
     let reads = try_join3(
         directory,
         round.is_open(znodes),
@@ -105,7 +104,7 @@ impl Survey {
                 Ok((lists.map(Option::unwrap_or_default), ready.await?))
             }
         };
-        let ([members, entries, records], ready) = session_retry().run(read).await?;
+        let ([members, entries, records], ready) = Requests::new(client).retry(read).await?;
         Ok(Survey {
             members: znodes.members_among(members)?,
             entries,
@@ -198,7 +197,7 @@ async fn publish_regular(
     for name in &finished {
         close = close.delete(&join(&znodes.records, name), None);
     }
-    Ok(commit(close).await.is_ok())
+    Ok(znodes.commit(close).await.is_ok())
 }
 
 /// Closes the round with its report. Returns `false` if it was closed already.
@@ -214,7 +213,7 @@ async fn publish(
         if round.has_ready(znodes).await? {
             close = close.delete(&znodes.ready, None);
         }
-        match commit(close).await {
+        match znodes.commit(close).await {
             Ok(()) => return Ok(true),
             Err(ClientError::NoNode { path, .. }) if path == znodes.ready => {}
             Err(ClientError::NoNode { .. }) => return Ok(false),
@@ -246,14 +245,18 @@ async fn delete_records(
         .filter(|name| name.starts_with(ROUND_DIRECTORY))
     {
         let directory = path(name);
-        let entries = list(znodes.client(), &directory).await?;
+        let entries = Requests::new(znodes.client()).names(&directory).await?;
         delete_all(znodes, &joined_among(&directory, &entries).1).await?;
         delete_directory(znodes, &directory).await?;
     }
     if has_copies {
         // Earlier versions keep each copy while any of its names exists, and `round` recurs.
         let transaction = znodes.client().transaction();
-        optional(commit(transaction.set_data(&znodes.records, "", None)).await)?;
+        optional(
+            znodes
+                .commit(transaction.set_data(&znodes.records, "", None))
+                .await,
+        )?;
     }
     Ok(())
 }
@@ -261,10 +264,7 @@ async fn delete_records(
 /// Deletes uniquely named znodes, unless they are gone.
 pub(super) async fn delete_all(znodes: &Znodes, paths: &[String]) -> Result<(), ClientError> {
     for paths in paths.chunks(MAX_DELETES_IN_FLIGHT) {
-        let deletes = paths.iter().map(|path| async move {
-            let delete = || znodes.client().delete(path, None);
-            optional(session_retry().run_idempotent(delete).await)
-        });
+        let deletes = paths.iter().map(|path| znodes.requests().delete(path));
         try_join_all(deletes).await?;
     }
     Ok(())
@@ -276,7 +276,7 @@ pub(super) async fn delete_directory(znodes: &Znodes, directory: &str) -> Result
     let transaction = transaction
         .delete(&join(directory, REPORT), None)
         .delete(directory, None);
-    let result = match commit(transaction).await {
+    let result = match znodes.commit(transaction).await {
         // The round may have no report.
         Err(ClientError::NoNode { .. }) => delete_all(znodes, &[directory.to_owned()]).await,
         result => result,
@@ -297,7 +297,7 @@ pub(super) async fn delete_stale_ready(znodes: &Znodes, czxid: i64) -> Result<()
         .delete(&znodes.ready, None);
     match znodes
         .create_records()
-        .and_then(|()| commit(transaction))
+        .and_then(|()| znodes.commit(transaction))
         .await
     {
         Err(ClientError::NoAuth { .. }) => {

@@ -19,9 +19,9 @@ use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::grants::hold::unless_unreachable;
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::list_synced;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::timeout::{blocked, finishing, within};
+use crate::internal::runtime::timeout::{finishing, within};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::Cleanup;
 
@@ -161,7 +161,7 @@ impl DoubleBarrier {
     /// Same as [`Lock::contenders`](crate::Lock::contenders).
     pub async fn members(&self) -> Result<Vec<Contender>, Error> {
         let client = &self.settings.client;
-        let children = list_synced(client, self.path()).await?;
+        let children = Requests::new(client).children(self.path()).await?;
         let names = Znodes::new(self.settings.clone()).members_among(children)?;
         let paths = names.iter().map(|name| join(self.path(), name)).collect();
         read_contenders(client, paths).await
@@ -227,9 +227,9 @@ impl Inside {
         // Sending fails only if the caller has stopped waiting.
         client.spawn(Box::pin(departure.run(|left| drop(sender.send(left)))));
         // Once the finish is recorded, a timeout may expire at any point.
-        blocked();
+        let report = unless_unreachable(&client, report);
         let reason = LostReason::Unconfirmed;
-        match unless_unreachable(&client, report).await {
+        match Requests::new(&client).wait(report).await {
             Some(result) => result.unwrap_or_else(|_| Err(ClientError::Closed.into())),
             None => Err(Error::Lost { path, reason }),
         }

@@ -14,13 +14,13 @@ use super::foreign;
 use super::presence::Presence;
 use super::report::Roster;
 use super::round::Round;
-use super::znodes::{Listing, Member, State, Znodes, commit, ignore_conflict};
+use super::znodes::{Listing, Member, State, Znodes, ignore_conflict};
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::hold::{Hold, confirm_created};
-use crate::internal::reads::watched_read::{Found, is_unbroken};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
-use crate::internal::runtime::timeout::blocked;
+use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::requests::Found;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::protect::Protected;
 
 /// How long, per member, the others leave it to the last arrival to open a round. Opening reads all
@@ -104,8 +104,7 @@ async fn attempt(
 }
 
 async fn watch_ready(znodes: &Znodes) -> Result<(Option<Stat>, OneshotWatch), ClientError> {
-    let watch = || znodes.client().exists_watched(&znodes.ready);
-    session_retry().run(watch).await
+    znodes.requests().stat_watched(&znodes.ready).await
 }
 
 /// A member that is entering the barrier.
@@ -158,10 +157,7 @@ impl Arrival<'_> {
                     Ok(event) => event?,
                     Err(_) => continue,
                 },
-                Step::Wait => {
-                    blocked();
-                    (&mut watch).await?
-                }
+                Step::Wait => self.znodes.requests().wait(&mut watch).await?,
             };
             // After this event the member never waits again, so it needs no new watch.
             self.has_seen_ready = event.kind == EventKind::Created;
@@ -283,7 +279,7 @@ impl Arrival<'_> {
                 let data = foreign::ready_data(znodes, &roster)?;
                 open = open.create(&znodes.ready, &data, znodes.persistent());
             }
-            match commit(open).await {
+            match znodes.commit(open).await {
                 Err(ClientError::TooLarge { .. }) if roster.drop_labels() => {}
                 result => return ignore_conflict(result),
             }
@@ -299,6 +295,6 @@ impl Arrival<'_> {
             "",
             znodes.persistent(),
         );
-        ignore_conflict(commit(transaction).await)
+        ignore_conflict(znodes.commit(transaction).await)
     }
 }

@@ -11,13 +11,12 @@ use tokio::time::timeout;
 use uuid::{Uuid, Version};
 
 use super::report::Roster;
-use super::znodes::{Member, Znodes, commit, optional};
+use super::znodes::{Member, Znodes};
 use crate::error::Error;
 use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::blocked;
 use crate::internal::settings::Settings;
 use crate::payload::{Json, decode};
 
@@ -71,19 +70,18 @@ pub(super) fn ready_data(znodes: &Znodes, roster: &Roster) -> Result<Vec<u8>, Er
 /// Waits until a foreign member may have left.
 pub(super) async fn wait_for(znodes: &Znodes, member: &Member) -> Result<(), Error> {
     let (client, path) = (znodes.client(), znodes.member(&member.name));
-    let (stat, watch) = session_retry().run(|| client.exists_watched(&path)).await?;
+    let (stat, watch) = Requests::new(client).stat_watched(&path).await?;
     // Curator and kazoo use the same name in the next round.
     if stat.is_none_or(|stat| stat.czxid != member.czxid) {
         return Ok(());
     }
-    blocked();
-    match timeout(RECHECK_INTERVAL, watch).await {
+    match timeout(RECHECK_INTERVAL, znodes.requests().wait(watch)).await {
         Ok(event) => drop(event?),
         // kazoo does not leave while `ready` exists, and a member that was slow to open the barrier
         // may have re-created it.
         Err(_) if is_kazoo(&member.name) => {
             let transaction = client.transaction().check(&path, None);
-            optional(commit(transaction.delete(&znodes.ready, None)).await)?;
+            optional(znodes.commit(transaction.delete(&znodes.ready, None)).await)?;
         }
         Err(_) => {}
     }
@@ -104,7 +102,7 @@ pub(super) async fn finished(
             deleted(znodes.client(), &join(&znodes.records, name)).await?;
         }
     }
-    let found = znodes.read(&znodes.records).await?;
+    let found = znodes.requests().data(&znodes.records).await?;
     // Any other data is that of the tool that created the znode.
     let lists = found.and_then(|(data, _)| decode(&znodes.records, &data).ok());
     Ok(lists.map_or_else(Vec::new, |Json::<Vec<Vec<String>>>(lists)| lists.concat()))

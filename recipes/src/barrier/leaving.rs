@@ -9,11 +9,10 @@ use super::closing::{CLOSER, become_closer, close, delete_directory, log_failed_
 use super::foreign::let_kazoo_enter;
 use super::presence::Presence;
 use super::round::Round;
-use super::znodes::{Znodes, optional};
+use super::znodes::Znodes;
 use crate::error::Error;
 use crate::internal::paths::join;
 use crate::internal::reads::watched_read::is_unbroken;
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
 
@@ -74,7 +73,7 @@ async fn leave(
     drop(until_finished);
     let leaving = leaving?;
     let report = wait_for_report(znodes, round, closer?, needs_report).await?;
-    if report.is_none() && znodes.stat(leaving.path()).await?.is_none() {
+    if report.is_none() && znodes.requests().stat(leaving.path()).await?.is_none() {
         // An operator has deleted the znode that keeps the report, or the whole round.
         return Err(znodes.deleted());
     }
@@ -107,8 +106,8 @@ async fn wait_for_report(
 
 async fn watch_closer(znodes: &Znodes, round: &Round) -> Result<Option<OneshotWatch>, ClientError> {
     let path = join(&round.directory, CLOSER);
-    let read = || znodes.client().get_data_watched(&path);
-    Ok(optional(session_retry().run(read).await)?.map(|(_, _, watch)| watch))
+    let closer = znodes.requests().data_watched(&path).await?;
+    Ok(closer.map(|(_, _, watch)| watch))
 }
 
 async fn read_report(
@@ -116,10 +115,11 @@ async fn read_report(
     round: &Round,
     needs_data: bool,
 ) -> Result<Option<Bytes>, ClientError> {
+    let (requests, path) = (znodes.requests(), round.report());
     if needs_data {
-        Ok(znodes.read(&round.report()).await?.map(|(data, _)| data))
+        Ok(requests.data(&path).await?.map(|(data, _)| data))
     } else {
-        Ok(znodes.stat(&round.report()).await?.map(|_| Bytes::new()))
+        Ok(requests.stat(&path).await?.map(|_| Bytes::new()))
     }
 }
 

@@ -31,7 +31,7 @@ impl Presence {
         after_all_cleanups(client, znodes.path()).await;
         if client.session().is_none() {
             // The first response comes with a session.
-            znodes.stat(znodes.path()).await?;
+            znodes.requests().stat(znodes.path()).await?;
         }
         let members = client.attachment::<OwnMembers>();
         for name in members.of_earlier_sessions(znodes) {

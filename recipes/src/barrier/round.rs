@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::foreign;
 use super::report::Roster;
-use super::znodes::{Member, Znodes, commit};
+use super::znodes::{Member, Znodes};
 use crate::error::Error;
 use crate::internal::paths::join;
 use crate::internal::runtime::env::unique;
@@ -108,7 +108,7 @@ impl Round {
         let transaction = transaction
             .create(&record, &znodes.settings.data, znodes.persistent())
             .check(&znodes.member(founder), None);
-        match commit(transaction).await {
+        match znodes.commit(transaction).await {
             // The record exists if the reply to an earlier attempt was lost.
             Ok(()) | Err(ClientError::NodeExists { .. }) => Ok(true),
             Err(ClientError::NoNode { .. }) => Ok(false),
@@ -149,7 +149,7 @@ impl Round {
 
     /// Returns whether the round is still open.
     pub(super) async fn is_open(&self, znodes: &Znodes) -> Result<bool, Error> {
-        Ok(znodes.stat(&self.token()).await?.is_some())
+        Ok(znodes.requests().stat(&self.token()).await?.is_some())
     }
 
     /// Returns the path of the znode that exists until the round is closed.
@@ -180,7 +180,7 @@ impl Round {
 
     /// Returns whether this round's `ready` znode still exists. Foreign members delete it.
     pub(super) async fn has_ready(&self, znodes: &Znodes) -> Result<bool, Error> {
-        let ready = znodes.stat(&znodes.ready).await?;
+        let ready = znodes.requests().stat(&znodes.ready).await?;
         Ok(ready.is_some_and(|ready| ready.czxid <= self.opened))
     }
 }

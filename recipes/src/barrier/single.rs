@@ -9,9 +9,9 @@ use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
 use crate::internal::grants::wait_queue::deleted;
-use crate::internal::reads::synced::synced;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::within;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::{after_all_cleanups, after_cleanups};
@@ -91,7 +91,7 @@ impl Barrier {
             match create.await {
                 Ok(()) => return Ok(()),
                 Err(ClientError::NodeExists { .. }) => {
-                    let found = session_retry().run(|| client.exists(path)).await?;
+                    let found = Requests::new(client).stat(path).await?;
                     let is_parent = found.is_some_and(|stat| is_empty_parent(&stat));
                     if !is_parent || stored::keep(client, path, acl).await? {
                         return Ok(());
@@ -152,10 +152,7 @@ impl Barrier {
     /// Same as [`close`](Self::close).
     pub async fn is_closed(&self) -> Result<bool, Error> {
         let Settings { client, path, .. } = &self.settings;
-        after_cleanups(client, path).await;
-        Ok(synced(client, path, || client.exists(path))
-            .await?
-            .is_some())
+        Ok(Requests::new(client).synced_stat(path).await?.is_some())
     }
 
     /// Waits until the barrier is open, across reconnects and session expiry. Returns immediately

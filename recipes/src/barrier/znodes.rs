@@ -7,11 +7,11 @@ use quorate_client::{
 use quorate_proto::recipes::names::{FINISHED, READY};
 
 use crate::error::{Error, LostReason};
-use crate::internal::paths::{create_parents, join};
+use crate::internal::paths::join;
 use crate::internal::reads::batch_read::BatchReader;
-use crate::internal::reads::watched_read::Found;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Found, Requests, optional};
 use crate::internal::settings::Settings;
+use crate::internal::writes::path_creation::create_parents;
 use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::{is_unique, reject_foreign};
 
@@ -98,7 +98,7 @@ impl Znodes {
 
     pub(super) async fn list(&self) -> Result<Listing, Error> {
         let list = || self.client().get_children_and_stat(self.path());
-        let (children, stat) = optional(session_retry().run(list).await)?.unwrap_or_default();
+        let (children, stat) = optional(self.requests().retry(list).await)?.unwrap_or_default();
         let (members, zxid) = (self.members_among(children)?, stat.pzxid);
         Ok(Listing { members, zxid })
     }
@@ -120,7 +120,7 @@ impl Znodes {
             let found = match result {
                 // A member may keep its data private.
                 Err(ClientError::NoAuth { .. }) => {
-                    let stat = self.stat(&self.member(&name)).await?;
+                    let stat = self.requests().stat(&self.member(&name)).await?;
                     stat.map(|stat| (Bytes::new(), stat))
                 }
                 result => optional(result)?,
@@ -136,12 +136,15 @@ impl Znodes {
         results.into_iter().map(optional).collect()
     }
 
-    pub(super) async fn read(&self, path: &str) -> Result<Found, ClientError> {
-        optional(session_retry().run(|| self.client().get_data(path)).await)
+    pub(super) fn requests(&self) -> Requests<'_> {
+        Requests::new(self.client())
     }
 
-    pub(super) async fn stat(&self, path: &str) -> Result<Option<Stat>, ClientError> {
-        session_retry().run(|| self.client().exists(path)).await
+    /// Commits a transaction that is safe to repeat. Returns the error of the operation that failed.
+    pub(super) async fn commit(&self, transaction: Transaction) -> Result<(), ClientError> {
+        let commit = || transaction.clone().commit();
+        let results = self.requests().retry_idempotent(commit).await;
+        results.map(drop).map_err(cause)
     }
 
     /// Creates the parent of the records, unless it exists.
@@ -157,7 +160,7 @@ impl Znodes {
     pub(super) async fn directory_acl(&self) -> Result<Option<Vec<Acl<'static>>>, ClientError> {
         let read = || self.client().get_acl(&self.records);
         let mut acl = self.settings.acl.clone();
-        let Some((inherited, _)) = optional(session_retry().run(read).await)? else {
+        let Some((inherited, _)) = optional(self.requests().retry(read).await)? else {
             return Ok(None);
         };
         let needed = Perms::CREATE | Perms::DELETE;
@@ -190,13 +193,6 @@ impl Znodes {
     }
 }
 
-/// Commits a transaction that is safe to repeat. Returns the error of the operation that failed.
-pub(super) async fn commit(transaction: Transaction) -> Result<(), ClientError> {
-    let commit = || transaction.clone().commit();
-    let results = session_retry().run_idempotent(commit).await;
-    results.map(drop).map_err(cause)
-}
-
 /// Ignores the errors that mean that another client was first.
 pub(super) fn ignore_conflict(result: Result<(), ClientError>) -> Result<(), Error> {
     match result {
@@ -209,14 +205,6 @@ fn cause(error: ClientError) -> ClientError {
     match error {
         ClientError::Transaction { source, .. } => *source,
         error => error,
-    }
-}
-
-/// Converts the error for a missing znode to `None`.
-pub(super) fn optional<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(ClientError::NoNode { .. }) => Ok(None),
-        result => result.map(Some),
     }
 }
 

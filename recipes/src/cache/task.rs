@@ -20,8 +20,8 @@ use super::update::is_snapshot;
 use crate::error::Error;
 use crate::internal::reads::optional::confirm_support;
 use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
-use crate::internal::runtime::backoff::session_retry;
 
 /// The maximum jitter before a full resync, so that caches do not all reload together after a
 /// reconnect.
@@ -91,7 +91,8 @@ impl CacheTask {
     async fn follow(&mut self, retries: &mut RetryLoop) -> Result<(), ClientError> {
         let (client, root) = (self.client.clone(), self.shared.root.clone());
         // Watch first, then read, so that no change is missed.
-        let watching = session_retry().run(|| client.watch_recursive(&root)).await;
+        let requests = Requests::new(&client);
+        let watching = requests.retry(|| client.watch_recursive(&root)).await;
         let (mut log, mut states) = (EventLog::new(&self.shared, watching?), client.states());
         confirm_support(&client);
         // Once the pending changes are published, the cache is complete as of this connection.
@@ -114,8 +115,7 @@ impl CacheTask {
                     if state.is_connected() && !self.shared.is_following() {
                         connection = Some(client.watch_state());
                         // Events for all changes visible to this read arrive before its reply.
-                        let barrier = session_retry();
-                        log.drain_during(barrier.run(|| client.exists(&root))).await?;
+                        log.drain_during(requests.stat(&root)).await?;
                     }
                 }
                 () = sleep_until_some(retry.then_some(last_retry + retry_interval)) => {

@@ -12,7 +12,7 @@ use super::mirror::Replica;
 use super::model::{Folder, WorkerInfo, decoded, id_of, name_of, store};
 use super::plan::Roster;
 use super::task_table::{SETTLE_AFTER, TaskTable};
-use crate::internal::reads::watched_read::Found;
+use crate::internal::requests::Found;
 
 /// A master's copy of the znodes.
 #[derive(Debug, Default)]

@@ -10,11 +10,13 @@ use super::outcome::{is_committed, is_missing};
 use crate::cache::values::read_values;
 use crate::election::Election;
 use crate::error::Error;
-use crate::internal::paths::{child, create_parents, join};
-use crate::internal::reads::watched_read::{read_synced, read_watched};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::paths::{child, join};
+use crate::internal::reads::watched_read::read_watched;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::path_creation::create_parents;
 use crate::payload::{Json, decode};
 
 /// A set of tasks, with the masters that assign them and the workers that serve them.
@@ -71,7 +73,7 @@ impl Cluster {
         let mut backoff = Backoff::default();
         loop {
             let create = || self.client().create(&path, &data, options);
-            match session_retry().run_idempotent(create).await {
+            match Requests::new(self.client()).retry_idempotent(create).await {
                 Ok(_) => return Ok(()),
                 Err(ClientError::NodeExists { .. }) => {
                     // It may have been deleted since.
@@ -157,7 +159,7 @@ impl Cluster {
     /// Reads a task and the stat of its znode; `None` if the znode does not exist.
     async fn task(&self, name: &str) -> Result<Option<(Result<Task, Error>, Stat)>, Error> {
         let path = self.task_path(name);
-        let found = read_synced(self.client(), &path).await?;
+        let found = Requests::new(self.client()).get(&path).await?;
         Ok(found.map(|(data, stat)| {
             let task = decode::<Json<Task>>(&path, &data);
             (task.map(|Json(task)| task), stat)

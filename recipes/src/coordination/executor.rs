@@ -15,10 +15,10 @@ use super::step::{Action, Step};
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
-use crate::internal::paths::{create_parents, join};
-use crate::internal::reads::watched_read::read_synced;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::paths::join;
+use crate::internal::requests::Requests;
 use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::path_creation::create_parents;
 
 /// Executes steps that were planned from `board`. A step fails if its znodes have changed since.
 pub(super) struct Executor<'a> {
@@ -72,14 +72,17 @@ impl Executor<'_> {
     /// workers whose znodes are invalid or unreadable.
     async fn is_gone(&self, worker: &str) -> Result<bool, Error> {
         let path = join(&self.cluster.folder(Folder::Workers), worker);
-        Ok(read_synced(self.cluster.client(), &path).await?.is_none())
+        Ok(Requests::new(self.cluster.client())
+            .get(&path)
+            .await?
+            .is_none())
     }
 
     /// Returns whether the folder of a worker's assignments exists. If not, creates its parent.
     async fn prepare_folder(&self, worker: &str) -> Result<bool, Error> {
         let (cluster, client) = (self.cluster, self.cluster.client());
         let path = cluster.assignments_path(worker);
-        match session_retry().run(|| client.exists(&path)).await {
+        match Requests::new(client).stat(&path).await {
             Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => Ok(true),
             Ok(None) => {
                 create_parents(client, &cluster.assignments_root(), 0, cluster.acls()).await?;

@@ -22,7 +22,7 @@ use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::grants::hold::{Hold, confirm};
 use crate::internal::paths::{child, join};
-use crate::internal::reads::watched_read::read_synced;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
@@ -157,7 +157,7 @@ impl Member {
 /// the worker is draining. Returns whether the write is [committed](is_committed).
 async fn update(guard: &Guard, mut info: WorkerInfo) -> Result<bool, Error> {
     let path = guard.node();
-    let found = read_synced(guard.client(), path).await?;
+    let found = Requests::new(guard.client()).get(path).await?;
     let version = found.as_ref().ok_or_else(|| guard.deleted())?.1.version;
     if info.capacity > 0
         && let Some((stored, _)) = decoded::<WorkerInfo>(path, found)

@@ -24,9 +24,8 @@ use crate::error::Error;
 use crate::internal::paths::join;
 use crate::internal::reads::batch_read::BatchReader;
 use crate::internal::reads::optional::confirm_support;
-use crate::internal::reads::watched_read::{Found, list_synced};
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::RetryLoop;
-use crate::internal::runtime::backoff::session_retry;
 
 /// The number of znodes that are applied without yielding.
 const BATCH: usize = 500;
@@ -149,7 +148,9 @@ impl Mirror {
         self.sources[at].start_reading(&self.client).await?;
         if self.sources[at].reading.is_incomplete {
             let (client, path) = (self.client.clone(), self.sources[at].path.clone());
-            let listed = self.during(list_synced(&client, &path)).await?;
+            let listed = self
+                .during(Requests::new(&client).synced_names(&path))
+                .await?;
             let source = &mut self.sources[at];
             let known = replica.names(source.folder);
             source.reading = Changes {
@@ -217,7 +218,7 @@ impl Source {
     async fn start_reading(&mut self, client: &Client) -> Result<(), ClientError> {
         if self.watch.is_none() {
             let watch = || client.watch_recursive(&self.path);
-            self.watch = Some(session_retry().run(watch).await?);
+            self.watch = Some(Requests::new(client).retry(watch).await?);
             confirm_support(client);
             self.reading.is_incomplete = true;
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
 use crate::fencing::{FencedTransaction, FencingToken};
-use crate::internal::reads::watched_read::Found;
+use crate::internal::requests::Found;
 use crate::internal::writes::if_version::IfVersion;
 use crate::payload::{Json, Payload, encode};
 

@@ -7,9 +7,10 @@ use super::cluster::Cluster;
 use super::model::{Folder, WorkerInfo};
 use super::overview::Overview;
 use crate::error::Error;
-use crate::internal::paths::{child, create_parents};
-use crate::internal::reads::watched_read::{list_synced, read_synced};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::paths::child;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
+use crate::internal::writes::path_creation::create_parents;
 
 impl Cluster {
     /// Reads the masters, workers and tasks once. Syncs with the leader before reading.
@@ -20,7 +21,9 @@ impl Cluster {
     /// server rejects a request.
     pub async fn overview(&self) -> Result<Overview, Error> {
         self.require_cluster().await?;
-        let drained = list_synced(self.client(), &self.folder(Folder::Drained)).await?;
+        let drained = Requests::new(self.client())
+            .children(&self.folder(Folder::Drained))
+            .await?;
         Ok(Overview {
             masters: self.masters().await?,
             tasks: self.tasks().await?,
@@ -63,11 +66,7 @@ impl Cluster {
             return self.require_worker(id).await.map(drop);
         }
         let path = child(&self.folder(Folder::Drained), id)?;
-        let delete = || self.client().delete(&path, None);
-        match session_retry().run_idempotent(delete).await {
-            Ok(()) | Err(ClientError::NoNode { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(Requests::new(self.client()).delete(&path).await?)
     }
 
     /// Asks the master to move a task to the worker with this id. Does not wait for the move. The
@@ -98,7 +97,7 @@ impl Cluster {
     }
 
     async fn require_cluster(&self) -> Result<(), Error> {
-        let names = list_synced(self.client(), self.path()).await?;
+        let names = Requests::new(self.client()).children(self.path()).await?;
         let is_part = |name: &String| {
             matches!(
                 name.as_str(),
@@ -128,7 +127,7 @@ impl Cluster {
 
     async fn has(&self, folder: Folder, name: &str) -> Result<bool, Error> {
         let path = child(&self.folder(folder), name)?;
-        Ok(read_synced(self.client(), &path).await?.is_some())
+        Ok(Requests::new(self.client()).get(&path).await?.is_some())
     }
 
     /// Creates or overwrites a znode in a folder.
@@ -146,7 +145,7 @@ impl Cluster {
         };
         let mut backoff = Backoff::default();
         loop {
-            match session_retry().run_idempotent(put).await {
+            match Requests::new(client).retry_idempotent(put).await {
                 Err(ClientError::NoNode { .. }) => {
                     create_parents(client, &parent, 0, self.acls()).await?;
                 }

@@ -11,7 +11,8 @@ use super::mirror::{Mirror, Replica};
 use super::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
 use crate::cache::Cache;
 use crate::error::Error;
-use crate::internal::reads::watched_read::{Found, changed, children};
+use crate::internal::reads::watched_read::changed;
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::in_any_session;
 
 /// The state of a [`Cluster`], from [`Cluster::overview`] or [`Cluster::observe`].
@@ -119,7 +120,7 @@ fn watch_masters(
         let (mut updates, mut known) = (cache.updates(), None);
         let read = || async {
             // The cache may skip a short-lived candidate that this read sees.
-            let (_, watch) = children(client, election.path()).await?;
+            let (_, _, watch) = Requests::new(client).names_watched(election.path()).await?;
             Ok((cluster.masters().await?, watch))
         };
         loop {

@@ -14,7 +14,7 @@ use super::model::{Folder, TaskState};
 use super::overview::Overview;
 use crate::error::Error;
 use crate::fencing::FencingToken;
-use crate::internal::reads::watched_read::Found;
+use crate::internal::requests::Found;
 
 /// The owners of a cluster's tasks, from [`Cluster::owners`]. Lookups send no requests.
 ///

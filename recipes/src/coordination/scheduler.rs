@@ -25,7 +25,8 @@ use crate::election::Leadership;
 use crate::error::Error;
 use crate::internal::metrics::ClusterMeter;
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::{read_synced, watch_children};
+use crate::internal::reads::watched_read::watch_children;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
 
 /// The delay before a task is replanned after a conflict or a lost reply, unless it changes first.
@@ -228,7 +229,9 @@ async fn next_in_line(cluster: &Cluster, id: &str) -> Result<(), Error> {
         let mut names = Vec::from_iter(names);
         names.sort_by(|a, b| a.rsplit('-').next().cmp(&b.rsplit('-').next()));
         if let Some(name) = names.get(1)
-            && let Some((data, _)) = read_synced(client, &join(election.path(), name)).await?
+            && let Some((data, _)) = Requests::new(client)
+                .get(&join(election.path(), name))
+                .await?
             && data == id
         {
             break;

@@ -11,7 +11,7 @@ use super::model::Folder;
 use super::worker::Worker;
 use crate::error::{Error, LostReason};
 use crate::internal::grants::hold::HoldState;
-use crate::internal::reads::watched_read::list_synced;
+use crate::internal::requests::Requests;
 
 /// The time between two checks that the tasks can still move.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -98,8 +98,12 @@ impl Worker {
     /// Returns whether there is a master, and another worker to which it can move tasks.
     async fn has_successor(&self) -> Result<bool, Error> {
         let (cluster, client) = (&self.cluster, self.cluster.client());
-        let masters = list_synced(client, cluster.election().path()).await?;
-        let drained = list_synced(client, &cluster.folder(Folder::Drained)).await?;
+        let masters = Requests::new(client)
+            .children(cluster.election().path())
+            .await?;
+        let drained = Requests::new(client)
+            .children(&cluster.folder(Folder::Drained))
+            .await?;
         let mut workers = cluster.workers().await?;
         workers.remove(&self.name());
         Ok(!masters.is_empty()

@@ -21,7 +21,8 @@ use super::served_task::{Grant, Served, ServedTask};
 use crate::error::Error;
 use crate::fencing::FencingToken;
 use crate::guard::Guard;
-use crate::internal::reads::watched_read::{Found, MAX_READS_IN_FLIGHT, read_synced, read_watched};
+use crate::internal::reads::watched_read::{MAX_READS_IN_FLIGHT, read_watched};
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::backoff::Backoff;
 
 /// The delay before a failed task is returned. A master of release 0.2.0 has no backoff.
@@ -388,7 +389,9 @@ impl<'a> Tenure<'a> {
     }
 
     async fn read_own(&self) -> Result<Option<(Task, Stat)>, Error> {
-        let found = read_synced(self.membership.cluster.client(), &self.path).await?;
+        let found = Requests::new(self.membership.cluster.client())
+            .get(&self.path)
+            .await?;
         Ok(self.own(&found))
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod grants;
 pub(crate) mod metrics;
 pub(crate) mod paths;
 pub(crate) mod reads;
+pub(crate) mod requests;
 pub(crate) mod runtime;
 pub(crate) mod session;
 pub(crate) mod settings;

@@ -2,6 +2,7 @@
 
 use quorate_client::{Acl, Client, OPEN_ACL};
 
+use crate::internal::requests::Requests;
 use crate::internal::writes::path_creation::CreatePath;
 use crate::internal::writes::protect::NodeSpec;
 use crate::layout::{Layout, Naming};
@@ -39,6 +40,10 @@ impl Settings {
             // kazoo creates the path once per object, and then assumes that it exists.
             Layout::Kazoo => 0,
         };
+    }
+
+    pub(crate) fn requests(&self) -> Requests<'_> {
+        Requests::new(&self.client)
     }
 
     /// Returns the same settings, bound to the current session.

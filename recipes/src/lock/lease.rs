@@ -14,7 +14,6 @@ use super::mutex::Lock;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::read_synced;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
@@ -147,7 +146,7 @@ impl Lease {
 
     async fn read(&self) -> Result<Option<LeaseTerm>, Error> {
         let path = self.record();
-        let Some((data, _)) = read_synced(&self.settings.client, &path).await? else {
+        let Some((data, _)) = self.settings.requests().get(&path).await? else {
             return Ok(None);
         };
         let Json(record) = decode::<Json<Record>>(&path, &data)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Error as ClientError};
+use quorate_client::Client;
 use tracing::instrument;
 
 use crate::contender::Contender;
@@ -12,7 +12,7 @@ use crate::internal::grants::hold::REVOKE_DATA;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::paths::server_path;
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
 
@@ -159,13 +159,8 @@ impl Lock {
         let Some(holder) = contenders.first() else {
             return Ok(false);
         };
-        let client = &self.settings.client;
-        let request = || client.set_data(&holder.node, REVOKE_DATA, None);
-        match session_retry().run_idempotent(request).await {
-            Ok(_) => Ok(true),
-            Err(ClientError::NoNode { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        let requests = self.settings.requests();
+        requests.set(&holder.node, REVOKE_DATA).await
     }
 
     pub(crate) fn wait_queue(&self) -> WaitQueue<'_> {

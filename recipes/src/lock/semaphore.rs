@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Either, select, select_all, try_join};
-use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, path};
+use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch};
 use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep};
 use tracing::instrument;
@@ -20,13 +20,11 @@ use crate::guard::{Guard, MultiGuard};
 use crate::internal::grants::hold::{Hold, confirm_created};
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
-use crate::internal::paths::{create_parents, join};
-use crate::internal::reads::shared_listing::list;
-use crate::internal::reads::synced::synced;
-use crate::internal::reads::watched_read::list_synced;
+use crate::internal::paths::join;
+use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::backoff::{Backoff, session_retry};
-use crate::internal::runtime::timeout::{Progress, blocked, within_or_try};
+use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::timeout::{Progress, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::if_version::set_data_if;
@@ -190,7 +188,7 @@ impl Semaphore {
     /// Same as [`Lock::contenders`](crate::Lock::contenders).
     pub async fn holders(&self) -> Result<Vec<Contender>, Error> {
         let (client, path) = (&self.settings.client, self.permits().path);
-        let names = list_synced(client, &path).await?;
+        let names = Requests::new(client).children(&path).await?;
         let paths = names.iter().map(|name| join(&path, name)).collect();
         read_contenders(client, paths).await
     }
@@ -341,6 +339,7 @@ impl Semaphore {
         turn: &Guard,
         mut taken: Option<usize>,
     ) -> Result<bool, Error> {
+        let requests = Requests::new(turn.client());
         loop {
             // If there is room, this saves the sync and the removal of a watch.
             if self.has_room(number, taken.take()).await? {
@@ -352,15 +351,11 @@ impl Semaphore {
                 return Ok(true);
             }
             self.check_size(number, usage.limit)?;
-            blocked();
             // Without its place in the queue, a large request would starve behind small ones.
-            let own = session_retry()
-                .run(|| turn.client().exists(turn.node()))
-                .await?;
-            if own.is_none() {
+            if requests.stat(turn.node()).await?.is_none() {
                 return Ok(false);
             }
-            usage.changed().await?;
+            requests.wait(usage.changed()).await?;
         }
     }
 
@@ -439,7 +434,8 @@ impl Semaphore {
     /// Returns how many permits are taken, according to the connected server.
     async fn count(&self) -> Result<usize, Error> {
         let path = self.permits().path;
-        self.count_names(&path, &list(&self.settings.client, &path).await?)
+        let names = self.settings.requests().names(&path).await?;
+        self.count_names(&path, &names)
     }
 
     /// Counts the children of `path`, all of which must be permits.
@@ -453,10 +449,10 @@ impl Semaphore {
     async fn taken(&self) -> Result<(usize, Option<OneshotWatch>), Error> {
         let (client, path) = (&self.settings.client, self.permits().path);
         // Sync first: a caller without the turn must see every permit that has been released.
-        match synced(client, &path, || client.get_children_watched(&path)).await {
-            Ok((names, _, watch)) => Ok((self.count_names(&path, &names)?, Some(watch))),
-            Err(ClientError::NoNode { .. }) => Ok((0, None)),
-            Err(error) => Err(error.into()),
+        let read = || client.get_children_watched(&path);
+        match optional(Requests::new(client).synced(&path, read).await)? {
+            Some((names, _, watch)) => Ok((self.count_names(&path, &names)?, Some(watch))),
+            None => Ok((0, None)),
         }
     }
 
@@ -467,9 +463,8 @@ impl Semaphore {
             Limit::At(path) => path,
         };
         let client = &self.settings.client;
-        let (data, _, watch) = session_retry()
-            .run(|| client.get_data_watched(path))
-            .await?;
+        let read = || client.get_data_watched(path);
+        let (data, _, watch) = Requests::new(client).retry(read).await?;
         let number = <[u8; 4]>::try_from(&data[..]).map(i32::from_be_bytes);
         match number.map(usize::try_from) {
             Ok(Ok(limit)) => Ok((limit, Some(watch))),
@@ -513,11 +508,8 @@ impl Semaphore {
     /// Fails if the path has kazoo permits alongside Curator's `locks` and `leases`.
     async fn reject_kazoo_permits(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
-        match session_retry().run(|| client.get_children(path)).await {
-            Ok(names) => reject_foreign(path, &names, |name| !is_unique(name)),
-            Err(ClientError::NoNode { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        let names = Requests::new(client).names(path).await?;
+        reject_foreign(path, &names, |name| !is_unique(name))
     }
 
     /// Writes the number of permits where kazoo expects it, or checks it against the stored number.
@@ -525,27 +517,17 @@ impl Semaphore {
         let Settings {
             client, path, acl, ..
         } = &self.settings;
-        let policy = session_retry();
+        let requests = Requests::new(client);
         let mut backoff = Backoff::default();
         loop {
-            let (data, stat) = match policy.run(|| client.get_data(path)).await {
-                Ok(found) => found,
-                Err(ClientError::NoNode { .. }) => {
-                    if let Some(parent) = path::parent(path).filter(|parent| *parent != "/") {
-                        create_parents(client, parent, 0, acl).await?;
-                    }
-                    let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
-                    let create = || client.create(path, limit, options);
-                    match policy.run_idempotent(create).await {
-                        Ok(_) => return Ok(()),
-                        Err(ClientError::NodeExists { .. }) => {
-                            backoff.wait().await;
-                            continue;
-                        }
-                        Err(error) => return Err(error.into()),
-                    }
+            let Some((data, stat)) = requests.data(path).await? else {
+                let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
+                let create = || client.create_with_parents(path, limit, options);
+                match requests.retry_idempotent(create).await {
+                    Err(ClientError::NodeExists { .. }) => backoff.wait().await,
+                    created => return Ok(created.map(drop)?),
                 }
-                Err(error) => return Err(error.into()),
+                continue;
             };
             if data.trim_ascii() == limit.as_bytes() {
                 return Ok(());
@@ -560,7 +542,7 @@ impl Semaphore {
                 });
             }
             let set = || set_data_if(client, path, limit.as_bytes(), stat.version);
-            match policy.run_idempotent(set).await {
+            match requests.retry_idempotent(set).await {
                 Ok(()) | Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -16,7 +16,7 @@ use crate::cache::{Cache, CacheEvent};
 use crate::config::Config;
 use crate::error::Error;
 use crate::internal::paths::{child, join};
-use crate::internal::reads::watched_read::list_synced;
+use crate::internal::requests::Requests;
 use crate::internal::settings::{Settings, setters};
 use crate::payload::{Json, encode};
 use crate::persistent_node::{NodeOptions, PersistentNode};
@@ -139,7 +139,7 @@ impl NameService {
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn services(&self) -> Result<Vec<String>, Error> {
         let Settings { client, path, .. } = &self.settings;
-        let mut names = list_synced(client, path).await?;
+        let mut names = Requests::new(client).children(path).await?;
         names.sort_unstable();
         Ok(names)
     }

@@ -15,9 +15,9 @@ use crate::cache::values::decode_or_skip;
 use crate::error::Error;
 use crate::group::{Group, Membership};
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::{Found, children, read_synced, read_watched};
+use crate::internal::reads::watched_read::read_watched;
+use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::RetryLoop;
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::settings::Settings;
 use crate::internal::writes::if_version::set_data_if;
 use crate::layout::Layout;
@@ -99,7 +99,7 @@ impl Party {
         let (client, path) = (self.group.client(), self.group.path());
         // Read in this order, so that the membership is at least as new as the plan.
         let (stored, plan_watch) = read_watched(client, path).await?;
-        let (names, members_watch) = children(client, path).await?;
+        let (names, _, members_watch) = Requests::new(client).names_watched(path).await?;
         let member = |name: String| Some((self.group.id_or_skip(&name)?, name));
         let members = names.into_iter().filter_map(member).collect();
         let share = self.share(stored, &members).await?;
@@ -142,7 +142,7 @@ impl Party {
         let (client, path) = (self.group.client(), self.group.path());
         let data = encode(path, next)?;
         let write = || set_data_if(client, path, &data, version);
-        match session_retry().run_idempotent(write).await {
+        match Requests::new(client).retry_idempotent(write).await {
             Ok(()) | Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => Ok(true),
             Err(
                 error @ (ClientError::NoAuth { .. }
@@ -165,7 +165,7 @@ impl Party {
                 continue;
             }
             let path = join(self.group.path(), name);
-            let Some((data, _)) = read_synced(self.group.client(), &path).await? else {
+            let Some((data, _)) = Requests::new(self.group.client()).get(&path).await? else {
                 return Ok(None);
             };
             let Json(items) = decode_or_skip::<Json<Items>>(&path, &data).unwrap_or_default();

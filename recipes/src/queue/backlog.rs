@@ -20,7 +20,7 @@ use super::listing::{Drift, Entry, Listing};
 use super::view::{FOLLOWED_FROM, View};
 use super::znodes::Znodes;
 use crate::internal::reads::optional::{if_supported, is_suspended};
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Requests, optional};
 
 /// The maximum number of items that one request probes.
 const MAX_PROBES: usize = 128;
@@ -106,19 +106,7 @@ impl Backlog {
             }
         }
         let (client, path) = (&znodes.settings.client, znodes.entries());
-        let (names, parent, watch) = loop {
-            match session_retry()
-                .run(|| client.get_children_watched(&path))
-                .await
-            {
-                Ok((names, parent, watch)) => break (names, Some(parent), watch),
-                Err(Error::NoNode { .. }) => {}
-                Err(error) => return Err(error),
-            }
-            if let (None, watch) = session_retry().run(|| client.exists_watched(&path)).await? {
-                break (Vec::new(), None, watch);
-            }
-        };
+        let (names, parent, watch) = Requests::new(client).names_watched(&path).await?;
         Ok((
             self.replace(znodes, names, parent),
             watch.map_ok(drop).boxed(),
@@ -173,14 +161,9 @@ impl Backlog {
     /// Lists the items without following them.
     async fn list_once(&self, znodes: &Znodes) -> Result<Snapshot, Error> {
         let (client, path) = (&znodes.settings.client, znodes.entries());
-        match session_retry()
-            .run(|| client.get_children_and_stat(&path))
-            .await
-        {
-            Ok((names, parent)) => Ok(self.replace(znodes, names, Some(parent))),
-            Err(Error::NoNode { .. }) => Ok(self.replace(znodes, Vec::new(), None)),
-            Err(error) => Err(error),
-        }
+        let read = || client.get_children_and_stat(&path);
+        let (names, parent) = optional(Requests::new(client).retry(read).await)?.unzip();
+        Ok(self.replace(znodes, names.unwrap_or_default(), parent))
     }
 
     fn replace(&self, znodes: &Znodes, names: Vec<String>, parent: Option<Stat>) -> Snapshot {
@@ -282,7 +265,7 @@ impl Snapshot {
 /// Returns the stat of the items' parent.
 async fn parent_stat(znodes: &Znodes) -> Result<Option<Stat>, Error> {
     let (client, path) = (&znodes.settings.client, znodes.entries());
-    session_retry().run(|| client.exists(&path)).await
+    Requests::new(client).stat(&path).await
 }
 
 fn is_worth_following(znodes: &Znodes, parent: &Stat) -> bool {
@@ -304,8 +287,7 @@ async fn probe(client: &Client, paths: &[String]) -> Vec<bool> {
         return results.iter().map(is_deleted).collect();
     }
     // The connection loss that failed the batch may also fail requests that follow immediately.
-    let retry = session_retry();
-    let read = |path| retry.run(move || client.get_children(path));
+    let read = |path| Requests::new(client).retry(move || client.get_children(path));
     let results = join_all(paths.iter().map(String::as_str).map(read)).await;
     results.iter().map(is_deleted).collect()
 }

@@ -20,9 +20,9 @@ use super::view::View;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::hold::{Hold, confirm_created};
-use crate::internal::reads::shared_listing::list;
-use crate::internal::reads::watched_read::{MAX_READS_IN_FLIGHT, list_synced};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::{now, unique};
 use crate::internal::runtime::timeout::finishing;
 use crate::internal::settings::Settings;
@@ -64,7 +64,8 @@ impl<T: Payload> Items<T> {
             after_cleanups(self.client(), &claims).await;
             let snapshot = self.history.backlog.snapshot(&self.znodes);
             // In this order, an item that is being completed shows as claimed or as deleted.
-            let (claimed, mut snapshot) = tokio::try_join!(list(self.client(), &claims), snapshot)?;
+            let claimed = Requests::new(self.client()).names(&claims);
+            let (claimed, mut snapshot) = tokio::try_join!(claimed, snapshot)?;
             let mut skipped = HashSet::from_iter(claimed);
             match self.search(&mut snapshot, &mut skipped).await? {
                 Search::Claimed(item) => return Ok(Some(item)),
@@ -131,8 +132,8 @@ impl<T: Payload> Items<T> {
     /// Claims the first item that cannot be decoded, if there is one.
     pub(super) async fn claim_unreadable(&self) -> Result<Option<Item<Bytes>>, Error> {
         let client = self.client();
-        let claimed = list_synced(client, &self.znodes.claims()).await?;
-        let claimed: HashSet<_> = claimed.into_iter().collect();
+        let claims = self.znodes.claims();
+        let claimed = HashSet::<_>::from_iter(Requests::new(client).children(&claims).await?);
         let view = self.history.backlog.list_anew(&self.znodes).await?.view;
         let is_open = |entry: &&Entry| !claimed.contains(&entry.name);
         let open: Vec<_> = view
@@ -147,7 +148,7 @@ impl<T: Payload> Items<T> {
             for ((read, path), entry) in reads.into_iter().zip(entries) {
                 let mut queued = Some(read);
                 let read = || queued.take().unwrap_or_else(|| client.get_data(&path));
-                match session_retry().run(read).await {
+                match Requests::new(client).retry(read).await {
                     Ok((data, _)) if self.read(&path, &data).is_err() => {}
                     // Without permission, the raw data cannot be read either.
                     Ok(_) | Err(ClientError::NoNode { .. } | ClientError::NoAuth { .. }) => {
@@ -187,15 +188,15 @@ impl<T: Payload> Items<T> {
         };
         // A read as of the claim or later shows a completion that preceded the claim.
         let found = match early {
-            Some((data, stat, watch)) => Ok((data, stat, Some(watch))),
+            Some((data, stat, watch)) => Ok(Some((data, stat, Some(watch)))),
             None => {
-                let found = session_retry().run(|| client.get_data(&path)).await;
-                found.map(|(data, stat)| (data, stat, None))
+                let found = Requests::new(client).data(&path).await;
+                found.map(|found| found.map(|(data, stat)| (data, stat, None)))
             }
         };
         let (data, stat, watch) = match found {
-            Ok(found) => found,
-            Err(ClientError::NoNode { .. }) => {
+            Ok(Some(found)) => found,
+            Ok(None) => {
                 view.listing().remove(&entry.name);
                 return Ok(Claim::Gone);
             }

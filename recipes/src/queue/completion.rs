@@ -9,10 +9,12 @@ use quorate_client::{
 };
 
 use super::znodes::Znodes;
-use crate::internal::paths::{create_parents, server_path};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::paths::server_path;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::deletion::fence_earlier_requests;
 use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::path_creation::create_parents;
 use crate::internal::writes::protect::Protected;
 
 /// The end of a claim.
@@ -83,12 +85,12 @@ impl Completion {
     /// Retries until the ending is known. `in_doubt` holds the error of an attempt for as long as
     /// that attempt may have taken effect.
     async fn commit(&self, in_doubt: &mut Option<Error>) -> Result<Ending, Error> {
-        let mut backoff = Backoff::default();
+        let (requests, mut backoff) = (Requests::new(self.client()), Backoff::default());
 
         loop {
             let is_retry = in_doubt.is_some();
             let inspect = || self.inspect(is_retry);
-            let (has_claim, item) = session_retry().run_idempotent(inspect).await?;
+            let (has_claim, item) = requests.retry_idempotent(inspect).await?;
             *in_doubt = None;
             match (has_claim, item) {
                 (false, item) if is_retry && self.is_applied_to(item) => {

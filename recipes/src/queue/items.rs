@@ -18,11 +18,8 @@ use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::internal::paths::join;
-use crate::internal::reads::shared_listing::list;
-use crate::internal::reads::synced::synced;
-use crate::internal::reads::watched_read::list_synced;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
@@ -127,9 +124,7 @@ impl<T: Payload> Items<T> {
         if let Some(item) = items.claim_available().await? {
             return Ok(Some(item));
         }
-        session_retry()
-            .run(|| items.client().sync(self.path()))
-            .await?;
+        Requests::new(items.client()).sync(self.path()).await?;
         items.claim_available().await
     }
 
@@ -228,7 +223,7 @@ impl<T: Payload> Items<T> {
         let (client, entries) = (self.client(), self.znodes.entries());
         // A cancelled completion may still delete its item.
         after_cleanups(client, &self.znodes.claims()).await;
-        let parent = synced(client, &entries, || client.exists(&entries)).await?;
+        let parent = Requests::new(client).synced_stat(&entries).await?;
         Ok(parent.and_then(|parent| {
             let children = usize::try_from(parent.num_children).ok()?;
             (children > MAX_CHECKED_NAMES).then_some((parent, children))
@@ -238,7 +233,8 @@ impl<T: Payload> Items<T> {
     /// Lists the children, and counts the items among them.
     async fn count_names(&self) -> Result<usize, Error> {
         let (order, layout) = (self.znodes.order, self.znodes.settings.layout);
-        let names = list(self.client(), &self.znodes.entries()).await?;
+        let entries = self.znodes.entries();
+        let names = Requests::new(self.client()).names(&entries).await?;
         Ok(names
             .iter()
             .filter_map(|name| order.parse(layout, name))
@@ -252,7 +248,7 @@ impl<T: Payload> Items<T> {
     /// Same as [`len`](Self::len).
     pub async fn claimed(&self) -> Result<Vec<Contender>, Error> {
         let (client, claims) = (self.client(), self.znodes.claims());
-        let names = list_synced(client, &claims).await?;
+        let names = Requests::new(client).children(&claims).await?;
         let paths = names.iter().map(|name| join(&claims, name)).collect();
         read_contenders(client, paths).await
     }

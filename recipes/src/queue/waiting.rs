@@ -14,10 +14,9 @@ use super::items::Items;
 use super::listing::Listing;
 use super::order::milliseconds;
 use crate::error::Error;
-use crate::internal::reads::watched_read::children;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::now;
-use crate::internal::runtime::timeout::blocked;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::lock::Lock;
@@ -36,8 +35,8 @@ impl<T: Payload> Items<T> {
             if let Some(item) = self.claim_available().await? {
                 return Ok(item);
             }
-            blocked();
-            let turn = self.turn_lock().acquire().await?;
+            let lock = self.turn_lock();
+            let turn = Requests::new(self.client()).wait(lock.acquire()).await?;
             let taken = async {
                 tokio::select! {
                     biased;
@@ -72,10 +71,10 @@ impl<T: Payload> Items<T> {
             let claims = self.znodes.claims();
             after_cleanups(self.client(), &claims).await;
             let reads = try_join(
-                children(self.client(), &claims),
+                Requests::new(self.client()).names_watched(&claims),
                 self.history.backlog.watch(&self.znodes),
             );
-            let ((claimed, claim_gone), (mut snapshot, item_put)) = reads.await?;
+            let ((claimed, _, claim_gone), (mut snapshot, item_put)) = reads.await?;
             let claimed = HashSet::from_iter(claimed);
             let mut skipped = claimed.clone();
             match self.search(&mut snapshot, &mut skipped).await? {

@@ -5,7 +5,7 @@ use quorate_proto::path;
 use serde_json::{Value, json};
 
 use super::command::Command;
-use super::subtree;
+
 use crate::commands::quota_format::{
     HARD_BYTES, HARD_COUNT, LIMITS, QUOTA_ROOT, Quota, UNLIMITED, USAGE, quota_path,
 };

@@ -5,12 +5,12 @@ use std::io::{self};
 use std::time::Duration;
 
 use futures::future::try_join;
-use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL};
+use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL, Subtree};
 use quorate_proto::WatcherType;
 use serde_json::{Value, json};
 
 use super::command::Command;
-use super::subtree::{self, Subtree};
+use super::subtree;
 use crate::output::format;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;

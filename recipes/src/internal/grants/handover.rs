@@ -18,8 +18,7 @@ use quorate_client::{
 use tracing::warn;
 
 use crate::internal::grants::role::Role;
-use crate::internal::runtime::backoff::session_retry;
-use crate::internal::runtime::timeout::blocked;
+use crate::internal::requests::Requests;
 use crate::layout::Sequence;
 
 /// Returns whether a holder creates a marker when it releases. A writer that downgrades never does.
@@ -114,7 +113,7 @@ impl Predecessor {
         // the previous holder's writes. A reply does.
         let is_unnumbered = event.is_some_and(|event| event.zxid.is_none());
         if is_first && is_unnumbered {
-            session_retry().run(|| client.sync(path)).await?;
+            Requests::new(client).sync(path).await?;
         }
         Ok(is_first)
     }
@@ -137,21 +136,15 @@ pub(crate) async fn deletion(
     path: &str,
     inspect: impl Fn(&Stat),
 ) -> Result<Option<WatchedEvent>, Error> {
-    loop {
-        // Unlike `exists`, `get_data` leaves no watch on the server if the znode is gone.
-        match session_retry().run(|| client.get_data_watched(path)).await {
-            Ok((_, stat, watch)) => {
-                inspect(&stat);
-                blocked();
-                let event = watch.await?;
-                if event.kind == EventKind::Deleted {
-                    return Ok(Some(event));
-                }
-            }
-            Err(Error::NoNode { .. }) => return Ok(None),
-            Err(error) => return Err(error),
+    let requests = Requests::new(client);
+    while let Some((_, stat, watch)) = requests.data_watched(path).await? {
+        inspect(&stat);
+        let event = requests.wait(watch).await?;
+        if event.kind == EventKind::Deleted {
+            return Ok(Some(event));
         }
     }
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ use crate::internal::grants::role::Role;
 use crate::internal::metrics::GuardMeter;
 use crate::internal::reads::node_watch::{Change, NodeWatch};
 use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::detaching;
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::session::is_own;
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
@@ -167,8 +167,7 @@ pub(crate) async fn confirm(node: &Protected) -> Result<Option<Confirmed>, Clien
         // A server partitioned from its ensemble cannot confirm that the session is alive.
         let settled = connection.wait_for(|state| *state == State::Connected || state.is_over());
         let _ = settled.await.map(drop);
-        let found = session_retry();
-        let found = found.run(|| client.exists_watched(node.path()));
+        let found = Requests::new(client).stat_watched(node.path());
         let ((stat, watch), ()) = tokio::try_join!(found, session.confirmed())?;
         let Some(stat) = stat.filter(|stat| is_own(client, stat)) else {
             return Ok(None);
@@ -537,17 +536,17 @@ impl Hold {
 
     fn check(&self) -> Check {
         let (client, node) = (self.client.clone(), self.node.clone());
-        Box::pin(async move { session_retry().run(|| client.get_data_watched(&node)).await })
+        Box::pin(async move { Requests::new(&client).data_watched(&node).await })
     }
 
     fn checked(&self, result: CheckResult, connection: State) {
         match result {
-            Err(ClientError::NoNode { .. }) => self.lose(LostReason::NodeDeleted),
-            Ok((_, stat, _)) if !is_own(&self.client, &stat) || stat.czxid != self.czxid => {
+            Ok(None) => self.lose(LostReason::NodeDeleted),
+            Ok(Some((_, stat, _))) if !is_own(&self.client, &stat) || stat.czxid != self.czxid => {
                 let owner = SessionId(stat.ephemeral_owner);
                 self.lose(LostReason::NodeTaken { owner });
             }
-            Ok((data, _, watch)) => {
+            Ok(Some((data, _, watch))) => {
                 if data == REVOKE_DATA {
                     self.revoke();
                 }
@@ -587,7 +586,7 @@ impl Hold {
 
 /// A request for the znode's current state.
 type Check = Pin<Box<dyn Future<Output = CheckResult> + Send>>;
-type CheckResult = Result<(Bytes, Stat, OneshotWatch), ClientError>;
+type CheckResult = Result<Option<(Bytes, Stat, OneshotWatch)>, ClientError>;
 
 /// Waits for the reply to the check in flight; pends forever if there is none.
 async fn check_result(check: &mut Option<Check>) -> CheckResult {

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use quorate_client::{Error as ClientError, OneshotWatch};
+use quorate_client::OneshotWatch;
 
 use crate::contender::Contender;
 use crate::error::Error;
 use crate::internal::grants::wait_queue::WaitQueue;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::Requests;
 
 /// After this many departed contenders in a row, a listing is faster than reading one by one.
 const MAX_MISSES: usize = 4;
@@ -47,16 +47,15 @@ impl Succession {
                 let Some(path) = self.paths.front() else {
                     break;
                 };
-                match session_retry().run(|| client.get_data_watched(path)).await {
+                match Requests::new(client).data_watched(path).await? {
                     // A later znode has reused the name.
-                    Ok((_, stat, _)) if stat.czxid > self.listed => break,
-                    Ok((data, stat, watch)) => {
+                    Some((_, stat, _)) if stat.czxid > self.listed => break,
+                    Some((data, stat, watch)) => {
                         let contender = Contender::new(path.clone(), data, &stat);
                         let mzxid = stat.mzxid;
                         return Ok(Some((First { contender, mzxid }, watch)));
                     }
-                    Err(ClientError::NoNode { .. }) => drop(self.paths.pop_front()),
-                    Err(error) => return Err(error.into()),
+                    None => drop(self.paths.pop_front()),
                 }
             }
             self.paths = queue.in_order().await?.into();

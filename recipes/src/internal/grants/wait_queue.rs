@@ -21,11 +21,11 @@ use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
-use crate::internal::reads::shared_listing::{SharedListing, list};
-use crate::internal::reads::synced::synced;
+use crate::internal::reads::shared_listing::SharedListing;
 use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::{detaching, in_any_session};
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
 use crate::internal::runtime::timeout::blocked;
 use crate::internal::session::require_writable;
@@ -225,7 +225,8 @@ impl<'a> WaitQueue<'a> {
 
     /// Returns all contenders in no particular order; none if the path does not exist.
     async fn names(self) -> Result<Vec<(String, Child)>, Error> {
-        self.contending(list(self.spec.client, self.spec.path).await?)
+        let NodeSpec { client, path, .. } = self.spec;
+        self.contending(Requests::new(client).names(path).await?)
     }
 
     /// Like [`names`](Self::names), but shares the listing if many tasks request it concurrently.
@@ -243,11 +244,12 @@ impl<'a> WaitQueue<'a> {
         )
     }
 
-    /// Like [`shared_names`](Self::shared_names), but after the client's cleanups, and [`synced`].
+    /// Like [`shared_names`](Self::shared_names), but after the client's cleanups, and synced.
     async fn synced_names(self) -> Result<Vec<(String, Child)>, Error> {
         let NodeSpec { client, path, .. } = self.spec;
         after_cleanups(client, path).await;
-        synced(client, path, || self.shared_names().map(Ok)).await?
+        let read = || self.shared_names().map(Ok);
+        Requests::new(client).synced(path, read).await?
     }
 
     /// Returns the contenders among the children.
@@ -366,7 +368,7 @@ impl Waiter<'_> {
     async fn is_younger_than(&self, name: &str) -> Result<bool, Error> {
         let NodeSpec { client, path, .. } = self.queue.spec;
         let path = join(path, name);
-        let stat = session_retry().run(|| client.exists(&path)).await?;
+        let stat = Requests::new(client).stat(&path).await?;
         // If one transaction created both, compare names.
         Ok(stat.is_some_and(|stat| (stat.czxid, name) < (self.czxid, self.node.name())))
     }

@@ -7,7 +7,7 @@ use tracing::debug;
 
 use crate::internal::reads::optional::try_optional;
 use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::Requests;
 
 /// The maximum number of znodes in one request. Any znode may have grown to the servers' limit, by
 /// default a megabyte, so earlier replies never justify more.
@@ -139,7 +139,7 @@ impl BatchReader {
         for (path, reply) in paths.iter().zip(replies) {
             let result = match reply.await {
                 Err(error) if error.is_transient() => {
-                    session_retry().run(|| read(client, path)).await
+                    Requests::new(client).retry(|| read(client, path)).await
                 }
                 result => result,
             };

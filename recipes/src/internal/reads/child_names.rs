@@ -11,9 +11,8 @@ use quorate_client::{
 
 use crate::error::{Error, session_was_renewed};
 use crate::internal::reads::optional::{is_suspended, try_optional};
-use crate::internal::reads::shared_listing::list;
 use crate::internal::reads::watched_read::watch_children;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::Requests;
 
 /// Like [`watch_children`], but a change costs two events and no request.
 pub(crate) fn follow_children(
@@ -77,7 +76,7 @@ impl ChildNames {
         this.drain()?;
         while this.is_outdated || this.balance < 0 {
             (this.is_outdated, this.balance) = (false, 0);
-            this.names = BTreeSet::from_iter(list(client, path).await?);
+            this.names = BTreeSet::from_iter(Requests::new(client).names(path).await?);
             // These events include all that the listing reflects, so no name moves backwards.
             this.drain()?;
         }
@@ -85,12 +84,13 @@ impl ChildNames {
     }
 
     async fn watch(client: &Client, path: &str) -> Result<Option<Self>, ClientError> {
+        let requests = Requests::new(client);
         let watch = || try_optional(client, || client.watch(path));
         // In this order, a change between the two requests cannot leave a positive balance.
-        let Some(counted) = session_retry().run(watch).await? else {
+        let Some(counted) = requests.retry(watch).await? else {
             return Ok(None);
         };
-        let named = session_retry().run(|| client.watch_recursive(path)).await?;
+        let named = requests.retry(|| client.watch_recursive(path)).await?;
         Ok(Some(ChildNames {
             parent: path.to_owned(),
             names: BTreeSet::new(),

@@ -5,5 +5,5 @@ pub(crate) mod child_names;
 pub(crate) mod node_watch;
 pub(crate) mod optional;
 pub(crate) mod shared_listing;
-pub(crate) mod synced;
+
 pub(crate) mod watched_read;

@@ -10,7 +10,7 @@ use quorate_client::{Client, Error as ClientError};
 use tokio::sync::watch;
 
 use crate::internal::paths::server_path;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::Requests;
 
 /// Up to this many concurrent requesters list separately, which has lower latency.
 const MAX_UNSHARED: usize = 8;
@@ -26,13 +26,13 @@ pub(crate) struct SharedListing {
     path: String,
     /// The number of current requesters.
     requesters: AtomicUsize,
-    shared: Mutex<Requests>,
+    shared: Mutex<Listings>,
     /// The latest shared listing, with its serial number.
     latest: watch::Sender<(u64, Names)>,
 }
 
 #[derive(Debug, Default)]
-struct Requests {
+struct Listings {
     /// The number of listings requested so far.
     sent: u64,
     /// Whether a request is in flight.
@@ -119,7 +119,7 @@ impl SharedListing {
     async fn send(&self, client: &Client, path: &str) {
         let mut number = self.shared.lock().sent;
         loop {
-            let names = list(client, path).await.map(Arc::from);
+            let names = Requests::new(client).names(path).await.map(Arc::from);
             drop(self.latest.send_replace((number, names)));
             let next = self.shared.lock().on_reply();
             match next {
@@ -130,7 +130,7 @@ impl SharedListing {
     }
 }
 
-impl Requests {
+impl Listings {
     /// Returns the serial number of the next listing, and whether the caller must request it.
     fn enqueue(&mut self) -> (u64, bool) {
         if self.is_pending {
@@ -147,14 +147,6 @@ impl Requests {
         self.is_pending = std::mem::take(&mut self.is_wanted);
         self.sent += u64::from(self.is_pending);
         self.is_pending.then_some(self.sent)
-    }
-}
-
-/// Returns the names of the children; none if the znode does not exist.
-pub(crate) async fn list(client: &Client, path: &str) -> Result<Vec<String>, ClientError> {
-    match session_retry().run(|| client.get_children(path)).await {
-        Err(ClientError::NoNode { .. }) => Ok(Vec::new()),
-        names => names,
     }
 }
 

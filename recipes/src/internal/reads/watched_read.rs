@@ -5,55 +5,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures::Stream;
-use quorate_client::{Client, Error as ClientError, OneshotWatch, Stat, State};
+use quorate_client::{Client, Error as ClientError, OneshotWatch, State};
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::error::{Error, session_was_renewed};
 use crate::internal::paths::join;
-use crate::internal::reads::synced::synced;
-use crate::internal::runtime::backoff::session_retry;
-use crate::internal::writes::cleanup::after_cleanups;
+use crate::internal::requests::{Found, Requests};
 
 /// The maximum number of reads in flight. A server may hold all their replies in memory.
 pub(crate) const MAX_READS_IN_FLIGHT: usize = 60;
-
-/// The data and stat of a znode; `None` if it does not exist.
-pub(crate) type Found = Option<(Bytes, Stat)>;
 
 /// Returns the current state of a znode, and a watch for the next change.
 pub(crate) async fn read_watched(
     client: &Client,
     path: &str,
 ) -> Result<(Found, OneshotWatch), ClientError> {
+    let requests = Requests::new(client);
     loop {
-        match session_retry().run(|| client.get_data_watched(path)).await {
-            Ok((data, stat, watch)) => return Ok((Some((data, stat)), watch)),
-            Err(ClientError::NoNode { .. }) => {}
-            Err(error) => return Err(error),
+        if let Some((data, stat, watch)) = requests.data_watched(path).await? {
+            return Ok((Some((data, stat)), watch));
         }
-        let (stat, watch) = session_retry().run(|| client.exists_watched(path)).await?;
-        if stat.is_none() {
+        if let (None, watch) = requests.stat_watched(path).await? {
             return Ok((None, watch));
         }
-    }
-}
-
-/// Returns the current state of a znode: after the client's cleanups, and [`synced`].
-pub(crate) async fn read_synced(client: &Client, path: &str) -> Result<Found, ClientError> {
-    after_cleanups(client, path).await;
-    match synced(client, path, || client.get_data(path)).await {
-        Err(ClientError::NoNode { .. }) => Ok(None),
-        found => found.map(Some),
-    }
-}
-
-/// Like [`read_synced`], but returns the names of the children; none if the znode does not exist.
-pub(crate) async fn list_synced(client: &Client, path: &str) -> Result<Vec<String>, ClientError> {
-    after_cleanups(client, path).await;
-    match synced(client, path, || client.get_children(path)).await {
-        Err(ClientError::NoNode { .. }) => Ok(Vec::new()),
-        names => names,
     }
 }
 
@@ -64,7 +39,7 @@ pub(crate) async fn read_children(
     path: &str,
 ) -> Result<BTreeMap<String, Bytes>, ClientError> {
     let read = || async {
-        let names = list_synced(client, path).await?;
+        let names = Requests::new(client).synced_names(path).await?;
         let mut children = BTreeMap::new();
         for names in names.chunks(MAX_READS_IN_FLIGHT) {
             let reads = names.iter().map(|name| client.get_data(&join(path, name)));
@@ -83,7 +58,7 @@ pub(crate) async fn read_children(
         }
         Ok(children)
     };
-    session_retry().run(read).await
+    Requests::new(client).retry(read).await
 }
 
 /// Waits until the watch fires or the session is renewed. In both cases the caller must read again.
@@ -159,7 +134,7 @@ pub(crate) fn watch_children(
     Box::pin(try_stream! {
         let mut known = None;
         loop {
-            let (names, watch) = match children(&client, &path).await {
+            let (names, _, watch) = match Requests::new(&client).names_watched(&path).await {
                 Err(error) if session_was_renewed(&client, &error) => continue,
                 names => names?,
             };
@@ -171,28 +146,6 @@ pub(crate) fn watch_children(
             changed(&client, watch).await?;
         }
     })
-}
-
-/// Returns the names of the children, none if the znode does not exist, and a watch for the next
-/// change.
-pub(crate) async fn children(
-    client: &Client,
-    path: &str,
-) -> Result<(Vec<String>, OneshotWatch), ClientError> {
-    loop {
-        match session_retry()
-            .run(|| client.get_children_watched(path))
-            .await
-        {
-            Ok((names, _, watch)) => return Ok((names, watch)),
-            Err(ClientError::NoNode { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        let (stat, watch) = session_retry().run(|| client.exists_watched(path)).await?;
-        if stat.is_none() {
-            return Ok((Vec::new(), watch));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,19 +1,12 @@
-//! Retry policies and exponential backoff.
+//! Exponential backoff.
 
 use std::time::Duration;
 
-use quorate_client::RetryPolicy;
 use tokio::time::sleep;
 
 /// The shortest nonzero delay.
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-
-/// Returns a policy that retries for the lifetime of the session. New requests already wait for a
-/// connection, so this only retries those that were in flight when the connection was lost.
-pub(crate) fn session_retry() -> RetryPolicy {
-    RetryPolicy::default().give_up_after(None)
-}
 
 /// Exponential backoff with full jitter, for attempts that fail under contention. The jitter keeps
 /// clients that failed together from retrying together.

@@ -49,7 +49,7 @@ impl Progress {
 }
 
 /// Reports that the current future is about to wait for another client.
-pub(crate) fn blocked() {
+pub(in crate::internal) fn blocked() {
     // Fails if the future has no timeout.
     let _ = PROGRESS.try_with(|progress| progress.is_blocked.send_replace(true));
 }

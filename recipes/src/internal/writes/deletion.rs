@@ -8,8 +8,8 @@ use quorate_client::{Client, Error, Outcome, Transaction};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
-use crate::internal::runtime::backoff::session_retry;
 use crate::internal::writes::cleanup::Cleanup;
 
 /// How long a rejected delete of an unused znode is retried.
@@ -106,7 +106,7 @@ pub(in crate::internal) fn delete_own(
             return Ok(true);
         }
         let delete = || in_doubt.note(queued.take().unwrap_or_else(|| client.delete(&path, None)));
-        match session_retry().run_idempotent(delete).await {
+        match Requests::new(&client).retry_idempotent(delete).await {
             Ok(()) => Ok(true),
             // Only this session deletes the znode, so an attempt whose reply was lost succeeded.
             Err(Error::NoNode { .. }) => Ok(in_doubt.any()),
@@ -164,7 +164,7 @@ async fn delete_first(
             }
         }
     };
-    let deleted = session_retry().run_idempotent(delete).await?;
+    let deleted = Requests::new(client).retry_idempotent(delete).await?;
     Ok(deleted || in_doubt.any())
 }
 

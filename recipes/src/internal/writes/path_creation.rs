@@ -2,8 +2,9 @@
 //! section 2.3).
 
 use futures::future::OptionFuture;
-use quorate_client::Error;
+use quorate_client::{Acl, Client, Error};
 
+use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
 
 /// When the path of a znode is created.
@@ -66,4 +67,20 @@ impl PathCreation {
             }
         }
     }
+}
+
+/// Creates `path` and its missing parents. The last `containers` of them become containers, which
+/// the servers delete once they are empty.
+///
+/// The rest are persistent: other applications may store data in them, and other libraries assume
+/// that a parent they have seen once still exists.
+pub(crate) async fn create_parents(
+    client: &Client,
+    path: &str,
+    containers: usize,
+    acl: &[Acl<'_>],
+) -> Result<(), Error> {
+    let create = || client.ensure_path(path, "".into(), containers, acl);
+    Requests::new(client).retry_idempotent(create).await?;
+    Ok(())
 }

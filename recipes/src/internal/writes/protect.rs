@@ -4,22 +4,22 @@
 use std::future::ready;
 
 use quorate_client::{
-    Acl, Client, CreateMode, CreateOptions, Error, Outcome, SessionId, Stat, Transaction,
+    Acl, Client, CreateMode, CreateOptions, Error, Outcome, Reply, SessionId, Stat, Transaction,
     TransactionResult, path,
 };
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::internal::paths::{create_parents, join, server_path};
+use crate::internal::paths::{join, server_path};
 use crate::internal::reads::node_watch::NodeWatch;
-use crate::internal::runtime::backoff::session_retry;
+use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::env::unique;
 use crate::internal::session::{is_own, require_writable};
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::deletion::{
     clean_up, delete_created, delete_own, fence_earlier_requests,
 };
-use crate::internal::writes::path_creation::{CreatePath, PathCreation};
+use crate::internal::writes::path_creation::{CreatePath, PathCreation, create_parents};
 use crate::layout::Naming;
 
 /// Where and how a recipe creates its znodes.
@@ -36,9 +36,15 @@ pub(crate) struct NodeSpec<'a> {
 }
 
 impl NodeSpec<'_> {
-    /// Creates the missing parent path.
-    async fn create_path(&self) -> Result<(), Error> {
-        create_parents(self.client, self.path, self.containers, self.acl).await
+    /// Sends `create`, right behind the creates of the missing path if those are due.
+    async fn attempt<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        parents: &mut PathCreation,
+        create: impl FnMut() -> F,
+    ) -> Result<T, Error> {
+        let create_path = || create_parents(self.client, self.path, self.containers, self.acl);
+        let create = Requests::new(self.client).retry(create);
+        parents.attempt(create_path, create).await
     }
 
     /// Plans a znode with a unique name.
@@ -48,17 +54,7 @@ impl NodeSpec<'_> {
 
     /// Plans a znode whose name starts with the unique `prefix`.
     pub(crate) fn plan_named(&self, prefix: String, mode: CreateMode) -> Protected {
-        Protected {
-            client: self.client.this_session(),
-            parent: self.path.to_owned(),
-            prefix,
-            mode,
-            mark: None,
-            existence: Existence::No,
-            detaching: self.client.watch_detach(),
-            release: None,
-            watch: None,
-        }
+        Protected::new(self.client, self.path, prefix, mode)
     }
 
     /// Plans a znode whose name other clients also use. Its data identifies it.
@@ -119,6 +115,20 @@ enum Search {
 }
 
 impl Protected {
+    fn new(client: &Client, parent: &str, prefix: String, mode: CreateMode) -> Self {
+        Protected {
+            client: client.this_session(),
+            parent: parent.to_owned(),
+            prefix,
+            mode,
+            mark: None,
+            existence: Existence::No,
+            detaching: client.watch_detach(),
+            release: None,
+            watch: None,
+        }
+    }
+
     /// Creates a znode and its missing parents, and also returns the zxid of the create. Retries
     /// across reconnects for the lifetime of the session.
     pub(crate) async fn create(node_spec: NodeSpec<'_>) -> Result<(Self, i64), Error> {
@@ -170,11 +180,11 @@ impl Protected {
         path::validate(node_spec.path)?;
         let pattern = self.pattern();
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
-        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
+        let mut parents = PathCreation::new(node_spec.create_path);
         loop {
             self.expect_creation()?;
-            let create = policy.run(|| self.client.create(&pattern, node_spec.data, options));
-            let create = parents.attempt(|| node_spec.create_path(), create);
+            let create = || self.client.create(&pattern, node_spec.data, options);
+            let create = node_spec.attempt(&mut parents, create);
             let (created, found) = tokio::join!(biased; create, async { read().await });
             let (path, stat) = match created {
                 Ok(created) => (created.path, created.stat),
@@ -208,7 +218,7 @@ impl Protected {
         mut nodes: Vec<Self>,
         first: Transaction,
     ) -> Result<Option<Vec<Self>>, Error> {
-        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
+        let mut parents = PathCreation::new(node_spec.create_path);
         loop {
             let mut transaction = first.clone();
             for node in &mut nodes {
@@ -216,8 +226,8 @@ impl Protected {
                 transaction = transaction.create(&node.pattern(), node_spec.data, options);
                 node.expect_creation()?;
             }
-            let commit = policy.run(|| transaction.clone().commit());
-            let error = match parents.attempt(|| node_spec.create_path(), commit).await {
+            let commit = || transaction.clone().commit();
+            let error = match node_spec.attempt(&mut parents, commit).await {
                 Ok(results) => {
                     let created = results.into_iter().skip(first.len());
                     for (node, result) in nodes.iter_mut().zip(created) {
@@ -273,11 +283,11 @@ impl Protected {
         let (path, own_index) = (self.pattern(), first.len());
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let transaction = first.create(&path, node_spec.data, options);
-        let (policy, mut parents) = (session_retry(), PathCreation::new(node_spec.create_path));
+        let mut parents = PathCreation::new(node_spec.create_path);
         loop {
             self.expect_creation()?;
-            let commit = policy.run(|| transaction.clone().commit());
-            match parents.attempt(|| node_spec.create_path(), commit).await {
+            let commit = || transaction.clone().commit();
+            match node_spec.attempt(&mut parents, commit).await {
                 Ok(_) => break,
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {
                     self.existence = Existence::No;
@@ -313,17 +323,11 @@ impl Protected {
     /// Reattaches a detached, uniquely named znode of the session of `client`.
     pub(crate) fn reattach(client: &Client, left: DetachedNode) -> Self {
         let DetachedNode { path, czxid, .. } = left;
-        Protected {
-            client: client.at_root().this_session(),
-            parent: path::parent(&path).unwrap_or_default().to_owned(),
-            prefix: path::name(&path).to_owned(),
-            mode: CreateMode::Ephemeral,
-            mark: None,
-            existence: Existence::At(path, czxid),
-            detaching: client.watch_detach(),
-            release: None,
-            watch: None,
-        }
+        let parent = path::parent(&path).unwrap_or_default();
+        let name = path::name(&path).to_owned();
+        let mut node = Protected::new(&client.at_root(), parent, name, CreateMode::Ephemeral);
+        node.existence = Existence::At(path, czxid);
+        node
     }
 
     /// Returns the path without the sequence number.
@@ -397,7 +401,7 @@ impl Protected {
             return Ok(Search::Absent);
         };
         let path = join(&self.parent, &name);
-        let found = session_retry().run(|| self.client.exists(&path)).await?;
+        let found = Requests::new(&self.client).stat(&path).await?;
         Ok(match found {
             None => Search::Absent,
             Some(stat) if is_own(&self.client, &stat) => Search::Found(path, stat),
@@ -490,56 +494,36 @@ impl Drop for Protected {
 /// Deletes this session's znode with the name prefix `prefix` in the background, even if its create
 /// is still in flight.
 pub(crate) fn delete_planned(client: &Client, parent: &str, prefix: &str, mode: CreateMode) {
-    drop(Protected {
-        client: client.this_session(),
-        parent: parent.to_owned(),
-        prefix: prefix.to_owned(),
-        mode,
-        mark: None,
-        existence: Existence::Maybe,
-        detaching: client.watch_detach(),
-        release: None,
-        watch: None,
-    });
+    let mut node = Protected::new(client, parent, prefix.to_owned(), mode);
+    node.existence = Existence::Maybe;
 }
 
 /// Searches for a znode of this session with the data `mark`.
 async fn search_marked(client: &Client, path: String, mark: &[u8]) -> Result<Search, Error> {
-    let found = session_retry()
-        .run_idempotent(|| {
-            let (settled, found) = (fence_earlier_requests(client), client.get_data(&path));
-            async {
-                settled.await?;
-                found.await
-            }
-        })
-        .await;
-    match found {
-        Ok((data, stat)) if data == mark && is_own(client, &stat) => Ok(Search::Found(path, stat)),
-        Ok(_) => Ok(Search::Taken),
-        Err(Error::NoNode { .. }) => Ok(Search::Absent),
-        Err(error) => Err(error),
-    }
+    Ok(match fenced(client, || client.get_data(&path)).await? {
+        Some((data, stat)) if data == mark && is_own(client, &stat) => Search::Found(path, stat),
+        Some(_) => Search::Taken,
+        None => Search::Absent,
+    })
 }
 
 /// Returns the children of `parent` whose names start with `prefix`, after fencing earlier
 /// requests.
 async fn named(client: &Client, parent: &str, prefix: &str) -> Result<Vec<String>, Error> {
-    let listed = session_retry()
-        .run_idempotent(|| {
-            let (settled, listed) = (fence_earlier_requests(client), client.get_children(parent));
-            async {
-                settled.await?;
-                listed.await
-            }
-        })
-        .await;
-    match listed {
-        Ok(mut names) => {
-            names.retain(|name| name.starts_with(prefix));
-            Ok(names)
-        }
-        Err(Error::NoNode { .. }) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    let listed = fenced(client, || client.get_children(parent)).await?;
+    let mut names = listed.unwrap_or_default();
+    names.retain(|name| name.starts_with(prefix));
+    Ok(names)
+}
+
+/// Sends `read` after fencing earlier requests. Returns `None` if the znode does not exist.
+async fn fenced<T: 'static>(
+    client: &Client,
+    read: impl Fn() -> Reply<T>,
+) -> Result<Option<T>, Error> {
+    let attempt = || {
+        let (settled, found) = (fence_earlier_requests(client), read());
+        async { settled.await.and(found.await) }
+    };
+    optional(Requests::new(client).retry_idempotent(attempt).await)
 }

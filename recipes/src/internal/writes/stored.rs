@@ -11,7 +11,8 @@ use quorate_client::{
 use tracing::warn;
 
 use crate::internal::paths::join;
-use crate::internal::runtime::backoff::{Backoff, session_retry};
+use crate::internal::requests::Requests;
+use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::deletion::delete_once;
 
 /// The name of the child that keeps a container parent alive.
@@ -33,7 +34,7 @@ pub(crate) async fn keep_written(
     let kept = async {
         let stat = match written {
             Some([TransactionResult::DataSet(stat)]) => Some(*stat),
-            _ => session_retry().run(|| client.exists(path)).await?,
+            _ => Requests::new(client).stat(path).await?,
         };
         match stat {
             // Only the first write needs to pin the znode.
@@ -62,7 +63,7 @@ pub(crate) async fn keep(client: &Client, path: &str, acl: &[Acl<'_>]) -> Result
     let keeper = join(path, KEEPER);
     let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
     let create = || client.create(&keeper, "", options);
-    match session_retry().run_idempotent(create).await {
+    match Requests::new(client).retry_idempotent(create).await {
         Ok(_) | Err(Error::NodeExists { .. }) => Ok(true),
         Err(Error::NoNode { .. }) => Ok(false),
         Err(error) => Err(error),
@@ -77,11 +78,9 @@ pub(crate) async fn delete(client: &Client, path: &str) -> Result<(), Error> {
         match delete_once(client, path).await {
             Ok(_) => return Ok(()),
             Err(error @ Error::NotEmpty { .. }) => {
-                match session_retry().run(|| client.get_children(path)).await {
-                    Ok(names) if names.iter().all(|name| name == KEEPER) => {}
-                    Ok(_) => return Err(error),
-                    Err(Error::NoNode { .. }) => return Ok(()),
-                    Err(error) => return Err(error),
+                let names = Requests::new(client).names(path).await?;
+                if names.iter().any(|name| name != KEEPER) {
+                    return Err(error);
                 }
                 delete_once(client, &join(path, KEEPER)).await?;
                 backoff.wait().await;

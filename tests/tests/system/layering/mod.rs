@@ -206,3 +206,29 @@ fn server_folders_follow_the_documented_order_and_restrictions() {
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
+
+/// `Requests` retries within the session, returns a missing znode as `None`, and marks waits for
+/// timeouts. A request that bypasses it must remember each of these.
+#[test]
+fn recipes_make_their_requests_through_one_type() {
+    const BY_HAND: [&str; 8] = [
+        "RetryPolicy",
+        ".retrying()",
+        "client.retry",
+        "client().retry",
+        "retry(|| client.get_data",
+        "retry(|| client.get_children",
+        "retry(|| client.exists",
+        "retry(|| client.sync",
+    ];
+    let mut broken = Vec::new();
+    for (path, text) in texts(&root().join("recipes/src"), "rs") {
+        for (number, line) in production_code(&text) {
+            let is_by_hand = BY_HAND.iter().any(|sign| line.contains(sign));
+            if is_by_hand && !path.ends_with("internal/requests.rs") {
+                broken.push(format!("{}:{number}: {line}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "use `Requests`:\n{}", broken.join("\n"));
+}
