@@ -8,6 +8,10 @@ use quorate_client as client;
 use quorate_client::{Client, Error as ClientError, Outcome, SessionId, State};
 use thiserror::Error;
 
+/// The result of a recipe's method.
+// With a default, since a glob import of this crate shadows the prelude's `Result`.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
 /// The error type of all recipes.
 ///
 /// # Examples

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::{
-    Acl, Client, CreateMode, CreateOptions, Error as ClientError, OPEN_ACL, Outcome, Transaction,
+    Acl, Client, CreateMode, CreateOptions, Error as ClientError, OPEN_ACL, Transaction,
     TransactionResult, path,
 };
 use tokio::sync::Semaphore;
@@ -21,6 +21,7 @@ use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::require_writable;
+use crate::internal::writes::deletion::InDoubt;
 use crate::internal::writes::if_version::ANY_VERSION;
 use crate::internal::writes::path_creation::{CreatePath, create_parents};
 use crate::internal::writes::protect::{DetachedNode, NodeSpec, Protected};
@@ -203,17 +204,10 @@ impl ExactlyOnce {
             // Start from this client, so that the paths in the results are relative to its chroot.
             let transaction = self.client.this_session().transaction();
             let transaction = transaction.and(signature).and(writes.clone());
-            let in_doubt = Mutex::new(None);
-            let commit = || async {
-                let reply = transaction.clone().commit();
-                reply.await.inspect_err(|error| {
-                    if error.outcome() != Outcome::DidNotHappen {
-                        *in_doubt.lock() = Some(error.clone());
-                    }
-                })
-            };
+            let in_doubt = InDoubt::default();
+            let commit = || in_doubt.note(transaction.clone().commit());
             let committed = Requests::new(&self.client).retry_idempotent(commit).await;
-            return match (committed, in_doubt.into_inner()) {
+            return match (committed, in_doubt.0.into_inner()) {
                 (Ok(results), _) => {
                     receipt.version = receipt.version.wrapping_add(1);
                     // At this version, the receipt could not detect a repeated write.

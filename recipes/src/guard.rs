@@ -4,14 +4,17 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures::future::select_all;
-use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, Transaction};
+use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::{Error, LostReason};
 use crate::fencing::{FencedTransaction, FencingToken};
-use crate::internal::grants::hold::{Hold, HoldState, servers_unreachable};
+use crate::internal::grants::hold::{
+    Confirmed, Hold, HoldState, confirm_created, servers_unreachable,
+};
 use crate::internal::grants::poll_watchdog::with_watchdog;
+use crate::internal::grants::role::Role;
 use crate::internal::requests::Requests;
 use crate::internal::writes::protect::Protected;
 
@@ -42,11 +45,25 @@ use crate::internal::writes::protect::Protected;
 #[derive(Debug)]
 #[must_use = "dropping a guard releases the resource"]
 pub struct Guard {
-    hold: Arc<Hold>,
+    pub(crate) hold: Arc<Hold>,
 }
 
 impl Guard {
-    pub(crate) fn new(hold: Arc<Hold>) -> Self {
+    /// Returns the guard of a znode whose create has just succeeded; `None` if the znode is gone.
+    /// `connection` was marked as seen before that request.
+    pub(crate) async fn of_created(
+        role: Option<Role>,
+        path: &str,
+        node: Protected,
+        connection: watch::Receiver<State>,
+    ) -> Result<Option<Self>, ClientError> {
+        let confirmed = confirm_created(&node, connection).await?;
+        let confirmed = confirmed.map(|it| it.watched(&node));
+        Ok(confirmed.map(|it| Guard::new(role, path, node, it)))
+    }
+
+    pub(crate) fn new(role: Option<Role>, path: &str, node: Protected, found: Confirmed) -> Self {
+        let hold = Hold::new(role, path, node, found);
         Guard { hold }
     }
 
@@ -104,31 +121,6 @@ impl Guard {
         if let Some(node) = self.hold.end(LostReason::Released) {
             node.mark_deleted();
         }
-    }
-
-    /// Returns whether the holder watches its znode.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.hold.is_watched()
-    }
-
-    /// Returns the transaction that deletes the znode and notifies the successors, if the release
-    /// is announced.
-    pub(crate) fn announced_release(&self) -> Option<Transaction> {
-        self.hold.announced_release()
-    }
-
-    /// Makes the release a plain delete, which tells the successors nothing.
-    pub(crate) fn release_unannounced(&self) {
-        self.hold.release_unannounced();
-    }
-
-    /// Requests that the holder release the guard, like [`Lock::revoke`](crate::Lock::revoke).
-    pub(crate) fn revoke(&self) {
-        self.hold.revoke();
-    }
-
-    pub(crate) fn lose(&self, reason: LostReason) {
-        self.hold.lose(reason);
     }
 
     /// Runs `future`, which waits for a resource reserved for the holder of this guard. The guard

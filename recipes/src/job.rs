@@ -107,7 +107,7 @@ struct ReleaseOnDrop<'a>(&'a JobRun);
 
 impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.lose(LostReason::Released);
+        self.0.hold.lose(LostReason::Released);
     }
 }
 

@@ -39,7 +39,8 @@
 //!
 //! [`Layout`] selects Curator's or kazoo's znode names; only [`Job`], [`Partitioner`] and
 //! [`coordination`] have their own layout. [`comparison`] shows ten tasks in Rust, Java and Python.
-//! Synchronous programs use a [`blocking::Client`]. The client crate is re-exported as [`client`].
+//! The [`toolkit`] has the parts for recipes of your own. Synchronous
+//! programs use a [`blocking::Client`]. The client crate is re-exported as [`client`].
 //!
 //! # Subscribing to changes
 //!
@@ -121,7 +122,8 @@
 //! | `quorate_recipes_task_failures_total` | counter | `path` | recorded failures of tasks |
 //!
 //! `recipe` is `lock`, `simple_lock`, `read_lock`, `write_lock`, `semaphore` or `election`. Recipes
-//! that are built on these, such as [`Job`] and [`Partitioner`], are included.
+//! that are built on these, such as [`Job`] and [`Partitioner`], are included, and
+//! [`toolkit::record_grant`] adds your own.
 //!
 //! # Foreign znodes
 //!
@@ -168,6 +170,7 @@ mod partitioner;
 mod payload;
 mod persistent_node;
 mod queue;
+pub mod toolkit;
 
 pub use barrier::{Barrier, Departures, DoubleBarrier, Inside};
 pub use cache::{Cache, CacheEvent, CachedNode};
@@ -176,7 +179,7 @@ pub use config_tree::ConfigTree;
 pub use contender::Contender;
 pub use counter::{Counter, Encoding, IdGenerator, SharedValue};
 pub use election::{Candidacy, Election, Leadership};
-pub use error::{Error, LostReason};
+pub use error::{Error, LostReason, Result};
 pub use exactly_once::ExactlyOnce;
 pub use fencing::{FencedTransaction, FencingToken};
 pub use group::{Group, GroupEvent, Membership};

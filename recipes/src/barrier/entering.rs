@@ -17,7 +17,6 @@ use super::round::Round;
 use super::znodes::{Listing, Member, State, Znodes, ignore_conflict};
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::grants::hold::{Hold, confirm_created};
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Found;
 use crate::internal::runtime::backoff::Backoff;
@@ -79,13 +78,9 @@ async fn attempt(
             .filter(|it| it.zxid >= state.parent.pzxid);
         (state, listing)
     });
-    let Some(confirmed) = confirm_created(&node, connection).await? else {
+    let Some(guard) = Guard::of_created(None, znodes.path(), node, connection).await? else {
         return Ok(None);
     };
-    let confirmed = confirmed.watched(&node);
-    let hold = Hold::new(znodes.path(), node, confirmed);
-    hold.keep_watch_on_release();
-    let guard = Guard::new(hold);
     let arrival = Arrival {
         znodes,
         needed,

@@ -8,9 +8,7 @@ use tracing::instrument;
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
-use crate::internal::grants::wait_queue::deleted;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::within;
 use crate::internal::settings::{Settings, setters};
@@ -115,8 +113,11 @@ impl Barrier {
     ///
     /// This method is cancel safe. Dropping the future leaves the barrier unchanged.
     pub async fn close_while_held(&self) -> Result<Option<Guard>, Error> {
-        let lock = SimpleLock::with_settings(self.settings.clone());
-        lock.try_acquire().await
+        let Settings {
+            client, data, acl, ..
+        } = &self.settings;
+        let lock = SimpleLock::new(client, self.path()).acl(acl.clone());
+        lock.payload(data)?.try_acquire().await
     }
 
     /// Opens the barrier. Does nothing if it is already open.
@@ -151,8 +152,8 @@ impl Barrier {
     ///
     /// Same as [`close`](Self::close).
     pub async fn is_closed(&self) -> Result<bool, Error> {
-        let Settings { client, path, .. } = &self.settings;
-        Ok(Requests::new(client).synced_stat(path).await?.is_some())
+        let found = self.settings.requests().synced_stat(self.path()).await?;
+        Ok(found.is_some())
     }
 
     /// Waits until the barrier is open, across reconnects and session expiry. Returns immediately
@@ -167,14 +168,9 @@ impl Barrier {
     /// This method is cancel safe.
     #[instrument(name = "Barrier::wait", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn wait(&self) -> Result<(), Error> {
-        let Settings { client, path, .. } = &self.settings;
-        let opened = || async {
-            if self.is_closed().await? {
-                deleted(client, path).await?;
-            }
-            Ok(())
-        };
-        in_any_session(client, opened).await
+        let requests = self.settings.requests();
+        let opened = requests.wait_until(self.path(), |znode| znode.is_none().then_some(()));
+        opened.await
     }
 
     /// Like [`wait`](Self::wait), but times out after `time`.

@@ -20,7 +20,7 @@ use super::served_task::Served;
 use super::tenure::Membership;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::grants::hold::{Hold, confirm};
+use crate::internal::grants::hold::confirm;
 use crate::internal::paths::{child, join};
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
@@ -70,7 +70,7 @@ impl Member {
 
     /// Deletes the znode, so that the master reassigns this worker's tasks.
     fn end_membership(&self, outcome: Result<Served, Error>) {
-        self.joined.borrow().guard.lose(LostReason::Released);
+        self.joined.borrow().guard.hold.lose(LostReason::Released);
         self.controls.assigned.send_replace(0);
         drop(self.served.send_replace(outcome));
     }
@@ -187,9 +187,9 @@ pub(super) async fn enter(cluster: &Cluster, info: &WorkerInfo) -> Result<Joined
         path: join(node_spec.path, &name),
         reason: LostReason::NodeDeleted,
     };
-    let (node, _) = planned.create_at(node_spec).await?.ok_or_else(lost)?;
+    let node = planned.create_at(node_spec).await?.ok_or_else(lost)?;
     let confirmed = confirm(&node).await?.ok_or_else(lost)?;
-    let guard = Guard::new(Hold::new(cluster.path(), node, confirmed));
+    let guard = Guard::new(None, cluster.path(), node, confirmed);
     Ok(Joined {
         guard: Arc::new(guard),
         capacity: info.capacity,

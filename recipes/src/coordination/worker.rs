@@ -211,7 +211,7 @@ impl Worker {
     /// Handlers are cancelled, and tasks that are still in use are lost.
     pub fn leave(&self) {
         self.controls.leave.notify_one();
-        self.joined.borrow().guard.lose(LostReason::Released);
+        self.joined.borrow().guard.hold.lose(LostReason::Released);
     }
 
     /// Returns the name of the worker's znode, as used in

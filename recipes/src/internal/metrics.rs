@@ -16,7 +16,7 @@ mod inner {
     fn recipe(role: Role) -> Option<&'static str> {
         Some(match role {
             Role::Lock => "lock",
-            Role::SimpleLock => "simple_lock",
+            Role::Named(recipe) => recipe,
             Role::Reader => "read_lock",
             Role::Writer => "write_lock",
             Role::Leader => "election",

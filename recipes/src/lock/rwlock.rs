@@ -9,7 +9,7 @@ use tracing::instrument;
 use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::grants::hold::{Hold, confirm};
+use crate::internal::grants::hold::confirm;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::runtime::env::unique;
@@ -208,7 +208,7 @@ impl WriteGuard {
         guard.check()?;
         // The reader takes the writer's position, so the writer's successors must not conclude from
         // its release that they are first.
-        guard.release_unannounced();
+        guard.hold.release_unannounced();
         let name = guard.node().rsplit('/').next().unwrap_or_default();
         let settings = Settings {
             client: guard.client().clone(),
@@ -224,10 +224,9 @@ impl WriteGuard {
         let created = Protected::create_all(node_spec, planned, writer).await?;
         let node = created.and_then(|mut nodes| nodes.pop());
         let node = node.ok_or_else(lost)?;
-        let confirmed = confirm(&node).await?.ok_or_else(lost)?;
-        let token = guard.fencing_token().get();
-        let hold = Hold::downgraded(node_spec.path, node, token, confirmed);
-        let reading = Guard::new(hold);
+        let mut confirmed = confirm(&node).await?.ok_or_else(lost)?;
+        confirmed.inherited_token = Some(guard.fencing_token().get());
+        let reading = Guard::new(Some(Role::Reader), node_spec.path, node, confirmed);
         guard.release().await?;
         Ok(reading)
     }

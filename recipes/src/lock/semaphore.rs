@@ -17,7 +17,6 @@ use super::turn::{Turn, create_in_turn, turn_queue};
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::{Guard, MultiGuard};
-use crate::internal::grants::hold::{Hold, confirm_created};
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
@@ -305,7 +304,7 @@ impl Semaphore {
             turn => (turn?, CreatePath::OnDemand),
         };
         // Only a turn that has waited announces its release.
-        let has_waited = guard.announced_release().is_some();
+        let has_waited = guard.hold.announced_release().is_some();
         self.was_contended.store(has_waited, Ordering::Relaxed);
         let count = count.filter(|(zxid, _)| *zxid == guard.fencing_token().get());
         Ok(Turn {
@@ -391,12 +390,12 @@ impl Semaphore {
         };
         let mut guards = Vec::with_capacity(number);
         for node in nodes {
-            let Some(confirmed) = confirm_created(&node, connection.clone()).await? else {
+            let guard =
+                Guard::of_created(Some(Role::Permit), self.path(), node, connection.clone());
+            let Some(guard) = guard.await? else {
                 return Ok(None);
             };
-            let confirmed = confirmed.watched(&node);
-            let hold = Hold::in_role(Role::Permit, self.path(), node, confirmed);
-            guards.push(Guard::new(hold));
+            guards.push(guard);
         }
         Ok(Some(guards))
     }

@@ -1,23 +1,16 @@
-//! The single-znode lock.
+//! The single-znode lock. It uses only public items, which a test checks by compiling this file
+//! outside the crate.
 
 use std::time::Duration;
 
-use quorate_client::{Client, path};
+use quorate_client::{Acl, Client};
 use tokio::time::Instant;
 use tracing::instrument;
 
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::grants::hold::{Hold, confirm_created};
-use crate::internal::grants::role::Role;
-use crate::internal::grants::wait_queue::deleted;
-use crate::internal::metrics::granted_after;
-use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::within;
-use crate::internal::settings::{Settings, setters};
-use crate::internal::writes::cleanup::after_cleanups;
-use crate::layout::Layout;
+use crate::payload::Payload;
+use crate::toolkit::{Ephemeral, EphemeralBuilder, Requests, record_grant};
 
 /// An unfair lock that consists of one ephemeral znode: its creator holds the lock until the znode
 /// is deleted.
@@ -46,22 +39,52 @@ use crate::layout::Layout;
 #[must_use = "a lock does nothing until it is acquired"]
 #[doc(alias = "mutex")]
 pub struct SimpleLock {
-    settings: Settings,
+    client: Client,
+    path: String,
+    builder: EphemeralBuilder,
 }
 
 impl SimpleLock {
     /// Creates a lock whose znode is `path` itself. A missing parent is created.
     pub fn new(client: &Client, path: impl Into<String>) -> Self {
         SimpleLock {
-            settings: Settings::new(client, path),
+            client: client.clone(),
+            path: path.into(),
+            builder: Ephemeral::builder(client),
         }
     }
 
-    pub(crate) fn with_settings(settings: Settings) -> Self {
-        SimpleLock { settings }
+    /// Sets the data of the znode, such as this process's host name. A unique id is appended to it.
+    pub fn data(mut self, data: impl Into<String>) -> Self {
+        self.builder = self.builder.data(data.into());
+        self
     }
 
-    setters!(data, acl);
+    /// Like [`data`](Self::data), but for any payload that is encoded as text.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Payload`] if the value cannot be encoded.
+    pub fn payload(mut self, payload: &impl Payload) -> Result<Self, Error> {
+        let data = payload.encode().map_err(|reason| Error::Payload {
+            path: self.path.clone(),
+            reason: reason.into(),
+        })?;
+        self.builder = self.builder.data(data);
+        Ok(self)
+    }
+
+    /// Sets the ACL of the znodes that are created. Defaults to the open ACL. All participants
+    /// need permission to read the parent and to create and delete its children.
+    pub fn acl(mut self, acl: impl Into<Vec<Acl<'static>>>) -> Self {
+        self.builder = self.builder.acl(acl);
+        self
+    }
+
+    /// Returns the path.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
 
     /// Acquires the lock, waiting across reconnects and session expiry until the znode can be
     /// created.
@@ -75,19 +98,13 @@ impl SimpleLock {
     /// This method is cancel safe. Dropping the future deletes any znode that it created.
     #[instrument(name = "SimpleLock::acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        let started = Instant::now();
-        let guard = in_any_session(&self.settings.client, || self.acquire_in_session()).await?;
-        granted_after(Role::SimpleLock, started);
-        Ok(guard)
-    }
-
-    async fn acquire_in_session(&self) -> Result<Guard, Error> {
-        let lock = SimpleLock::with_settings(self.settings.in_this_session());
+        let (requests, started) = (Requests::new(&self.client), Instant::now());
         loop {
-            if let Some(guard) = lock.attempt().await? {
+            if let Some(guard) = requests.in_any_session(|| self.attempt(started)).await? {
                 return Ok(guard);
             }
-            deleted(&lock.settings.client, self.path()).await?;
+            let is_free = requests.wait_until(&self.path, |znode| znode.is_none().then_some(()));
+            is_free.await?;
         }
     }
 
@@ -97,7 +114,8 @@ impl SimpleLock {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        within(&self.settings.client, self.path(), time, self.acquire()).await
+        let requests = Requests::new(&self.client);
+        requests.timeout(&self.path, time, self.acquire()).await
     }
 
     /// Acquires the lock if the znode does not exist, and returns `None` otherwise.
@@ -111,41 +129,18 @@ impl SimpleLock {
     /// This method is cancel safe.
     #[instrument(name = "SimpleLock::try_acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        let started = Instant::now();
-        let guard = self.attempt().await?;
-        Ok(guard.inspect(|_| granted_after(Role::SimpleLock, started)))
+        self.attempt(Instant::now()).await
     }
 
-    async fn attempt(&self) -> Result<Option<Guard>, Error> {
-        path::validate(self.path()).map_err(quorate_client::Error::from)?;
-        after_cleanups(&self.settings.client, self.path()).await;
-        let (parent, name) = self.path().rsplit_once('/').unwrap_or_default();
-        // The unique id distinguishes tasks that share a session.
-        let label = String::from_utf8_lossy(&self.settings.data);
-        let mark = format!("{label} {}", unique(&self.settings.client));
-        let settings = Settings {
-            path: if parent.is_empty() { "/" } else { parent }.to_owned(),
-            containers: 0,
-            data: mark.trim_start().into(),
-            ..self.settings.clone()
-        };
-        let node_spec = settings.node_spec(Layout::default().unique());
-        let planned = node_spec.plan_shared(name);
-        let _session = planned.client().hold_session();
-        let connection = planned.client().watch_state();
-        let created = planned.create_at(node_spec).await?;
-        let Some((node, _)) = created else {
+    async fn attempt(&self, started: Instant) -> Result<Option<Guard>, Error> {
+        let Some(znode) = self.builder.try_create(&self.path).await? else {
             return Ok(None);
         };
-        let confirmed = confirm_created(&node, connection).await?;
-        Ok(confirmed.map(|confirmed| {
-            let confirmed = confirmed.watched(&node);
-            Guard::new(Hold::in_role(
-                Role::SimpleLock,
-                self.path(),
-                node,
-                confirmed,
-            ))
-        }))
+        match znode.into_guard().await {
+            Err(Error::Lost { .. }) => Ok(None),
+            guard => guard
+                .inspect(|guard| record_grant(guard, "simple_lock", started))
+                .map(Some),
+        }
     }
 }

@@ -32,10 +32,10 @@ pub(super) async fn create_in_turn(
     };
     let plain = node_spec.client.transaction();
     // A turn that was confirmed after a reconnect is watched, and would report its deletion as a loss.
-    if turn.is_watched() {
+    if turn.hold.is_watched() {
         return create_after(plain.check(turn.node(), None)).await;
     }
-    let announced = OptionFuture::from(turn.announced_release().map(create_after));
+    let announced = OptionFuture::from(turn.hold.announced_release().map(create_after));
     let created = match announced.await {
         // A quota or an ACL may reject only the announcement.
         None | Some(Err(ClientError::Transaction { .. })) => {

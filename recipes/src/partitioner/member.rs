@@ -147,7 +147,7 @@ impl Drop for Held {
 
 fn revoke_all(held: &Result<Guards, Error>) {
     for guard in held.iter().flat_map(|guards| guards.values()) {
-        guard.revoke();
+        guard.hold.revoke();
     }
 }
 
@@ -242,7 +242,7 @@ impl MemberTask {
         let held = self.held.borrow().clone().unwrap_or_default();
         let mut has_revoked = false;
         for (_, guard) in held.iter().filter(|(item, _)| !wanted.contains(*item)) {
-            guard.revoke();
+            guard.hold.revoke();
             has_revoked = true;
         }
         // Restart all pending acquisitions. This only loses a position in a queue that has at most

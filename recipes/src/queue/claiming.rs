@@ -19,7 +19,6 @@ use super::reading::read_with;
 use super::view::View;
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::grants::hold::{Hold, confirm_created};
 use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
@@ -207,12 +206,9 @@ impl<T: Payload> Items<T> {
             Ok(payloads) => payloads,
             Err(error) => return Ok(Claim::Unreadable(error)),
         };
-        let Some(confirmed) = confirm_created(&node, connection).await? else {
+        let Some(guard) = Guard::of_created(None, self.path(), node, connection).await? else {
             return Ok(Claim::Gone);
         };
-        let confirmed = confirmed.watched(&node);
-        let hold = Hold::new(self.path(), node, confirmed);
-        hold.keep_watch_on_release();
         let source = Box::new(Source {
             znodes: self.znodes.clone(),
             view: Arc::downgrade(view),
@@ -223,7 +219,7 @@ impl<T: Payload> Items<T> {
             _watch: watch,
         });
         Ok(Claim::Item(Item {
-            guard: Guard::new(hold),
+            guard,
             source,
             payloads,
         }))
@@ -245,8 +241,7 @@ impl<T: Payload> Items<T> {
             ..self.znodes.settings.clone()
         };
         let node_spec = settings.node_spec(Layout::default().unique());
-        let created = node_spec.plan_shared(name).create_at(node_spec).await?;
-        Ok(created.map(|(node, _)| node))
+        node_spec.plan_shared(name).create_at(node_spec).await
     }
 
     /// Decodes the item at `path`, which has at least one payload.

@@ -43,5 +43,12 @@ mod spans;
 mod stored;
 mod support;
 mod timeouts;
+mod toolkit_parts;
 mod transient_errors;
 mod withheld_events;
+
+// `SimpleLock` compiles outside its crate, where these names lead to public items only.
+#[allow(dead_code, unreachable_pub, reason = "it only has to compile")]
+#[path = "../../src/lock/simple.rs"]
+mod simple_lock;
+use quorate_recipes::{self as error, self as guard, self as payload, toolkit};

@@ -89,8 +89,7 @@ pub(crate) struct Hold {
 struct HeldNode {
     watch: Option<NodeWatch>,
     node: Protected,
-    /// Whether a release leaves the watch to be fired by the delete, instead of removing it first.
-    keeps_watch: bool,
+
     meter: Option<GuardMeter>,
 }
 
@@ -98,6 +97,8 @@ struct HeldNode {
 #[derive(Debug)]
 pub(crate) struct Confirmed {
     czxid: i64,
+    /// The fencing token, if the znode continues an earlier grant.
+    pub(crate) inherited_token: Option<i64>,
     /// Whether the znode's data was set after its creation.
     is_modified: bool,
     /// The watch for later changes.
@@ -136,6 +137,7 @@ pub(crate) async fn confirm_created(
     match node.czxid() {
         Some(czxid) if is_unbroken(&connection) && is_valid(node.client()) => Ok(Some(Confirmed {
             czxid,
+            inherited_token: None,
             is_modified: false,
             watch: None,
             connection,
@@ -176,6 +178,7 @@ pub(crate) async fn confirm(node: &Protected) -> Result<Option<Confirmed>, Clien
         if connected && is_valid(client) {
             return Ok(Some(Confirmed {
                 czxid: stat.czxid,
+                inherited_token: None,
                 is_modified: stat.version != 0,
                 watch: Some(NodeWatch::Set(watch)),
                 connection,
@@ -236,38 +239,14 @@ fn is_valid(client: &Client) -> bool {
 }
 
 impl Hold {
-    /// Creates a hold on `path` from a znode that was just confirmed.
-    pub(crate) fn new(path: &str, node: Protected, confirmed: Confirmed) -> Arc<Self> {
-        Hold::start(None, path, node, confirmed.czxid, confirmed)
-    }
-
-    /// Creates the hold of a lock, permit or leadership.
-    pub(crate) fn in_role(
-        role: Role,
-        path: &str,
-        node: Protected,
-        confirmed: Confirmed,
-    ) -> Arc<Self> {
-        Hold::start(Some(role), path, node, confirmed.czxid, confirmed)
-    }
-
-    /// Creates the hold of a reader that continues a writer's grant, with its token.
-    pub(crate) fn downgraded(
-        path: &str,
-        node: Protected,
-        token: i64,
-        confirmed: Confirmed,
-    ) -> Arc<Self> {
-        Hold::start(Some(Role::Reader), path, node, token, confirmed)
-    }
-
-    fn start(
+    /// Creates a hold on `path` from a znode that was just confirmed. With a role, it is measured.
+    pub(crate) fn new(
         role: Option<Role>,
         path: &str,
         node: Protected,
-        token: i64,
         confirmed: Confirmed,
     ) -> Arc<Self> {
+        let token = confirmed.inherited_token.unwrap_or(confirmed.czxid);
         let client = node.client().clone();
         let hold = Arc::new(Hold {
             client: client.clone(),
@@ -281,7 +260,7 @@ impl Hold {
             held: Mutex::new(Some(HeldNode {
                 watch: confirmed.watch,
                 node,
-                keeps_watch: role.is_some(),
+
                 meter: role.and_then(|role| GuardMeter::start(role, path)),
             })),
             session: Mutex::new(Some(confirmed.session)),
@@ -293,10 +272,10 @@ impl Hold {
         hold
     }
 
-    /// Leaves the watch to be fired by the delete, which saves the request to remove it.
-    pub(crate) fn keep_watch_on_release(&self) {
-        if let Some(held) = self.held.lock().as_mut() {
-            held.keeps_watch = true;
+    /// Includes the hold in the metrics, unless it is already included.
+    pub(crate) fn measure(&self, role: Role) {
+        if let Some(held) = self.held.lock().as_mut().filter(|it| it.meter.is_none()) {
+            held.meter = GuardMeter::start(role, &self.path);
         }
     }
 
@@ -417,8 +396,8 @@ impl Hold {
         if let Some(meter) = held.meter {
             meter.stop(reason);
         }
-        held.node
-            .keep_watch(held.watch.filter(|_| held.keeps_watch));
+        // The delete fires the watch, which saves the request to remove it.
+        held.node.keep_watch(held.watch);
         Some(held.node)
     }
 

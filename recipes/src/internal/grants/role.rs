@@ -5,8 +5,8 @@
 pub(crate) enum Role {
     /// An exclusive lock.
     Lock,
-    /// The lock that consists of a single znode.
-    SimpleLock,
+    /// A grant of the recipe with this name, which is built on the toolkit.
+    Named(&'static str),
     /// Shared access to a read-write lock.
     Reader,
     /// Exclusive access to a read-write lock.

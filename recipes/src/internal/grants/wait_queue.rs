@@ -16,7 +16,7 @@ use crate::guard::Guard;
 use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, deletion, is_announced, proof,
 };
-use crate::internal::grants::hold::{Confirmed, Hold, confirm_created, reconfirm};
+use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
@@ -422,7 +422,7 @@ impl Waiter<'_> {
         if role.is_watched() {
             confirmed = confirmed.watched(&self.node);
         }
-        Guard::new(Hold::in_role(role, spec.path, self.node, confirmed))
+        Guard::new(Some(role), spec.path, self.node, confirmed)
     }
 
     /// Makes the deletion of the znode tell the successors that they are first.

@@ -16,8 +16,9 @@ pub(crate) fn unique(client: &Client) -> Uuid {
     Uuid::new_v4()
 }
 
-/// Returns the wall-clock time.
-pub(crate) fn now(client: &Client) -> SystemTime {
+/// Returns the wall-clock time: [`SystemTime::now`], or the simulated clock if `client` runs in
+/// `quorate-simulation`. Like a real clock, that one can jump.
+pub fn now(client: &Client) -> SystemTime {
     #[cfg(feature = "simulation")]
     if let Some(world) = client.world() {
         return world.now();

@@ -17,10 +17,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The error of an attempt whose reply was lost, and which may have taken effect.
 #[derive(Debug, Default)]
-pub(in crate::internal) struct InDoubt(Mutex<Option<Error>>);
+pub(crate) struct InDoubt(pub(crate) Mutex<Option<Error>>);
 
 impl InDoubt {
-    pub(in crate::internal) async fn note<T>(
+    pub(crate) async fn note<T>(
         &self,
         attempt: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {

@@ -20,16 +20,18 @@ pub(crate) enum CreatePath {
 
 /// The state of the path during the attempts to create a znode.
 #[derive(Debug)]
-pub(in crate::internal) struct PathCreation {
+pub(in crate::internal) struct PathCreation<'a> {
+    requests: Requests<'a>,
     when: CreatePath,
     /// The result of creating the path, if the last attempt included that.
     outcome: Option<Result<(), Error>>,
     backoff: Backoff,
 }
 
-impl PathCreation {
-    pub(in crate::internal) fn new(when: CreatePath) -> Self {
+impl<'a> PathCreation<'a> {
+    pub(in crate::internal) fn new(client: &'a Client, when: CreatePath) -> Self {
         PathCreation {
+            requests: Requests::new(client),
             when,
             outcome: None,
             backoff: Backoff::default(),
@@ -37,14 +39,16 @@ impl PathCreation {
     }
 
     /// Runs `create`, right behind `create_path` if that is due.
-    pub(in crate::internal) async fn attempt<T, F>(
+    pub(in crate::internal) async fn attempt<T, P, F>(
         &mut self,
-        create_path: impl FnOnce() -> F,
-        create: impl Future<Output = T>,
-    ) -> T
+        create_path: impl FnOnce() -> P,
+        create: impl FnMut() -> F,
+    ) -> Result<T, Error>
     where
-        F: Future<Output = Result<(), Error>>,
+        P: Future<Output = Result<(), Error>>,
+        F: Future<Output = Result<T, Error>>,
     {
+        let create = self.requests.retry(create);
         let path = (self.when == CreatePath::Immediately).then(|| {
             self.when = CreatePath::OnDemand;
             Box::pin(create_path())

@@ -36,15 +36,9 @@ pub(crate) struct NodeSpec<'a> {
 }
 
 impl NodeSpec<'_> {
-    /// Sends `create`, right behind the creates of the missing path if those are due.
-    async fn attempt<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        parents: &mut PathCreation,
-        create: impl FnMut() -> F,
-    ) -> Result<T, Error> {
-        let create_path = || create_parents(self.client, self.path, self.containers, self.acl);
-        let create = Requests::new(self.client).retry(create);
-        parents.attempt(create_path, create).await
+    /// Creates the missing parent path.
+    async fn create_path(&self) -> Result<(), Error> {
+        create_parents(self.client, self.path, self.containers, self.acl).await
     }
 
     /// Plans a znode with a unique name.
@@ -162,12 +156,9 @@ impl Protected {
     }
 
     /// Creates a planned znode; returns `None` if the name is taken.
-    pub(crate) async fn create_at(
-        mut self,
-        node_spec: NodeSpec<'_>,
-    ) -> Result<Option<(Self, i64)>, Error> {
-        let created = self.create_planned(node_spec, || ready(())).await?;
-        Ok(created.map(|(czxid, ())| (self, czxid)))
+    pub(crate) async fn create_at(mut self, spec: NodeSpec<'_>) -> Result<Option<Self>, Error> {
+        let created = self.create_planned(spec, || ready(())).await?;
+        Ok(created.map(|_| self))
     }
 
     /// Returns the zxid of the create and the last result of `read`; `None` if the name is taken.
@@ -180,11 +171,11 @@ impl Protected {
         path::validate(node_spec.path)?;
         let pattern = self.pattern();
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
-        let mut parents = PathCreation::new(node_spec.create_path);
+        let mut parents = PathCreation::new(node_spec.client, node_spec.create_path);
         loop {
             self.expect_creation()?;
             let create = || self.client.create(&pattern, node_spec.data, options);
-            let create = node_spec.attempt(&mut parents, create);
+            let create = parents.attempt(|| node_spec.create_path(), create);
             let (created, found) = tokio::join!(biased; create, async { read().await });
             let (path, stat) = match created {
                 Ok(created) => (created.path, created.stat),
@@ -218,7 +209,7 @@ impl Protected {
         mut nodes: Vec<Self>,
         first: Transaction,
     ) -> Result<Option<Vec<Self>>, Error> {
-        let mut parents = PathCreation::new(node_spec.create_path);
+        let mut parents = PathCreation::new(node_spec.client, node_spec.create_path);
         loop {
             let mut transaction = first.clone();
             for node in &mut nodes {
@@ -227,7 +218,7 @@ impl Protected {
                 node.expect_creation()?;
             }
             let commit = || transaction.clone().commit();
-            let error = match node_spec.attempt(&mut parents, commit).await {
+            let error = match parents.attempt(|| node_spec.create_path(), commit).await {
                 Ok(results) => {
                     let created = results.into_iter().skip(first.len());
                     for (node, result) in nodes.iter_mut().zip(created) {
@@ -283,11 +274,11 @@ impl Protected {
         let (path, own_index) = (self.pattern(), first.len());
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let transaction = first.create(&path, node_spec.data, options);
-        let mut parents = PathCreation::new(node_spec.create_path);
+        let mut parents = PathCreation::new(node_spec.client, node_spec.create_path);
         loop {
             self.expect_creation()?;
             let commit = || transaction.clone().commit();
-            match node_spec.attempt(&mut parents, commit).await {
+            match parents.attempt(|| node_spec.create_path(), commit).await {
                 Ok(_) => break,
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {
                     self.existence = Existence::No;
@@ -461,12 +452,12 @@ impl Protected {
                 clean_up(&self.client, &path.clone(), cleanup, move || {
                     let (client, path, mark) = (client.clone(), path.clone(), mark.clone());
                     async move {
-                        match search_marked(&client, path.clone(), &mark).await? {
-                            Search::Found(_, stat) => {
-                                delete_created(&client, &path, stat.czxid).await.map(drop)
-                            }
-                            Search::Absent | Search::Taken => Ok(()),
+                        if let Search::Found(path, stat) =
+                            search_marked(&client, path, &mark).await?
+                        {
+                            delete_created(&client, &path, stat.czxid).await?;
                         }
+                        Ok(())
                     }
                 });
             }

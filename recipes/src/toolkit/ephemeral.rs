@@ -1,0 +1,147 @@
+//! Ephemeral znodes that have an owner.
+
+use quorate_client::{Acl, Client, Error as ClientError, SessionHold, State, path};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::error::{Error, LostReason};
+use crate::guard::Guard;
+use crate::internal::grants::role::Role;
+use crate::internal::metrics::granted_after;
+use crate::internal::runtime::env::unique;
+use crate::internal::settings::Settings;
+use crate::internal::writes::cleanup::after_cleanups;
+use crate::internal::writes::protect::{NodeSpec, Protected};
+use crate::layout::Layout;
+
+/// An ephemeral znode that is deleted, in the background, when this value is dropped.
+///
+/// It belongs to one session, and vanishes with it. To learn of that in time, turn it
+/// [into a guard](Self::into_guard). For a znode that returns in the next session, use a
+/// [`PersistentNode`](crate::PersistentNode).
+#[derive(Debug)]
+#[must_use = "dropping it deletes the znode"]
+pub struct Ephemeral {
+    node: Protected,
+    /// The state of the connection, marked as seen before the create.
+    connection: watch::Receiver<State>,
+    /// Keeps the session confirmed, so that a guard does not have to wait for that.
+    _session: SessionHold,
+}
+
+impl Ephemeral {
+    /// Returns a builder for znodes with empty data and the open ACL.
+    pub fn builder(client: &Client) -> EphemeralBuilder {
+        let mut settings = Settings::new(client, "");
+        settings.containers = 0;
+        EphemeralBuilder(settings)
+    }
+
+    /// Returns the path of the znode.
+    pub fn path(&self) -> &str {
+        self.node.path()
+    }
+
+    /// Returns a guard that is held for as long as the znode exists and its session cannot have
+    /// expired. Its fencing token is the zxid that created the znode, and releasing it deletes the
+    /// znode. Call this once the znode has won whatever it contends for.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Client`] if the session has ended. [`Error::Lost`] if another client has deleted the
+    /// znode; the guard may report that instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future deletes the znode.
+    pub async fn into_guard(self) -> Result<Guard, Error> {
+        let (path, reason) = (self.path().to_owned(), LostReason::NodeDeleted);
+        let guard = Guard::of_created(None, &path, self.node, self.connection).await?;
+        guard.ok_or(Error::Lost { path, reason })
+    }
+}
+
+/// Creates any number of [`Ephemeral`] znodes. Missing ancestors are created as persistent znodes.
+///
+/// A create takes effect once, even if its reply is lost.
+///
+/// # Errors
+///
+/// Every create fails with [`Error::Client`] if the session ends or a server rejects the request.
+///
+/// # Cancel safety
+///
+/// Every create is cancel safe. Dropping the future deletes the znode, even if its request is still
+/// in flight.
+#[derive(Debug, Clone)]
+#[must_use = "a builder does nothing until it creates a znode"]
+pub struct EphemeralBuilder(Settings);
+
+impl EphemeralBuilder {
+    /// Sets the data of the znodes.
+    pub fn data(mut self, data: impl Into<Vec<u8>>) -> Self {
+        self.0.data = data.into();
+        self
+    }
+
+    /// Sets the ACL of the znodes and of the ancestors that are created. It must let this client
+    /// read them, and create and delete children.
+    pub fn acl(mut self, acl: impl Into<Vec<Acl<'static>>>) -> Self {
+        self.0.acl = acl.into();
+        self
+    }
+
+    /// Creates a child of `parent` with a unique name, which ends in the ten digits of a sequence
+    /// number. Those digits order the children of one parent by age, for its first 2³¹ children.
+    pub async fn create_in(&self, parent: &str) -> Result<Ephemeral, Error> {
+        let client = &self.0.client.this_session();
+        let (connection, _session) = (client.watch_state(), client.hold_session());
+        let spec = self.spec(client, parent);
+        let (node, _) = Protected::create_with(spec, format!("{}-", unique(client))).await?;
+        Ok(Ephemeral {
+            node,
+            connection,
+            _session,
+        })
+    }
+
+    /// Creates the znode at `path`, and returns `None` if that exists already.
+    ///
+    /// Other tasks of this session may contend for the path too. To tell their znodes apart, the
+    /// data is read as text, and followed by a space and a unique id.
+    ///
+    /// The [transactions](Guard::transaction) of its guard are fenced only by the path. If an operator
+    /// deletes the znode and another client re-creates it, they succeed until the guard notices.
+    pub async fn try_create(&self, path: &str) -> Result<Option<Ephemeral>, Error> {
+        path::validate(path).map_err(ClientError::from)?;
+        after_cleanups(&self.0.client, path).await;
+        let client = &self.0.client.this_session();
+        let (connection, _session) = (client.watch_state(), client.hold_session());
+        let mark = format!(
+            "{} {}",
+            String::from_utf8_lossy(&self.0.data),
+            unique(client)
+        );
+        let mut spec = self.spec(client, path::parent(path).unwrap_or(path));
+        spec.data = mark.trim_start().as_bytes();
+        let created = spec.plan_shared(path::name(path)).create_at(spec).await?;
+        Ok(created.map(|node| Ephemeral {
+            node,
+            connection,
+            _session,
+        }))
+    }
+
+    fn spec<'a>(&'a self, client: &'a Client, parent: &'a str) -> NodeSpec<'a> {
+        let mut spec = self.0.node_spec(Layout::Curator.lock());
+        (spec.client, spec.path) = (client, parent);
+        spec
+    }
+}
+
+/// Includes a guard in the [metrics](crate#metrics), with this value of the label `recipe`, and
+/// records the time since it was `requested`. Does nothing without the `metrics` feature.
+pub fn record_grant(guard: &Guard, recipe: &'static str, requested: Instant) {
+    granted_after(Role::Named(recipe), requested);
+    guard.hold.measure(Role::Named(recipe));
+}

@@ -1,0 +1,16 @@
+//! The parts from which to build your own recipe. The [guide](crate::guide#writing-your-own-recipe)
+//! has two examples, and [`SimpleLock`](crate::SimpleLock) uses nothing else.
+//!
+//! | Hazard | Part |
+//! |---|---|
+//! | A connection is lost, a server lags, or a change falls between a read and its watch | [`Requests`] |
+//! | The reply to a create is lost, or its future is dropped | [`Ephemeral`] |
+//! | The session expires while its owner keeps working | [`Ephemeral::into_guard`] |
+//! | A test must control the wall clock | [`now`] |
+
+mod ephemeral;
+mod waiting;
+
+pub use crate::internal::requests::Requests;
+pub use crate::internal::runtime::env::now;
+pub use ephemeral::{Ephemeral, EphemeralBuilder, record_grant};

@@ -1,0 +1,100 @@
+//! Waiting for other clients, across sessions and within a timeout.
+
+use std::time::Duration;
+
+use quorate_client::{Client, EventKind, Stat};
+
+use crate::error::Error;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::background::in_any_session;
+use crate::internal::runtime::timeout::within;
+use crate::internal::writes::cleanup::after_cleanups;
+
+impl Requests<'_> {
+    /// Waits until `condition` returns a value for the data and stat of a znode, which are `None`
+    /// while the znode does not exist.
+    ///
+    /// The condition sees the current state first, and then later ones. It may see a state twice or
+    /// skip a brief one, but never misses the latest.
+    pub async fn wait_until<T>(
+        self,
+        path: &str,
+        condition: impl Fn(Option<(&[u8], &Stat)>) -> Option<T>,
+    ) -> Result<T, Error> {
+        let wait = || async {
+            let session = self.synced_session(path).await?;
+            let requests = Requests::new(&session);
+            loop {
+                if let Some((data, stat, watch)) = requests.data_watched(path).await? {
+                    if let Some(value) = condition(Some((&data, &stat))) {
+                        return Ok(value);
+                    }
+                    // A deletion needs no read to confirm it.
+                    if self.wait(watch).await?.kind != EventKind::Deleted {
+                        continue;
+                    }
+                }
+                if let Some(value) = condition(None) {
+                    return Ok(value);
+                }
+                if let (None, watch) = requests.stat_watched(path).await? {
+                    self.wait(watch).await?;
+                }
+            }
+        };
+        self.in_any_session(wait).await
+    }
+
+    /// Like [`wait_until`](Self::wait_until), for the names of the children in no particular order.
+    /// There are none while the znode does not exist.
+    pub async fn wait_for_children<T>(
+        self,
+        path: &str,
+        condition: impl Fn(&[String]) -> Option<T>,
+    ) -> Result<T, Error> {
+        let wait = || async {
+            let session = self.synced_session(path).await?;
+            loop {
+                let (names, _, watch) = Requests::new(&session).names_watched(path).await?;
+                if let Some(value) = condition(&names) {
+                    return Ok(value);
+                }
+                self.wait(watch).await?;
+            }
+        };
+        self.in_any_session(wait).await
+    }
+
+    /// Runs `attempt`, and runs it again in the next session whenever it fails because its session
+    /// has expired. The ephemeral znodes of the failed attempt go with that session.
+    pub async fn in_any_session<T, F: Future<Output = Result<T, Error>>>(
+        self,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, Error> {
+        in_any_session(self.client, attempt).await
+    }
+
+    /// Runs `attempt` with a [timeout](crate#timeouts) that limits its waits for other clients: those
+    /// of this type and of the recipes. Even a timeout of zero lets it obtain a free resource.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`], which names `path`, if `time` elapses; otherwise those of `attempt`.
+    pub async fn timeout<T>(
+        self,
+        path: &str,
+        time: Duration,
+        attempt: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        within(self.client, path, time, attempt).await
+    }
+
+    /// Returns the current session, once its reads of `path` see all acknowledged writes and the
+    /// client's cleanups.
+    async fn synced_session(self, path: &str) -> Result<Client, Error> {
+        let session = self.client.this_session();
+        after_cleanups(&session, path).await;
+        Requests::new(&session).sync(path).await?;
+        Ok(session)
+    }
+}
