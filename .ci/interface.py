@@ -10,6 +10,7 @@ It reads rustdoc's JSON output, whose format depends on the toolchain version.
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -303,6 +304,13 @@ def accepted_breaks():
     return {line for line in lines if line and not line.startswith("# ")}
 
 
+def as_async(lines):
+    """Returns the `async fn` entries that functions which return a sendable future also satisfy."""
+    pattern = r"(fn .*) -> impl Future<Output = (.*)> \+ Send \+ use<\.\.>"
+    found = (re.fullmatch(pattern, line) for line in lines)
+    return {f"async {match[1]} -> {match[2]}" for match in found if match}
+
+
 def main():
     accepted, failed = accepted_breaks(), False
     document()
@@ -310,7 +318,7 @@ def main():
         list_file = LISTS / f"{crate}.txt"
         promised = set(list_file.read_text().splitlines()) if list_file.exists() else set()
         offered = Interface(documented(crate)).lines
-        broken, new = promised - offered - accepted, offered - promised
+        broken, new = promised - offered - as_async(offered) - accepted, offered - promised
         if "--update" in sys.argv[1:]:
             lines = sorted((promised - accepted) | offered)
             list_file.write_text("".join(f"{line}\n" for line in lines))

@@ -156,13 +156,7 @@ impl Election {
     /// This method is cancel safe. Dropping the future cancels `work` and resigns.
     pub async fn lead<T>(&self, work: impl AsyncFnOnce(&Leadership) -> T) -> Result<T, Error> {
         let leadership = self.campaign().await?;
-        let done = tokio::select! {
-            biased;
-            reason = leadership.lost() => return Err(leadership.lost_as(reason)),
-            done = work(&leadership) => done,
-        };
-        leadership.release().await?;
-        Ok(done)
+        leadership.supervise(work(&leadership)).await
     }
 
     /// Spawns a background candidate that campaigns again whenever it loses leadership, including

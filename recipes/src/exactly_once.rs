@@ -19,7 +19,9 @@ use crate::error::Error;
 use crate::fencing::FencedTransaction;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::env::unique;
 use crate::internal::session::require_writable;
 use crate::internal::writes::deletion::InDoubt;
 use crate::internal::writes::if_version::ANY_VERSION;
@@ -189,55 +191,57 @@ impl ExactlyOnce {
     /// Executes a transaction exactly once, and returns its results unless the reply was lost. An
     /// error has an unknown outcome if the transaction has. Fails immediately on a read-only
     /// server, with an error that names `path`.
-    async fn execute(
-        &self,
-        path: &str,
-        writes: &Transaction,
-    ) -> Result<Option<Vec<TransactionResult>>, ClientError> {
-        require_writable(&self.client, path)?;
-        // The semaphore is never closed.
-        let _turn = self.receipts.turns.acquire().await;
-        loop {
-            let mut receipt = self.take(path).await?;
-            let signature = receipt.node.client().transaction();
-            let signature = signature.set_data(receipt.node.path(), "", receipt.version);
-            // Start from this client, so that the paths in the results are relative to its chroot.
-            let transaction = self.client.this_session().transaction();
-            let transaction = transaction.and(signature).and(writes.clone());
-            let in_doubt = InDoubt::default();
-            let commit = || in_doubt.note(transaction.clone().commit());
-            let committed = Requests::new(&self.client).retry_idempotent(commit).await;
-            return match (committed, in_doubt.0.into_inner()) {
-                (Ok(results), _) => {
-                    receipt.version = receipt.version.wrapping_add(1);
-                    // At this version, the receipt could not detect a repeated write.
-                    if receipt.version != ANY_VERSION {
-                        self.put_back(receipt);
-                    }
-                    // Skip the result of the receipt's write.
-                    Ok(Some(results.into_iter().skip(1).collect()))
-                }
-                (Err(ClientError::Transaction { index: 0, source }), in_doubt) => {
-                    match (*source, in_doubt) {
-                        (ClientError::BadVersion { .. }, Some(_)) => Ok(None),
-                        // Another client deleted or changed the receipt, so the outcome stays
-                        // unknown.
-                        (_, Some(unknown)) => Err(unknown),
-                        (ClientError::BadVersion { .. } | ClientError::NoNode { .. }, None) => {
-                            continue;
+    fn execute<'a>(
+        &'a self,
+        path: &'a str,
+        writes: &'a Transaction,
+    ) -> Boxed<'a, Result<Option<Vec<TransactionResult>>, ClientError>> {
+        Box::pin(async move {
+            require_writable(&self.client, path)?;
+            // The semaphore is never closed.
+            let _turn = self.receipts.turns.acquire().await;
+            loop {
+                let mut receipt = self.take(path).await?;
+                let signature = receipt.node.client().transaction();
+                let signature = signature.set_data(receipt.node.path(), "", receipt.version);
+                // Start from this client, so that the paths in the results are relative to its chroot.
+                let transaction = self.client.this_session().transaction();
+                let transaction = transaction.and(signature).and(writes.clone());
+                let in_doubt = InDoubt::default();
+                let commit = || in_doubt.note(transaction.clone().commit());
+                let committed = Requests::new(&self.client).retry_idempotent(commit).await;
+                return match (committed, in_doubt.0.into_inner()) {
+                    (Ok(results), _) => {
+                        receipt.version = receipt.version.wrapping_add(1);
+                        // At this version, the receipt could not detect a repeated write.
+                        if receipt.version != ANY_VERSION {
+                            self.put_back(receipt);
                         }
-                        (source, None) => Err(source),
+                        // Skip the result of the receipt's write.
+                        Ok(Some(results.into_iter().skip(1).collect()))
                     }
-                }
-                (Err(ClientError::Transaction { index, source }), _) => {
-                    self.put_back(receipt);
-                    let index = index - 1;
-                    Err(ClientError::Transaction { index, source })
-                }
-                (Err(_), Some(unknown)) => Err(unknown),
-                (Err(error), None) => Err(error),
-            };
-        }
+                    (Err(ClientError::Transaction { index: 0, source }), in_doubt) => {
+                        match (*source, in_doubt) {
+                            (ClientError::BadVersion { .. }, Some(_)) => Ok(None),
+                            // Another client deleted or changed the receipt, so the outcome stays
+                            // unknown.
+                            (_, Some(unknown)) => Err(unknown),
+                            (ClientError::BadVersion { .. } | ClientError::NoNode { .. }, None) => {
+                                continue;
+                            }
+                            (source, None) => Err(source),
+                        }
+                    }
+                    (Err(ClientError::Transaction { index, source }), _) => {
+                        self.put_back(receipt);
+                        let index = index - 1;
+                        Err(ClientError::Transaction { index, source })
+                    }
+                    (Err(_), Some(unknown)) => Err(unknown),
+                    (Err(error), None) => Err(error),
+                };
+            }
+        })
     }
 
     /// Returns a receipt of this session for a write to `path`.
@@ -264,7 +268,8 @@ impl ExactlyOnce {
                 data: b"",
                 acl: OPEN_ACL,
             };
-            match Protected::create(node_spec).await {
+            let name = node_spec.naming.prefix(unique(&self.client));
+            match Protected::create_with(node_spec, name).await {
                 Ok((node, _)) => return Ok(Receipt { node, version: 0 }),
                 Err(error @ ClientError::NoAuth { .. }) => {
                     refused.get_or_insert(error);

@@ -15,7 +15,6 @@ use crate::error::Error;
 use crate::internal::paths::{child, join};
 use crate::internal::reads::child_names::follow_children;
 use crate::internal::reads::watched_read::read_children;
-use crate::internal::requests::Requests;
 use crate::internal::runtime::env::unique;
 use crate::internal::settings::{Settings, setters};
 use crate::layout::{Layout, is_unique};
@@ -211,8 +210,7 @@ impl<T: Payload> Group<T> {
     ///
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn ids(&self) -> Result<BTreeSet<String>, Error> {
-        let Settings { client, path, .. } = &self.settings;
-        Ok(self.known(Requests::new(client).children(path).await?))
+        Ok(self.known(self.settings.requests().children(self.path()).await?))
     }
 
     /// Returns all members with their payloads, by id. Syncs with the leader before reading.

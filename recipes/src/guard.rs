@@ -131,6 +131,16 @@ impl Guard {
         with_watchdog(self.client(), on_stall, Box::pin(future)).await
     }
 
+    /// Runs `work`, and then releases the guard. Cancels `work` as soon as the guard is lost.
+    pub(crate) async fn supervise<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let done = tokio::select! {
+            biased;
+            reason = self.lost() => return Err(self.lost_as(reason)),
+            done = work => done,
+        };
+        self.end().await.map(|()| done)
+    }
+
     /// Returns the error for a guard that was lost for `reason`.
     pub(crate) fn lost_as(&self, reason: LostReason) -> Error {
         self.hold.lost(reason)
@@ -280,7 +290,7 @@ impl Guard {
         let node = self.take_node()?;
         let deleted = tokio::select! {
             biased;
-            deleted = Box::pin(node.delete()) => deleted,
+            deleted = node.delete() => deleted,
             // Dropping the delete continues it in the background.
             () = servers_unreachable(self.client()) => {
                 return Err(self.lost_as(LostReason::Unconfirmed));

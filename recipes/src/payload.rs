@@ -55,7 +55,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Payload for Json<T> {
     }
 
     fn decode(data: &Bytes) -> Result<Self, Box<dyn StdError + Send + Sync>> {
-        let value = serde_json::from_slice(data);
+        // Some editors on Windows write a byte order mark.
+        let value = serde_json::from_slice(data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(data));
         Ok(Json(value.map_err(|error| {
             format!("not the expected JSON: {error}")
         })?))

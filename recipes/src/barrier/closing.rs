@@ -15,27 +15,12 @@ use super::znodes::{Znodes, ignore_conflict};
 use crate::error::Error;
 use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
-use crate::internal::requests::{Requests, optional};
+use crate::internal::requests::optional;
 use crate::internal::writes::deletion::delete_created;
 use crate::internal::writes::protect::Protected;
 
 /// The maximum number of deletes in flight.
 const MAX_DELETES_IN_FLIGHT: usize = 256;
-
-/// The name, in a round's directory, of the znode of the client that closes the round. It only saves
-/// requests: the protocol is correct with any number of closers.
-pub(super) const CLOSER: &str = "closer";
-
-/// Creates the [`CLOSER`] znode. Returns `None` if the round is closed.
-pub(super) async fn become_closer(
-    znodes: &Znodes,
-    round: &Round,
-) -> Result<Option<Protected>, ClientError> {
-    let if_open = znodes.client().transaction().check(&round.token(), None);
-    znodes
-        .create_ephemeral(&round.directory, CLOSER.into(), if_open)
-        .await
-}
 
 /// Waits until the members of `round` are gone, and closes it. Any number of clients may do so
 /// concurrently. `closer` is the znode whose deletion wakes the finished members.
@@ -104,7 +89,7 @@ impl Survey {
                 Ok((lists.map(Option::unwrap_or_default), ready.await?))
             }
         };
-        let ([members, entries, records], ready) = Requests::new(client).retry(read).await?;
+        let ([members, entries, records], ready) = znodes.requests().retry(read).await?;
         Ok(Survey {
             members: znodes.members_among(members)?,
             entries,
@@ -245,18 +230,15 @@ async fn delete_records(
         .filter(|name| name.starts_with(ROUND_DIRECTORY))
     {
         let directory = path(name);
-        let entries = Requests::new(znodes.client()).names(&directory).await?;
+        let entries = znodes.requests().names(&directory).await?;
         delete_all(znodes, &joined_among(&directory, &entries).1).await?;
         delete_directory(znodes, &directory).await?;
     }
     if has_copies {
         // Earlier versions keep each copy while any of its names exists, and `round` recurs.
-        let transaction = znodes.client().transaction();
-        optional(
-            znodes
-                .commit(transaction.set_data(&znodes.records, "", None))
-                .await,
-        )?;
+        let clear = znodes.client().transaction();
+        let clear = clear.set_data(&znodes.records, "", None);
+        optional(znodes.commit(clear).await)?;
     }
     Ok(())
 }

@@ -20,6 +20,7 @@ use crate::guard::Guard;
 use crate::internal::grants::hold::unless_unreachable;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::timeout::{finishing, within};
 use crate::internal::settings::{Settings, setters};
@@ -135,13 +136,15 @@ impl DoubleBarrier {
         in_any_session(&self.settings.client, || self.enter_in_session()).await
     }
 
-    async fn enter_in_session(&self) -> Result<Inside, Error> {
-        let znodes = Arc::new(Znodes::new(self.settings.in_this_session()));
-        let (guard, admission, presence) = Box::pin(enter(&znodes, self.members)).await?;
-        Ok(Inside {
-            guard,
-            admission,
-            presence,
+    fn enter_in_session(&self) -> Boxed<'_, Result<Inside, Error>> {
+        Box::pin(async move {
+            let znodes = Arc::new(Znodes::new(self.settings.in_this_session()));
+            let (guard, admission, presence) = enter(&znodes, self.members).await?;
+            Ok(Inside {
+                guard,
+                admission,
+                presence,
+            })
         })
     }
 
@@ -217,8 +220,7 @@ impl Inside {
         let (client, path) = (self.client().clone(), self.path().to_owned());
         let departure = Departure {
             round: self.admission?,
-            cleanup: Cleanup::begin(&client, self.guard.node()),
-            finishing: finishing(),
+            delays: (Cleanup::begin(&client, self.guard.node()), finishing()),
             member: self.guard.into_node()?,
             presence: self.presence,
             needs_report,

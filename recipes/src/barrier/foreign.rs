@@ -15,7 +15,7 @@ use super::znodes::{Member, Znodes};
 use crate::error::Error;
 use crate::internal::grants::wait_queue::deleted;
 use crate::internal::paths::join;
-use crate::internal::requests::{Requests, optional};
+use crate::internal::requests::optional;
 use crate::internal::runtime::env::unique;
 use crate::internal::settings::Settings;
 use crate::payload::{Json, decode};
@@ -70,7 +70,7 @@ pub(super) fn ready_data(znodes: &Znodes, roster: &Roster) -> Result<Vec<u8>, Er
 /// Waits until a foreign member may have left.
 pub(super) async fn wait_for(znodes: &Znodes, member: &Member) -> Result<(), Error> {
     let (client, path) = (znodes.client(), znodes.member(&member.name));
-    let (stat, watch) = Requests::new(client).stat_watched(&path).await?;
+    let (stat, watch) = znodes.requests().stat_watched(&path).await?;
     // Curator and kazoo use the same name in the next round.
     if stat.is_none_or(|stat| stat.czxid != member.czxid) {
         return Ok(());

@@ -5,10 +5,10 @@ use futures::future::{self, FutureExt};
 use quorate_client::{Error as ClientError, OneshotWatch};
 use tokio::sync::OwnedMutexGuard;
 
-use super::closing::{CLOSER, become_closer, close, delete_directory, log_failed_cleanup};
+use super::closing::{close, delete_directory, log_failed_cleanup};
 use super::foreign::let_kazoo_enter;
 use super::presence::Presence;
-use super::round::Round;
+use super::round::{CLOSER, Round};
 use super::znodes::Znodes;
 use crate::error::Error;
 use crate::internal::paths::join;
@@ -19,10 +19,9 @@ use crate::internal::writes::protect::Protected;
 /// A member that is about to leave. Its fields must be dropped in this order.
 pub(super) struct Departure {
     pub(super) member: Protected,
-    /// Keeps the client from entering again while the member's znode exists.
-    pub(super) cleanup: Cleanup,
-    /// Keeps a timeout from expiring before the finish is recorded.
-    pub(super) finishing: Option<OwnedMutexGuard<()>>,
+    /// Until the finish is recorded, these keep the client from entering again, and a timeout from
+    /// expiring.
+    pub(super) delays: (Cleanup, Option<OwnedMutexGuard<()>>),
     pub(super) presence: Presence,
     pub(super) round: Round,
     pub(super) needs_report: bool,
@@ -33,14 +32,8 @@ impl Departure {
     /// there is one. Then completes the cleanup.
     pub(super) async fn run(mut self, notify: impl FnOnce(Result<Option<Bytes>, Error>)) {
         let (znodes, round) = (&*self.presence.znodes, &self.round);
-        let until_finished = (self.cleanup, self.finishing);
-        let left = leave(
-            znodes,
-            round,
-            self.member,
-            until_finished,
-            self.needs_report,
-        );
+
+        let left = leave(znodes, round, self.member, self.delays, self.needs_report);
         let (leaving, report) = match left.await {
             Ok(left) => left,
             Err(error) => return notify(Err(error)),
@@ -60,7 +53,7 @@ async fn leave(
     znodes: &Znodes,
     round: &Round,
     member: Protected,
-    until_finished: impl Sized,
+    delays: impl Sized,
     needs_report: bool,
 ) -> Result<(Protected, Option<Bytes>), Error> {
     let finish = async move {
@@ -70,7 +63,7 @@ async fn leave(
         round.finish(znodes, member).await
     };
     let (leaving, closer) = future::join(finish, watch_closer(znodes, round)).await;
-    drop(until_finished);
+    drop(delays);
     let leaving = leaving?;
     let report = wait_for_report(znodes, round, closer?, needs_report).await?;
     if report.is_none() && znodes.requests().stat(leaving.path()).await?.is_none() {
@@ -94,7 +87,7 @@ async fn wait_for_report(
                 return Ok(Some(report));
             }
         }
-        match become_closer(znodes, round).await {
+        match round.become_closer(znodes).await {
             Ok(None) => break,
             Ok(node) => break Box::pin(close(znodes, round, node)).await?,
             Err(ClientError::NodeExists { .. }) => closer = watch_closer(znodes, round).await?,

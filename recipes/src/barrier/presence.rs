@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate_client::{Error as ClientError, SessionId, path};
 use tracing::debug;
 
-use super::closing::{become_closer, close, delete_all, delete_directory, delete_stale_ready};
+use super::closing::{close, delete_all, delete_directory, delete_stale_ready};
 use super::foreign;
 use super::round::Round;
 use super::znodes::Znodes;
@@ -86,7 +86,7 @@ async fn close_if_abandoned(znodes: &Znodes) -> Result<(), Error> {
         (None, None) => return Ok(()),
     };
     // Of the members that drop their guards together, only one reads the roster.
-    let closer = match become_closer(znodes, &round).await {
+    let closer = match round.become_closer(znodes).await {
         Ok(Some(closer)) => closer,
         Ok(None) | Err(ClientError::NodeExists { .. }) => return Ok(()),
         Err(error) => return Err(error.into()),

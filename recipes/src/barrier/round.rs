@@ -27,6 +27,7 @@ use super::report::Roster;
 use super::znodes::{Member, Znodes};
 use crate::error::Error;
 use crate::internal::paths::join;
+use crate::internal::requests::Response;
 use crate::internal::runtime::env::unique;
 use crate::internal::writes::protect::Protected;
 use crate::payload::{Json, decode, encode};
@@ -35,6 +36,9 @@ use crate::payload::{Json, decode, encode};
 const LEAVING: &str = "leaving-";
 /// The name, in the directory, of the token that exists until the round is closed.
 const OPEN: &str = "open";
+/// The name, in the directory, of the znode of the client that closes the round. It only saves
+/// requests: the protocol is correct with any number of closers.
+pub(super) const CLOSER: &str = "closer";
 /// The name of the report in the directory.
 pub(super) const REPORT: &str = "report";
 
@@ -133,6 +137,13 @@ impl Round {
         let leaving = leaving.await?.ok_or_else(|| znodes.deleted())?;
         member.mark_deleted();
         Ok(leaving)
+    }
+
+    /// Creates the [`CLOSER`] znode. Returns `None` if the round is closed.
+    pub(super) async fn become_closer(&self, znodes: &Znodes) -> Response<Option<Protected>> {
+        let if_open = znodes.client().transaction().check(&self.token(), None);
+        let closer = znodes.create_ephemeral(&self.directory, CLOSER.into(), if_open);
+        closer.await
     }
 
     /// Returns the transaction that closes the round.

@@ -13,6 +13,7 @@ use crate::error::Error;
 use crate::internal::paths::{child, join};
 use crate::internal::reads::watched_read::read_watched;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
@@ -67,31 +68,37 @@ impl Cluster {
     ///
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn add_task(&self, name: &str) -> Result<(), Error> {
-        let path = child(&self.folder(Folder::Tasks), name)?;
-        let data = Task::NEW.encode(&path)?;
-        let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
-        let mut backoff = Backoff::default();
-        loop {
-            let create = || self.client().create(&path, &data, options);
-            match Requests::new(self.client()).retry_idempotent(create).await {
-                Ok(_) => return Ok(()),
-                Err(ClientError::NodeExists { .. }) => {
-                    // It may have been deleted since.
-                    if let Some((task, stat)) = self.task(name).await? {
-                        if task?.state != TaskState::Removing {
-                            return Ok(());
+        self.create_task(name).await
+    }
+
+    fn create_task<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let path = child(&self.folder(Folder::Tasks), name)?;
+            let data = Task::NEW.encode(&path)?;
+            let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
+            let mut backoff = Backoff::default();
+            loop {
+                let create = || self.client().create(&path, &data, options);
+                match Requests::new(self.client()).retry_idempotent(create).await {
+                    Ok(_) => return Ok(()),
+                    Err(ClientError::NodeExists { .. }) => {
+                        // It may have been deleted since.
+                        if let Some((task, stat)) = self.task(name).await? {
+                            if task?.state != TaskState::Removing {
+                                return Ok(());
+                            }
+                            self.task_deleted(name, stat.czxid).await?;
                         }
-                        self.task_deleted(name, stat.czxid).await?;
                     }
+                    Err(ClientError::NoNode { .. }) => {
+                        create_parents(self.client(), &self.folder(Folder::Tasks), 0, self.acls())
+                            .await?;
+                    }
+                    Err(error) => return Err(error.into()),
                 }
-                Err(ClientError::NoNode { .. }) => {
-                    create_parents(self.client(), &self.folder(Folder::Tasks), 0, self.acls())
-                        .await?;
-                }
-                Err(error) => return Err(error.into()),
+                backoff.wait().await;
             }
-            backoff.wait().await;
-        }
+        })
     }
 
     /// Removes a task, and waits until no worker is serving it. Does nothing if it does not exist.

@@ -11,6 +11,7 @@ use super::scheduler::{Policy, Scheduler};
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencingToken;
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::RetryLoop;
 
 /// A candidate for the active master of a [`Cluster`], created by [`Cluster::master`].
@@ -88,15 +89,26 @@ impl Master {
     /// Campaigns, and assigns tasks to workers while this master is active.
     ///
     /// Returns only on a fatal error: for example, the client is closed, or a server rejects the
-    /// candidate at startup. Later errors are logged and retried.
+    /// candidate at startup. Later errors are logged and retried. The future does not borrow the
+    /// master, so it can be spawned.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future resigns in the background, and the next
     /// master takes over. [`watch_active`](Self::watch_active) may still hold the token right after
     /// the drop; this master keeps the leadership until the channel is reset.
+    pub fn run(&self) -> impl Future<Output = Error> + Send + use<> {
+        let master = Master {
+            cluster: self.cluster.clone(),
+            id: self.id.clone(),
+            policy: self.policy,
+            active: self.active.clone(),
+        };
+        Box::pin(async move { master.campaign().await }) as Boxed<'static, _>
+    }
+
     #[instrument(name = "Master::run", level = "debug", skip_all, fields(path = self.cluster.path()))]
-    pub async fn run(&self) -> Error {
+    async fn campaign(&self) -> Error {
         let mut retries = RetryLoop::new(self.cluster.client(), "master", self.cluster.path());
         let election = self.cluster.election().data(&self.id);
         let mut scheduler = Scheduler::new(&self.cluster, self.policy);

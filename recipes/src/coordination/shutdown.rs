@@ -12,6 +12,7 @@ use super::worker::Worker;
 use crate::error::{Error, LostReason};
 use crate::internal::grants::hold::HoldState;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::Boxed;
 
 /// The time between two checks that the tasks can still move.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,9 +48,7 @@ impl Worker {
         let delivery = if drain_timeout.is_zero() {
             Delivery::Restarting
         } else {
-            if let Ok(Err(error)) =
-                timeout(drain_timeout, Box::pin(self.drain_while_possible())).await
-            {
+            if let Ok(Err(error)) = timeout(drain_timeout, self.drain_while_possible()).await {
                 warn!(path, %error, "drain failed; closing the remaining tasks");
             }
             Delivery::Leaving
@@ -78,21 +77,23 @@ impl Worker {
         }
     }
 
-    async fn drain_while_possible(&self) -> Result<(), Error> {
-        let mut state = self.guard().watch_state();
-        let stranded = async {
-            while self.has_successor().await? {
-                sleep(CHECK_INTERVAL).await;
+    fn drain_while_possible(&self) -> Boxed<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let mut state = self.guard().watch_state();
+            let stranded = async {
+                while self.has_successor().await? {
+                    sleep(CHECK_INTERVAL).await;
+                }
+                Ok(())
+            };
+            tokio::select! {
+                biased;
+                drained = self.drain() => drained,
+                // The handlers must flush before the session is lost.
+                _ = state.wait_for(|state| *state != HoldState::Held) => Ok(()),
+                stranded = stranded => stranded,
             }
-            Ok(())
-        };
-        tokio::select! {
-            biased;
-            drained = self.drain() => drained,
-            // The handlers must flush before the session is lost.
-            _ = state.wait_for(|state| *state != HoldState::Held) => Ok(()),
-            stranded = stranded => stranded,
-        }
+        })
     }
 
     /// Returns whether there is a master, and another worker to which it can move tasks.

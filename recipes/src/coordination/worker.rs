@@ -23,6 +23,7 @@ use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::grants::hold::HoldState;
 use crate::internal::reads::watched_read::watch_children;
+use crate::internal::runtime::Boxed;
 
 /// The minimum time between two listings of a draining worker's assignments.
 const LISTING_INTERVAL: Duration = Duration::from_millis(20);
@@ -119,35 +120,37 @@ impl Worker {
         Self::spawn(cluster, info, Duration::MAX, Delivery::Undecided).await
     }
 
-    async fn spawn(
-        cluster: &Cluster,
-        info: &WorkerInfo,
+    fn spawn<'a>(
+        cluster: &'a Cluster,
+        info: &'a WorkerInfo,
         deadline: Duration,
         delivery: Delivery,
-    ) -> Result<Self, Error> {
-        let (joined, current_joined) = watch::channel(enter(cluster, info).await?);
-        let (info, infos) = watch::channel(info.clone());
-        let controls = Arc::new(Controls {
-            delivery: watch::Sender::new(delivery),
-            deadline,
-            ..Controls::default()
-        });
-        let (served, current) = watch::channel(Ok(Served::default()));
-        let member = Member {
-            cluster: cluster.clone(),
-            info: infos,
-            joined,
-            served,
-            controls: Arc::clone(&controls),
-        };
-        cluster.client().spawn(member.run());
-        Ok(Worker {
-            controls,
-            clones: Some(Arc::default()),
-            cluster: cluster.clone(),
-            info,
-            joined: current_joined,
-            current,
+    ) -> Boxed<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            let (joined, current_joined) = watch::channel(enter(cluster, info).await?);
+            let (info, infos) = watch::channel(info.clone());
+            let controls = Arc::new(Controls {
+                delivery: watch::Sender::new(delivery),
+                deadline,
+                ..Controls::default()
+            });
+            let (served, current) = watch::channel(Ok(Served::default()));
+            let member = Member {
+                cluster: cluster.clone(),
+                info: infos,
+                joined,
+                served,
+                controls: Arc::clone(&controls),
+            };
+            cluster.client().spawn(member.run());
+            Ok(Worker {
+                controls,
+                clones: Some(Arc::default()),
+                cluster: cluster.clone(),
+                info,
+                joined: current_joined,
+                current,
+            })
         })
     }
 

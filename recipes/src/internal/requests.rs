@@ -10,7 +10,8 @@ use crate::internal::writes::cleanup::after_cleanups;
 /// The data and stat of a znode; `None` if it does not exist.
 pub(crate) type Found = Option<(Bytes, Stat)>;
 
-type Response<T> = Result<T, ClientError>;
+/// The result of one request.
+pub(crate) type Response<T> = Result<T, ClientError>;
 
 /// The requests of a recipe, sent through a [`Client`].
 ///

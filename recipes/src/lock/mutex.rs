@@ -135,6 +135,33 @@ impl Lock {
         self.wait_queue().try_acquire().await
     }
 
+    /// Acquires the lock, runs `work`, and releases the lock. Cancels `work` as soon as the lock is
+    /// lost.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn write_report(token: quorate_recipes::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// # async fn demo(lock: quorate_recipes::Lock) -> Result<(), Box<dyn std::error::Error>> {
+    /// lock.run(async |guard| write_report(guard.fencing_token()).await).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Lost`] if the lock was lost before `work` finished; otherwise the same as
+    /// [`acquire`](Self::acquire) and [`Guard::release`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future cancels `work`, and then releases the lock.
+    #[doc(alias("with_lock", "hold"))]
+    pub async fn run<T>(&self, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
+        let guard = self.acquire().await?;
+        guard.supervise(work(&guard)).await
+    }
+
     /// Returns the holder followed by all waiters, in order. Syncs with the leader before reading.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
 use crate::internal::requests::{Requests, optional};
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::{Progress, within_or_try};
@@ -246,33 +247,32 @@ impl Semaphore {
         Ok(guards)
     }
 
-    async fn take_in_session(&self, number: usize) -> Result<Vec<Guard>, Error> {
-        let semaphore = self.in_this_session();
-        semaphore.check_request(number).await?;
-        let mut backoff = Backoff::default();
-        loop {
-            let Turn {
-                guard: turn,
-                taken,
-                create_path,
-            } = Box::pin(semaphore.next_turn()).await?;
-            let permits = async {
-                let has_turn = tokio::select! {
-                    biased;
-                    has_turn = semaphore.until_free(number, &turn, taken) => has_turn?,
-                    _ = turn.lost() => false,
+    fn take_in_session(&self, number: usize) -> Boxed<'_, Result<Vec<Guard>, Error>> {
+        Box::pin(async move {
+            let semaphore = self.in_this_session();
+            semaphore.check_request(number).await?;
+            let mut backoff = Backoff::default();
+            loop {
+                let next = semaphore.next_turn().await?;
+                let turn = next.guard;
+                let permits = async {
+                    let has_turn = tokio::select! {
+                        biased;
+                        has_turn = semaphore.until_free(number, &turn, next.taken) => has_turn?,
+                        _ = turn.lost() => false,
+                    };
+                    if !has_turn {
+                        // Re-queue within this session.
+                        return Ok(None);
+                    }
+                    semaphore.create(number, &turn, next.create_path).await
                 };
-                if !has_turn {
-                    // Re-queue within this session.
-                    return Ok(None);
+                if let Some(guards) = turn.with_watchdog(permits).await? {
+                    return Ok(guards);
                 }
-                semaphore.create(number, &turn, create_path).await
-            };
-            if let Some(guards) = turn.with_watchdog(permits).await? {
-                return Ok(guards);
+                backoff.wait().await;
             }
-            backoff.wait().await;
-        }
+        })
     }
 
     /// Waits for the turn. Checks the layout and counts the permits in the first round trip.
@@ -390,12 +390,11 @@ impl Semaphore {
         };
         let mut guards = Vec::with_capacity(number);
         for node in nodes {
-            let guard =
-                Guard::of_created(Some(Role::Permit), self.path(), node, connection.clone());
-            let Some(guard) = guard.await? else {
-                return Ok(None);
-            };
-            guards.push(guard);
+            let (role, connection) = (Some(Role::Permit), connection.clone());
+            match Guard::of_created(role, self.path(), node, connection).await? {
+                Some(guard) => guards.push(guard),
+                None => return Ok(None),
+            }
         }
         Ok(Some(guards))
     }
@@ -420,7 +419,13 @@ impl Semaphore {
 
     /// Reads and watches the usage. Syncs with the leader before reading.
     async fn usage(&self) -> Result<Usage, Error> {
-        let (taken, taken_changed) = self.taken().await?;
+        let (client, path) = (&self.settings.client, self.permits().path);
+        // Sync first: a caller without the turn must see every permit that has been released.
+        let read = Requests::new(client).synced(&path, || client.get_children_watched(&path));
+        let (taken, taken_changed) = match optional(read.await)? {
+            Some((names, _, watch)) => (self.count_names(&path, &names)?, Some(watch)),
+            None => (0, None),
+        };
         let (limit, limit_changed) = self.limit().await?;
         let watches = limit_changed.into_iter().chain(taken_changed).collect();
         Ok(Usage {
@@ -442,17 +447,6 @@ impl Semaphore {
         let naming = self.settings.layout.permit();
         reject_foreign(path, names, |name| naming.matches(name))?;
         Ok(names.len())
-    }
-
-    /// Returns how many permits are taken, and a watch for changes.
-    async fn taken(&self) -> Result<(usize, Option<OneshotWatch>), Error> {
-        let (client, path) = (&self.settings.client, self.permits().path);
-        // Sync first: a caller without the turn must see every permit that has been released.
-        let read = || client.get_children_watched(&path);
-        match optional(Requests::new(client).synced(&path, read).await)? {
-            Some((names, _, watch)) => Ok((self.count_names(&path, &names)?, Some(watch))),
-            None => Ok((0, None)),
-        }
     }
 
     /// Returns how many permits there are, and a watch for changes.

@@ -16,7 +16,6 @@ use crate::cache::{Cache, CacheEvent};
 use crate::config::Config;
 use crate::error::Error;
 use crate::internal::paths::{child, join};
-use crate::internal::requests::Requests;
 use crate::internal::settings::{Settings, setters};
 use crate::payload::{Json, encode};
 use crate::persistent_node::{NodeOptions, PersistentNode};
@@ -138,8 +137,7 @@ impl NameService {
     ///
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn services(&self) -> Result<Vec<String>, Error> {
-        let Settings { client, path, .. } = &self.settings;
-        let mut names = Requests::new(client).children(path).await?;
+        let mut names = self.settings.requests().children(self.path()).await?;
         names.sort_unstable();
         Ok(names)
     }

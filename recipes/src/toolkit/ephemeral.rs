@@ -23,10 +23,9 @@ use crate::layout::Layout;
 #[must_use = "dropping it deletes the znode"]
 pub struct Ephemeral {
     node: Protected,
-    /// The state of the connection, marked as seen before the create.
-    connection: watch::Receiver<State>,
-    /// Keeps the session confirmed, so that a guard does not have to wait for that.
-    _session: SessionHold,
+    /// From before the create: the state of the connection, and a hold that keeps the session
+    /// confirmed. With these, a guard needs no further round trip.
+    session: (watch::Receiver<State>, SessionHold),
 }
 
 impl Ephemeral {
@@ -56,7 +55,7 @@ impl Ephemeral {
     /// This method is cancel safe. Dropping the future deletes the znode.
     pub async fn into_guard(self) -> Result<Guard, Error> {
         let (path, reason) = (self.path().to_owned(), LostReason::NodeDeleted);
-        let guard = Guard::of_created(None, &path, self.node, self.connection).await?;
+        let guard = Guard::of_created(None, &path, self.node, self.session.0).await?;
         guard.ok_or(Error::Lost { path, reason })
     }
 }
@@ -95,14 +94,10 @@ impl EphemeralBuilder {
     /// number. Those digits order the children of one parent by age, for its first 2³¹ children.
     pub async fn create_in(&self, parent: &str) -> Result<Ephemeral, Error> {
         let client = &self.0.client.this_session();
-        let (connection, _session) = (client.watch_state(), client.hold_session());
+        let session = (client.watch_state(), client.hold_session());
         let spec = self.spec(client, parent);
         let (node, _) = Protected::create_with(spec, format!("{}-", unique(client))).await?;
-        Ok(Ephemeral {
-            node,
-            connection,
-            _session,
-        })
+        Ok(Ephemeral { node, session })
     }
 
     /// Creates the znode at `path`, and returns `None` if that exists already.
@@ -116,20 +111,13 @@ impl EphemeralBuilder {
         path::validate(path).map_err(ClientError::from)?;
         after_cleanups(&self.0.client, path).await;
         let client = &self.0.client.this_session();
-        let (connection, _session) = (client.watch_state(), client.hold_session());
-        let mark = format!(
-            "{} {}",
-            String::from_utf8_lossy(&self.0.data),
-            unique(client)
-        );
+        let session = (client.watch_state(), client.hold_session());
+        let label = String::from_utf8_lossy(&self.0.data);
+        let mark = format!("{label} {}", unique(client));
         let mut spec = self.spec(client, path::parent(path).unwrap_or(path));
         spec.data = mark.trim_start().as_bytes();
         let created = spec.plan_shared(path::name(path)).create_at(spec).await?;
-        Ok(created.map(|node| Ephemeral {
-            node,
-            connection,
-            _session,
-        }))
+        Ok(created.map(|node| Ephemeral { node, session }))
     }
 
     fn spec<'a>(&'a self, client: &'a Client, parent: &'a str) -> NodeSpec<'a> {

@@ -142,3 +142,21 @@ async fn spawned_job_keeps_state_between_runs() {
         assert_eq!(soon("a run", counts.recv()).await, Some(expected));
     }
 }
+
+#[test]
+fn json_may_start_with_a_byte_order_mark() {
+    use quorate_recipes::{Json, Payload};
+    assert_eq!(Json::decode(&"\u{feff}7".into()).unwrap(), Json(7));
+}
+
+/// Boxing must not take away an auto trait, and the alias must accept the prelude's arguments.
+#[allow(dead_code, reason = "it only has to compile")]
+fn futures_keep_their_traits(
+    lock: &quorate_recipes::Lock,
+    cluster: &quorate_recipes::coordination::Cluster,
+) -> quorate_recipes::Result<(), String> {
+    fn shareable(_: impl Send + Sync) {}
+    shareable((lock.acquire(), cluster.master("m").run()));
+    tokio::spawn(cluster.master("m").run());
+    Ok(())
+}

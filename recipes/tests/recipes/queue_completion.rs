@@ -193,7 +193,7 @@ async fn queue_completion_spares_a_new_item_with_the_same_name() {
 async fn queue_completion_does_not_trust_a_quiet_watch() {
     let (server, producer) = one_client().await;
     let runtime = tokio::runtime::Handle::current();
-    queue_of(&producer, &["old"]).await;
+    drop(queue_of(&producer, &["old"]).await);
     with_stopped_clock(async || {
         let queue = Queue::<String>::new(&server.client(LONG).await, PATH);
         let item = queue.take().await.unwrap();

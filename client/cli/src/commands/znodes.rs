@@ -1,7 +1,7 @@
 //! Commands for reading and writing single znodes.
 
 use std::fs::File;
-use std::io::{self};
+use std::io::{self, Read};
 use std::time::Duration;
 
 use futures::future::try_join;

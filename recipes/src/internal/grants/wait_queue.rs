@@ -1,6 +1,7 @@
 //! The wait queue behind locks and elections: ephemeral sequential children of one znode, each of
 //! which watches its predecessor (spec: recipes, sections 3.1 and 3.2).
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -24,6 +25,7 @@ use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::SharedListing;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::{detaching, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
@@ -86,41 +88,43 @@ impl<'a> WaitQueue<'a> {
         Ok(guard)
     }
 
-    async fn acquire_in_session(self, entered: &(impl Fn() + Sync)) -> Result<Guard, Error> {
-        let client = self.spec.client.this_session();
-        let queue = self.with_client(&client);
-        let stays = |_: &Position| {
-            entered();
-            true
-        };
-        let mut backoff = Backoff::default();
-        loop {
-            if let Some(guard) = queue.contend(stays).await? {
-                return Ok(guard);
+    fn acquire_in_session(self, entered: &'a (dyn Fn() + Sync)) -> Boxed<'a, Result<Guard, Error>> {
+        Box::pin(async move {
+            let client = self.spec.client.this_session();
+            let queue = self.with_client(&client);
+            let stays = |_: &Position| {
+                entered();
+                true
+            };
+            let mut backoff = Backoff::default();
+            loop {
+                if let Some(guard) = queue.contend(stays).await? {
+                    return Ok(guard);
+                }
+                backoff.wait().await;
             }
-            backoff.wait().await;
-        }
+        })
     }
 
     /// Returns a guard if there is no contender to wait for; `None` otherwise.
     ///
     /// It joins only a queue that it has found free. Otherwise the znodes of failing attempts could
     /// keep the queue occupied forever, with no holder.
-    pub(crate) async fn try_acquire(self) -> Result<Option<Guard>, Error> {
-        let client = self.spec.client.this_session();
-        let queue = self.with_client(&client);
-        let (started, mut backoff) = (Instant::now(), Backoff::default());
-        while queue.is_free().await? {
-            if let Some(guard) = queue
-                .contend(|position| *position == Position::First)
-                .await?
-            {
-                granted_after(self.role, started);
-                return Ok(Some(guard));
+    pub(crate) fn try_acquire(self) -> Boxed<'a, Result<Option<Guard>, Error>> {
+        Box::pin(async move {
+            let client = self.spec.client.this_session();
+            let queue = self.with_client(&client);
+            let (started, mut backoff) = (Instant::now(), Backoff::default());
+            while queue.is_free().await? {
+                let stays = |position: &Position| *position == Position::First;
+                if let Some(guard) = queue.contend(stays).await? {
+                    granted_after(self.role, started);
+                    return Ok(Some(guard));
+                }
+                backoff.wait().await;
             }
-            backoff.wait().await;
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 
     /// Returns whether a new contender would be first. Syncs with the leader before reading.
@@ -154,6 +158,7 @@ impl<'a> WaitQueue<'a> {
             let granted = waiter.wait(position).await?;
             Ok(name.lock().take().and(granted))
         };
+        let acquired = pin!(acquired);
         let (owner, path, naming) = (client.clone(), self.spec.path.to_owned(), self.spec.naming);
         let stalled = Arc::clone(&name);
         let on_stall = move || {
@@ -169,7 +174,7 @@ impl<'a> WaitQueue<'a> {
         tokio::select! {
             biased;
             () = detaching(client) => Err(ClientError::Closed.into()),
-            guard = with_watchdog(client, on_stall, Box::pin(acquired)) => guard,
+            guard = with_watchdog(client, on_stall, acquired) => guard,
         }
     }
 

@@ -13,6 +13,7 @@ use tracing::debug;
 use crate::internal::paths::{join, server_path};
 use crate::internal::reads::node_watch::NodeWatch;
 use crate::internal::requests::{Requests, optional};
+use crate::internal::runtime::Boxed;
 use crate::internal::runtime::env::unique;
 use crate::internal::session::{is_own, require_writable};
 use crate::internal::writes::cleanup::Cleanup;
@@ -125,11 +126,7 @@ impl Protected {
 
     /// Creates a znode and its missing parents, and also returns the zxid of the create. Retries
     /// across reconnects for the lifetime of the session.
-    pub(crate) async fn create(node_spec: NodeSpec<'_>) -> Result<(Self, i64), Error> {
-        Protected::create_with(node_spec, node_spec.naming.prefix(unique(node_spec.client))).await
-    }
-
-    /// Creates a znode whose name starts with the unique `prefix`.
+    /// The name of the znode starts with the unique `prefix`.
     pub(crate) async fn create_with(
         node_spec: NodeSpec<'_>,
         prefix: String,
@@ -403,23 +400,24 @@ impl Protected {
     /// Deletes the znode, and waits for the reply. Returns whether it existed.
     ///
     /// If the future is dropped, the znode is deleted in the background.
-    pub(crate) async fn delete(mut self) -> Result<bool, Error> {
-        let path = self.path().to_owned();
-        let deleted = match (&self.mark, &self.existence) {
-            (Some(_), Existence::At(_, czxid)) => delete_created(&self.client, &path, *czxid).await,
-            _ => {
-                let release = self.release.take().map(|release| *release);
-                delete_own(&self.client, &path, release).await
+    pub(crate) fn delete(mut self) -> Boxed<'static, Result<bool, Error>> {
+        Box::pin(async move {
+            let path = self.path().to_owned();
+            let deleted = match (&self.mark, &self.existence) {
+                (Some(_), Existence::At(_, czxid)) => {
+                    delete_created(&self.client, &path, *czxid).await
+                }
+                _ => {
+                    let release = self.release.take().map(|release| *release);
+                    delete_own(&self.client, &path, release).await
+                }
+            };
+            // A rejected delete is retried in the background, on drop.
+            if deleted.as_ref().err().is_none_or(Error::is_session_over) {
+                self.mark_deleted();
             }
-        };
-        // A rejected delete is retried in the background, on drop.
-        if deleted
-            .as_ref()
-            .map_or_else(Error::is_session_over, |_| true)
-        {
-            self.existence = Existence::No;
-        }
-        deleted
+            deleted
+        })
     }
 
     /// Deletes the znode in the background, and then ends `cleanup`.

@@ -394,3 +394,20 @@ async fn lost_guard_can_be_dropped_while_its_state_is_borrowed() {
         .await
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_releases_after_its_work_and_cancels_it_on_a_loss() {
+    let (_server, client) = crate::support::one_client().await;
+    let lock = lock(&client);
+    let holders = lock.run(async |_| lock.contenders().await.unwrap().len());
+    assert_eq!(holders.await.unwrap(), 1);
+    assert!(lock.contenders().await.unwrap().is_empty());
+    let lost = tokio::spawn(async move {
+        let work = async move |guard: &quorate_recipes::Guard| {
+            client.delete(guard.node(), None).await.unwrap();
+            std::future::pending::<()>().await;
+        };
+        lock.run(work).await
+    });
+    crate::support::assert_node_deleted(&soon("the loss", lost).await.unwrap());
+}
