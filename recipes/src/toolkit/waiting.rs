@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, EventKind, Stat};
+use quorate_client::{EventKind, Stat};
 
 use crate::error::Error;
-use crate::internal::requests::Requests;
+use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::timeout::within;
 use crate::internal::writes::cleanup::after_cleanups;
@@ -22,10 +22,10 @@ impl Requests<'_> {
         condition: impl Fn(Option<(&[u8], &Stat)>) -> Option<T>,
     ) -> Result<T, Error> {
         let wait = || async {
-            let session = self.synced_session(path).await?;
-            let requests = Requests::new(&session);
+            after_cleanups(self.client, path).await;
             loop {
-                if let Some((data, stat, watch)) = requests.data_watched(path).await? {
+                let read = self.synced(path, || self.client.get_data_watched(path));
+                if let Some((data, stat, watch)) = optional(read.await)? {
                     if let Some(value) = condition(Some((&data, &stat))) {
                         return Ok(value);
                     }
@@ -37,7 +37,7 @@ impl Requests<'_> {
                 if let Some(value) = condition(None) {
                     return Ok(value);
                 }
-                if let (None, watch) = requests.stat_watched(path).await? {
+                if let (None, watch) = self.stat_watched(path).await? {
                     self.wait(watch).await?;
                 }
             }
@@ -53,9 +53,12 @@ impl Requests<'_> {
         condition: impl Fn(&[String]) -> Option<T>,
     ) -> Result<T, Error> {
         let wait = || async {
-            let session = self.synced_session(path).await?;
+            let session = self.client.this_session();
+            let requests = Requests::new(&session);
+            after_cleanups(&session, path).await;
+            requests.sync(path).await?;
             loop {
-                let (names, _, watch) = Requests::new(&session).names_watched(path).await?;
+                let (names, _, watch) = requests.names_watched(path).await?;
                 if let Some(value) = condition(&names) {
                     return Ok(value);
                 }
@@ -87,14 +90,5 @@ impl Requests<'_> {
         attempt: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         within(self.client, path, time, attempt).await
-    }
-
-    /// Returns the current session, once its reads of `path` see all acknowledged writes and the
-    /// client's cleanups.
-    async fn synced_session(self, path: &str) -> Result<Client, Error> {
-        let session = self.client.this_session();
-        after_cleanups(&session, path).await;
-        Requests::new(&session).sync(path).await?;
-        Ok(session)
     }
 }

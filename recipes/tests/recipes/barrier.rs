@@ -24,7 +24,8 @@ async fn barrier_blocks_all_waiters_until_opened() {
     let waiting: Vec<_> = (0..WAITERS)
         .map(|_| spawn_with!(barrier, barrier.wait().await))
         .collect();
-    queued(&relay, WAITERS).await;
+    // The wait at the open barrier has read it too.
+    queued(&relay, WAITERS + 1).await;
     let late = barrier.wait_timeout(Duration::from_millis(50)).await;
     assert_matches!(late, Err(Error::TimedOut { .. }));
     // Waiters survive a connection loss, even if the barrier opens meanwhile.

@@ -189,9 +189,10 @@ async fn queue_item_wakes_one_consumer() {
         let (popped, _, others) = soon("an item", futures::future::select_all(waiting)).await;
         assert_eq!(popped.unwrap(), n.to_string());
         waiting = others;
-        // A constant number of events per item, independent of the number of consumers.
+        // A constant number of events per item, independent of the number of consumers. The next
+        // consumer may also see the deletions of the claim and the item.
         let events = relay.traffic().notifications();
-        assert!(events <= 6 * (n + 1) + 6, "{events} events after {n} items");
+        assert!(events <= 8 * (n + 1) + 6, "{events} events after {n} items");
     }
 }
 

@@ -380,13 +380,9 @@ impl Done {
 /// Creates the missing parents of a znode, those of the chroot included, and returns how many.
 pub(crate) async fn make_parents(client: &Client, path: &str) -> Result<u64, Error> {
     let full = moved(path, "/", client.chroot()).unwrap_or_default();
+    let client = client.at_root();
     match path::parent(&full) {
         None | Some("/") => Ok(0),
-        Some(parent) => {
-            client
-                .at_root()
-                .ensure_path(parent, Data::NULL, 0, OPEN_ACL)
-                .await
-        }
+        Some(parent) => client.ensure_path(parent, Data::NULL, 0, OPEN_ACL).await,
     }
 }
