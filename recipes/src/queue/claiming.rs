@@ -175,7 +175,7 @@ impl<T: Payload> Items<T> {
         let (connection, _session) = (client.watch_state(), client.hold_session());
         // The next call would wait for the cleanup of an abandoned claim, and so time out in its own.
         let _finishing = finishing();
-        let create = self.create_claim(&entry.name);
+        let create = Box::pin(self.create_claim(&entry.name));
         // Under contention, most consumers would read the item in vain.
         let (node, early) = if self.history.is_contended() {
             (create.await, None)
