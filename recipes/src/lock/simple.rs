@@ -115,7 +115,8 @@ impl SimpleLock {
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
         let requests = Requests::new(&self.client);
-        requests.timeout(&self.path, time, self.acquire()).await
+        let acquire = Box::pin(self.acquire());
+        requests.timeout(&self.path, time, acquire).await
     }
 
     /// Acquires the lock if the znode does not exist, and returns `None` otherwise.
