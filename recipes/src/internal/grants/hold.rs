@@ -75,7 +75,7 @@ pub(crate) struct Hold {
     /// The fencing token.
     pub(crate) token: i64,
     state: watch::Sender<HoldState>,
-    /// When the hold was lost.
+    /// When the hold was lost, or its deadline if that was earlier.
     ended: OnceLock<Instant>,
     revoked: watch::Sender<bool>,
     /// `None` once the hold is lost.
@@ -89,7 +89,6 @@ pub(crate) struct Hold {
 struct HeldNode {
     watch: Option<NodeWatch>,
     node: Protected,
-
     meter: Option<GuardMeter>,
 }
 
@@ -260,7 +259,6 @@ impl Hold {
             held: Mutex::new(Some(HeldNode {
                 watch: confirmed.watch,
                 node,
-
                 meter: role.and_then(|role| GuardMeter::start(role, path)),
             })),
             session: Mutex::new(Some(confirmed.session)),
@@ -371,11 +369,14 @@ impl Hold {
 
     /// Marks the hold as lost and returns the znode; `None` if it was already lost.
     pub(crate) fn end(&self, reason: LostReason) -> Option<Protected> {
+        // A connection that recovers must not move a deadline that has passed.
+        let now = Instant::now();
+        let ended = valid_until(&self.client).map_or(now, |until| until.min(now));
         let mark_lost = |state: &mut HoldState| {
             let held = !state.is_lost();
             if held {
                 // Under the state's lock, or the monitor could mistake this time for an expiry.
-                self.ended.get_or_init(Instant::now);
+                self.ended.get_or_init(|| ended);
                 *state = HoldState::Lost(reason);
             }
             held
