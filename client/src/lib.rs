@@ -91,7 +91,8 @@
 //!
 //! When `main` returns, the runtime's shutdown closes all sessions, which deletes their ephemeral
 //! znodes immediately even without a call to [`close`](Client::close). They remain until the
-//! session expires only if the process crashes or no server is reachable.
+//! session expires if no server is reachable, or if the process ends without that shutdown: by a
+//! crash, an unhandled signal or [`std::process::exit`].
 //! [`detach`](Client::detach) leaves a session open so that it can be resumed.
 //!
 //! A session with a live [`SessionHold`], such as that of a lock guard in `spawn_blocking`,

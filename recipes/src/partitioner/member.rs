@@ -37,6 +37,9 @@ use crate::lock::Lock;
 /// After joining, a member logs and retries other rejected requests. An item whose lock it cannot
 /// acquire does not delay the others.
 ///
+/// All members must use this recipe. It does not interoperate with kazoo's `SetPartitioner`: on a
+/// shared path, some items have no owner.
+///
 /// # Examples
 ///
 /// ```no_run
