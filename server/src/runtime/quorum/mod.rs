@@ -480,9 +480,8 @@ impl MemberEnv for Arc<MemberRuntime> {
         if reason == NEWER_CONFIG && self.refusals.is_new(address.ip(), reason) {
             tracing::warn!(
                 %address,
-                "closing quorum connection: {reason}. If it is a survivor that started late after \
-                 `recover`, restart this server. If its data is from another installation, stop it, \
-                 and move its version-2 directories and dynamic configuration files away"
+                "closing quorum connection: {reason}. If its data is from another installation, \
+                 stop it, and move its version-2 directories and dynamic configuration files away"
             );
         } else if self.is_of_member(link) || self.refusals.is_new(address.ip(), reason) {
             tracing::info!(%address, reason, "closing quorum connection");

@@ -286,14 +286,14 @@ impl Election {
             return None;
         }
         self.view.voters.record_response(from);
-        if let Some((superseded, members)) = &self.view.superseded {
+        if let Some((superseded, basis)) = &self.view.superseded {
             // Rule `stays-stopped`: the evidence can vanish with the sender's leader or its disk.
             let own = self.view.candidacy.ensemble_id;
             let is_fellow = own == EnsembleId::NONE || own.is_same(notification.ensemble_id);
-            if superseded.by != from || !is_fellow || notification.members() == members {
+            if superseded.by != from || !is_fellow || superseded.basis(notification) == basis {
                 return None;
             }
-            tracing::info!("server {from}, which superseded this server, has other members");
+            tracing::info!("server {from}, which superseded this server, has a new configuration");
             self.view.superseded = None;
             self.begin(now);
         }
@@ -310,7 +310,7 @@ impl Election {
             Reaction::Stop(cause) => {
                 let superseded = Superseded { by: from, cause };
                 tracing::error!("server {}: {superseded}", self.view.id);
-                self.view.superseded = Some((superseded, notification.members()));
+                self.view.superseded = Some((superseded, superseded.basis(notification)));
                 let had_role = self.leader().is_some();
                 self.begin(now);
                 had_role.then_some(Decision::Superseded)

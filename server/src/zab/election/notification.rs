@@ -95,12 +95,6 @@ impl Notification {
         bytes.freeze()
     }
 
-    /// Returns the sender's configuration without its last line, which is the version.
-    pub(super) fn members(&self) -> Bytes {
-        let end = self.config.iter().rposition(|byte| *byte == b'\n');
-        self.config.slice(..end.unwrap_or(0))
-    }
-
     /// Decodes a vote of any format.
     ///
     /// # Errors

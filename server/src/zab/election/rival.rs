@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use quorate_proto::Zxid;
 
 use super::Notification;
@@ -45,6 +46,18 @@ pub(super) enum Cause {
     NotRecovered,
     /// This member's `server` lines have replaced members that still serve.
     Diverged,
+}
+
+impl Superseded {
+    /// Returns the part of a vote's configuration that must change before the member resumes.
+    pub(super) fn basis(self, vote: &Notification) -> Bytes {
+        let last_line = vote.config.iter().rposition(|byte| *byte == b'\n');
+        match self.cause {
+            // The version is the last line. A lost member can adopt one that is assigned later.
+            Cause::Lost => vote.config.clone(),
+            Cause::NotRecovered | Cause::Diverged => vote.config.slice(..last_line.unwrap_or(0)),
+        }
+    }
 }
 
 /// A vote that carries another configuration, and the state of its receiver.

@@ -99,6 +99,20 @@ fn lost_majority_follows_survivors_that_have_moved() {
 }
 
 #[test]
+fn lost_member_adopts_a_version_that_is_assigned_later() {
+    play(RECONFIG, |op| {
+        op.deploy(FIVE);
+        op.stop(FIVE);
+        op.recover(&[4, 5]);
+        op.regenerate(&[4, 5], &voters(&[4, 5]));
+        op.start(&[1, 4]);
+        op.pass(SECOND);
+        op.start(&[5]);
+        op.expect_service(&[1, 4, 5]);
+    });
+}
+
+#[test]
 fn lost_member_relays_the_recovery() {
     play(RECONFIG, |op| {
         deploy_and_grow(op);
