@@ -12,8 +12,5 @@ pub(crate) fn require_writable(client: &Client, path: &str) -> Result<(), Error>
 
 /// Returns whether the znode belongs to this session.
 pub(crate) fn is_own(client: &Client, stat: &Stat) -> bool {
-    let owner = SessionId(stat.ephemeral_owner);
-    client
-        .session()
-        .is_some_and(|session| session.id() == owner)
+    client.session().map(|it| it.id()) == Some(SessionId(stat.ephemeral_owner))
 }

@@ -1,20 +1,26 @@
 //! Ephemeral znodes that have an owner.
 
+use std::sync::Arc;
+
+use futures::future::{FutureExt, select};
+use parking_lot::Mutex;
 use quorate_client::{Acl, Client, Error as ClientError, SessionHold, State, path};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
+use crate::internal::runtime::background::detaching;
 use crate::internal::runtime::env::unique;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::Layout;
 
-/// An ephemeral znode that is deleted, in the background, when this value is dropped.
+/// An ephemeral znode that is deleted, in the background, when this value is dropped. Like that of a
+/// guard, it is also deleted when the client [detaches](Client::detach).
 ///
 /// It belongs to one session, and vanishes with it. To learn of that in time, turn it
 /// [into a guard](Self::into_guard). For a znode that returns in the next session, use a
@@ -22,7 +28,11 @@ use crate::layout::Layout;
 #[derive(Debug)]
 #[must_use = "dropping it deletes the znode"]
 pub struct Ephemeral {
-    node: Protected,
+    path: String,
+    /// `None` once the client detaches.
+    node: Arc<Mutex<Option<Protected>>>,
+    /// Dropping this ends the task that waits for the detach.
+    _alive: oneshot::Sender<()>,
     /// From before the create: the state of the connection, and a hold that keeps the session
     /// confirmed. With these, a guard needs no further round trip.
     session: (watch::Receiver<State>, SessionHold),
@@ -36,9 +46,24 @@ impl Ephemeral {
         EphemeralBuilder(settings)
     }
 
+    fn new(node: Protected, session: (watch::Receiver<State>, SessionHold)) -> Self {
+        let (client, path) = (node.client().clone(), node.path().to_owned());
+        let node = Arc::new(Mutex::new(Some(node)));
+        let weak = Arc::downgrade(&node);
+        let (alive, dropped) = oneshot::channel();
+        let ended = select(dropped, Box::pin(detaching(&client)));
+        client.spawn(ended.map(move |_| drop(weak.upgrade().and_then(|it| it.lock().take()))));
+        Ephemeral {
+            path,
+            node,
+            _alive: alive,
+            session,
+        }
+    }
+
     /// Returns the path of the znode.
     pub fn path(&self) -> &str {
-        self.node.path()
+        &self.path
     }
 
     /// Returns a guard that is held for as long as the znode exists and its session cannot have
@@ -47,15 +72,16 @@ impl Ephemeral {
     ///
     /// # Errors
     ///
-    /// [`Error::Client`] if the session has ended. [`Error::Lost`] if another client has deleted the
-    /// znode; the guard may report that instead.
+    /// [`Error::Client`] if the session has ended or the client has detached. [`Error::Lost`] if
+    /// another client has deleted the znode; the guard may report that instead.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future deletes the znode.
     pub async fn into_guard(self) -> Result<Guard, Error> {
-        let (path, reason) = (self.path().to_owned(), LostReason::NodeDeleted);
-        let guard = Guard::of_created(None, &path, self.node, self.session.0).await?;
+        let (path, reason) = (self.path, LostReason::NodeDeleted);
+        let node = self.node.lock().take().ok_or(ClientError::Closed)?;
+        let guard = Guard::of_created(None, &path, node, self.session.0).await?;
         guard.ok_or(Error::Lost { path, reason })
     }
 }
@@ -77,7 +103,7 @@ impl Ephemeral {
 pub struct EphemeralBuilder(Settings);
 
 impl EphemeralBuilder {
-    /// Sets the data of the znodes.
+    /// Sets the data of the znodes. [`try_create`](Self::try_create) appends an id to it.
     pub fn data(mut self, data: impl Into<Vec<u8>>) -> Self {
         self.0.data = data.into();
         self
@@ -97,13 +123,14 @@ impl EphemeralBuilder {
         let session = (client.watch_state(), client.hold_session());
         let spec = self.spec(client, parent);
         let (node, _) = Protected::create_with(spec, format!("{}-", unique(client))).await?;
-        Ok(Ephemeral { node, session })
+        Ok(Ephemeral::new(node, session))
     }
 
     /// Creates the znode at `path`, and returns `None` if that exists already.
     ///
-    /// Other tasks of this session may contend for the path too. To tell their znodes apart, the
-    /// data is read as text, and followed by a space and a unique id.
+    /// Other tasks of this session may contend for the path too. Only the data can tell their
+    /// znodes apart after a lost reply, so it ends in a unique id of 36 ASCII characters. The
+    /// builder's [data](Self::data), unless it is empty, precedes that unchanged, followed by a space.
     ///
     /// The [transactions](Guard::transaction) of its guard are fenced only by the path. If an operator
     /// deletes the znode and another client re-creates it, they succeed until the guard notices.
@@ -112,12 +139,13 @@ impl EphemeralBuilder {
         after_cleanups(&self.0.client, path).await;
         let client = &self.0.client.this_session();
         let session = (client.watch_state(), client.hold_session());
-        let label = String::from_utf8_lossy(&self.0.data);
-        let mark = format!("{label} {}", unique(client));
+        let space = if self.0.data.is_empty() { "" } else { " " };
+        let id = format!("{space}{}", unique(client));
+        let mark = [&self.0.data, id.as_bytes()].concat();
         let mut spec = self.spec(client, path::parent(path).unwrap_or(path));
-        spec.data = mark.trim_start().as_bytes();
+        spec.data = &mark;
         let created = spec.plan_shared(path::name(path)).create_at(spec).await?;
-        Ok(created.map(|node| Ephemeral { node, session }))
+        Ok(created.map(|node| Ephemeral::new(node, session)))
     }
 
     fn spec<'a>(&'a self, client: &'a Client, parent: &'a str) -> NodeSpec<'a> {

@@ -69,7 +69,11 @@ impl Requests<'_> {
     }
 
     /// Runs `attempt`, and runs it again in the next session whenever it fails because its session
-    /// has expired. The ephemeral znodes of the failed attempt go with that session.
+    /// has expired. The ephemeral znodes of the failed attempt go with that session. Retries after
+    /// the first back off, by up to a second.
+    ///
+    /// Call [`this_session`](crate::Client::this_session) inside `attempt`. A handle from outside
+    /// stays in the expired session, so that every retry fails.
     pub async fn in_any_session<T, F: Future<Output = Result<T, Error>>>(
         self,
         attempt: impl FnMut() -> F,
@@ -79,6 +83,7 @@ impl Requests<'_> {
 
     /// Runs `attempt` with a [timeout](crate#timeouts) that limits its waits for other clients: those
     /// of this type and of the recipes. Even a timeout of zero lets it obtain a free resource.
+    /// It also limits the waits inside an inner timeout.
     ///
     /// # Errors
     ///

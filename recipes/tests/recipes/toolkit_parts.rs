@@ -1,17 +1,19 @@
 //! The public toolkit.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::toolkit::{Ephemeral, Requests};
 use quorate_recipes::{Client, Error, Guard, Lock, LostReason, client};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::{assert_matches, soon, until};
 use tokio::join;
 
 use crate::support::{
-    OPERATIONS, PATH, children, dropped_at_every_await, expire, nothing_left, one_client, relayed,
-    relayed_and_direct, with_every_fault,
+    LONG, OPERATIONS, PATH, children, connect, dropped_at_every_await, expire, nothing_left,
+    one_client, relayed, relayed_and_direct, with_every_fault,
 };
 
 /// A fair lock, as an application would write it from the guide.
@@ -107,4 +109,86 @@ async fn escaped_keys_do_not_block_each_other() {
         let lock = Lock::new(&client, format!("/locks/{}", client::path::escape(key)));
         guards.push(lock.try_acquire().await.unwrap().unwrap());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attempt_that_is_bound_to_an_expired_session_yields() {
+    let (server, client) = one_client().await;
+    let expired = client.this_session();
+    expire(&server, client.session().unwrap()).await;
+    until("the expiry", async || expired.state().is_over()).await;
+    let mut attempts = 0;
+    let retrying = Requests::new(&client).in_any_session(|| {
+        attempts += 1;
+        assert!(attempts < 100, "the retries block the runtime");
+        Requests::new(&expired).get(PATH)
+    });
+    assert!(retrying.now_or_never().is_none());
+}
+
+/// On one thread, the cleanup cannot end before the read is first polled.
+#[tokio::test]
+async fn read_of_a_dropped_sequential_znode_waits_for_its_deletion() {
+    let (_server, relay, client) = relayed().await;
+    let znode = Ephemeral::builder(&client).create_in(PATH).await.unwrap();
+    let path = znode.path().to_owned();
+    drop(znode);
+    let mut read = pin!(Requests::new(&client).get(&path));
+    assert!(read.as_mut().now_or_never().is_none());
+    client.sync("/").await.unwrap();
+    // A read that is sent earlier would overtake a delete that has to be retried.
+    assert_eq!(relay.traffic().requests(OpCode::GetData), 0);
+    assert_eq!(read.await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timeout_limits_a_wait_inside_an_inner_timeout() {
+    let (_server, client) = one_client().await;
+    let (requests, lock) = (Requests::new(&client), Lock::new(&client, PATH));
+    let hour = Duration::from_secs(3_600);
+    let nested = || {
+        let inner = requests.timeout(PATH, hour, lock.acquire_timeout(hour));
+        requests.timeout(PATH, Duration::ZERO, inner)
+    };
+    let _held = nested().await.unwrap();
+    // Pings alone would leave the timeout to conclude that the server is unresponsive.
+    let responses = async {
+        loop {
+            client.sync("/").await.unwrap();
+        }
+    };
+    tokio::select! {
+        outcome = tokio::time::timeout(LONG / 2, nested()) => {
+            assert_matches!(outcome, Ok(Err(Error::TimedOut { within: Duration::ZERO, .. })));
+        }
+        () = responses => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn detach_deletes_ephemerals() {
+    let (server, other) = one_client().await;
+    let client = connect(&server.address().to_string(), Duration::from_secs(20)).await;
+    let znodes = Ephemeral::builder(&client);
+    let sequential = znodes.create_in(PATH).await.unwrap();
+    let fixed = znodes.try_create(&format!("{PATH}/a")).await.unwrap();
+    client.detach().await.unwrap();
+    let left = Requests::new(&other).children(PATH).await.unwrap();
+    assert_eq!(left, [""; 0]);
+    for znode in [sequential, fixed.unwrap()] {
+        let guard = znode.into_guard().await;
+        assert_matches!(guard, Err(Error::Client(client::Error::Closed)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn binary_data_is_stored_unchanged() {
+    let (_server, client) = one_client().await;
+    let data = [b' ', 0xff, 1];
+    let znodes = Ephemeral::builder(&client).data(data);
+    let stored = async |znode: Ephemeral| client.get_data(znode.path()).await.unwrap().0;
+    let sequential = stored(znodes.create_in(PATH).await.unwrap()).await;
+    assert_eq!(sequential[..], data);
+    let fixed = stored(znodes.try_create("/a").await.unwrap().unwrap()).await;
+    assert_eq!(fixed[..fixed.len() - 37], data);
 }

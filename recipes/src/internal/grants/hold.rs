@@ -2,13 +2,14 @@
 //! held (spec: recipes, section 2.4).
 
 use std::future::{Future, pending, poll_fn};
+use std::mem::discriminant;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::future::{FutureExt, OptionFuture};
 use parking_lot::Mutex;
 use quorate_client::{
     Client, Error as ClientError, OneshotWatch, SessionHold, SessionId, Stat, State, Transaction,
@@ -469,7 +470,7 @@ impl Hold {
                     Ok(Change::Unknown) => check = Some(self.check()),
                     Err(error) => self.lose(LostReason::of(&error).unwrap_or(LostReason::Closed)),
                 },
-                result = check_result(&mut check) => {
+                Some(result) = OptionFuture::from(check.as_mut()) => {
                     check = None;
                     // Release the borrow first: the client reads its own state in this call.
                     let now = *connection.borrow();
@@ -480,7 +481,7 @@ impl Hold {
                     match (now, LostReason::of_state(now)) {
                         (_, Some(reason)) => self.lose(reason),
                         (State::Connected, _) => check = Some(self.check()),
-                        _ => self.suspect(),
+                        _ => self.transition(HoldState::Suspect { since: Instant::now() }),
                     }
                 }
                 // The process that resumes the session could not release this hold.
@@ -497,19 +498,12 @@ impl Hold {
     async fn node_change(&self) -> Result<Change, ClientError> {
         poll_fn(|cx| {
             let mut held = self.held.lock();
-            let Some(HeldNode {
-                watch: Some(watch), ..
-            }) = held.as_mut()
-            else {
+            let Some(watch) = held.as_mut().map(|held| &mut held.watch) else {
                 return Poll::Pending;
             };
-            let event = watch.poll_change(cx);
-            if event.is_ready()
-                && let Some(held) = held.as_mut()
-            {
-                held.watch = None;
-            }
-            event
+            let event = ready!(watch.as_mut().map_or(Poll::Pending, |w| w.poll_change(cx)));
+            *watch = None;
+            Poll::Ready(event)
         })
         .await
     }
@@ -534,27 +528,17 @@ impl Hold {
                     held.watch = Some(NodeWatch::Set(watch));
                 }
                 if connection == State::Connected {
-                    self.transition(
-                        |state| matches!(state, HoldState::Suspect { .. }),
-                        HoldState::Held,
-                    );
+                    self.transition(HoldState::Held);
                 }
             }
             Err(error) => self.lose(LostReason::of(&error).unwrap_or(LostReason::Unconfirmed)),
         }
     }
 
-    fn suspect(&self) {
-        let since = Instant::now();
-        self.transition(
-            |state| state == HoldState::Held,
-            HoldState::Suspect { since },
-        );
-    }
-
-    fn transition(&self, from: impl FnOnce(HoldState) -> bool, to: HoldState) {
+    /// Switches between `Held` and `Suspect`.
+    fn transition(&self, to: HoldState) {
         self.state.send_if_modified(|state| {
-            let changes = from(*state);
+            let changes = !state.is_lost() && discriminant(state) != discriminant(&to);
             if changes {
                 debug!(path = %self.path, from = ?state, ?to, "guard state changed");
                 *state = to;
@@ -567,11 +551,3 @@ impl Hold {
 /// A request for the znode's current state.
 type Check = Pin<Box<dyn Future<Output = CheckResult> + Send>>;
 type CheckResult = Result<Option<(Bytes, Stat, OneshotWatch)>, ClientError>;
-
-/// Waits for the reply to the check in flight; pends forever if there is none.
-async fn check_result(check: &mut Option<Check>) -> CheckResult {
-    match check {
-        Some(check) => check.await,
-        None => pending().await,
-    }
-}

@@ -4,6 +4,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use quorate_client::Error::NoChildrenForEphemerals;
 use quorate_client::{Client, Error as ClientError, ErrorCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -44,9 +45,11 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     delay_if_closed(client).await;
+    // An operation on a handle of the expired session fails without ever yielding.
+    let mut backoff = Backoff::default();
     loop {
         match operation().await {
-            Err(error) if error.is_survived_by(client) => {}
+            Err(error) if error.is_survived_by(client) => backoff.wait().await,
             outcome => return outcome,
         }
     }
@@ -61,8 +64,7 @@ pub(crate) async fn wait_for_outcome<S, T>(
 ) -> Result<T, Error> {
     let mut is_new = false;
     loop {
-        let found = outcome(&state.borrow_and_update(), is_new);
-        if let Some(outcome) = found {
+        if let Some(outcome) = outcome(&state.borrow_and_update(), is_new) {
             return outcome;
         }
         if state.changed().await.is_err() {
@@ -157,10 +159,11 @@ impl RetryLoop {
 
     /// Classifies an error. Once the task has been healthy, rejections are transient.
     fn severity(&self, error: &Error) -> Severity {
+        let is_below_ephemeral = matches!(error, Error::Client(NoChildrenForEphemerals { .. }));
         match severity(&self.client, error) {
             Severity::Rejected if self.was_healthy => Severity::Transient,
             // A path below an ephemeral znode that has never worked is a bug.
-            Severity::Rejected if is_below_ephemeral(error) => Severity::Fatal,
+            Severity::Rejected if is_below_ephemeral => Severity::Fatal,
             severity => severity,
         }
     }
@@ -223,7 +226,7 @@ fn severity_of_request(client: &Client, error: &ClientError) -> Severity {
         } => Severity::Fatal,
         ClientError::NoAuth { .. }
         | ClientError::InvalidAcl { .. }
-        | ClientError::NoChildrenForEphemerals { .. }
+        | NoChildrenForEphemerals { .. }
         | ClientError::QuotaExceeded { .. }
         | ClientError::TooLarge { .. }
         | ClientError::ReplyTooLarge { .. }
@@ -231,11 +234,4 @@ fn severity_of_request(client: &Client, error: &ClientError) -> Severity {
         | ClientError::Server { code: ErrorCode::MARSHALLING_ERROR, .. } => Severity::Rejected,
         _ => Severity::Transient,
     }
-}
-
-fn is_below_ephemeral(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Client(ClientError::NoChildrenForEphemerals { .. })
-    )
 }

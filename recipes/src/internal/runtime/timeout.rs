@@ -5,6 +5,7 @@
 //! wait.
 
 use std::future::pending;
+use std::iter::successors;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,8 @@ pub(crate) struct Progress {
     /// Locked during a step that is [finishing]. The mutex is fair, so no such step can start
     /// once a timeout waits for it.
     step: Arc<Mutex<()>>,
+    /// That of the enclosing timeout, which is blocked whenever this attempt is.
+    outer: Option<Arc<Progress>>,
 }
 
 impl Progress {
@@ -51,7 +54,11 @@ impl Progress {
 /// Reports that the current future is about to wait for another client.
 pub(in crate::internal) fn blocked() {
     // Fails if the future has no timeout.
-    let _ = PROGRESS.try_with(|progress| progress.is_blocked.send_replace(true));
+    let _ = PROGRESS.try_with(|innermost| {
+        for progress in successors(Some(innermost), |it| it.outer.as_deref()) {
+            progress.is_blocked.send_replace(true);
+        }
+    });
 }
 
 /// Defers the current future's timeout until the result is dropped, as long as the servers respond.
@@ -95,7 +102,10 @@ pub(crate) async fn within<T>(
     within: Duration,
     acquire: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let progress = Progress::default();
+    let progress = Progress {
+        outer: PROGRESS.try_with(|outer| Arc::new(outer.clone())).ok(),
+        ..Progress::default()
+    };
     let mut acquire = pin!(progress.track(Box::pin(acquire)));
     if !within.is_zero()
         && let Ok(outcome) = timeout(within, &mut acquire).await

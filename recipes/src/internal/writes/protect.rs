@@ -407,10 +407,7 @@ impl Protected {
                 (Some(_), Existence::At(_, czxid)) => {
                     delete_created(&self.client, &path, *czxid).await
                 }
-                _ => {
-                    let release = self.release.take().map(|release| *release);
-                    delete_own(&self.client, &path, release).await
-                }
+                _ => delete_own(&self.client, &path, self.release.take().map(|it| *it)).await,
             };
             // A rejected delete is retried in the background, on drop.
             if deleted.as_ref().err().is_none_or(Error::is_session_over) {
@@ -474,8 +471,10 @@ impl Protected {
 
 impl Drop for Protected {
     fn drop(&mut self) {
-        if !matches!(self.existence, Existence::No) {
-            self.abandon(Cleanup::begin(&self.client, &self.pattern()));
+        match &self.existence {
+            Existence::No => {}
+            Existence::Maybe => self.abandon(Cleanup::begin(&self.client, &self.pattern())),
+            Existence::At(path, _) => self.abandon(Cleanup::begin(&self.client, path)),
         }
     }
 }
