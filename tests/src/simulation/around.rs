@@ -226,7 +226,7 @@ impl Around {
                         (*features, *ensemble_id) = (Features::default(), EnsembleId::NONE);
                     }
                     Packet::AckEpoch { features, .. } if own || other => {
-                        *features = Features::default()
+                        *features = Features::default();
                     }
                     Packet::LearnerInfo {
                         history, ensemble, ..

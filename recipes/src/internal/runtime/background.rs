@@ -64,12 +64,11 @@ pub(crate) async fn wait_for_outcome<S, T>(
 ) -> Result<T, Error> {
     let mut is_new = false;
     loop {
-        if let Some(outcome) = outcome(&state.borrow_and_update(), is_new) {
+        let found = outcome(&state.borrow_and_update(), is_new);
+        if let Some(outcome) = found {
             return outcome;
         }
-        if state.changed().await.is_err() {
-            return Err(ClientError::Closed.into());
-        }
+        state.changed().await.map_err(|_| ClientError::Closed)?;
         is_new = true;
     }
 }
