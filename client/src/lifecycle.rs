@@ -3,7 +3,8 @@
 use std::any::TypeId;
 use std::future::pending;
 use std::io;
-use std::sync::Arc;
+use std::mem;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::Stream;
@@ -20,6 +21,7 @@ use crate::session::command::Control;
 use crate::session::hold::SessionHold;
 use crate::session::status::Session;
 use crate::state::State;
+use crate::transaction::Transaction;
 
 /// Managing the session.
 impl Client {
@@ -247,6 +249,10 @@ impl Client {
     ///
     /// The close starts when this method is called. Dropping the future does not cancel it.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let last = mem::take(&mut *self.shared().on_close.lock());
+        for transaction in last.iter().filter_map(Weak::upgrade) {
+            drop(Transaction::clone(&transaction).commit());
+        }
         let (reply, closed) = oneshot::channel();
         let shared = self.scope.leave();
         let sent = shared.control.send(Control::Close(Some(reply)));
@@ -258,6 +264,16 @@ impl Client {
                 Err(_) => Ok(()),
             }
         }
+    }
+
+    /// Makes [`close`](Client::close) commit `transaction` first, unless it is dropped or the
+    /// session expires. Other clients cannot otherwise tell a close from an expiry.
+    #[doc(hidden)]
+    pub fn commit_on_close(&self, transaction: &Arc<Transaction>) {
+        let shared = self.shared();
+        let mut last = shared.on_close.lock();
+        last.retain(|earlier| earlier.strong_count() > 0);
+        last.push(Arc::downgrade(transaction));
     }
 
     /// Ends this client without closing the session. The session and its ephemeral znodes live on

@@ -65,20 +65,9 @@ pub(crate) struct Status {
     pub(crate) servers: BTreeMap<String, String>,
     /// The number of rejected writes.
     pub(crate) refused: usize,
-    /// How often each region server was lost without a drain.
-    losses: BTreeMap<String, usize>,
 }
 
 impl Status {
-    fn set_overview(&mut self, overview: Overview) {
-        for (name, worker) in &self.overview.workers {
-            if !overview.workers.contains_key(name) && !overview.drained.contains(&worker.id) {
-                *self.losses.entry(worker.id.clone()).or_default() += 1;
-            }
-        }
-        self.overview = overview;
-    }
-
     /// Returns the processes of a kind in order.
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&str, State)> {
         let processes = self.processes.iter().filter(move |(_, it, _)| *it == kind);
@@ -143,7 +132,7 @@ impl Status {
         // The master does not rebalance right after a failure.
         let has_failure = self.overview.tasks.values().any(|it| it.failure.is_some());
         // It also backs off a server that keeps crashing.
-        let is_backed_off = self.losses.values().any(|losses| *losses > 1);
+        let is_backed_off = self.overview.backoffs.values().any(|it| it.crashes > 1);
         let mut region_servers = self.of_kind(Kind::RegionServer);
         self.servers.len() == self.of_kind(Kind::Server).count()
             && (self.servers.is_empty() || self.leader().is_some())
@@ -592,7 +581,7 @@ async fn watch_cluster(monitor: Arc<Monitor>, cluster: Cluster) {
     let mut changes = cluster.observe();
     while let Some(overview) = changes.next().await {
         match overview {
-            Ok(overview) => monitor.change(|status| status.set_overview(overview)),
+            Ok(overview) => monitor.change(|status| status.overview = overview),
             Err(error) => monitor.fail(format!("cannot watch the cluster: {error}")),
         }
     }

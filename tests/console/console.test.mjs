@@ -246,16 +246,21 @@ check('recipes show the masters, workers and tasks of a cluster', async () => {
     await local.create('/store/election/_c_1-latch-', `master-${id}`, EPHEMERAL_SEQUENTIAL);
     await local.create(`/store/workers/${id},1`, JSON.stringify({ id, address: `${id}:9000`, capacity: 2, load: 7 }), EPHEMERAL);
   }
-  const failed = { state: 'offline', worker: null, failure: { attempts: 3, worker: 'a,1', error: 'disk full' } };
+  await local.create('/store/backoff', '');
+  for (const [id, ends] of [['a', -60_000], ['d', 600_000]]) {
+    await local.create(`/store/backoff/${id}`, JSON.stringify({ reason: 'it keeps crashing', until_millis: Date.now() + ends }));
+  }
+  const failed = { state: 'offline', worker: null, failure: { attempts: 3, worker: 'a,1', error: 'disk full', until_millis: Date.now() + 600_000 } };
   for (const [at, task] of [...Array(60).fill({}), { worker: 'c,1' }, failed].entries()) {
     await local.create(`/store/tasks/region-${at}`, JSON.stringify({ state: 'open', worker: 'a,1', epoch: 1, ...task }));
   }
   await page.goto(`${url}/console#/recipes?path=/store`);
   const text = (await card('Cluster /store').innerText()).replace(/\s+/g, ' ')
-    .replace(/0x[0-9a-f]+/g, 'SESSION').replaceAll('less than a minute', 'AGE');
+    .replace(/0x[0-9a-f]+/g, 'SESSION').replaceAll('less than a minute', 'AGE').replace(/\d{4}-\d\d-\d\d [\d:]{8}/g, 'TIME');
   for (const expected of [
     'Active master master-a', 'Standby masters master-b', 'a live a:9000 60 2 7 SESSION b drained b:9000 0 2 7 SESSION c drained, absent',
-    '1 offline, 60 open, 1 orphaned, 1 unreadable', 'region-61 offline AGE 3 disk full region-60 orphaned c', 'and 13 more',
+    '1 offline, 60 open, 1 orphaned, 1 unreadable', 'region-61 offline AGE 3 TIME disk full region-60 orphaned c', 'and 13 more',
+    'd backed off, absent until TIME: it keeps crashing',
   ]) assert.ok(text.includes(expected), `${expected} is not in ${text}`);
   assert.equal(await page.locator('.cards > li').count(), 1);
 });

@@ -19,6 +19,7 @@ use crate::net::transport::Security;
 use crate::retry::RetryPolicy;
 use crate::session::command::{Command, Control, Credential};
 use crate::session::status::{Session, Status};
+use crate::transaction::Transaction;
 use crate::watch::mailbox::OnDrop;
 
 /// The settings and state that all sessions of a client share.
@@ -68,6 +69,8 @@ pub(crate) struct Shared {
     pub(crate) status: Arc<Status>,
     /// Whether the session is being closed or detached, and so rejects new requests.
     pub(crate) leaving: AtomicBool,
+    /// See [`commit_on_close`](crate::Client::commit_on_close).
+    pub(crate) on_close: Mutex<Vec<Weak<Transaction>>>,
     pub(crate) common: Arc<Common>,
 }
 
@@ -87,6 +90,7 @@ impl Shared {
             on_watch_drop: Arc::new(on_watch_drop),
             status,
             leaving: AtomicBool::new(false),
+            on_close: Mutex::default(),
             common,
         })
     }

@@ -60,6 +60,10 @@ pub const ASSIGN: &str = "assign";
 pub const DRAINED: &str = "drained";
 /// Its requested moves.
 pub const MOVES: &str = "moves";
+/// Its workers that have not recorded their departure.
+pub const RUNNING: &str = "running";
+/// Its worker ids that have crashed or failed recently.
+pub const BACKOFF: &str = "backoff";
 
 // Suffixes, which turn a recipe's path into that of a sibling.
 
@@ -150,8 +154,9 @@ pub(super) fn is_uuid(name: &str) -> bool {
 
 /// Returns the path of the recipe that `path` would be a part of, judging by its name.
 pub(super) fn owner(path: &str) -> Option<&str> {
-    const CHILDREN: [&str; 11] = [
-        ASSIGN, DRAINED, ELECTION, ENTRIES, LEASES, LOCKS, MOVES, PARTY, TAKEN, TASKS, WORKERS,
+    const CHILDREN: [&str; 13] = [
+        ASSIGN, BACKOFF, DRAINED, ELECTION, ENTRIES, LEASES, LOCKS, MOVES, PARTY, RUNNING, TAKEN,
+        TASKS, WORKERS,
     ];
     const SIBLINGS: [&str; 4] = [KAZOO_SEMAPHORE_LOCK, CONSUMERS, FINISHED, CLAIMS];
     if CHILDREN.contains(&crate::path::name(path)) {

@@ -85,13 +85,15 @@ impl<'a> Site<'a> {
     }
 
     fn cluster(&self) -> Option<Recipe> {
-        const PARTS: [&str; 6] = [
+        const PARTS: [&str; 8] = [
             names::ELECTION,
             names::MOVES,
             names::WORKERS,
             names::TASKS,
             names::ASSIGN,
             names::DRAINED,
+            names::RUNNING,
+            names::BACKOFF,
         ];
         let holds = |name, keys: [&str; 2]| {
             let parent = self.has(name).then(|| self.child(name))?;

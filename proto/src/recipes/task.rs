@@ -36,4 +36,7 @@ pub struct FailureRecord {
     pub worker: String,
     /// The start of the error message.
     pub error: String,
+    /// The end of the backoff, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub until_millis: u64,
 }

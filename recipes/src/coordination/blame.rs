@@ -1,110 +1,89 @@
-//! Decides which tasks may have crashed a worker.
+//! Finds the task that crashes its workers (spec: recipes, section 3.14).
+//!
+//! The first crash makes suspects of the tasks that were new on the worker. After the second, they
+//! are retried separately, until a crash has only one.
 
-use std::collections::BTreeMap;
-use std::iter::from_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::model::{CRASH, SOLE_CRASH, TaskState, id_of};
-use super::step::{Action, MAX_STEPS, Step};
-use super::task_table::{Entry, TaskTable};
+use super::model::{CRASH, Failure, SOLE_CRASH, Task, TaskState, millis};
+use super::step::{Action, Step};
+use super::task_table::{Entry, TaskTable, Timer, fraction};
 
-/// Tasks that change within this many milliseconds count as opening together.
-const TOGETHER_MILLIS: i64 = 1000;
+/// A task that has been open for this long is no suspect.
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(120);
+/// The bounds of a sole suspect's backoff. It quadruples with each crash after the second, and once
+/// more if the task was still opening, which is stronger evidence.
+const MIN_CRASH_BACKOFF: Duration = Duration::from_secs(15);
+pub(super) const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
+/// The bounds of the time over which the retries of several suspects are spread. It also quadruples.
+const MIN_SPREAD: Duration = Duration::from_secs(4);
+const MAX_SPREAD: Duration = Duration::from_secs(30);
 
-/// The crashes that are yet to be recorded, by task: its `mzxid` at the time, and the error.
-#[derive(Debug, Default)]
-pub(super) struct Blame(BTreeMap<Arc<str>, (i64, &'static str)>);
-
-/// The likely cause of a crash.
-#[derive(Clone, Copy)]
-pub(super) enum Cause {
-    Worker,
-    /// A suspect has also been on another worker that crashed.
-    Unclear,
-    /// A task that was the only suspect of its last crash has been retried.
-    Task,
+/// The evidence that a task crashes its workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Suspicion {
+    /// One crash, which any task can suffer. The task moves like any other.
+    Once,
+    Repeated,
+    /// Like `Repeated`, and the task was the only suspect of the last crash.
+    Sole,
 }
 
-impl Blame {
-    /// Suspects the tasks that a lost worker was opening, or had opened last unless they are stable.
-    /// If the worker `is_sick`, only a known culprit is suspected.
-    pub(super) fn examine(
-        &mut self,
-        tasks: &mut TaskTable,
-        worker: &str,
-        is_sick: bool,
-        is_stable: impl Fn(&Entry) -> bool,
-    ) -> Cause {
-        let mut suspects = tasks.assigned_to(worker);
-        let has_victims = suspects.len() > 1;
-        suspects.retain(|(_, it)| it.task.state != TaskState::Removing && !is_stable(it));
-        let culprit = culprit(&suspects).filter(|_| has_victims);
-        let latest = suspects
-            .iter()
-            .map(|(_, it)| it.started_millis)
-            .max()
-            .unwrap_or(0);
-        suspects.retain(|(name, it)| match culprit {
-            Some(culprit) => *name == culprit,
-            None => {
-                !is_sick && (it.opened.is_none() || latest - it.started_millis < TOGETHER_MILLIS)
-            }
-        });
-        let error = if suspects.len() == 1 && has_victims {
-            SOLE_CRASH
-        } else {
-            CRASH
-        };
-        let mut crashes = suspects.iter().filter_map(|(_, it)| it.task.crash());
-        let cause = match culprit {
-            Some(_) => Cause::Task,
-            None if crashes.any(|it| id_of(&it.worker) != id_of(worker)) => Cause::Unclear,
-            None => Cause::Worker,
-        };
-        for (name, entry) in &suspects {
-            let is_blamed = match entry.task.crash() {
-                // An earlier master may have recorded this crash.
-                Some(crash) => crash.worker != worker,
-                // An ordinary restart also leaves open tasks behind.
-                None => entry.opened.is_none() || entry.is_suspect,
-            };
-            if is_blamed {
-                self.0.insert(Arc::clone(name), (entry.stat.mzxid, error));
-            }
+impl Suspicion {
+    pub(super) fn of(crash: &Failure) -> Self {
+        match crash.attempts {
+            ..=1 => Suspicion::Once,
+            _ if crash.error == SOLE_CRASH => Suspicion::Sole,
+            _ => Suspicion::Repeated,
         }
-        for name in Vec::from_iter(suspects.into_iter().map(|(name, _)| Arc::clone(name))) {
-            tasks.mark_suspect(&name);
-        }
-        cause
-    }
-
-    /// Forgets the tasks that have changed since they were blamed.
-    pub(super) fn prune(&mut self, tasks: &TaskTable) {
-        self.0.retain(|name, (mzxid, _)| {
-            tasks
-                .get(name)
-                .is_some_and(|(_, stat)| stat.mzxid == *mzxid)
-        });
-    }
-
-    /// Returns the next steps. Each is attempted only once, so that a rejection delays no task.
-    pub(super) fn take_steps(&mut self) -> Vec<Step> {
-        let next = from_fn(|| self.0.pop_first()).take(MAX_STEPS);
-        next.map(|(task, (_, error))| Step {
-            task,
-            action: Action::Blame(error),
-        })
-        .collect()
     }
 }
 
-/// Returns the task with the most crashes, at least two, that was the only suspect of its last.
-fn culprit<'a>(suspects: &[(&'a Arc<str>, &Entry)]) -> Option<&'a Arc<str>> {
-    let crashes = suspects
-        .iter()
-        .filter_map(|(name, it)| Some((*name, it.task.crash()?)));
-    let known = crashes.filter(|(_, it)| it.error == SOLE_CRASH && it.attempts > 1);
-    known
-        .max_by_key(|(_, it)| it.attempts)
-        .map(|(name, _)| name)
+/// Returns the steps that record the crash of `worker` in its suspects.
+pub(super) fn blame(tasks: &TaskTable, worker: &str, now_millis: u64) -> Vec<Step> {
+    let is_candidate = |Entry { task, stat, .. }: &Entry| match task.state {
+        TaskState::Removing => false,
+        // Without a token, the suspect was assigned to a process that was already dead.
+        _ if task.crash().is_some() => task.fencing_token.is_some(),
+        TaskState::Opening => true,
+        _ => now_millis.saturating_sub(stat.mtime.unsigned_abs()) < millis(STABLE_AFTER),
+    };
+    let rank = |task: &Task| (task.state == TaskState::Opening, task.crash().is_some());
+    let mut suspects = tasks.assigned_to(worker);
+    suspects.retain(|(_, it)| is_candidate(it));
+    let top = suspects.iter().map(|(_, it)| rank(&it.task)).max();
+    suspects.retain(|(_, it)| Some(rank(&it.task)) == top);
+    let is_sole = suspects.len() == 1 && has_room(tasks);
+    let step = |(name, Entry { task, .. }): (&Arc<str>, &Entry)| {
+        let attempts = task.crash().map_or(1, |it| it.attempts.saturating_add(1));
+        let factor = attempts.checked_sub(2).map_or(0, |n| 4_u32.pow(n.min(3)));
+        let backoff = match task.state {
+            _ if !is_sole => MAX_SPREAD
+                .min(MIN_SPREAD * factor)
+                .mul_f64(fraction((name, attempts))),
+            TaskState::Opening => MIN_CRASH_BACKOFF * factor * 4,
+            _ => MIN_CRASH_BACKOFF * factor,
+        };
+        let crash = Failure {
+            attempts,
+            worker: worker.to_owned(),
+            error: if is_sole { SOLE_CRASH } else { CRASH }.to_owned(),
+            until_millis: now_millis + millis(backoff.min(MAX_CRASH_BACKOFF)),
+        };
+        Step {
+            task: Arc::clone(name),
+            action: Action::Blame(crash),
+        }
+    };
+    suspects.into_iter().map(step).collect()
+}
+
+/// Returns whether another task may get the long backoff. A build that crashes on every worker
+/// would otherwise leave all tasks in it after the rollback.
+fn has_room(tasks: &TaskTable) -> bool {
+    let waiting = tasks.cohorts().iter().filter(|(cohort, _)| {
+        cohort.suspicion == Some(Suspicion::Sole) && cohort.timer == Some(Timer::Backoff)
+    });
+    waiting.map(|(_, names)| names.len()).sum::<usize>() < (tasks.entries().len() / 10).max(2)
 }

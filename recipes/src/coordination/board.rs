@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
-use super::health::{Health, Restriction};
+use super::backoffs::WorkerBackoff;
 use super::mirror::Replica;
 use super::model::{Folder, WorkerInfo, decoded, id_of, name_of, store};
 use super::plan::Roster;
@@ -22,7 +22,9 @@ pub(super) struct Board {
     /// The requested moves by task: the id of the destination, and the version of the request.
     pub(super) moves: BTreeMap<String, (String, i32)>,
     pub(super) drained: BTreeMap<String, ()>,
-    pub(super) health: Health,
+    /// The [markers](super::marker) by worker name.
+    pub(super) running: BTreeMap<String, ()>,
+    pub(super) backoffs: BTreeMap<String, WorkerBackoff>,
     /// Whether the cluster has been seen without workers, or at first without assignments.
     has_seen_start: Option<bool>,
     waits: Waits,
@@ -37,8 +39,6 @@ enum Awaited {
     Restart(String),
     /// The end of the earlier sessions of the worker with this name.
     Predecessor(String),
-    /// The departure of an older worker that shares its id with the worker of this name.
-    Duplicate(String),
     /// The return of a worker with this id, which is still the home of some tasks.
     Home(String),
     /// The return of a drained worker with this id.
@@ -54,15 +54,17 @@ struct Waits {
 }
 
 impl Board {
-    pub(super) const FOLDERS: [Folder; 4] = [
+    pub(super) const FOLDERS: [Folder; 6] = [
         Folder::Moves,
         Folder::Tasks,
+        Folder::Running,
         Folder::Workers,
         Folder::Drained,
+        Folder::Backoff,
     ];
 
     /// Advances the timers to `now`. Returns the workers as planning sees them, and when a timer
-    /// next changes the plan. Trials have no timer, and advance with the next call.
+    /// next changes the plan. The backoff of a worker has no timer, and ends with a later call.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -71,37 +73,30 @@ impl Board {
     ) -> (Roster, Option<Instant>) {
         self.waits.previous = mem::take(&mut self.waits.current);
         self.waits.deadline = self.tasks.advance(now);
-        self.health
-            .update(&self.workers, &mut self.tasks, session_timeout, now);
+        self.judge_failures(self.tasks.wall_millis(now));
         // Servers round the expiry up to their next tick, which is at most half a timeout.
         let mut roster = self.live_roster(grace.saturating_add(session_timeout * 3 / 2), now);
-        let cohorts = self.tasks.cohorts().keys();
-        let busy: BTreeSet<_> = cohorts
-            .clone()
-            .filter_map(|it| it.worker.as_ref())
-            .collect();
-        let available = self
-            .workers
-            .iter()
-            .filter(|(_, (info, _))| info.capacity > 0);
-        let available: BTreeSet<_> = available.map(|(name, _)| id_of(name)).collect();
-        for &name in busy
-            .iter()
-            .filter(|name| !self.workers.contains_key(**name))
-        {
-            if !self.drained.contains_key(id_of(name))
-                && self
-                    .waits
-                    .is_running(Awaited::Restart(name.clone()), grace, now)
-                && !available.contains(id_of(name))
-            {
+        let (cohorts, waits) = (self.tasks.cohorts().keys(), &mut self.waits);
+        let busy = BTreeSet::from_iter(cohorts.clone().filter_map(|it| it.worker.as_ref()));
+        let homes = BTreeSet::from_iter(cohorts.filter_map(|it| it.home.as_ref()));
+        let available = roster.capacities.iter().filter(|(_, it)| **it > 0);
+        // Dead processes count as workers until their sessions expire, so the homes bound the fleet.
+        let size = available.clone().count();
+        roster.prefers_proven = 2 * (size - roster.unproven.len()) >= size.min(homes.len());
+        let ids = available.map(|(name, _)| id_of(name));
+        let known = BTreeSet::from_iter(ids.chain(self.drained.keys().map(String::as_str)));
+        for &name in busy.iter().filter(|it| !self.workers.contains_key(**it)) {
+            let id = id_of(name);
+            if waits.is_running(Awaited::Restart(name.clone()), grace, now) && !known.contains(id) {
                 roster.awaited.insert(name.clone());
             }
+            if self.backoffs.get(id).is_some_and(|it| it.crashes > 0) {
+                roster.crashed.insert(name.clone());
+            }
         }
-        for id in BTreeSet::from_iter(cohorts.filter_map(|it| it.home.as_ref())) {
-            let is_known = available.contains(id.as_str()) || self.drained.contains_key(id);
+        for id in homes.into_iter().filter(|id| !known.contains(id.as_str())) {
             let limit = grace.saturating_add(SETTLE_AFTER);
-            if !is_known && !self.waits.is_running(Awaited::Home(id.clone()), limit, now) {
+            if !waits.is_running(Awaited::Home(id.clone()), limit, now) {
                 roster.retired.insert(id.clone());
             }
         }
@@ -113,51 +108,51 @@ impl Board {
     /// Returns the live workers and their restrictions. A crashed process remains among them for up
     /// to `overlap` after its successor has joined.
     fn live_roster(&mut self, overlap: Duration, now: Instant) -> Roster {
-        let mut roster = Roster::default();
-        let mut restrictions = self.health.restrictions(self.tasks.cohorts(), now);
-        let mut available = Vec::new();
+        let (mut roster, mut available) = (Roster::default(), Vec::new());
+        let mut crashing = BTreeSet::new();
         for (name, (info, stat)) in &self.workers {
             let is_drained = self.drained.contains_key(id_of(name));
             let capacity = if is_drained { 0 } else { info.capacity };
             roster.capacities.insert(name.clone(), capacity);
-            if capacity > 0 {
-                available.push((id_of(name), stat.czxid, name));
+            if capacity == 0 {
+                continue;
+            }
+            available.push((id_of(name), stat.czxid, name));
+            let backoff = self.backoff_of(name, self.tasks.wall_millis(now));
+            if backoff.is_some_and(|it| it.crashes > 0) {
+                crashing.insert(name.clone());
+            }
+            let is_failing = backoff.is_some_and(|it| it.crashes == 0);
+            if is_failing || self.tasks.failing.contains(name) || info.min_ready_millis > 0 {
+                roster.unproven.insert(name.clone());
             }
         }
         available.sort_unstable();
-        let mut superseded = BTreeSet::new();
+        let (mut superseded, mut frozen) = (BTreeSet::new(), BTreeSet::new());
+        let (mut healthy, mut total) = (0, 0);
         for namesakes in available.chunk_by(|a, b| a.0 == b.0) {
             let [older @ .., (_, _, newest)] = namesakes else {
                 continue;
             };
-            if older.is_empty() {
-                continue;
-            }
-            if self
-                .waits
-                .is_running(Awaited::Predecessor((*newest).clone()), overlap, now)
-            {
-                restrictions.extend(
-                    namesakes
-                        .iter()
-                        .map(|it| (it.2.clone(), Restriction::Frozen)),
-                );
+            let awaited = Awaited::Predecessor((*newest).clone());
+            let capacity = u64::from(roster.capacities[*newest]);
+            total += capacity;
+            if !older.is_empty() && self.waits.is_running(awaited, overlap, now) {
+                frozen.extend(namesakes.iter().map(|it| it.2.clone()));
                 superseded.extend(older.iter().map(|it| it.2));
-            } else {
-                roster.is_provisional |=
-                    self.waits
-                        .is_running(Awaited::Duplicate((*newest).clone()), SETTLE_AFTER, now);
+            } else if !crashing.contains(*newest) {
+                healthy += capacity;
             }
         }
-        // A doubtful worker is better than none.
-        if available.iter().all(|it| restrictions.contains_key(it.2)) {
-            restrictions.retain(|name, _| superseded.contains(name));
+        // Otherwise the healthy workers would get more than twice their share.
+        if 2 * healthy >= total {
+            frozen.append(&mut crashing);
         }
-        restrictions.retain(|name, _| roster.capacities[name] > 0);
-        Roster {
-            restrictions,
-            ..roster
+        // A worker that waits for its predecessor is better than none.
+        if frozen.len() == available.len() {
+            frozen.retain(|name| superseded.contains(name));
         }
+        Roster { frozen, ..roster }
     }
 
     /// Returns the drained ids that have had no worker for `expiry`, and restarts their waits. Call
@@ -166,11 +161,8 @@ impl Board {
         let mut expired = Vec::new();
         for id in self.drained.keys() {
             let is_live = self.workers.keys().any(|name| id_of(name) == id);
-            if !is_live
-                && !self
-                    .waits
-                    .is_running(Awaited::Drained(id.clone()), expiry, now)
-            {
+            let awaited = Awaited::Drained(id.clone());
+            if !is_live && !self.waits.is_running(awaited, expiry, now) {
                 self.waits.current.remove(&Awaited::Drained(id.clone()));
                 expired.push(id.clone());
             }
@@ -207,6 +199,8 @@ impl Replica for Board {
             Folder::Workers => self.workers.keys().cloned().collect(),
             Folder::Drained => self.drained.keys().cloned().collect(),
             Folder::Moves => self.moves.keys().cloned().collect(),
+            Folder::Running => self.running.keys().cloned().collect(),
+            Folder::Backoff => self.backoffs.keys().cloned().collect(),
         }
     }
 
@@ -216,6 +210,12 @@ impl Replica for Board {
             Folder::Tasks => self.tasks.set(name, decoded(path, found), Instant::now()),
             Folder::Workers => store(&mut self.workers, name, decoded(path, found)),
             Folder::Drained => store(&mut self.drained, name, found.map(drop)),
+            Folder::Running => store(&mut self.running, name, found.map(drop)),
+            Folder::Backoff => {
+                // An invalid record counts as expired, so that the master replaces or deletes it.
+                let record = |it| decoded(path, Some(it)).unwrap_or_default().0;
+                store(&mut self.backoffs, name, found.map(record));
+            }
             Folder::Moves => {
                 let request = found
                     .map(|(id, stat)| (String::from_utf8_lossy(&id).into_owned(), stat.version));

@@ -1,11 +1,12 @@
 //! The cluster handle: task administration, queries and znode paths.
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, Stat};
 use quorate_proto::recipes::names;
 
-use super::model::{Folder, STOP, Task, TaskState, WorkerInfo};
+use super::model::{Folder, STOP, Task, TaskState, WorkerInfo, millis};
 use super::outcome::{is_committed, is_missing};
 use crate::cache::values::read_values;
 use crate::election::Election;
@@ -15,6 +16,7 @@ use crate::internal::reads::watched_read::read_watched;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::backoff::Backoff;
+use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
 use crate::internal::writes::path_creation::create_parents;
@@ -73,31 +75,19 @@ impl Cluster {
 
     fn create_task<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), Error>> {
         Box::pin(async move {
-            let path = child(&self.folder(Folder::Tasks), name)?;
-            let data = Task::NEW.encode(&path)?;
-            let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
+            let data = Task::NEW.encode(&self.task_path(name))?;
             let mut backoff = Backoff::default();
-            loop {
-                let create = || self.client().create(&path, &data, options);
-                match Requests::new(self.client()).retry_idempotent(create).await {
-                    Ok(_) => return Ok(()),
-                    Err(ClientError::NodeExists { .. }) => {
-                        // It may have been deleted since.
-                        if let Some((task, stat)) = self.task(name).await? {
-                            if task?.state != TaskState::Removing {
-                                return Ok(());
-                            }
-                            self.task_deleted(name, stat.czxid).await?;
-                        }
+            while !self.create(Folder::Tasks, name, &data).await? {
+                // It may have been deleted since.
+                if let Some((task, stat)) = self.task(name).await? {
+                    if task?.state != TaskState::Removing {
+                        break;
                     }
-                    Err(ClientError::NoNode { .. }) => {
-                        create_parents(self.client(), &self.folder(Folder::Tasks), 0, self.acls())
-                            .await?;
-                    }
-                    Err(error) => return Err(error.into()),
+                    self.task_deleted(name, stat.czxid).await?;
                 }
                 backoff.wait().await;
             }
+            Ok(())
         })
     }
 
@@ -185,8 +175,47 @@ impl Cluster {
         }
     }
 
+    /// Creates a znode and, if necessary, its folder. Returns `false` if the znode exists.
+    pub(super) async fn create(
+        &self,
+        folder: Folder,
+        name: &str,
+        data: &[u8],
+    ) -> Result<bool, Error> {
+        let path = child(&self.folder(folder), name)?;
+        let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
+        let create = || self.client().create(&path, data, options);
+        let mut backoff = Backoff::default();
+        loop {
+            match Requests::new(self.client()).retry_idempotent(create).await {
+                Err(ClientError::NodeExists { .. }) => return Ok(false),
+                Err(ClientError::NoNode { .. }) => self.create_folder(folder).await?,
+                created => return Ok(created.map(|_| true)?),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    pub(super) async fn create_folder(&self, folder: Folder) -> Result<(), ClientError> {
+        let containers = matches!(folder, Folder::Running | Folder::Backoff).into();
+        create_parents(self.client(), &self.folder(folder), containers, self.acls()).await
+    }
+
+    /// Returns a handle that uses another handle of the client.
+    pub(super) fn bound_to(&self, client: &Client) -> Cluster {
+        let mut cluster = self.clone();
+        cluster.settings.client = client.clone();
+        cluster
+    }
+
     pub(super) fn client(&self) -> &Client {
         &self.settings.client
+    }
+
+    /// Returns the wall-clock time in milliseconds since the Unix epoch.
+    pub(super) fn now_millis(&self) -> u64 {
+        let elapsed = env::now(self.client()).duration_since(UNIX_EPOCH);
+        millis(elapsed.unwrap_or_default())
     }
 
     pub(super) fn acls(&self) -> &[Acl<'static>] {
@@ -199,6 +228,8 @@ impl Cluster {
             Folder::Workers => names::WORKERS,
             Folder::Drained => names::DRAINED,
             Folder::Moves => names::MOVES,
+            Folder::Running => names::RUNNING,
+            Folder::Backoff => names::BACKOFF,
         };
         join(self.path(), name)
     }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use super::handler::Delivery;
+use super::handler::{Delivery, Handler};
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Controls {
+    /// Any change recalls the current tasks.
     pub(super) delivery: watch::Sender<Delivery>,
     /// The time that a task may take to open, and to close.
     pub(super) deadline: Duration,
@@ -18,17 +19,16 @@ pub(super) struct Controls {
     pub(super) leave: Notify,
     /// The number of tasks that the worker has not returned.
     pub(super) assigned: watch::Sender<usize>,
+    /// Whether the application has asked for the map of tasks; see [`legacy`](super::legacy).
+    pub(super) is_listed: watch::Sender<bool>,
 }
 
 impl Controls {
-    /// Lets tasks open without a handler, unless there is one.
-    pub(super) fn default_to_listing(&self) {
-        self.delivery.send_if_modified(|delivery| {
-            let is_undecided = matches!(delivery, Delivery::Undecided);
-            if is_undecided {
-                *delivery = Delivery::Listing;
-            }
-            is_undecided
-        });
+    pub(super) fn new(handler: Handler, deadline: Duration) -> Self {
+        Controls {
+            delivery: watch::Sender::new(Delivery::Handler(handler)),
+            deadline,
+            ..Controls::default()
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Writes the steps of a plan, each in a fenced transaction.
+//! Writes the steps of a plan and the records of backoffs, each in a fenced transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -7,6 +7,7 @@ use futures::future::join_all;
 use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
 use tracing::debug;
 
+use super::backoffs::Update;
 use super::board::Board;
 use super::cluster::Cluster;
 use super::model::{Folder, STOP, write_task};
@@ -19,6 +20,7 @@ use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::writes::if_version::IfVersion;
 use crate::internal::writes::path_creation::create_parents;
+use crate::payload::{Json, encode};
 
 /// Executes steps that were planned from `board`. A step fails if its znodes have changed since.
 pub(super) struct Executor<'a> {
@@ -56,6 +58,33 @@ impl Executor<'_> {
             async move { Ok(may_write? && is_committed(self.commit(step, has_folder?).await)?) }
         });
         join_all(writes).await
+    }
+
+    /// Writes the record of an id, and returns whether that is [committed](is_committed). Deleting
+    /// the marker in the same transaction counts each crash once, whichever master sees it.
+    pub(super) async fn update(&self, id: &str, update: &Update) -> Result<bool, Error> {
+        let (cluster, mut write) = (self.cluster, self.leadership.transaction());
+        if let Some(worker) = &update.crashed {
+            let marker = join(&cluster.folder(Folder::Running), worker);
+            let requests = Requests::new(cluster.client());
+            if !self.is_gone(worker).await? || requests.stat(&marker).await?.is_none() {
+                return Ok(false);
+            }
+            write = write.delete(&marker, None);
+        }
+        let path = join(&cluster.folder(Folder::Backoff), id);
+        let data = update.record.clone().map(|it| encode(&path, &Json(it)));
+        write = match (data.transpose()?, self.board.backoffs.contains_key(id)) {
+            (Some(data), true) => write.set_data(&path, &data, None),
+            (Some(data), false) => {
+                cluster.create_folder(Folder::Backoff).await?;
+                let options = CreateOptions::new(CreateMode::Persistent).acl(cluster.acls());
+                write.create(&path, &data, options)
+            }
+            (None, true) => write.delete(&path, None),
+            (None, false) => write,
+        };
+        is_committed(write.commit().await)
     }
 
     /// Returns the worker from which a step takes its task without a recall.
@@ -121,36 +150,28 @@ impl Executor<'_> {
         // Only a request to move can name a task that does not exist.
         let found = self.board.tasks.get(name);
         if let Some((task, stat)) = found {
-            write = write_task(
-                write,
-                &cluster.task_path(name),
-                step.action.apply(task, stat),
-                stat,
-            )?;
+            let next = step.action.apply(task, stat);
+            write = write_task(write, &cluster.task_path(name), next, stat)?;
         }
-        Ok(
-            match (
-                &step.action,
-                found.and_then(|(task, _)| task.worker.as_ref()),
-            ) {
-                (Action::Assign(worker, _), _) => {
-                    let options = CreateOptions::new(CreateMode::Persistent).acl(cluster.acls());
-                    // The worker may have started to drain.
-                    let version = self.board.workers[worker].1.version;
-                    write
-                        .create(&cluster.assignment_path(worker, name), "", options)
-                        .check(&join(&cluster.folder(Folder::Workers), worker), version)
-                }
-                (Action::Recall(_), Some(worker)) => {
-                    write.set_data(&cluster.assignment_path(worker, name), STOP, None)
-                }
-                (Action::Pin(_), _) => {
-                    let request = join(&cluster.folder(Folder::Moves), name);
-                    write.delete_if(&request, self.board.moves[name].1)
-                }
-                _ => write,
-            },
-        )
+        let owner = found.and_then(|(task, _)| task.worker.as_ref());
+        Ok(match (&step.action, owner) {
+            (Action::Assign(worker, _), _) => {
+                let options = CreateOptions::new(CreateMode::Persistent).acl(cluster.acls());
+                // The worker may have started to drain.
+                let version = self.board.workers[worker].1.version;
+                write
+                    .create(&cluster.assignment_path(worker, name), "", options)
+                    .check(&join(&cluster.folder(Folder::Workers), worker), version)
+            }
+            (Action::Recall(_), Some(worker)) => {
+                write.set_data(&cluster.assignment_path(worker, name), STOP, None)
+            }
+            (Action::Pin(_), _) => {
+                let request = join(&cluster.folder(Folder::Moves), name);
+                write.delete_if(&request, self.board.moves[name].1)
+            }
+            _ => write,
+        })
     }
 }
 

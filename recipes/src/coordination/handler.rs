@@ -18,13 +18,9 @@ use crate::internal::runtime::env::spawn_on;
 /// How a worker passes its tasks to the application.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Delivery {
-    /// The application has only just joined.
-    #[default]
-    Undecided,
-    /// Tasks open immediately, and the application finds them in the worker's map.
-    Listing,
     Handler(Handler),
     /// The worker is shutting down: it closes its tasks, and returns them.
+    #[default]
     Leaving,
     /// Like `Leaving`, but the tasks remain assigned, and so wait for the next process.
     Restarting,
@@ -36,19 +32,22 @@ pub(super) type Outcome = Result<(), String>;
 #[derive(Clone)]
 pub(super) struct Handler {
     call: Arc<dyn Fn(ServedTask) -> BoxFuture<'static, Outcome> + Send + Sync>,
-    /// The runtime of the caller that has set the handler.
+    /// `None` selects the client's runtime.
     runtime: Option<Handle>,
+    /// Whether a task is listed only once its znode says that it is open.
+    pub(super) lists_late: bool,
 }
 
 impl Handler {
-    pub(super) fn new<H, F, E>(handler: H) -> Self
+    pub(super) fn new<H, F, E>(handler: H, runtime: Option<Handle>) -> Self
     where
         H: FnOnce(ServedTask) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
         Handler {
-            runtime: Handle::try_current().ok(),
+            runtime,
+            lists_late: false,
             call: Arc::new(move |task| {
                 let serving = handler.clone()(task);
                 async move { serving.await.map_err(|error| format!("{error:#}")) }.boxed()

@@ -29,15 +29,9 @@ pub struct Master {
 impl Cluster {
     /// Creates a master with this id. It is a candidate while it [runs](Master::run).
     pub fn master(&self, id: impl Into<String>) -> Master {
-        Master::new(self, id.into())
-    }
-}
-
-impl Master {
-    fn new(cluster: &Cluster, id: String) -> Self {
         Master {
-            cluster: cluster.clone(),
-            id,
+            cluster: self.clone(),
+            id: id.into(),
             policy: Policy {
                 grace: Duration::ZERO,
                 max_moves: usize::MAX,
@@ -46,7 +40,9 @@ impl Master {
             active: watch::Sender::new(None),
         }
     }
+}
 
+impl Master {
     /// Sets how long the master waits for workers that are starting. The default is zero.
     ///
     /// - The tasks of a worker whose session has ended wait this long, unserved, for a worker with
@@ -122,7 +118,7 @@ impl Master {
                 Ok(leadership) => Arc::new(leadership),
                 Err(error) => match retries.back_off(error).await {
                     Ok(()) => {
-                        scheduler = scheduler.restart();
+                        scheduler = Scheduler::new(&self.cluster, self.policy);
                         continue;
                     }
                     Err(error) => return error,
@@ -137,7 +133,7 @@ impl Master {
             };
             withdraw(&self.active, &leadership);
             drop(running);
-            scheduler = scheduler.restart();
+            scheduler = Scheduler::new(&self.cluster, self.policy);
             match ended {
                 // Another master is active, or is about to be.
                 None | Some(Error::Lost { .. }) => {}

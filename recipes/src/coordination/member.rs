@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use quorate_client::CreateMode;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::assignments::Assignments;
 use super::cluster::Cluster;
 use super::controls::Controls;
 use super::handler::Delivery;
+use super::marker::Marker;
 use super::model::{Folder, WorkerInfo, decoded};
 use super::outcome::is_committed;
 use super::served_task::Served;
@@ -31,8 +32,6 @@ use crate::internal::writes::if_version::IfVersion;
 use crate::layout::Layout;
 use crate::payload::{Json, encode};
 
-/// How long a new worker waits for a handler before it opens tasks without one.
-const HANDLER_WAIT: Duration = Duration::from_secs(1);
 /// The bounds of the time between two writes of a worker's load.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,25 +51,34 @@ pub(super) struct Joined {
     pub(super) guard: Arc<Guard>,
     /// The worker's own capacity when it last wrote the znode.
     pub(super) capacity: u32,
+    pub(super) marker: Marker,
+}
+
+impl Joined {
+    /// Deletes the marker and then the znode, so that the master reassigns this worker's tasks.
+    pub(super) fn leave(&self) {
+        drop(self.marker.delete());
+        self.guard.hold.lose(LostReason::Released);
+    }
 }
 
 impl Member {
     /// Runs until the worker leaves or a fatal error occurs.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, info: watch::Sender<WorkerInfo>) {
         let controls = Arc::clone(&self.controls);
         let outcome = tokio::select! {
             biased;
             () = controls.leave.notified() => Ok(Served::default()),
             error = self.stay() => Err(error),
+            never = prove(&info) => match never {},
         };
         self.end_membership(outcome);
         // The handler may own a clone of the worker.
-        drop(controls.delivery.send_replace(Delivery::Listing));
+        drop(controls.delivery.send_replace(Delivery::Leaving));
     }
 
-    /// Deletes the znode, so that the master reassigns this worker's tasks.
     fn end_membership(&self, outcome: Result<Served, Error>) {
-        self.joined.borrow().guard.hold.lose(LostReason::Released);
+        self.joined.borrow().leave();
         self.controls.assigned.send_replace(0);
         drop(self.served.send_replace(outcome));
     }
@@ -104,19 +112,12 @@ impl Member {
     /// Serves tasks until the worker's znode is lost or an error occurs.
     async fn serve(&mut self, guard: &Arc<Guard>) -> Error {
         let controls = Arc::clone(&self.controls);
-        let mut delivery = controls.delivery.subscribe();
         let membership = Membership::new(&self.cluster, guard, &controls, &self.served);
-        let tasks = async {
-            let decided = delivery.wait_for(|it| !matches!(it, Delivery::Undecided));
-            drop(timeout(HANDLER_WAIT, decided).await);
-            controls.default_to_listing();
-            Assignments::new(membership).run(&controls.assigned).await
-        };
         tokio::select! {
             biased;
             reason = guard.lost() => guard.lost_as(reason),
             Err(error) = self.publish(guard) => error,
-            Err(error) = tasks => error,
+            Err(error) = Assignments::new(membership).run(&controls.assigned) => error,
         }
     }
 
@@ -125,6 +126,9 @@ impl Member {
         while self.info.changed().await.is_ok() {
             let info = self.info.borrow_and_update().clone();
             let capacity = info.capacity;
+            if capacity == 0 {
+                drop(self.joined.borrow().marker.delete());
+            }
             let mut backoff = Backoff::default();
             while !update(guard, info.clone()).await? {
                 backoff.wait().await;
@@ -134,7 +138,6 @@ impl Member {
             });
             self.pause_reports(capacity).await;
         }
-        // The worker was dropped.
         pending().await
     }
 
@@ -151,6 +154,14 @@ impl Member {
             _ = timeout(MAX_REPORT_INTERVAL, quiet) => {}
         }
     }
+}
+
+/// Changes the description once the worker has run for its `min_ready`.
+async fn prove(info: &watch::Sender<WorkerInfo>) -> Infallible {
+    let min_ready = Duration::from_millis(info.borrow().min_ready_millis);
+    sleep(min_ready).await;
+    info.send_if_modified(|info| std::mem::take(&mut info.min_ready_millis) > 0);
+    pending().await
 }
 
 /// Writes a worker's description, but keeps a capacity that an operator has set in the znode, unless
@@ -188,10 +199,12 @@ pub(super) async fn enter(cluster: &Cluster, info: &WorkerInfo) -> Result<Joined
         reason: LostReason::NodeDeleted,
     };
     let node = planned.create_at(node_spec).await?.ok_or_else(lost)?;
+    let marker = Marker::create(&cluster.bound_to(node.client()), &name).await;
     let confirmed = confirm(&node).await?.ok_or_else(lost)?;
     let guard = Guard::new(None, cluster.path(), node, confirmed);
     Ok(Joined {
         guard: Arc::new(guard),
         capacity: info.capacity,
+        marker,
     })
 }

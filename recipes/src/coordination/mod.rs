@@ -23,9 +23,11 @@
 //! | Path | Content | Written by |
 //! |---|---|---|
 //! | `election/` | the master candidates | masters |
-//! | `workers/ID,UNIQUE` | ephemeral: id, address, capacity and load | the worker |
+//! | `workers/ID,UNIQUE` | ephemeral: id, address, capacity, load and whether it is starting | the worker |
 //! | `tasks/TASK` | state, worker, epoch, token, home and last failure | the master; the worker that opens or closes the task |
 //! | `assign/ID,UNIQUE/TASK` | exists while the worker may serve the task; `stop` once it is recalled | the master; the worker, after stopping |
+//! | `running/ID,UNIQUE` | exists until the worker leaves; if it outlasts the worker, that is a crash | the worker; the master deletes it after a crash |
+//! | `backoff/ID` | the id's recent crashes or failures, and the end of its backoff | the master; an operator deletes it |
 //! | `drained/ID` | exists while the worker is drained | an operator |
 //! | `moves/TASK` | the id of the requested worker | an operator; the master deletes it |
 //!
@@ -58,13 +60,15 @@
 //! ```
 
 mod assignments;
+mod backoffs;
 mod blame;
 mod board;
 mod cluster;
 mod controls;
 mod executor;
 mod handler;
-mod health;
+mod legacy;
+mod marker;
 mod master;
 mod member;
 mod mirror;
@@ -83,6 +87,7 @@ mod task_table;
 mod tenure;
 mod worker;
 
+pub use backoffs::WorkerBackoff;
 pub use cluster::Cluster;
 pub use master::Master;
 pub use model::{Failure, Task, TaskState, WorkerInfo};

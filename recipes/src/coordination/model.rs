@@ -1,6 +1,7 @@
 //! The data that masters and workers exchange through znodes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_client::Stat;
 pub(super) use quorate_proto::recipes::names::worker_id as id_of;
@@ -17,6 +18,10 @@ use crate::payload::{Json, Payload, encode};
 /// The number of characters of an error that a task stores.
 const MAX_ERROR_CHARS: usize = 256;
 
+/// The bounds of the delay before a task whose handler has failed is assigned again.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
 /// The assignment data that recalls a task from its worker.
 pub(super) const STOP: &str = "stop";
 
@@ -31,6 +36,8 @@ pub(super) enum Folder {
     Workers,
     Drained,
     Moves,
+    Running,
+    Backoff,
 }
 
 /// The state of a task.
@@ -73,12 +80,12 @@ pub struct Task {
     /// does not change it.
     #[serde(default)]
     pub pinned: bool,
-    /// The last failure. It is cleared once the task has been open for ten minutes. A move also
-    /// clears the failure of a handler.
+    /// The last failure. That of a handler is cleared by a move, or once the task has been open for
+    /// ten minutes. A crash is cleared once the task has been open for two minutes.
     #[serde(default)]
     pub failure: Option<Failure>,
-    /// The [token](super::ServedTask::fencing_token) of the assignment, once the task has opened.
-    /// Workers of releases before 0.4.0 do not publish it.
+    /// The [token](super::ServedTask::fencing_token) of the assignment, at the latest once the task
+    /// has opened. Workers of releases before 0.4.0 do not publish it.
     #[serde(default)]
     pub fencing_token: Option<FencingToken>,
 }
@@ -93,6 +100,10 @@ pub struct Failure {
     pub worker: String,
     /// The first 256 characters of the error or panic message.
     pub error: String,
+    /// The end of the task's backoff, in milliseconds since the Unix epoch; 0 if a release before
+    /// 0.5.0 has written the task.
+    #[serde(default)]
+    pub until_millis: u64,
 }
 
 impl Task {
@@ -118,6 +129,7 @@ impl Task {
                 attempts: it.attempts,
                 worker: it.worker,
                 error: it.error,
+                until_millis: it.until_millis,
             }),
             fencing_token: self.fencing_token.map(FencingToken::get),
         };
@@ -145,12 +157,14 @@ impl Task {
     }
 
     /// Returns the task after a failed attempt.
-    pub(super) fn failed(self, worker: &str, error: &str) -> Task {
+    pub(super) fn failed(self, worker: &str, error: &str, now_millis: u64) -> Task {
         let earlier = self.failure.as_ref().map_or(0, |failure| failure.attempts);
+        let attempts = earlier.saturating_add(1);
         let failure = Failure {
-            attempts: earlier.saturating_add(1),
+            attempts,
             worker: worker.to_owned(),
             error: error.chars().take(MAX_ERROR_CHARS).collect(),
+            until_millis: now_millis + millis(backoff(attempts)),
         };
         Task {
             state: if self.state.is_stopping() {
@@ -168,22 +182,6 @@ impl Task {
         self.failure
             .as_ref()
             .filter(|it| [CRASH, SOLE_CRASH].contains(&it.error.as_str()))
-    }
-
-    /// Returns the task after its worker has crashed. The first time may be an ordinary restart, so
-    /// the task still waits for that worker.
-    pub(super) fn crashed(mut self, error: &str) -> Option<Task> {
-        let earlier = self.crash().map_or(0, |crash| crash.attempts);
-        self.failure = self.worker.clone().map(|worker| Failure {
-            attempts: earlier.saturating_add(1),
-            worker,
-            error: error.to_owned(),
-        });
-        if earlier == 0 {
-            Some(self)
-        } else {
-            self.released()
-        }
     }
 
     /// Returns the epoch, raised above those of earlier tasks with this name if necessary.
@@ -214,6 +212,10 @@ pub struct WorkerInfo {
     /// choice. Masters ignore it and count tasks.
     #[serde(default)]
     pub load: u64,
+    /// The worker's [`min_ready`](Self::min_ready) in milliseconds. The worker publishes 0 once it
+    /// has run for that long.
+    #[serde(default)]
+    pub min_ready_millis: u64,
 }
 
 impl WorkerInfo {
@@ -224,6 +226,7 @@ impl WorkerInfo {
             address: String::new(),
             capacity: 1,
             load: 0,
+            min_ready_millis: 0,
         }
     }
 
@@ -240,6 +243,29 @@ impl WorkerInfo {
         self.capacity = capacity;
         self
     }
+
+    /// Sets how long the worker must run before the master recalls a task from another worker for
+    /// it. The default is zero.
+    ///
+    /// A process that crashes sooner thus takes no healthy task out of service, whatever its id.
+    /// Meanwhile the worker is *starting*: it takes its own tasks back after a restart, and its
+    /// share of those that are new or drained.
+    #[must_use]
+    #[doc(alias = "minReadySeconds")]
+    pub fn min_ready(mut self, time: Duration) -> Self {
+        self.min_ready_millis = millis(time);
+        self
+    }
+}
+
+/// Returns the delay after this many consecutive failures of a handler.
+pub(super) fn backoff(attempts: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(attempts.saturating_sub(1));
+    MAX_BACKOFF.min(MIN_BACKOFF * factor)
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns the last component of a path.
@@ -280,6 +306,12 @@ pub(super) fn write_task(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_its_limit() {
+        let delays = [0, 1, 2, 3, 10, u32::MAX].map(|attempts| backoff(attempts).as_millis());
+        assert_eq!(delays, [100, 100, 200, 400, 30_000, 30_000]);
+    }
 
     /// Formats without field names cannot decode a value that omits a field.
     #[test]

@@ -7,33 +7,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::backoffs::WorkerBackoff;
 use super::board::Board;
-use super::model::{TaskState, id_of};
+use super::model::{SOLE_CRASH, TaskState, id_of};
+use super::step::Action;
 use crate::internal::metrics::ClusterMeter;
 
 /// How long a task may be out of service before a warning, and the time between two warnings.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 /// The minimum time between two surveys, which visit all tasks.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+/// The names of the [`TaskState`]s in their order, and of an open task without a live worker.
 const STATES: [&str; 6] = [
     "offline", "opening", "open", "closing", "removing", "orphaned",
 ];
 
-/// Reports on a cluster during one leadership. The number of lines does not depend on the tasks.
+/// Reports on a cluster during one leadership.
 pub(super) struct Monitor<'a> {
     path: &'a str,
-    pub(super) meter: ClusterMeter,
-    /// The last logged status of each worker, by name.
-    workers: BTreeMap<String, Status>,
+    meter: ClusterMeter,
+    /// Whether each worker was last logged as draining, by name.
+    workers: BTreeMap<String, bool>,
     next_survey: Instant,
     next_warning: Instant,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Status {
-    Available,
-    Drained,
-    BackedOff(&'static str),
 }
 
 impl<'a> Monitor<'a> {
@@ -58,17 +54,44 @@ impl<'a> Monitor<'a> {
         }
     }
 
+    /// Reports a record that the master has written.
+    pub(super) fn report_backoff(&self, record: &WorkerBackoff, now_millis: u64) {
+        let (path, worker) = (self.path, &record.worker);
+        if record.crashes > 0 {
+            self.meter.count_crash();
+            warn!(path, worker, "worker crashed");
+        }
+        if record.is_in_force(now_millis) {
+            let seconds = (record.until_millis - now_millis) / 1000;
+            warn!(
+                path,
+                worker, seconds, "worker is backed off: {}", record.reason
+            );
+        }
+    }
+
+    /// Reports a step that the master has written.
+    pub(super) fn report_step(&self, task: &str, action: &Action) {
+        match action {
+            Action::Recall(_) => self.meter.count_move(),
+            Action::Blame(crash) => {
+                let (path, worker, crashes) = (self.path, &crash.worker, crash.attempts);
+                warn!(
+                    path,
+                    task, worker, crashes, "task is a suspect: {}", crash.error
+                );
+            }
+            _ => {}
+        }
+    }
+
     fn log_workers(&mut self, board: &Board) {
         let path = self.path;
         self.workers.retain(|worker, _| {
             let is_live = board.workers.contains_key(worker);
             if !is_live {
-                info!(
-                    path,
-                    worker,
-                    tasks = board.tasks.assigned_to(worker).len(),
-                    "worker left"
-                );
+                let tasks = board.tasks.assigned_to(worker).len();
+                info!(path, worker, tasks, "worker left");
             }
             is_live
         });
@@ -76,36 +99,17 @@ impl<'a> Monitor<'a> {
             if !self.workers.contains_key(worker) {
                 let session = format!("{:#x}", stat.ephemeral_owner);
                 info!(path, worker, session, "worker joined");
-                if self
-                    .workers
-                    .keys()
-                    .any(|other| id_of(other) == id_of(worker))
-                {
-                    warn!(
-                        path,
-                        worker,
-                        "worker is backed off: an earlier session with its id has not ended"
-                    );
+                if self.workers.keys().any(|it| id_of(it) == id_of(worker)) {
+                    warn!(path, worker, "worker waits for another with its id to end");
                 }
-                self.workers.insert(worker.clone(), Status::Available);
+                self.workers.insert(worker.clone(), false);
             }
-            let status = match board.health.diagnosis(worker) {
-                _ if info.capacity == 0 || board.drained.contains_key(id_of(worker)) => {
-                    Status::Drained
-                }
-                Some(cause) => Status::BackedOff(cause),
-                None => Status::Available,
-            };
-            if let Some(logged) = self.workers.get_mut(worker)
-                && mem::replace(logged, status) != status
-            {
-                match status {
-                    Status::Available => info!(path, worker, "worker is available again"),
-                    Status::Drained => info!(path, worker, "worker is draining"),
-                    Status::BackedOff(cause) => {
-                        warn!(path, worker, "worker is backed off: {cause}");
-                    }
-                }
+            let is_draining = info.capacity == 0 || board.drained.contains_key(id_of(worker));
+            let logged = self.workers.get_mut(worker);
+            match (logged.map(|it| mem::replace(it, is_draining)), is_draining) {
+                (Some(false), true) => info!(path, worker, "worker is draining"),
+                (Some(true), false) => info!(path, worker, "worker is available again"),
+                _ => {}
             }
         }
     }
@@ -124,6 +128,9 @@ impl<'a> Monitor<'a> {
             .min_by_key(|(_, it)| it.since);
         let age = oldest.map_or(Duration::ZERO, |(_, it)| now - it.since);
         self.meter.set(&count_by_state(board), age);
+        let now_millis = board.tasks.wall_millis(now);
+        self.meter
+            .set_backoffs(backoffs(board, is_at_rest), now_millis);
         if let Some((oldest, entry)) = oldest
             && tasks > 0
             && now >= self.next_warning
@@ -143,23 +150,33 @@ impl<'a> Monitor<'a> {
     }
 }
 
+/// Returns the reason, the id or task, and the end of each long backoff.
+fn backoffs(board: &Board, is_at_rest: bool) -> impl Iterator<Item = (&'static str, &str, u64)> {
+    let workers = board.backoffs.iter().map(|(id, it)| {
+        let reason = if it.crashes > 0 {
+            "crashing"
+        } else {
+            "failing"
+        };
+        (reason, id.as_str(), it.until_millis)
+    });
+    let tasks = board.tasks.entries().take_while(move |_| !is_at_rest);
+    workers.chain(tasks.filter_map(|(name, it)| {
+        let crash = it.task.crash().filter(|it| it.error == SOLE_CRASH)?;
+        Some(("suspect", name, crash.until_millis))
+    }))
+}
+
 /// Returns the number of tasks in each of [`STATES`].
 fn count_by_state(board: &Board) -> [usize; STATES.len()] {
     let mut counts = [0; STATES.len()];
-    let [offline, opening, open, closing, removing, orphaned] = &mut counts;
     for (cohort, names) in board.tasks.cohorts() {
-        let is_owned = cohort
-            .worker
-            .as_ref()
-            .is_some_and(|it| board.workers.contains_key(it));
-        match cohort.state {
-            TaskState::Offline => *offline += names.len(),
-            TaskState::Opening => *opening += names.len(),
-            TaskState::Open if is_owned => *open += names.len(),
-            TaskState::Open => *orphaned += names.len(),
-            TaskState::Closing => *closing += names.len(),
-            TaskState::Removing => *removing += names.len(),
-        }
+        let is_live = |worker| board.workers.contains_key(worker);
+        let index = match cohort.state {
+            TaskState::Open if !cohort.worker.as_ref().is_some_and(is_live) => STATES.len() - 1,
+            state => state as usize,
+        };
+        counts[index] += names.len();
     }
     counts
 }

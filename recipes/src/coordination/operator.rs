@@ -1,16 +1,14 @@
 //! What an operator can ask of a cluster: draining workers and moving tasks.
 
-use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
 use quorate_proto::recipes::names;
 
 use super::cluster::Cluster;
 use super::model::{Folder, WorkerInfo};
 use super::overview::Overview;
+use crate::cache::values::read_values;
 use crate::error::Error;
 use crate::internal::paths::child;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::backoff::Backoff;
-use crate::internal::writes::path_creation::create_parents;
 
 impl Cluster {
     /// Reads the masters, workers and tasks once. Syncs with the leader before reading.
@@ -29,6 +27,7 @@ impl Cluster {
             tasks: self.tasks().await?,
             workers: self.workers().await?,
             drained: drained.into_iter().collect(),
+            backoffs: read_values(self.client(), &self.folder(Folder::Backoff)).await?,
         })
     }
 
@@ -49,10 +48,11 @@ impl Cluster {
             return Ok(());
         }
         self.require_worker(id).await?;
-        self.put(Folder::Drained, id, "").await
+        self.create(Folder::Drained, id, b"").await.map(drop)
     }
 
-    /// Reverts [`drain_worker`](Self::drain_worker), so that the worker's tasks return to it.
+    /// Reverts [`drain_worker`](Self::drain_worker), and ends the id's
+    /// [backoff](super::WorkerBackoff), so that the worker's tasks return to it.
     ///
     /// # Errors
     ///
@@ -62,15 +62,15 @@ impl Cluster {
     ///
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn undrain_worker(&self, id: &str) -> Result<(), Error> {
-        if !self.has(Folder::Drained, id).await? {
-            return self.require_worker(id).await.map(drop);
+        if self.remove(Folder::Drained, id).await? | self.remove(Folder::Backoff, id).await? {
+            return Ok(());
         }
-        let path = child(&self.folder(Folder::Drained), id)?;
-        Ok(Requests::new(self.client()).delete(&path).await?)
+        self.require_worker(id).await.map(drop)
     }
 
     /// Asks the master to move a task to the worker with this id. Does not wait for the move. The
-    /// task is then [pinned](super::Task::pinned), so rebalancing moves other tasks instead.
+    /// task is then [pinned](super::Task::pinned), so rebalancing moves other tasks instead. This
+    /// ends the backoff of both the task and the id.
     ///
     /// # Errors
     ///
@@ -92,8 +92,13 @@ impl Cluster {
                 found: format!("{id:?} as a drained worker"),
             });
         }
+        self.remove(Folder::Backoff, id).await?;
         // Writing the task here would be unsafe: its version restarts if it is removed and re-added.
-        self.put(Folder::Moves, task, id).await
+        let request = child(&self.folder(Folder::Moves), task)?;
+        while !self.create(Folder::Moves, task, id.as_bytes()).await?
+            && !Requests::new(self.client()).set(&request, id).await?
+        {}
+        Ok(())
     }
 
     async fn require_cluster(&self) -> Result<(), Error> {
@@ -130,28 +135,13 @@ impl Cluster {
         Ok(Requests::new(self.client()).get(&path).await?.is_some())
     }
 
-    /// Creates or overwrites a znode in a folder.
-    async fn put(&self, folder: Folder, name: &str, data: &str) -> Result<(), Error> {
-        let (client, parent) = (self.client(), self.folder(folder));
-        let path = child(&parent, name)?;
-        let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
-        let put = || async {
-            match client.create(&path, data, options).await {
-                Err(ClientError::NodeExists { .. }) => {
-                    client.set_data(&path, data, None).await.map(drop)
-                }
-                created => created.map(drop),
-            }
-        };
-        let mut backoff = Backoff::default();
-        loop {
-            match Requests::new(client).retry_idempotent(put).await {
-                Err(ClientError::NoNode { .. }) => {
-                    create_parents(client, &parent, 0, self.acls()).await?;
-                }
-                outcome => return Ok(outcome?),
-            }
-            backoff.wait().await;
+    /// Deletes a znode in a folder, and returns whether it existed.
+    async fn remove(&self, folder: Folder, name: &str) -> Result<bool, Error> {
+        let exists = self.has(folder, name).await?;
+        if exists {
+            let path = child(&self.folder(folder), name)?;
+            Requests::new(self.client()).delete(&path).await?;
         }
+        Ok(exists)
     }
 }

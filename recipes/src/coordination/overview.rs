@@ -6,6 +6,7 @@ use async_stream::try_stream;
 use futures::{Stream, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
+use super::backoffs::WorkerBackoff;
 use super::cluster::Cluster;
 use super::mirror::{Mirror, Replica};
 use super::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
@@ -27,6 +28,10 @@ pub struct Overview {
     pub tasks: BTreeMap<String, Task>,
     /// The ids of the workers that an operator has [drained](Cluster::drain_worker), live or not.
     pub drained: BTreeSet<String>,
+    /// The ids that have crashed or failed recently, live or not. The backoff of a task is in its
+    /// [`Failure`](super::Failure).
+    #[serde(default)]
+    pub backoffs: BTreeMap<String, WorkerBackoff>,
 }
 
 impl Overview {
@@ -42,7 +47,8 @@ impl Replica for Overview {
             Folder::Tasks => self.tasks.keys().cloned().collect(),
             Folder::Workers => self.workers.keys().cloned().collect(),
             Folder::Drained => self.drained.iter().cloned().collect(),
-            Folder::Moves => Vec::new(),
+            Folder::Backoff => self.backoffs.keys().cloned().collect(),
+            Folder::Moves | Folder::Running => Vec::new(),
         }
     }
 
@@ -53,7 +59,8 @@ impl Replica for Overview {
             Folder::Workers => store(&mut self.workers, name, decoded(path, found).unzip().0),
             Folder::Drained if found.is_some() => drop(self.drained.insert(name.to_owned())),
             Folder::Drained => drop(self.drained.remove(name)),
-            Folder::Moves => {}
+            Folder::Backoff => store(&mut self.backoffs, name, decoded(path, found).unzip().0),
+            Folder::Moves | Folder::Running => {}
         }
     }
 }
@@ -89,7 +96,8 @@ impl Cluster {
     pub fn observe(&self) -> impl Stream<Item = Result<Overview, Error>> + Send + Unpin + use<> {
         let cluster = self.clone();
         Box::pin(try_stream! {
-            let mut mirror = Mirror::new(&cluster, &[Folder::Tasks, Folder::Workers, Folder::Drained]);
+            let folders = [Folder::Tasks, Folder::Workers, Folder::Drained, Folder::Backoff];
+            let mut mirror = Mirror::new(&cluster, &folders);
             let mut overview = Overview::default();
             let mut elections = watch_masters(cluster);
             let mut masters = elections.try_next().await;

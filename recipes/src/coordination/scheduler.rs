@@ -5,12 +5,12 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use quorate_client::State;
-use tokio::sync::watch;
+use futures::future::join_all;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info};
 
+use super::blame::blame;
 use super::board::Board;
 use super::cluster::Cluster;
 use super::executor::Executor;
@@ -23,7 +23,6 @@ use super::step::{Action, MAX_STEPS, Step};
 use super::task_table::Timer;
 use crate::election::Leadership;
 use crate::error::Error;
-use crate::internal::metrics::ClusterMeter;
 use crate::internal::paths::join;
 use crate::internal::reads::watched_read::watch_children;
 use crate::internal::requests::Requests;
@@ -31,7 +30,7 @@ use crate::internal::runtime::background::in_any_session;
 
 /// The delay before a task is replanned after a conflict or a lost reply, unless it changes first.
 const REPLAN_AFTER: Duration = Duration::from_millis(100);
-/// The longest time between two rounds, which also advance trials and update metrics.
+/// The longest time between two rounds, which also end backoffs and update metrics.
 const TICK: Duration = Duration::from_secs(5);
 /// Each round visits all cohorts, so the master first pauses for a millisecond per this many.
 const COHORTS_PER_MILLISECOND: usize = 500;
@@ -51,10 +50,10 @@ pub(super) struct Scheduler<'a> {
     mirror: Mirror,
     board: Board,
     failures: Failures,
-    /// A change means that the ensemble may have had an outage. `None` before the first load.
-    connection: Option<watch::Receiver<State>>,
     /// When requested moves are tried again after a failure.
     retry_moves_at: Option<Instant>,
+    /// The same for the records of backoffs.
+    retry_backoffs_at: Option<Instant>,
 }
 
 impl<'a> Scheduler<'a> {
@@ -65,18 +64,8 @@ impl<'a> Scheduler<'a> {
             mirror: Mirror::new(cluster, &Board::FOLDERS),
             board: Board::default(),
             failures: Failures::default(),
-            connection: None,
             retry_moves_at: None,
-        }
-    }
-
-    /// Returns the scheduler for the next candidacy. An outage may have ended this one.
-    pub(super) fn restart(self) -> Self {
-        let mut connection = self.cluster.client().watch_state();
-        connection.mark_changed();
-        Scheduler {
-            connection: Some(connection),
-            ..Scheduler::new(self.cluster, self.policy)
+            retry_backoffs_at: None,
         }
     }
 
@@ -109,19 +98,20 @@ impl<'a> Scheduler<'a> {
             let (roster, deadline) = self.refresh().await?;
             monitor.report(&mut self.board, Instant::now());
             self.expire_drains(leadership).await?;
-            let mut steps = self.board.health.blame.take_steps();
-            if steps.is_empty() {
-                steps = self.requested_moves();
+            if self.update_backoffs(leadership, &monitor).await? {
+                continue;
             }
+            let mut steps = self.requested_moves();
             if steps.is_empty() {
                 steps = plan(&roster, self.board.tasks.cohorts(), self.policy.max_moves);
             }
             if steps.is_empty() {
-                let deadlines = deadline.into_iter().chain(self.retry_moves_at);
+                let deadlines = [deadline, self.retry_moves_at, self.retry_backoffs_at];
+                let deadlines = deadlines.into_iter().flatten();
                 let next = deadlines.fold(Instant::now() + TICK, Instant::min);
                 drop(timeout_at(next, self.mirror.changed()).await);
             } else {
-                self.execute(leadership, &steps, &monitor.meter).await?;
+                self.execute(leadership, &steps, &monitor).await?;
             }
             yield_now().await;
         }
@@ -134,20 +124,8 @@ impl<'a> Scheduler<'a> {
                 .during(sleep(Duration::from_millis(millis as u64)))
                 .await;
         }
+        self.board.tasks.clock = Some((Instant::now(), self.cluster.now_millis()));
         self.mirror.refresh(&mut self.board).await?;
-        if self.board.health.has_departure(&self.board.workers) {
-            // The worker's last writes show whether it has shut down gracefully.
-            self.mirror.refresh(&mut self.board).await?;
-        }
-        let mut connection = self.cluster.client().watch_state();
-        connection.mark_unchanged();
-        if self
-            .connection
-            .replace(connection)
-            .is_some_and(|it| it.has_changed().unwrap_or(true))
-        {
-            self.board.health.note_outage(Instant::now());
-        }
         let session = self.cluster.client().session();
         let timeout = session.map_or(Duration::ZERO, |session| session.timeout());
         Ok(self
@@ -173,6 +151,42 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
+    /// Records crashes and backoffs, and blames the suspects of each crash. Returns whether it has
+    /// attempted a write, which the next plan must see. A failure delays no task.
+    async fn update_backoffs(
+        &mut self,
+        leadership: &Leadership,
+        monitor: &Monitor<'_>,
+    ) -> Result<bool, Error> {
+        self.retry_backoffs_at.take_if(|at| *at <= Instant::now());
+        let now_millis = self.board.tasks.wall_millis(Instant::now());
+        let updates = self.board.backoff_updates(now_millis);
+        if updates.is_empty() || self.retry_backoffs_at.is_some() {
+            return Ok(false);
+        }
+        let executor = Executor {
+            cluster: self.cluster,
+            leadership,
+            board: &self.board,
+        };
+        let writes = updates.iter().map(|(id, it)| executor.update(id, it));
+        let outcomes = self.mirror.during(join_all(writes)).await;
+        let mut steps = Vec::new();
+        for ((id, update), outcome) in updates.iter().zip(outcomes) {
+            if self.failures.isolate(id, outcome)? != Some(true) {
+                self.retry_backoffs_at = Some(Instant::now() + RETRY_AFTER);
+            } else if let Some(record) = &update.record {
+                monitor.report_backoff(record, now_millis);
+                let crashed = update.crashed.iter();
+                steps.extend(crashed.flat_map(|it| blame(&self.board.tasks, it, now_millis)));
+            }
+        }
+        for steps in steps.chunks(MAX_STEPS) {
+            self.execute(leadership, steps, monitor).await?;
+        }
+        Ok(true)
+    }
+
     fn requested_moves(&mut self) -> Vec<Step> {
         self.retry_moves_at.take_if(|at| *at <= Instant::now());
         if self.retry_moves_at.is_some() {
@@ -191,7 +205,7 @@ impl<'a> Scheduler<'a> {
         &mut self,
         leadership: &Leadership,
         steps: &[Step],
-        meter: &ClusterMeter,
+        monitor: &Monitor<'_>,
     ) -> Result<(), Error> {
         let executor = Executor {
             cluster: self.cluster,
@@ -206,8 +220,8 @@ impl<'a> Scheduler<'a> {
                 Some(false) => Some((Timer::Backoff, now + REPLAN_AFTER)),
                 None => Some((Timer::Rejected, now + RETRY_AFTER)),
             };
-            if retry.is_none() && matches!(action, Action::Recall(_)) {
-                meter.count_move();
+            if retry.is_none() {
+                monitor.report_step(task, action);
             }
             self.mirror.invalidate(Folder::Tasks, task);
             if let Action::Pin(_) = action {

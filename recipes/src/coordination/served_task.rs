@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
+use super::legacy::Clones;
 use super::model::name_of;
 use crate::error::LostReason;
 use crate::fencing::{FencedTransaction, FencingToken};
@@ -41,7 +40,7 @@ pub struct ServedTask {
     /// Becomes `true` when the master revokes the assignment. The worker releases the task when
     /// the last receiver is dropped.
     pub(super) recalled: watch::Receiver<bool>,
-    /// Whether this is one of [`Grant::clones`].
+    /// Whether this is one of the application's [`Clones`].
     pub(super) is_counted: bool,
 }
 
@@ -57,40 +56,10 @@ pub(super) struct Grant {
     pub(super) ready: Notify,
     /// Has no permits, and is closed when the handler ends.
     pub(super) running: Semaphore,
-    /// Notified if a panic drops the application's last clone.
-    pub(super) panicked: Notify,
-    /// The number of clones that the application has, apart from those in the worker's maps.
-    pub(super) clones: AtomicUsize,
-}
-
-impl Clone for ServedTask {
-    fn clone(&self) -> Self {
-        self.grant.clones.fetch_add(1, Ordering::Relaxed);
-        let mut clone = self.internal_clone();
-        clone.is_counted = true;
-        clone
-    }
-}
-
-impl Drop for ServedTask {
-    fn drop(&mut self) {
-        let is_last = self.is_counted && self.grant.clones.fetch_sub(1, Ordering::Relaxed) == 1;
-        if is_last && thread::panicking() {
-            self.grant.panicked.notify_one();
-        }
-    }
+    pub(super) clones: Clones,
 }
 
 impl ServedTask {
-    /// Returns a clone whose drop never fails the task.
-    pub(super) fn internal_clone(&self) -> Self {
-        ServedTask {
-            grant: Arc::clone(&self.grant),
-            recalled: self.recalled.clone(),
-            is_counted: false,
-        }
-    }
-
     /// Returns the name of the task.
     pub fn name(&self) -> &str {
         name_of(&self.grant.assignment)

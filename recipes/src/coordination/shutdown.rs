@@ -44,6 +44,7 @@ impl Worker {
     #[instrument(name = "Worker::shutdown", level = "debug", skip_all, fields(path = self.cluster.path()))]
     pub async fn shutdown(&self, drain_timeout: Duration) -> Result<(), Error> {
         let (guard, path) = (self.guard(), self.cluster.path());
+        let recorded = self.joined.borrow().marker.delete();
         let overdue = self.controls.overdue.load(Relaxed);
         let delivery = if drain_timeout.is_zero() {
             Delivery::Restarting
@@ -63,6 +64,8 @@ impl Worker {
             // Let the cancelled tasks record their failure.
             drop(timeout(RETURN_TIMEOUT, assigned.wait_for(|count| *count == 0)).await);
         }
+        // The process may exit as soon as this call returns.
+        drop(timeout(RETURN_TIMEOUT, recorded).await);
         let has_flushed = is_closed && self.controls.overdue.load(Relaxed) == overdue;
         let state = guard.state();
         self.leave();

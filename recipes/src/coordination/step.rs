@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_client::Stat;
 
-use super::model::{Task, TaskState, id_of};
+use super::model::{Failure, Task, TaskState, id_of};
 
 /// The maximum length of a plan, which bounds the master's requests in flight.
 pub(super) const MAX_STEPS: usize = 1000;
@@ -22,14 +22,14 @@ pub(super) enum Action {
     Assign(String, Home),
     /// Unassigns the task from a worker that is gone.
     Free,
-    /// Records this error for a task that may have crashed its worker.
-    Blame(&'static str),
+    /// Records a crash that the task may have caused.
+    Blame(Failure),
+    /// Forgets the crashes of a task that has stayed open.
+    Acquit,
     /// Asks the task's worker to stop.
     Recall(Home),
     /// Makes the task's worker its home.
     Rehome,
-    /// Like `Rehome`, for a task that has recovered: also forgets its crashes.
-    Settle,
     /// Accepts an operator's request to move the task to the worker with this id.
     Pin(String),
 }
@@ -48,9 +48,7 @@ impl Action {
         let mut next = task.clone();
         next.home = match self {
             Action::Assign(_, Home::Replace) | Action::Recall(Home::Replace) => None,
-            Action::Rehome | Action::Settle => {
-                task.worker.as_deref().map(|name| id_of(name).to_owned())
-            }
+            Action::Rehome => task.worker.as_deref().map(|name| id_of(name).to_owned()),
             _ => task.effective_home(),
         };
         next.pinned &= next.home == task.home;
@@ -63,13 +61,19 @@ impl Action {
                 next.epoch = task.current_epoch(stat).saturating_add(1);
             }
             Action::Free => return next.released(),
-            Action::Blame(error) => return next.crashed(error),
+            Action::Blame(crash) => {
+                next.failure = Some(crash.clone());
+                // After a first crash, the task still waits for the worker's restart.
+                if crash.attempts > 1 {
+                    return next.released();
+                }
+            }
             // The task may have crashed this worker too, which only the session's expiry will show.
             Action::Recall(_) => {
                 (next.state, next.failure) = (TaskState::Closing, task.crash().cloned());
             }
             Action::Rehome => next.failure = task.crash().cloned(),
-            Action::Settle => next.failure = None,
+            Action::Acquit => next.failure = None,
             Action::Pin(id) => {
                 (next.home, next.pinned, next.failure) = (Some(id.clone()), true, None);
             }

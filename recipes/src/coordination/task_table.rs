@@ -8,17 +8,9 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
-use super::model::{Failure, SOLE_CRASH, Task, TaskState, id_of};
+use super::blame::{MAX_CRASH_BACKOFF, STABLE_AFTER, Suspicion};
+use super::model::{Task, TaskState, backoff, id_of, millis};
 
-/// The bounds of the delay before a failed task is assigned again. It doubles with each failure.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The bounds of that delay from the second crash on. It quadruples, since each attempt may take
-/// all tasks of a worker out of service.
-const MIN_CRASH_BACKOFF: Duration = Duration::from_secs(2);
-const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
-/// Workers that leave one after another without a drain can make a healthy task a suspect this often.
-const DOUBTFUL_CRASHES: u32 = 6;
 /// The time after which a task's worker becomes its home, if the task has failed or its home is gone.
 pub(super) const SETTLE_AFTER: Duration = Duration::from_secs(600);
 
@@ -34,6 +26,10 @@ pub(super) struct TaskTable {
     deadlines: BTreeSet<(Instant, Arc<str>)>,
     /// The number of new failures, until the monitor resets it.
     pub(super) failures: u64,
+    /// The workers on which a healthy task has failed, until the master has judged them.
+    pub(super) failing: BTreeSet<String>,
+    /// An instant, and the wall-clock time at that instant in milliseconds.
+    pub(super) clock: Option<(Instant, u64)>,
 }
 
 #[derive(Debug)]
@@ -42,12 +38,6 @@ pub(super) struct Entry {
     pub(super) stat: Stat,
     /// When this master saw the task open, or cease to be open.
     pub(super) since: Instant,
-    /// When this master saw the task open on its current worker. A recall keeps this.
-    pub(super) opened: Option<Instant>,
-    /// The servers' time of that opening, or else of the assignment.
-    pub(super) started_millis: i64,
-    /// Whether the task was a suspect when it last lost a worker, and has not settled since.
-    pub(super) is_suspect: bool,
     timer: Option<(Timer, Instant)>,
 }
 
@@ -58,7 +48,8 @@ pub(super) struct Cohort {
     pub(super) state: TaskState,
     pub(super) home: Option<String>,
     pub(super) pinned: bool,
-    /// The worker whose departure ends the effect of a failure.
+    pub(super) suspicion: Option<Suspicion>,
+    /// The worker whose departure ends the effect of a handler's failure.
     pub(super) failed_on: Option<String>,
     /// The number of failures of a task that is ready for a retry; otherwise 0.
     pub(super) attempts: u32,
@@ -81,6 +72,11 @@ impl TaskTable {
         &self.cohorts
     }
 
+    /// Returns the wall-clock time of `now` in milliseconds.
+    pub(super) fn wall_millis(&self, now: Instant) -> u64 {
+        self.clock.map_or(0, |(at, wall)| wall + millis(now - at))
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.entries.keys().map(|name| &**name)
     }
@@ -91,7 +87,7 @@ impl TaskTable {
             .map(|entry| (&entry.task, &entry.stat))
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &Entry)> {
+    pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = (&str, &Entry)> {
         self.entries.iter().map(|(name, entry)| (&**name, &**entry))
     }
 
@@ -105,12 +101,6 @@ impl TaskTable {
         names.map(|name| (name, &*self.entries[name])).collect()
     }
 
-    pub(super) fn mark_suspect(&mut self, name: &str) {
-        if let Some(entry) = self.entries.get_mut(name) {
-            entry.is_suspect = true;
-        }
-    }
-
     /// Records the state of a task; `None` if it is gone.
     pub(super) fn set(&mut self, name: &str, found: Option<(Task, Stat)>, now: Instant) {
         let known = self.get(name).map(|(_, stat)| stat.mzxid);
@@ -121,39 +111,33 @@ impl TaskTable {
         let Some((mut task, stat)) = found else {
             return;
         };
-        let (mut since, mut is_suspect, mut is_new_failure) = (now, false, true);
-        let (mut opened, mut started_millis) =
-            ((task.state == TaskState::Open).then_some(now), stat.mtime);
+        let mut since = now;
         if let Some(before) = before.filter(|it| it.stat.czxid == stat.czxid) {
             let open_epoch = |task: &Task| (task.state == TaskState::Open).then_some(task.epoch);
             if open_epoch(&before.task) == open_epoch(&task) {
                 since = before.since;
             }
-            if before.task.epoch == task.epoch && (before.opened.is_some() || opened.is_none()) {
-                (opened, started_millis) = (before.opened, before.started_millis);
+            if let Some(failure) = &task.failure
+                && task.failure != before.task.failure
+            {
+                self.failures += 1;
+                if failure.attempts == 1 && task.crash().is_none() {
+                    self.failing.insert(failure.worker.clone());
+                }
             }
-            is_suspect = before.is_suspect && now - before.since < SETTLE_AFTER;
-            is_new_failure = task.failure.is_some() && task.failure != before.task.failure;
-            self.failures += u64::from(is_new_failure);
             // A worker of release 0.2.0 erases the destination of a move when it returns the task.
             if before.task.pinned && task.home.is_none() {
                 (task.home, task.pinned) = (before.task.home, true);
             }
         }
-        let timer =
-            failure_timer(name, &task, is_new_failure).map(|(timer, delay)| (timer, now + delay));
-        self.insert(
-            name,
-            Entry {
-                task,
-                stat,
-                since,
-                opened,
-                started_millis,
-                is_suspect,
-                timer,
-            },
-        );
+        let timer = failure_timer(&task, self.wall_millis(now));
+        let entry = Entry {
+            task,
+            stat,
+            since,
+            timer: timer.map(|(timer, delay)| (timer, now + delay)),
+        };
+        self.insert(name, entry);
     }
 
     /// Excludes a task from plans until `deadline`, or until it changes.
@@ -209,11 +193,6 @@ impl Entry {
     /// in for it, or a mass failure would leave a cohort for every triple of workers.
     fn failed_on(&self) -> Option<&String> {
         let failed_on = &self.task.failure.as_ref()?.worker;
-        if self.task.crash().is_some() {
-            // After its backoff, the task moves like any other.
-            let is_resting = self.task.state == TaskState::Open || self.timer.is_some();
-            return is_resting.then_some(failed_on);
-        }
         let is_home = self.task.home.as_deref() == Some(id_of(failed_on));
         self.task
             .worker
@@ -223,14 +202,15 @@ impl Entry {
     }
 
     fn cohort(&self) -> Cohort {
-        let task = &self.task;
-        let is_due = task.worker.is_none() && self.timer.is_none();
+        let (task, suspicion) = (&self.task, self.task.crash().map(Suspicion::of));
+        let is_due = task.worker.is_none() && self.timer.is_none() && suspicion.is_none();
         Cohort {
             worker: task.worker.clone(),
             state: task.state,
             home: task.effective_home(),
             pinned: task.pinned,
-            failed_on: self.failed_on().cloned(),
+            suspicion,
+            failed_on: self.failed_on().filter(|_| suspicion.is_none()).cloned(),
             attempts: task
                 .failure
                 .as_ref()
@@ -241,36 +221,17 @@ impl Entry {
     }
 }
 
-/// Returns the timer of a task that has failed. A crash outlasts moves, but delays only one retry.
-fn failure_timer(name: &str, task: &Task, is_new: bool) -> Option<(Timer, Duration)> {
+/// Returns the timer of a task that has failed.
+fn failure_timer(task: &Task, now_millis: u64) -> Option<(Timer, Duration)> {
     let failure = task.failure.as_ref()?;
-    match task.state {
-        TaskState::Open => Some((Timer::Probation, SETTLE_AFTER)),
+    let remaining = Duration::from_millis(failure.until_millis.saturating_sub(now_millis));
+    match (task.state, task.crash()) {
+        (TaskState::Open, None) => Some((Timer::Probation, SETTLE_AFTER)),
+        (TaskState::Open, Some(_)) => Some((Timer::Probation, STABLE_AFTER)),
         _ if task.worker.is_some() => None,
-        _ if task.crash().is_none() => Some((Timer::Backoff, backoff(failure.attempts))),
-        _ => is_new.then(|| (Timer::Backoff, crash_backoff(name, failure))),
-    }
-}
-
-fn backoff(attempts: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(attempts.saturating_sub(1));
-    MAX_BACKOFF.min(MIN_BACKOFF * factor)
-}
-
-/// Spreads the retries of several suspects over a short time, so that the next crash has only one.
-fn crash_backoff(task: &str, crash: &Failure) -> Duration {
-    let delay = MIN_CRASH_BACKOFF * 4_u32.saturating_pow(crash.attempts.saturating_sub(2));
-    if crash.error == SOLE_CRASH {
-        let is_certain = crash.attempts > DOUBTFUL_CRASHES;
-        delay.min(if is_certain {
-            MAX_CRASH_BACKOFF
-        } else {
-            MAX_BACKOFF
-        })
-    } else {
-        delay
-            .min(MAX_BACKOFF)
-            .mul_f64(fraction((task, crash.attempts)))
+        // A worker whose clock is behind must not cause a busy loop.
+        (_, None) => Some((Timer::Backoff, backoff(failure.attempts))),
+        (_, Some(_)) => Some((Timer::Backoff, remaining.min(MAX_CRASH_BACKOFF))),
     }
 }
 
@@ -278,15 +239,4 @@ fn crash_backoff(task: &str, crash: &Failure) -> Duration {
 pub(super) fn fraction(value: impl Hash) -> f64 {
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
     fastrand::Rng::with_seed(hash).f64()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backoff_doubles_up_to_its_limit() {
-        let delays = [0, 1, 2, 3, 10, u32::MAX].map(|attempts| backoff(attempts).as_millis());
-        assert_eq!(delays, [100, 100, 200, 400, 30_000, 30_000]);
-    }
 }

@@ -2,11 +2,9 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{Fuse, FusedFuture};
 use quorate_client::{OneshotWatch, Stat};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -15,6 +13,7 @@ use tracing::warn;
 use super::cluster::Cluster;
 use super::controls::Controls;
 use super::handler::{Delivery, Outcome};
+use super::legacy::{Clones, USER_PANICKED};
 use super::model::{Task, TaskState, decoded, name_of, store, write_task};
 use super::outcome::{Failures, RETRY_AFTER, is_committed, is_fatal, is_missing};
 use super::served_task::{Grant, Served, ServedTask};
@@ -33,7 +32,6 @@ const CLONE_WARNING_AFTER: Duration = Duration::from_secs(5);
 const RETURNED_EARLY: &str = "the handler returned before the task was recalled";
 const OPEN_OVERDUE: &str = "the handler was not ready within its deadline";
 const CLOSE_OVERDUE: &str = "the task did not close within its deadline";
-const USER_PANICKED: &str = "the last user of the task panicked";
 
 /// What the tenures of a worker share while it has one znode.
 pub(super) struct Membership {
@@ -52,10 +50,8 @@ impl Membership {
         controls: &Arc<Controls>,
         served: &watch::Sender<Result<Served, Error>>,
     ) -> Self {
-        let mut cluster = cluster.clone();
-        cluster.settings.client = guard.client().clone();
         Membership {
-            cluster,
+            cluster: cluster.bound_to(guard.client()),
             guard: Arc::clone(guard),
             controls: Arc::clone(controls),
             served: served.clone(),
@@ -122,9 +118,18 @@ impl<'a> Tenure<'a> {
                 token: FencingToken(stat.mzxid),
                 ready: Notify::new(),
                 running: Semaphore::new(0),
-                panicked: Notify::new(),
-                clones: AtomicUsize::new(0),
+                clones: Clones::default(),
             });
+            if task.crash().is_some() {
+                // The token tells the master that a crash happened after the suspect had started.
+                let (epoch, fencing_token) = (grant.epoch, Some(grant.token));
+                let started = Task {
+                    epoch,
+                    fencing_token,
+                    ..task
+                };
+                self.retry(|| self.try_write(&started, &stat)).await?;
+            }
             self.serve(grant, (found, watch), recall).await?;
         }
         self.retry(|| self.try_return()).await
@@ -144,23 +149,16 @@ impl<'a> Tenure<'a> {
             is_counted: false,
         };
         let mut delivery = self.membership.controls.delivery.subscribe();
-        let current = delivery.borrow_and_update().clone();
-        let mut handler = match current {
-            Delivery::Handler(handler) => handler.spawn(task.clone()).fuse(),
-            Delivery::Undecided | Delivery::Listing => {
-                task.ready();
-                Fuse::terminated()
-            }
-            Delivery::Leaving | Delivery::Restarting => return Ok(()),
+        let Delivery::Handler(handler) = delivery.borrow_and_update().clone() else {
+            return Ok(());
         };
-        let has_handler = !handler.is_terminated();
+        let (lists_late, mut handler) = (handler.lists_late, handler.spawn(task.clone()));
         let mut failure = tokio::select! {
             biased;
             _ = recall => None,
             Ok(()) = delivery.changed() => None,
             outcome = &mut handler => Some(outcome.err().unwrap_or_else(|| RETURNED_EARLY.to_owned())),
-            () = task.grant.panicked.notified(), if !has_handler => Some(USER_PANICKED.to_owned()),
-            failure = self.keep_open(&task, read, has_handler) => failure?,
+            failure = self.keep_open(&task, read, lists_late) => failure?,
         };
         users.send_replace(true);
         self.membership.publish(self.name, None);
@@ -188,13 +186,11 @@ impl<'a> Tenure<'a> {
     /// Waits for the handler and the other users of a recalled task.
     async fn close(
         &self,
-        handler: impl FusedFuture<Output = Outcome>,
+        handler: impl Future<Output = Outcome>,
         grant: &Grant,
         users: &watch::Sender<bool>,
     ) {
-        if !handler.is_terminated()
-            && let Err(error) = handler.await
-        {
+        if let Err(error) = handler.await {
             warn!(task = self.path, error, "task failed while stopping");
         }
         grant.running.close();
@@ -225,7 +221,7 @@ impl<'a> Tenure<'a> {
         &self,
         served: &ServedTask,
         (mut found, mut watch): (Found, OneshotWatch),
-        has_handler: bool,
+        lists_late: bool,
     ) -> Result<Option<String>, Error> {
         let mut overdue = pin!(sleep(self.membership.controls.deadline));
         let fencing_token = Some(served.fencing_token());
@@ -239,7 +235,7 @@ impl<'a> Tenure<'a> {
         while created(&found) == czxid {
             match self.own(&found).filter(|_| is_ready) {
                 Some((task, stat)) if is_unpublished(&task) => {
-                    if has_handler {
+                    if !lists_late {
                         // Clients send requests as soon as they see the write.
                         self.membership.publish(self.name, Some(served));
                     }
@@ -250,7 +246,7 @@ impl<'a> Tenure<'a> {
                         fencing_token,
                         ..task
                     };
-                    self.retry(|| self.try_open(&open, &stat)).await?;
+                    self.retry(|| self.try_write(&open, &stat)).await?;
                 }
                 own => {
                     if own.is_some_and(|(task, _)| task.state == TaskState::Open) {
@@ -272,9 +268,9 @@ impl<'a> Tenure<'a> {
         Ok(None)
     }
 
-    /// Marks the task as open. Also completes if its znode has changed since `stat`.
-    async fn try_open(&self, open: &Task, stat: &Stat) -> Result<Option<()>, Error> {
-        if self.write(open.clone(), stat).await? {
+    /// Writes the task. Also completes if its znode has changed since `stat`.
+    async fn try_write(&self, task: &Task, stat: &Stat) -> Result<Option<()>, Error> {
+        if self.write(task.clone(), stat).await? {
             return Ok(Some(()));
         }
         let current = self.read_own().await?;
@@ -312,7 +308,7 @@ impl<'a> Tenure<'a> {
         };
         // The user may have been a single request, so the backoff must not grow.
         task.failure.take_if(|_| error == USER_PANICKED);
-        let failed = task.failed(worker, error);
+        let failed = task.failed(worker, error, self.membership.cluster.now_millis());
         Ok(self.write(failed, &stat).await?.then_some(()))
     }
 

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use quorate_client::{Client, Error as ClientError};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::{instrument, warn};
+use tracing::instrument;
 
 use super::cluster::Cluster;
 use super::controls::Controls;
-use super::handler::{Delivery, Handler};
+use super::handler::Handler;
 use super::member::{Joined, Member, enter};
 use super::model::{WorkerInfo, name_of};
 use super::served_task::{Served, ServedTask};
@@ -42,8 +43,8 @@ pub struct Worker {
     clones: Option<Arc<()>>,
     info: watch::Sender<WorkerInfo>,
     /// The worker's current or most recent znode.
-    joined: watch::Receiver<Joined>,
-    current: watch::Receiver<Result<Served, Error>>,
+    pub(super) joined: watch::Receiver<Joined>,
+    pub(super) current: watch::Receiver<Result<Served, Error>>,
 }
 
 /// The future returned by [`Worker::report`]. It is always ready, because the call itself takes
@@ -95,45 +96,19 @@ impl Worker {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
     {
-        Self::spawn(
-            cluster,
-            info,
-            deadline,
-            Delivery::Handler(Handler::new(handler)),
-        )
-        .await
+        let handler = Handler::new(handler, Handle::try_current().ok());
+        Self::spawn(cluster, info, Controls::new(handler, deadline)).await
     }
 
-    /// Joins a cluster without a handler or a deadline, and waits until the worker is visible to the
-    /// master.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Group::join`](crate::Group::join).
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. Dropping the future deletes the worker's znode.
-    #[instrument(name = "Worker::join", level = "debug", skip_all, fields(path = cluster.path()))]
-    #[deprecated(note = "tasks may open before they have a handler; use `Worker::start`")]
-    pub async fn join(cluster: &Cluster, info: &WorkerInfo) -> Result<Self, Error> {
-        Self::spawn(cluster, info, Duration::MAX, Delivery::Undecided).await
-    }
-
-    fn spawn<'a>(
+    pub(super) fn spawn<'a>(
         cluster: &'a Cluster,
         info: &'a WorkerInfo,
-        deadline: Duration,
-        delivery: Delivery,
+        controls: Controls,
     ) -> Boxed<'a, Result<Self, Error>> {
         Box::pin(async move {
             let (joined, current_joined) = watch::channel(enter(cluster, info).await?);
             let (info, infos) = watch::channel(info.clone());
-            let controls = Arc::new(Controls {
-                delivery: watch::Sender::new(delivery),
-                deadline,
-                ..Controls::default()
-            });
+            let controls = Arc::new(controls);
             let (served, current) = watch::channel(Ok(Served::default()));
             let member = Member {
                 cluster: cluster.clone(),
@@ -142,7 +117,7 @@ impl Worker {
                 served,
                 controls: Arc::clone(&controls),
             };
-            cluster.client().spawn(member.run());
+            cluster.client().spawn(member.run(info.clone()));
             Ok(Worker {
                 controls,
                 clones: Some(Arc::default()),
@@ -152,49 +127,6 @@ impl Worker {
                 current,
             })
         })
-    }
-
-    /// Sets the handler, which runs as described for [`start`](Self::start).
-    ///
-    /// Call this right after [`join`](Self::join). A worker without a handler opens its tasks itself
-    /// after one second, or once [`tasks`](Self::tasks) or [`changed`](Self::changed) is called.
-    /// Setting a handler later, or replacing it, recalls the current tasks.
-    ///
-    /// The future counts as a clone of the worker, and resolves once the worker has
-    /// [left](Self::leave).
-    ///
-    /// # Errors
-    ///
-    /// Returns the error that stopped the worker, for example because the client was closed.
-    ///
-    /// # Cancel safety
-    ///
-    /// Serving starts when this method is called. Dropping the future does not stop it while the
-    /// worker has another clone, so the handlers keep running during a [`drain`](Self::drain).
-    #[deprecated(note = "pass the handler to `Worker::start`, and await `Worker::stopped`")]
-    pub fn serve<H, F, E>(
-        &self,
-        handler: H,
-    ) -> impl Future<Output = Result<(), Error>> + Send + use<H, F, E>
-    where
-        H: FnOnce(ServedTask) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: Display,
-    {
-        let delivery = Delivery::Handler(Handler::new(handler));
-        let previous = self.controls.delivery.send_replace(delivery);
-        if matches!(previous, Delivery::Listing) && self.assigned() > 0 {
-            warn!(
-                path = self.cluster.path(),
-                "recalling tasks that opened without a handler; call serve right after join"
-            );
-        }
-        let worker = self.clone();
-        async move {
-            let outcome = worker.stopped().await;
-            drop(worker);
-            outcome
-        }
     }
 
     /// Waits until the worker has left the cluster for good.
@@ -214,7 +146,7 @@ impl Worker {
     /// Handlers are cancelled, and tasks that are still in use are lost.
     pub fn leave(&self) {
         self.controls.leave.notify_one();
-        self.joined.borrow().guard.hold.lose(LostReason::Released);
+        self.joined.borrow().leave();
     }
 
     /// Returns the name of the worker's znode, as used in
@@ -307,36 +239,9 @@ impl Worker {
 
     /// Returns the open tasks of the worker, by name. None of them can move to another worker until
     /// the returned map is dropped.
-    ///
-    /// Without a [handler](Self::start), a task fails if a panic drops the application's last clone
-    /// of it, even one that was held for a single request. The entries of this map do not count as
-    /// such clones. Any other drop leaves the task open.
     pub fn tasks(&self) -> Arc<BTreeMap<String, ServedTask>> {
-        self.controls.default_to_listing();
+        self.controls.is_listed.send_replace(true);
         self.current.borrow().clone().unwrap_or_default()
-    }
-
-    /// Waits until the set of served tasks changes.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error that stopped the worker, for example because the client was closed. No
-    /// task is served after that.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    #[deprecated(note = "pass a handler to `Worker::start`")]
-    pub async fn changed(&mut self) -> Result<(), Error> {
-        self.controls.default_to_listing();
-        if let Err(error) = &*self.current.borrow() {
-            return Err(error.clone());
-        }
-        if self.current.changed().await.is_err() {
-            return Err(ClientError::Closed.into());
-        }
-        let outcome = self.current.borrow_and_update().clone();
-        outcome.map(drop)
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) use inner::{ClusterMeter, GuardMeter, granted_after};
 
 #[cfg(feature = "metrics")]
 mod inner {
+    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use metrics::{Counter, Gauge, counter, gauge, histogram};
@@ -35,10 +36,14 @@ mod inner {
 
     /// Measures a cluster while this process is its active master.
     pub(crate) struct ClusterMeter {
+        path: String,
         tasks: Vec<Gauge>,
+        /// The gauges of the backoffs in force, by reason and name.
+        backoffs: BTreeMap<(&'static str, String), Gauge>,
         oldest: Gauge,
         moves: Counter,
         failures: Counter,
+        crashes: Counter,
     }
 
     impl ClusterMeter {
@@ -46,6 +51,9 @@ mod inner {
             let tasks = |&state| gauge!("quorate_recipes_tasks", "path" => path.to_owned(), "state" => state);
             let labels = [("path", path.to_owned())];
             ClusterMeter {
+                path: path.to_owned(),
+                backoffs: BTreeMap::new(),
+                crashes: counter!("quorate_recipes_worker_crashes_total", &labels),
                 tasks: states.iter().map(tasks).collect(),
                 oldest: gauge!("quorate_recipes_oldest_transition_seconds", &labels),
                 moves: counter!("quorate_recipes_task_moves_total", &labels),
@@ -61,6 +69,30 @@ mod inner {
             self.oldest.set(oldest);
         }
 
+        /// Sets the remaining time of each backoff, given as its reason, name and end. Resets those
+        /// that have ended.
+        pub(crate) fn set_backoffs<'a>(
+            &mut self,
+            backoffs: impl Iterator<Item = (&'static str, &'a str, u64)>,
+            now_millis: u64,
+        ) {
+            let mut ended = std::mem::take(&mut self.backoffs);
+            for (reason, name, until) in backoffs.filter(|(.., until)| *until > now_millis) {
+                let key = (reason, name.to_owned());
+                let gauge = ended.remove(&key).unwrap_or_else(|| {
+                    let (path, name) = (self.path.clone(), name.to_owned());
+                    gauge!("quorate_recipes_backoff_seconds", "path" => path, "reason" => reason, "name" => name)
+                });
+                gauge.set(Duration::from_millis(until - now_millis));
+                self.backoffs.insert(key, gauge);
+            }
+            ended.values().for_each(|gauge| gauge.set(0));
+        }
+
+        pub(crate) fn count_crash(&self) {
+            self.crashes.increment(1);
+        }
+
         pub(crate) fn count_move(&self) {
             self.moves.increment(1);
         }
@@ -73,6 +105,7 @@ mod inner {
     impl Drop for ClusterMeter {
         fn drop(&mut self) {
             self.tasks.iter().for_each(|gauge| gauge.set(0));
+            self.backoffs.values().for_each(|gauge| gauge.set(0));
             self.oldest.set(0);
         }
     }
@@ -143,6 +176,10 @@ mod inner {
         }
 
         pub(crate) fn set(&self, _: &[usize], _: Duration) {}
+
+        pub(crate) fn set_backoffs(&mut self, _: impl Iterator, _: u64) {}
+
+        pub(crate) fn count_crash(&self) {}
 
         pub(crate) fn count_move(&self) {}
 

@@ -130,7 +130,12 @@ async fn metrics_report_the_tasks_of_the_active_master() {
         recorded.count("task_failures_total /store") > 0
     })
     .await;
+    until("the backoff", async || {
+        recorded.level("backoff_seconds /store failing w") > 0.0
+    })
+    .await;
     master.abort();
     assert!(master.await.is_err());
+    assert_eq!(recorded.level("backoff_seconds /store failing w"), 0.0);
     assert_eq!(recorded.level("tasks /store offline"), 0.0);
 }

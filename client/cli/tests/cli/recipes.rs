@@ -243,6 +243,31 @@ async fn operator_drains_a_worker_and_moves_a_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn operator_sees_a_backoff_and_ends_it() {
+    let cli = Cli::start().await;
+    let cluster = start_cluster(&cli).await;
+    // A marker without its worker is a crash.
+    for marker in ["/store/running/b,1", "/store/running/b,2"] {
+        cli.ok(&["create", marker]).await;
+    }
+    until("the backoff", async || {
+        let overview = cluster.overview().await.unwrap();
+        overview.backoffs.get("b").is_some_and(|it| it.crashes == 2)
+    })
+    .await;
+    let out = cli.ok(&["recipe", "/store"]).await;
+    let row = out.lines().find(|row| row.starts_with("  b  ")).unwrap();
+    assert!(row.contains("backed off"), "{out}");
+    assert!(row.ends_with(" left: it keeps crashing"), "{out}");
+    assert_eq!(
+        cli.json(&["recipe", "/store"]).await["backoffs"]["b"]["crashes"],
+        2
+    );
+    cli.ok(&["undrain", "/store", "b"]).await;
+    assert!(cluster.overview().await.unwrap().backoffs.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn steering_an_unknown_name_changes_nothing() {
     let cli = Cli::start().await;
     let _cluster = start_cluster(&cli).await;

@@ -4,6 +4,7 @@
 //! its share, strongest first, and the remaining tasks fill the places that are left. The cost
 //! depends on the number of workers, cohorts and steps, but not on the number of tasks.
 
+mod retries;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -12,46 +13,43 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::shares::{limited_shares, retry_target};
-use super::health::Restriction;
+use self::retries::Load;
+use self::shares::shares;
+use super::blame::Suspicion;
 use super::model::{TaskState, id_of};
 use super::step::{Action, Home, MAX_STEPS, Step};
-use super::task_table::{Cohort, Cohorts, Timer, fraction};
+use super::task_table::{Cohort, Cohorts, Timer};
 
 /// The workers, as planning sees them.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     /// The capacity of each live worker by name; 0 if it may not have tasks.
     pub(super) capacities: BTreeMap<String, u32>,
-    /// The restricted workers by name. If there are any, another worker has capacity and is not.
-    pub(super) restrictions: BTreeMap<String, Restriction>,
+    /// The workers that keep their tasks, and receive no more.
+    pub(super) frozen: BTreeSet<String>,
+    /// The workers for which no task is recalled, because they are starting or failing.
+    pub(super) unproven: BTreeSet<String>,
+    /// The names of missing workers that have crashed.
+    pub(super) crashed: BTreeSet<String>,
+    /// Whether the tasks of a crash avoid the unproven workers, which may be the next processes of a
+    /// crash loop. That needs half of the workers to be proven.
+    pub(super) prefers_proven: bool,
     /// The names of missing workers whose grace period is running.
     pub(super) awaited: BTreeSet<String>,
     /// The ids of workers that are no longer expected to return.
     pub(super) retired: BTreeSet<String>,
     /// More workers are expected, so tasks only return to those that had them.
     pub(super) is_starting: bool,
-    /// An id has two workers, one of which may have crashed, so rebalancing changes no home.
-    pub(super) is_provisional: bool,
 }
 
 impl Roster {
-    fn is_frozen(&self, worker: &str) -> bool {
-        self.restrictions.get(worker) == Some(&Restriction::Frozen)
-    }
-
-    /// Returns whether tasks may claim a place on `worker`, their home.
+    /// Returns whether tasks may claim a place on `worker`, their home. A claim of a task that is
+    /// on another live worker, or was just recalled from one, would be a recall for the home.
     fn admits(&self, worker: &str, cohort: &Cohort) -> bool {
-        self.restrictions
-            .get(worker)
-            .is_none_or(|it| cohort.pinned && matches!(it, Restriction::Failing(_)))
-    }
-
-    fn limit(&self, worker: &str) -> Option<usize> {
-        match self.restrictions.get(worker)? {
-            Restriction::Frozen => None,
-            Restriction::Trial(limit) | Restriction::Failing(limit) => Some(*limit),
-        }
+        let is_orphan = |name| !self.capacities.contains_key(name);
+        !self.unproven.contains(worker)
+            || cohort.pinned
+            || cohort.worker.as_ref().map_or(self.is_starting, is_orphan)
     }
 }
 
@@ -62,13 +60,9 @@ pub(super) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
         .iter()
         .filter_map(|(cohort, names)| planner.group(cohort, names));
     let mut groups: Vec<_> = groups.collect();
-    groups.sort_by_key(|group| {
-        // A task in transit to its home keeps its place, or it would swap forever with one that stays away.
-        let can_stay =
-            roster.is_provisional && group.rank == Rank::Returning && group.host.is_some();
-        (group.rank, can_stay, group.cohort.state != TaskState::Open)
-    });
+    groups.sort_by_key(|group| (group.rank, group.cohort.state != TaskState::Open));
     planner.grant_claims(&mut groups);
+    planner.count_loads(&groups);
     let mut budget = Budget::new(&groups, max_moves);
     groups.retain(|group| !matches!(group.cohort.timer, Some(Timer::Backoff | Timer::Rejected)));
     for group in groups.iter().filter(|group| !group.is_owned) {
@@ -91,7 +85,8 @@ struct Planner<'a> {
     workers: Vec<&'a str>,
     by_id: BTreeMap<&'a str, usize>,
     capacities: Vec<u32>,
-    limits: Vec<Option<usize>>,
+    is_unproven: Vec<bool>,
+    loads: Vec<Load>,
     /// The number of places that each worker has left.
     room: Vec<usize>,
     steps: Vec<Step>,
@@ -109,8 +104,6 @@ struct Group<'a> {
     rank: Rank,
     /// The number of tasks whose claim is granted.
     granted: usize,
-    /// The number of other tasks that stay on the host while the roster is provisional.
-    staying: usize,
 }
 
 /// The strength of a claim, strongest first.
@@ -120,8 +113,8 @@ enum Rank {
     Pinned,
     AtHome,
     Returning,
-    /// The task has failed on a live worker. It keeps its place at home wherever it is retried, so
-    /// neither a broken task nor a broken worker causes healthy tasks to move until it settles.
+    /// The task has failed on a live worker, or is a repeated suspect. It keeps its place at home
+    /// wherever it is retried, so neither a broken task nor a broken worker moves healthy tasks.
     Failed,
     /// The home is unavailable, so the task claims its current worker.
     Guest,
@@ -140,16 +133,14 @@ impl<'a> Planner<'a> {
         let available = roster
             .capacities
             .iter()
-            .filter(|(name, capacity)| **capacity > 0 && !roster.is_frozen(name));
+            .filter(|(name, capacity)| **capacity > 0 && !roster.frozen.contains(*name));
         let workers: Vec<_> = available.map(|(name, _)| name.as_str()).collect();
         Planner {
             roster,
             by_id: workers.iter().copied().map(id_of).zip(0..).collect(),
-            capacities: workers
-                .iter()
-                .map(|name| roster.capacities[*name])
-                .collect(),
-            limits: workers.iter().map(|name| roster.limit(name)).collect(),
+            capacities: Vec::from_iter(workers.iter().map(|it| roster.capacities[*it])),
+            is_unproven: Vec::from_iter(workers.iter().map(|it| roster.unproven.contains(*it))),
+            loads: vec![Load::default(); workers.len()],
             room: vec![usize::MAX; workers.len()],
             workers,
             steps: Vec::new(),
@@ -158,11 +149,8 @@ impl<'a> Planner<'a> {
 
     /// Determines the claim of a cohort; `None` if its worker is frozen or is expected to restart.
     fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
-        if cohort
-            .worker
-            .as_deref()
-            .is_some_and(|name| self.roster.is_frozen(name))
-        {
+        let is_frozen = |name| self.roster.frozen.contains(name);
+        if cohort.worker.as_ref().is_some_and(is_frozen) {
             return None;
         }
         let is_live = |name: &str| self.roster.capacities.contains_key(name);
@@ -177,8 +165,8 @@ impl<'a> Planner<'a> {
             own.or_else(|| self.by_id.get(id).copied())
         };
         let home = cohort.home.as_deref().and_then(with_id);
-        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live);
-        // Tasks that a limit keeps away remain guests, so they keep their homes and pins.
+        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live) || is_suspect(cohort);
+        // Tasks that are not admitted remain guests, so they keep their homes and pins.
         let home = home.filter(|at| {
             home == host || has_failed || self.roster.admits(self.workers[*at], cohort)
         });
@@ -204,7 +192,6 @@ impl<'a> Planner<'a> {
             claim,
             rank,
             granted: 0,
-            staying: 0,
         })
     }
 
@@ -213,17 +200,12 @@ impl<'a> Planner<'a> {
         if !self.roster.is_starting {
             self.room = self.shares(groups);
         }
-        for group in &mut *groups {
+        for group in groups {
             let wanted = group.names.len();
             let granted = self.reserve(group.claim, wanted);
-            let is_exempt =
-                !group.needs_place() || (group.cohort.pinned && group.rank < Rank::Guest);
+            let is_pinned = group.cohort.pinned && group.rank < Rank::Guest;
+            let is_exempt = is_pinned || !group.needs_place() || is_suspect(group.cohort);
             group.granted = if is_exempt { wanted } else { granted };
-        }
-        if self.roster.is_provisional {
-            for group in groups {
-                group.staying = self.reserve(group.host, group.names.len() - group.granted);
-            }
         }
     }
 
@@ -244,7 +226,38 @@ impl<'a> Planner<'a> {
             next.map_or(Rank::Unclaimed, |group| group.rank)
         };
         let total = count(groups, Group::needs_place);
-        limited_shares(total, &self.capacities, &self.limits, next_claim)
+        let balanced = shares(total, &self.capacities, next_claim);
+        if !self.is_unproven.contains(&true) {
+            return balanced;
+        }
+        let held = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
+        let held = Vec::from_iter(claims.iter().map(held));
+        let mut spare = self.spare_tasks(groups, &held);
+        let (mut capacities, mut quotas) = (self.capacities.clone(), vec![0; held.len()]);
+        for at in (0..held.len()).filter(|at| self.is_unproven[*at]) {
+            let taken = spare.min(balanced[at].saturating_sub(held[at]));
+            (capacities[at], quotas[at], spare) = (0, held[at] + taken, spare - taken);
+        }
+        let rest = total - quotas.iter().sum::<usize>();
+        let proven = shares(rest, &capacities, next_claim);
+        Vec::from_iter(proven.iter().zip(quotas).map(|(a, b)| a + b))
+    }
+
+    /// Returns how many of the tasks without a claim the unproven workers may take.
+    fn spare_tasks(&self, groups: &[Group<'_>], held: &[usize]) -> usize {
+        let proven = (0..held.len()).filter(|at| !self.is_unproven[*at]);
+        let proven = proven.map(|at| (held[at] as f64, f64::from(self.capacities[at])));
+        let level = proven
+            .clone()
+            .fold(0.0, |top, (n, of)| f64::max(top, n / of));
+        // The tasks that level the proven workers may have been recalled for that purpose.
+        let leveling = proven.map(|(n, of)| level * of - n).sum::<f64>().round();
+        let is_loose = |it: &Group<'_>| it.claim.is_none() && it.needs_place();
+        let has_crashed = |name| self.roster.prefers_proven && self.roster.crashed.contains(name);
+        let orphans = count(groups, |it| {
+            is_loose(it) && it.cohort.worker.as_ref().is_some_and(has_crashed)
+        });
+        count(groups, is_loose).saturating_sub(orphans.max(leveling as usize))
     }
 
     /// Takes up to `wanted` places of a worker, and returns their number.
@@ -262,13 +275,17 @@ impl<'a> Planner<'a> {
         for (at, name) in names.enumerate() {
             let (target, home) = match group.rank {
                 _ if group.cohort.state == TaskState::Removing => (None, Home::Keep),
+                _ if is_suspect(group.cohort) => (self.safest_worker(group.cohort), Home::Keep),
                 Rank::Failed => (self.retry_target(name, group.cohort), Home::Keep),
                 _ if at < group.granted => (group.claim, Home::Keep),
                 _ if self.roster.is_starting => (None, Home::Keep),
-                _ => (self.reserve_anywhere(), group.home_of_surplus(self.roster)),
+                _ => (self.reserve_anywhere(), group.home_of_surplus()),
             };
             let action = match target {
-                Some(worker) => Action::Assign(self.workers[worker].to_owned(), home),
+                Some(worker) => {
+                    self.loads[worker].add(1, is_suspect(group.cohort));
+                    Action::Assign(self.workers[worker].to_owned(), home)
+                }
                 None if group.cohort.worker.is_some() => Action::Free,
                 None => return,
             };
@@ -286,25 +303,6 @@ impl<'a> Planner<'a> {
         worker
     }
 
-    /// Returns the worker for the next attempt at a failed task.
-    fn retry_target(&self, task: &str, cohort: &Cohort) -> Option<usize> {
-        let failed = self
-            .workers
-            .binary_search(&cohort.failed_on.as_deref()?)
-            .ok();
-        let may_stay = failed.is_some_and(|at| self.limits[at].is_none());
-        // After one failure, which may be transient, a restricted worker is the worse choice.
-        let avoids = |at: usize| cohort.attempts <= 1 && self.limits[at].is_some();
-        let capacity = |at| if avoids(at) { 0 } else { self.capacities[at] };
-        let capacities = Vec::from_iter((0..self.capacities.len()).map(capacity));
-        retry_target(
-            &capacities,
-            failed,
-            may_stay,
-            fraction((task, cohort.attempts)),
-        )
-    }
-
     /// Recalls the tasks that belong on another worker, and settles those that stay for good.
     fn relocate(&mut self, group: &Group<'_>, budget: &mut Budget) {
         let Group {
@@ -318,16 +316,14 @@ impl<'a> Planner<'a> {
         if is_retried && !is_open {
             return;
         }
+        if is_open && cohort.suspicion.is_some() && cohort.timer.is_none() {
+            return self.add(names.iter(), &Action::Acquit);
+        }
         let has_recovered = cohort.failed_on.is_some() && cohort.timer.is_none();
         let is_homeless = cohort
             .home
             .as_ref()
             .is_some_and(|id| self.roster.retired.contains(id));
-        let stay = if is_open && has_recovered {
-            Action::Settle
-        } else {
-            Action::Rehome
-        };
         if host.is_none() || (group.claim != host && !is_retried) {
             let allowed = budget.take(group.granted, is_open);
             self.add(
@@ -335,18 +331,18 @@ impl<'a> Planner<'a> {
                 &Action::Recall(Home::Keep),
             );
         } else if is_open && (has_recovered || is_homeless) {
-            self.add(names.iter().rev().take(group.granted), &stay);
+            self.add(names.iter().rev().take(group.granted), &Action::Rehome);
         }
-        let surplus = names.len() - group.granted - group.staying;
+        let surplus = names.len() - group.granted;
         match self.reserve(host, surplus) {
             0 => {
                 let allowed = budget.take(surplus, is_open);
                 self.add(
                     names.iter().take(allowed),
-                    &Action::Recall(group.home_of_surplus(self.roster)),
+                    &Action::Recall(group.home_of_surplus()),
                 );
             }
-            staying => self.add(names.iter().take(staying), &stay),
+            staying => self.add(names.iter().take(staying), &Action::Rehome),
         }
     }
 
@@ -366,8 +362,8 @@ impl Group<'_> {
     }
 
     /// A task loses its home only if that worker is available and has no place for it.
-    fn home_of_surplus(&self, roster: &Roster) -> Home {
-        if self.rank < Rank::Guest && !roster.is_provisional {
+    fn home_of_surplus(&self) -> Home {
+        if self.rank < Rank::Guest {
             Home::Replace
         } else {
             Home::Keep
@@ -379,7 +375,7 @@ impl Budget {
     /// Failed and unassignable tasks do not count, or a few broken ones would block all moves.
     fn new(groups: &[Group<'_>], max_moves: usize) -> Self {
         let is_moving = |group: &Group<'_>| match group.cohort.state {
-            _ if group.cohort.failed_on.is_some() => false,
+            _ if group.cohort.failed_on.is_some() || is_suspect(group.cohort) => false,
             _ if !group.is_owned => group.cohort.timer != Some(Timer::Rejected),
             state => matches!(state, TaskState::Opening | TaskState::Closing),
         };
@@ -402,6 +398,11 @@ impl Budget {
         self.any -= taken;
         taken
     }
+}
+
+/// Returns whether the tasks are suspected of several crashes.
+fn is_suspect(cohort: &Cohort) -> bool {
+    cohort.suspicion > Some(Suspicion::Once)
 }
 
 /// Returns the number of tasks in the matching groups.

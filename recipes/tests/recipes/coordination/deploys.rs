@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::Error;
-use quorate_recipes::coordination::{Worker, WorkerInfo};
+use quorate_recipes::coordination::{TaskState, Worker, WorkerInfo};
 use quorate_testkit::{assert_matches, soon, until};
 
 use super::handlers::start;
@@ -13,7 +13,7 @@ use super::{TASKS, add_tasks, cluster, join, leading, serves, spawn_master};
 use crate::support::{PATH, children, one_client, relayed_and_direct};
 
 /// Waits until a worker serves half of the tasks, and returns their names.
-async fn half(worker: &mut Worker) -> Vec<String> {
+async fn half(worker: &Worker) -> Vec<String> {
     serves(worker, TASKS / 2).await;
     worker.tasks().keys().cloned().collect()
 }
@@ -23,24 +23,24 @@ async fn operator_drain_survives_a_report_a_restart_and_a_failover() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
-    let (mut one, mut two) = (join(&cluster, "w,1").await, join(&cluster, "w,2").await);
+    let (mut one, two) = (join(&cluster, "w,1").await, join(&cluster, "w,2").await);
     let first = leading(cluster.master("m1").max_moves(2)).await;
-    let before = half(&mut one).await;
+    let before = half(&one).await;
     cluster.drain_worker("w,1").await.unwrap();
     one.report(1);
-    serves(&mut two, TASKS).await;
+    serves(&two, TASKS).await;
     first.abort();
     one = join(&cluster, "w,1").await;
     let _second = leading(cluster.master("m2")).await;
     cluster.add_task("late").await.unwrap();
-    serves(&mut two, TASKS + 1).await;
+    serves(&two, TASKS + 1).await;
     assert!(cluster.overview().await.unwrap().drained.contains("w,1"));
     assert_matches!(
         cluster.move_task("late", "w,1").await,
         Err(Error::Mismatch { .. })
     );
     cluster.undrain_worker("w,1").await.unwrap();
-    assert_eq!(half(&mut one).await, before);
+    assert_eq!(half(&one).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,10 +64,10 @@ async fn restart_within_the_grace_period_moves_no_task() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
-    let (mut one, mut two) = (join(&cluster, "w1").await, join(&cluster, "w2").await);
+    let (one, two) = (join(&cluster, "w1").await, join(&cluster, "w2").await);
     let first = leading(cluster.master("m1").grace_period(Duration::from_millis(50))).await;
-    let before = half(&mut one).await;
-    half(&mut two).await;
+    let before = half(&one).await;
+    half(&two).await;
     first.abort();
     let _second = leading(cluster.master("m2").grace_period(Duration::MAX)).await;
     drop(one);
@@ -78,7 +78,7 @@ async fn restart_within_the_grace_period_moves_no_task() {
     cluster.add_task("z").await.unwrap();
     until("the next plan", async || two.task("z").is_some()).await;
     assert_eq!(two.assigned(), TASKS / 2 + 1);
-    assert_eq!(half(&mut join(&cluster, "w1").await).await, before);
+    assert_eq!(half(&join(&cluster, "w1").await).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,13 +86,13 @@ async fn moved_task_stays_while_another_restores_the_balance() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
-    let (mut one, mut two) = (join(&cluster, "w1").await, join(&cluster, "w2").await);
+    let (one, two) = (join(&cluster, "w1").await, join(&cluster, "w2").await);
     let _master = leading(cluster.master("m")).await;
-    let task = half(&mut one).await.remove(0);
+    let task = half(&one).await.remove(0);
     cluster.move_task(&task, "w2").await.unwrap();
     until("the move", async || two.tasks().contains_key(&task)).await;
-    half(&mut one).await;
-    assert!(half(&mut two).await.contains(&task));
+    half(&one).await;
+    assert!(half(&two).await.contains(&task));
     assert!(children(&client, &format!("{PATH}/moves")).await.is_empty());
 }
 
@@ -112,7 +112,9 @@ async fn operator_requests_with_unknown_names_change_nothing() {
         let expected = format!("no {missing} \"x\" in the cluster at {PATH:?}");
         assert_eq!(outcome.unwrap_err().to_string(), expected);
     }
-    assert_eq!(children(&client, PATH).await, ["workers"]);
+    let mut folders = children(&client, PATH).await;
+    folders.sort();
+    assert_eq!(folders, ["running", "workers"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,21 +126,25 @@ async fn failover_cost_does_not_grow_with_the_tasks() {
         try_join_all(names.iter().map(|name| cluster.add_task(name)))
             .await
             .unwrap();
-        let mut worker = join(&cluster, "w").await;
+        let worker = join(&cluster, "w").await;
         let first = leading(cluster.master("m1")).await;
-        serves(&mut worker, tasks).await;
+        until("open tasks", async || {
+            let stored = cluster.tasks().await.unwrap();
+            stored.values().all(|task| task.state == TaskState::Open)
+        })
+        .await;
         let _second = spawn_master(standby);
-        // The standby watches its third folder once it has loaded the tasks.
+        // The standby watches its last folder once it has loaded the tasks.
         soon(
             "the load",
-            relay.until(|traffic| traffic.answers(OpCode::AddWatch) >= 3),
+            relay.until(|traffic| traffic.answers(OpCode::AddWatch) >= 6),
         )
         .await;
         let before = relay.traffic().response_bytes();
         first.abort();
         assert!(first.await.is_err());
         cluster.add_task("late").await.unwrap();
-        serves(&mut worker, tasks + 1).await;
+        serves(&worker, tasks + 1).await;
         let bytes = relay.traffic().response_bytes() - before;
         assert!(bytes < 5000, "{bytes} bytes for {tasks} tasks");
         assert_eq!(relay.traffic().requests(OpCode::Multi), 1);

@@ -9,7 +9,7 @@ use quorate_recipes::coordination::{Cluster, ServedTask, Task, TaskState, Worker
 use quorate_testkit::{soon, until};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{cluster, join, leading, serves};
+use super::{cluster, leading};
 use crate::support::{expire, next, one_client, relayed_and_direct, two_clients, with_every_fault};
 
 type Ending = fn() -> Result<(), String>;
@@ -146,46 +146,6 @@ async fn handler_is_cancelled_when_the_membership_ends() {
     until("no owner", async || owners.get("a").is_none()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn task_without_a_handler_fails_when_its_user_panics() {
-    let (_server, client) = one_client().await;
-    let cluster = cluster(&client);
-    let _master = leading(cluster.master("m")).await;
-    let mut worker = join(&cluster, "w").await;
-    cluster.add_task("a").await.unwrap();
-    serves(&mut worker, 1).await;
-    // The backoff does not grow.
-    for _ in 0..2 {
-        let task = worker.task("a").unwrap();
-        let epoch = task.epoch();
-        assert!(
-            std::thread::spawn(move || panic!("{}", task.name()))
-                .join()
-                .is_err()
-        );
-        until("the retry", async || {
-            worker.task("a").is_some_and(|task| task.epoch() > epoch)
-        })
-        .await;
-        assert_eq!(stored(&cluster).await.failure.unwrap().attempts, 1);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn late_handler_takes_over_the_open_tasks() {
-    let (_server, client) = one_client().await;
-    let cluster = cluster(&client);
-    let _master = leading(cluster.master("m")).await;
-    let worker = join(&cluster, "w").await;
-    cluster.add_task("a").await.unwrap();
-    until("the task", async || worker.task("a").is_some()).await;
-    let _serving = worker.serve(|_| std::future::pending::<Result<(), String>>());
-    until("the handler", async || {
-        stored(&cluster).await.state == TaskState::Opening
-    })
-    .await;
-}
-
 /// On a single thread, the handler is due before the worker can cancel it, as after a pause.
 #[tokio::test]
 async fn handler_is_not_polled_after_its_task_is_lost() {
@@ -204,34 +164,6 @@ async fn handler_is_not_polled_after_its_task_is_lost() {
     worker.leave();
     assert!(soon("the handler's drop", calls.next()).await.is_none());
     assert!(!HAS_RUN.load(Ordering::Relaxed));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn outdated_task_map_neither_causes_nor_hides_a_failure() {
-    fn panic_with(held: impl Send + 'static) {
-        let user = std::thread::spawn(move || {
-            let _held = held;
-            panic!("corrupt");
-        });
-        assert!(user.join().is_err());
-    }
-    let (_server, client) = one_client().await;
-    let cluster = cluster(&client);
-    let _master = leading(cluster.master("m")).await;
-    let mut worker = join(&cluster, "w").await;
-    cluster.add_task("a").await.unwrap();
-    serves(&mut worker, 1).await;
-    let outdated = worker.tasks();
-    cluster.add_task("b").await.unwrap();
-    serves(&mut worker, 2).await;
-    panic_with(outdated);
-
-    let outdated = worker.tasks();
-    cluster.add_task("c").await.unwrap();
-    until("the task", async || worker.task("c").is_some()).await;
-    assert_eq!(stored(&cluster).await.failure, None);
-    panic_with(worker.task("b"));
-    soon("the failure", outdated["b"].revoked()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

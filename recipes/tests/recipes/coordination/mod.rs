@@ -1,12 +1,9 @@
 //! Masters, workers and tasks.
 
-#![allow(
-    deprecated,
-    reason = "these tests also cover workers without a handler"
-)]
-
+mod crashes;
 mod deploys;
 mod handlers;
+mod legacy;
 mod rejections;
 mod shutdown;
 mod status;
@@ -18,7 +15,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::coordination::{Cluster, Master, Overview, TaskState, Worker, WorkerInfo};
+use quorate_recipes::coordination::{
+    Cluster, Master, Overview, ServedTask, TaskState, Worker, WorkerInfo,
+};
 use quorate_recipes::{Client, Error, HoldState, LostReason, client};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
@@ -53,18 +52,25 @@ async fn leading(master: Master) -> tokio::task::JoinHandle<Error> {
     master
 }
 
-/// Joins without a handler.
+/// Keeps a task open until it is recalled.
+async fn serve(task: ServedTask) -> Result<(), Error> {
+    task.ready();
+    task.revoked().await;
+    Ok(())
+}
+
+async fn join_as(cluster: &Cluster, info: &WorkerInfo) -> Result<Worker, Error> {
+    Worker::start(cluster, info, Duration::MAX, serve).await
+}
+
 async fn join(cluster: &Cluster, id: &str) -> Worker {
-    let info = WorkerInfo::new(id);
-    Worker::join(cluster, &info).await.unwrap()
+    join_as(cluster, &WorkerInfo::new(id)).await.unwrap()
 }
 
 /// Waits until a worker serves `number` tasks.
-async fn serves(worker: &mut Worker, number: usize) {
-    soon(&format!("{number} tasks"), async {
-        while worker.tasks().len() != number {
-            worker.changed().await.unwrap();
-        }
+async fn serves(worker: &Worker, number: usize) {
+    until(&format!("{number} tasks"), async || {
+        worker.tasks().len() == number
     })
     .await;
 }
@@ -76,16 +82,16 @@ async fn tasks_rebalance_as_workers_join_and_crash() {
     add_tasks(&cluster).await;
     let master = leading(cluster.master("m1")).await;
     let info = WorkerInfo::new("w1").address("10.0.0.1");
-    let mut one = Worker::join(&cluster, &info).await.unwrap();
-    serves(&mut one, TASKS).await;
-    let mut two = Worker::join(
+    let one = join_as(&cluster, &info).await.unwrap();
+    serves(&one, TASKS).await;
+    let two = join_as(
         &Cluster::new(&dying, PATH),
         &WorkerInfo::new("w2").capacity(2),
     )
     .await
     .unwrap();
-    serves(&mut one, TASKS / 3).await;
-    serves(&mut two, TASKS - TASKS / 3).await;
+    serves(&one, TASKS / 3).await;
+    serves(&two, TASKS - TASKS / 3).await;
     let workers = cluster.workers().await.unwrap();
     assert_eq!(workers[&one.name()].address, "10.0.0.1");
     until("rest", async || {
@@ -112,11 +118,11 @@ async fn tasks_rebalance_as_workers_join_and_crash() {
         .transaction()
         .set_data("/written", "by a ghost", None);
     expire(&server, dying.detach().await.unwrap()).await;
-    serves(&mut one, TASKS).await;
+    serves(&one, TASKS).await;
     assert!(stale.commit().await.is_err());
     assert!(served.state().is_lost());
     assert!(one.tasks()[&name].epoch() > served.epoch());
-    assert!(two.changed().await.is_err());
+    assert!(soon("the end", two.stopped()).await.is_err());
     assert!(two.tasks().is_empty());
     master.abort();
 }
@@ -128,11 +134,11 @@ async fn task_moves_only_after_it_is_dropped() {
     cluster.add_task("a").await.unwrap();
     cluster.add_task("b").await.unwrap();
     let master = spawn_master(cluster.master("m"));
-    let mut one = join(&cluster, "w1").await;
-    serves(&mut one, 2).await;
+    let one = join(&cluster, "w1").await;
+    serves(&one, 2).await;
     let held = one.tasks();
-    let mut two = join(&cluster, "w2").await;
-    serves(&mut one, 1).await;
+    let two = join(&cluster, "w2").await;
+    serves(&one, 1).await;
     sleep(Duration::from_millis(100)).await;
     assert_eq!(two.tasks().len(), 0);
     // The worker can still write while it holds the recalled task.
@@ -148,7 +154,7 @@ async fn task_moves_only_after_it_is_dropped() {
     let late = flush.clone();
     flush.commit().await.unwrap();
     drop(held);
-    serves(&mut two, 1).await;
+    serves(&two, 1).await;
     assert!(two.tasks().contains_key(&moving));
     let refused = late.commit().await;
     assert_matches!(refused, Err(Error::Lost { .. }));
@@ -170,15 +176,15 @@ async fn master_fails_over_to_the_standby() {
     add_tasks(&cluster).await;
     let first = leading(Cluster::new(&dying, PATH).master("m1")).await;
     let second = spawn_master(cluster.master("m2"));
-    let mut worker = join(&cluster, "w1").await;
-    serves(&mut worker, TASKS).await;
+    let worker = join(&cluster, "w1").await;
+    serves(&worker, TASKS).await;
     expire(&server, dying.detach().await.unwrap()).await;
     let error = soon("the end of the first", first).await.unwrap();
     assert!(error.is_session_over(), "{error}");
     // The failover does not disturb workers, and a new worker gets its share.
     assert_eq!(worker.tasks().len(), TASKS);
-    let mut late = join(&cluster, "w2").await;
-    serves(&mut late, TASKS / 2).await;
+    let late = join(&cluster, "w2").await;
+    serves(&late, TASKS / 2).await;
     let leader = cluster.election().leader().await.unwrap().unwrap();
     assert_eq!(leader.data, "m2");
     second.abort();
@@ -203,8 +209,8 @@ async fn overview_shows_masters_workers_and_tasks() {
     let second = spawn_master(cluster.master("m2"));
     sees("a standby", &|seen| seen.masters == ["m1", "m2"]).await;
     assert_eq!(cluster.masters().await.unwrap(), ["m1", "m2"]);
-    let mut worker = join(&cluster, "w1").await;
-    serves(&mut worker, 1).await;
+    let worker = join(&cluster, "w1").await;
+    serves(&worker, 1).await;
     sees("an open task", &|seen| {
         seen.tasks["a"].state == TaskState::Open
             && seen.worker_of("a").is_some_and(|info| info.id == "w1")
@@ -228,8 +234,8 @@ async fn task_fences_apply_to_other_sessions() {
     let cluster = cluster(&client);
     cluster.add_task("a").await.unwrap();
     let master = spawn_master(cluster.master("m"));
-    let mut worker = join(&Cluster::new(&dying, PATH), "w1").await;
-    serves(&mut worker, 1).await;
+    let worker = join(&Cluster::new(&dying, PATH), "w1").await;
+    serves(&worker, 1).await;
     let task = worker.tasks()["a"].clone();
     client.create("/written", "", Persistent).await.unwrap();
     let write = || {
@@ -241,7 +247,7 @@ async fn task_fences_apply_to_other_sessions() {
     write().await.unwrap();
     expire(&server, dying.detach().await.unwrap()).await;
     soon("the end of the worker", async {
-        while worker.changed().await.is_ok() {}
+        assert!(worker.stopped().await.is_err());
         while !cluster.workers().await.unwrap().is_empty() {}
     })
     .await;
@@ -271,17 +277,17 @@ async fn master_skips_invalid_tasks_and_workers() {
         client.create(&path, data, Persistent).await.unwrap();
     }
     let master = spawn_master(cluster.master("m"));
-    let mut worker = join(&cluster, "w1").await;
-    serves(&mut worker, 3).await;
+    let worker = join(&cluster, "w1").await;
+    serves(&worker, 3).await;
     assert_eq!(cluster.tasks().await.unwrap().len(), 3);
     assert_eq!(cluster.workers().await.unwrap().len(), 1);
     // Nor does a task whose data becomes invalid.
     let spoilt = format!("{PATH}/tasks/a");
     client.set_data(&spoilt, "?", None).await.unwrap();
     cluster.add_task("c").await.unwrap();
-    serves(&mut worker, 4).await;
+    serves(&worker, 4).await;
     client.delete(&spoilt, None).await.unwrap();
-    serves(&mut worker, 3).await;
+    serves(&worker, 3).await;
     assert!(!master.is_finished());
     // Adding a task over an invalid znode fails.
     let refused = cluster.add_task("odd").await;
@@ -300,31 +306,24 @@ async fn master_skips_invalid_tasks_and_workers() {
     );
     let path = format!("{PATH}/tasks/last");
     client.create(&path, &last[..], Persistent).await.unwrap();
-    serves(&mut worker, 3).await;
+    serves(&worker, 3).await;
     master.abort();
 }
 
-/// The typical application: one Tokio task per served task, running until it is lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn task_recall_resolves_lost() {
+async fn task_recall_resolves_revoked() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
     let master = spawn_master(cluster.master("m"));
-    let mut one = join(&cluster, "w1").await;
-    serves(&mut one, TASKS).await;
+    let one = join(&cluster, "w1").await;
+    serves(&one, TASKS).await;
     // This task is not released, which blocks no other task.
     let kept = one.tasks()["task-0"].clone();
-    let serving: Vec<_> = one
-        .tasks()
-        .values()
-        .cloned()
-        .map(|task| spawn(async move { task.lost().await }))
-        .collect();
     let two = join(&cluster, "w2").await;
-    serves(&mut one, TASKS / 2).await;
+    serves(&one, TASKS / 2).await;
     let three = join(&cluster, "w3").await;
-    serves(&mut one, TASKS / 3).await;
+    serves(&one, TASKS / 3).await;
     let moved = TASKS - TASKS / 3;
     let others = async |number| {
         until("the others", async || {
@@ -333,20 +332,13 @@ async fn task_recall_resolves_lost() {
         .await;
     };
     others(moved - 1).await;
-    let reason = soon("its recall", kept.lost()).await;
-    assert_eq!(reason, LostReason::Recalled);
-    assert_eq!(kept.state(), HoldState::Lost(reason));
+    soon("its recall", kept.revoked()).await;
+    assert_eq!(kept.state(), HoldState::Lost(LostReason::Recalled));
     // Work in progress can still be committed.
     let created = kept.transaction().create("/done", "", Persistent);
     created.commit().await.unwrap();
     drop(kept);
     others(moved).await;
-    drop(one);
-    let reasons = soon("the end of all", futures::future::join_all(serving)).await;
-    let recalled = reasons
-        .iter()
-        .filter(|reason| matches!(reason, Ok(LostReason::Recalled)));
-    assert_eq!(recalled.count(), moved);
     master.abort();
 }
 
@@ -361,22 +353,19 @@ async fn task_is_removed_after_its_worker_stops() {
     cluster.remove_task("c").await.unwrap();
     cluster.remove_task("c").await.unwrap();
     let master = spawn_master(cluster.master("m"));
-    let mut worker = join(&cluster, "w1").await;
-    serves(&mut worker, 2).await;
+    let worker = join(&cluster, "w1").await;
+    serves(&worker, 2).await;
     let served = worker.tasks()["a"].clone();
     let removing = spawn_with!(cluster, cluster.remove_task("a").await);
-    assert_eq!(
-        soon("its recall", served.lost()).await,
-        LostReason::Recalled
-    );
-    serves(&mut worker, 1).await;
+    soon("its recall", served.revoked()).await;
+    serves(&worker, 1).await;
     assert!(!removing.is_finished());
     let again = spawn_with!(cluster, cluster.add_task("a").await);
     let before = served.epoch();
     drop(served);
     soon("its end", removing).await.unwrap().unwrap();
     soon("another one", again).await.unwrap().unwrap();
-    serves(&mut worker, 2).await;
+    serves(&worker, 2).await;
     assert!(worker.tasks()["a"].epoch() > before);
     // An operator deletes the task's znode by hand.
     let deleted = worker.tasks()["b"].clone();
@@ -384,14 +373,11 @@ async fn task_is_removed_after_its_worker_stops() {
         .delete(&format!("{PATH}/tasks/b"), None)
         .await
         .unwrap();
-    assert_eq!(
-        soon("its recall", deleted.lost()).await,
-        LostReason::Recalled
-    );
+    soon("its recall", deleted.revoked()).await;
     drop(deleted);
-    serves(&mut worker, 1).await;
+    serves(&worker, 1).await;
     cluster.add_task("b").await.unwrap();
-    serves(&mut worker, 2).await;
+    serves(&worker, 2).await;
     master.abort();
 }
 
@@ -401,23 +387,19 @@ async fn worker_rejoins_after_session_expiry() {
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
     let master = spawn_master(cluster.master("m"));
-    let mut worker = join(&Cluster::new(&mortal, PATH), "w1").await;
+    let worker = join(&Cluster::new(&mortal, PATH), "w1").await;
     for load in 1..=2 {
         worker.report(load);
-        serves(&mut worker, TASKS).await;
+        serves(&worker, TASKS).await;
         let (name, before) = (worker.name(), worker.tasks());
         expire(&server, mortal.session().unwrap()).await;
         let task = &before["task-0"];
-        let reason = soon("its loss", task.lost()).await;
-        assert_ne!(reason, LostReason::Recalled);
-        soon("another grant", async {
-            while worker
-                .tasks()
-                .get("task-0")
-                .is_none_or(|now| now.epoch() <= task.epoch())
-            {
-                worker.changed().await.unwrap();
-            }
+        soon("its loss", task.ended()).await;
+        assert_ne!(task.state(), HoldState::Lost(LostReason::Recalled));
+        until("another grant", async || {
+            worker
+                .task("task-0")
+                .is_some_and(|now| now.epoch() > task.epoch())
         })
         .await;
         assert_ne!(worker.name(), name);
@@ -433,16 +415,9 @@ async fn worker_rejoins_after_session_expiry() {
         worker.guard().node() != guard.node()
     })
     .await;
-    serves(&mut worker, TASKS).await;
+    serves(&worker, TASKS).await;
     mortal.close().await.unwrap();
-    let ended = soon("the end", async {
-        loop {
-            if let Err(error) = worker.changed().await {
-                return error;
-            }
-        }
-    })
-    .await;
+    let ended = soon("the end", worker.stopped()).await.unwrap_err();
     assert!(ended.is_session_over(), "{ended}");
     master.abort();
 }
@@ -453,29 +428,26 @@ async fn worker_drain_moves_all_tasks() {
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
     let master = spawn_master(cluster.master("m"));
-    let mut one = join(&cluster, "w1").await;
-    serves(&mut one, TASKS).await;
+    let one = join(&cluster, "w1").await;
+    serves(&one, TASKS).await;
     // No other worker can take the tasks yet.
     let mut drained = std::pin::pin!(one.drain());
     let early = tokio::time::timeout(Duration::from_millis(300), &mut drained).await;
     assert!(early.is_err());
     assert_eq!(one.tasks().len(), TASKS);
     let in_use = one.tasks()["task-0"].clone();
-    let mut two = join(&cluster, "w2").await;
-    serves(&mut two, TASKS - 1).await;
+    let two = join(&cluster, "w2").await;
+    serves(&two, TASKS - 1).await;
     // The last one moves when its work is done.
     let early = tokio::time::timeout(Duration::from_millis(300), &mut drained).await;
     assert!(early.is_err());
-    assert_eq!(
-        soon("its recall", in_use.lost()).await,
-        LostReason::Recalled
-    );
+    soon("its recall", in_use.revoked()).await;
     drop(in_use);
     soon("the end", drained).await.unwrap();
-    serves(&mut two, TASKS).await;
+    serves(&two, TASKS).await;
     // The drained worker gets no new tasks.
     cluster.add_task("late").await.unwrap();
-    serves(&mut two, TASKS + 1).await;
+    serves(&two, TASKS + 1).await;
     assert!(one.tasks().is_empty());
     master.abort();
     // A worker without tasks must still publish capacity 0 for the next master.
@@ -537,7 +509,7 @@ async fn task_is_never_served_by_two_workers() {
                     relay.heal();
                     let client = connect(relay.address(), SESSION).await;
                     let info = WorkerInfo::new(format!("w{n}"));
-                    let Ok(worker) = Worker::join(&cluster(&client), &info).await else {
+                    let Ok(worker) = join_as(&cluster(&client), &info).await else {
                         continue;
                     };
                     let life = Instant::now() + Duration::from_millis(1 << fastrand::u32(9..13));
@@ -578,7 +550,16 @@ async fn task_is_never_served_by_two_workers() {
     assert!(was_cut.load(Ordering::Relaxed));
     let (cluster, info) = (cluster(&client), WorkerInfo::new("last"));
     let master = spawn_master(cluster.master("last"));
-    let mut worker = Worker::join(&cluster, &info).await.unwrap();
-    serves(&mut worker, TASKS).await;
+    let worker = join_as(&cluster, &info).await.unwrap();
+    until("all tasks", async || {
+        // So many crashes can make any task a sole suspect.
+        for (name, task) in cluster.tasks().await.unwrap() {
+            if task.failure.is_some_and(|it| it.error.contains("only")) {
+                cluster.move_task(&name, "last").await.unwrap();
+            }
+        }
+        worker.tasks().len() == TASKS
+    })
+    .await;
     master.abort();
 }

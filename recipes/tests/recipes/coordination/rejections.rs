@@ -35,8 +35,8 @@ async fn serving(client: &Client) -> Worker {
     let cluster = cluster(client);
     cluster.add_task("a").await.unwrap();
     let master = leading(cluster.master("m")).await;
-    let mut worker = join(&cluster, "w1").await;
-    serves(&mut worker, 1).await;
+    let worker = join(&cluster, "w1").await;
+    serves(&worker, 1).await;
     master.abort();
     worker
 }
@@ -47,8 +47,8 @@ async fn master_plans_once_on_takeover_and_once_per_retry() {
     let (_server, relay, relayed, client) = relayed_and_direct().await;
     add_tasks(&cluster(&client)).await;
     let first = leading(cluster(&client).master("m1")).await;
-    let mut worker = join(&cluster(&client), "w").await;
-    serves(&mut worker, TASKS).await;
+    let worker = join(&cluster(&client), "w").await;
+    serves(&worker, TASKS).await;
     let assignments = format!("{PATH}/assign/{}", worker.name());
     permit(&client, &assignments, Perms::READ).await;
     cluster(&client).add_task("rejected").await.unwrap();
@@ -59,7 +59,7 @@ async fn master_plans_once_on_takeover_and_once_per_retry() {
     let has_retried = start.elapsed() >= Duration::from_secs(1);
     assert!(has_retried, "three plans before the first retry");
     permit(&client, &assignments, Perms::ALL).await;
-    serves(&mut worker, TASKS + 1).await;
+    serves(&worker, TASKS + 1).await;
     second.abort();
 }
 
@@ -73,7 +73,7 @@ async fn task_moves_only_once_its_assignment_can_be_deleted() {
     let assignments = format!("{PATH}/assign/{}", one.name());
     permit(&relayed, &assignments, Perms::READ).await;
     let master = leading(cluster.master("m")).await;
-    let mut two = join(&cluster, "w2").await;
+    let two = join(&cluster, "w2").await;
     let drained = one.drain();
     soon("the recall", task.revoked()).await;
     tokio::join!(biased; attempts(&relay, 2), async { drop(task) });
@@ -84,7 +84,7 @@ async fn task_moves_only_once_its_assignment_can_be_deleted() {
 
     permit(&client, &assignments, Perms::ALL).await;
     soon("the drain", drained).await.unwrap();
-    serves(&mut two, 1).await;
+    serves(&two, 1).await;
     assert_matches!(stale.commit().await, Err(Error::Lost { .. }));
     master.abort();
 }
@@ -174,9 +174,9 @@ async fn worker_is_drained_even_if_the_request_is_unreadable() {
     let (_one, cluster) = (serving(&client).await, cluster(&client));
     cluster.drain_worker("w1").await.unwrap();
     permit(&client, &format!("{PATH}/drained/w1"), Perms::WRITE).await;
-    let mut two = join(&cluster, "w2").await;
+    let two = join(&cluster, "w2").await;
     let _master = leading(cluster.master("m")).await;
-    serves(&mut two, 1).await;
+    serves(&two, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,14 +53,14 @@ async fn task_token_increases_when_it_moves_to_an_older_worker() {
     let cluster = cluster(&client);
     cluster.add_task("task").await.unwrap();
     // The first name wins a tie.
-    let mut older = join(&cluster, "b").await;
-    let mut younger = join(&cluster, "a").await;
+    let older = join(&cluster, "b").await;
+    let younger = join(&cluster, "a").await;
     let master = leading(cluster.master("m")).await;
-    serves(&mut younger, 1).await;
+    serves(&younger, 1).await;
     let first = younger.tasks()["task"].fencing_token();
     soon("the move", younger.drain()).await.unwrap();
     assert_eq!(younger.assigned(), 0);
-    serves(&mut older, 1).await;
+    serves(&older, 1).await;
     let second = older.tasks()["task"].fencing_token();
     assert!(second > first, "{second} after {first}");
     // A worker of release 0.2.0 uses the token of its membership.
@@ -68,7 +68,7 @@ async fn task_token_increases_when_it_moves_to_an_older_worker() {
 
     cluster.remove_task("task").await.unwrap();
     cluster.add_task("task").await.unwrap();
-    serves(&mut older, 1).await;
+    serves(&older, 1).await;
     assert!(older.tasks()["task"].fencing_token() > second);
     master.abort();
 }
@@ -78,15 +78,15 @@ async fn task_epoch_increases_if_a_lagging_master_assigns_a_readded_task() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     cluster.add_task("task").await.unwrap();
-    let mut worker = join(&cluster, "a").await;
+    let worker = join(&cluster, "a").await;
     let master = leading(cluster.master("m")).await;
-    serves(&mut worker, 1).await;
+    serves(&worker, 1).await;
     let first = worker.tasks()["task"].epoch();
     master.abort();
     assert!(master.await.is_err_and(|error| error.is_cancelled()));
     let assignments = format!("{PATH}/assign/{}", worker.name());
     cluster.remove_task("task").await.unwrap();
-    serves(&mut worker, 0).await;
+    serves(&worker, 0).await;
     cluster.add_task("task").await.unwrap();
 
     // The write of a master that still sees version 0 of the removed task.
@@ -104,7 +104,7 @@ async fn task_epoch_increases_if_a_lagging_master_assigns_a_readded_task() {
         assign.clone().commit().await.is_ok()
     })
     .await;
-    serves(&mut worker, 1).await;
+    serves(&worker, 1).await;
     assert!(worker.tasks()["task"].epoch() > first);
 }
 
@@ -131,10 +131,10 @@ async fn worker_gains_a_task_without_copying_the_others() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     let master = leading(cluster.master("m")).await;
-    let mut worker = join(&cluster, "w").await;
+    let worker = join(&cluster, "w").await;
     let before = Arc::as_ptr(&worker.tasks());
     cluster.add_task("a").await.unwrap();
-    serves(&mut worker, 1).await;
+    serves(&worker, 1).await;
     assert_eq!(Arc::as_ptr(&worker.tasks()), before);
     master.abort();
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_proto::recipes::names::{DRAINED, TASKS, WORKERS, worker_id};
+use quorate_proto::recipes::names::{BACKOFF, DRAINED, TASKS, WORKERS, worker_id};
 use quorate_proto::recipes::task::TaskRecord;
 use quorate_proto::recipes::{Znode, Znodes, excerpt};
 use quorate_proto::{Id, SessionId, path};
@@ -20,7 +20,13 @@ const MAX_RECORD_BYTES: usize = 16 << 10;
 
 /// Returns the workers, the number of tasks in each state, and the first tasks.
 pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Json {
-    let cluster = Cluster { service, ids, path };
+    let now = service.clock.time_of_day().unsigned_abs();
+    let cluster = Cluster {
+        service,
+        ids,
+        path,
+        now,
+    };
     let mut states = BTreeMap::<&str, usize>::new();
     let live = cluster.names(WORKERS).into_iter();
     let mut assigned: HashMap<_, usize> = live.map(|name| (name, 0)).collect();
@@ -50,6 +56,7 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
             "since": since,
             "pinned_to": task.home.as_deref().filter(|_| task.pinned).map(text),
             "attempts": task.failure.as_ref().map(|it| u64::from(it.attempts)),
+            "retry_at": task.failure.as_ref().map(|it| it.until_millis).filter(|at| *at > now),
             "error": task.failure.as_ref().map(|it| text(&it.error)),
         }
     });
@@ -73,25 +80,38 @@ struct Cluster<'a> {
     service: &'a Service,
     ids: &'a [Id<'static>],
     path: &'a str,
+    /// The time in milliseconds since the Unix epoch.
+    now: u64,
 }
 
 impl Cluster<'_> {
-    /// Returns the live workers and the absent ones that are drained, by name.
+    /// Returns the live workers, and the absent ones that are drained or backed off, by name.
     fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<String, Json> {
-        let drained = BTreeSet::from_iter(self.names(DRAINED));
-        let absent = |id: &String| {
-            (
-                id.clone(),
-                object! { "id": id.as_str(), "state": "drained, absent" },
-            )
+        let (drained, backoffs) = (BTreeSet::from_iter(self.names(DRAINED)), self.backoffs());
+        let state = |id: &str, is_starting| match is_starting {
+            _ if drained.contains(id) => "drained",
+            _ if backoffs.contains_key(id) => "backed off",
+            true => "starting",
+            false => "live",
         };
-        let mut workers: BTreeMap<_, _> = drained.iter().map(absent).collect();
+        let backoff = |id: &str| {
+            let (until, reason) = backoffs.get(id)?;
+            Some(object! { "until": *until, "reason": reason.as_str() })
+        };
+        let absent = |id: &String| {
+            let state = format!("{}, absent", state(id, false));
+            let row = object! { "id": id.as_str(), "state": state, "backoff": backoff(id) };
+            (id.clone(), row)
+        };
+        let known = drained.iter().chain(backoffs.keys());
+        let mut workers: BTreeMap<_, _> = known.map(absent).collect();
         self.for_each(WORKERS, |name, data, meta| {
             let worker: Value = serde_json::from_slice(data).unwrap_or_default();
             let id = worker_id(name);
             let row = object! {
                 "id": id,
-                "state": if drained.contains(id) { "drained" } else { "live" },
+                "state": state(id, worker["min_ready_millis"].as_u64() > Some(0)),
+                "backoff": backoff(id),
                 "session": meta.session.map(|session| session.to_string()),
                 "address": worker["address"].as_str().map(text),
                 "capacity": worker["capacity"].as_u64(),
@@ -102,6 +122,19 @@ impl Cluster<'_> {
             workers.insert(name.to_owned(), row);
         });
         workers
+    }
+
+    /// Returns the end and the reason of each backoff in force, by id.
+    fn backoffs(&self) -> BTreeMap<String, (u64, String)> {
+        let mut backoffs = BTreeMap::new();
+        self.for_each(BACKOFF, |id, data, _| {
+            let record: Value = serde_json::from_slice(data).unwrap_or_default();
+            if let Some(until) = record["until_millis"].as_u64().filter(|at| *at > self.now) {
+                let reason = text(record["reason"].as_str().unwrap_or_default());
+                backoffs.insert(id.to_owned(), (until, reason));
+            }
+        });
+        backoffs
     }
 
     fn names(&self, directory: &str) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Shows and steers the workers and tasks of a cluster.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -9,7 +9,7 @@ use quorate_client::{Client, Stat};
 use quorate_proto::recipes::{excerpt, names};
 use quorate_proto::{SessionId, path};
 use quorate_recipes::Error;
-use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState};
+use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState, WorkerInfo};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -76,6 +76,7 @@ pub(super) async fn describe(
     output.json["sessions"] = json!(sessions);
     output.json["workers"] = json!(overview.workers);
     output.json["drained"] = json!(overview.drained);
+    output.json["backoffs"] = json!(overview.backoffs);
     output.json["tasks"] = json!(overview.tasks);
     Ok(())
 }
@@ -134,27 +135,42 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
     {
         *assigned.entry(worker).or_default() += 1;
     }
-    let (mut rows, mut absent) = (Vec::new(), overview.drained.clone());
+    let backoff = |id: &str| {
+        let backoff = overview.backoffs.get(id)?;
+        let (reason, left) = (
+            excerpt(backoff.reason.as_bytes()),
+            remaining(backoff.until_millis)?,
+        );
+        Some(format!("{left} left: {reason}"))
+    };
+    let state = |id: &str, worker: Option<&WorkerInfo>| match worker {
+        _ if overview.drained.contains(id) => "drained",
+        _ if backoff(id).is_some() => "backed off",
+        Some(worker) if worker.min_ready_millis > 0 => "starting",
+        _ => "live",
+    };
+    let backed_off = overview.backoffs.keys().filter(|id| backoff(id).is_some());
+    let mut absent = BTreeSet::from_iter(overview.drained.iter().chain(backed_off));
+    let mut rows = Vec::new();
     for (name, worker) in &overview.workers {
         absent.remove(&worker.id);
-        let is_drained = overview.drained.contains(&worker.id);
         rows.push([
             worker.id.clone(),
-            if is_drained { "drained" } else { "live" }.to_owned(),
+            state(&worker.id, Some(worker)).to_owned(),
             excerpt(worker.address.as_bytes()),
             assigned.get(name.as_str()).unwrap_or(&0).to_string(),
             worker.capacity.to_string(),
             worker.load.to_string(),
             cell(sessions.get(name)),
+            cell(backoff(&worker.id)),
         ]);
     }
-    rows.extend(
-        absent
-            .iter()
-            .map(|id| [id.as_str(), "drained, absent", "", "", "", "", ""].map(str::to_owned)),
-    );
+    rows.extend(absent.into_iter().map(|id| {
+        let (state, backoff) = (format!("{}, absent", state(id, None)), cell(backoff(id)));
+        [id, &state, "", "", "", "", "", &backoff].map(str::to_owned)
+    }));
     let heading = [
-        "WORKER", "STATE", "ADDRESS", "TASKS", "CAPACITY", "LOAD", "SESSION",
+        "WORKER", "STATE", "ADDRESS", "TASKS", "CAPACITY", "LOAD", "SESSION", "BACKOFF",
     ];
     let title = format!("Workers ({})", rows.len());
     table(&title, rows.len(), heading, rows.into_iter().take(limit))
@@ -186,6 +202,7 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
             cell(stat.map(|stat| format!("{:#}", age(stat)))),
             cell(task.home.as_ref().filter(|_| task.pinned)),
             cell(failure.map(|failure| failure.attempts)),
+            cell(failure.and_then(|failure| remaining(failure.until_millis))),
             cell(failure.map(|failure| excerpt(failure.error.as_bytes()))),
         ]
     });
@@ -196,6 +213,7 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         "AGE",
         "PINNED TO",
         "FAILURES",
+        "RETRY IN",
         "LAST ERROR",
     ];
     table(
@@ -204,6 +222,13 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         heading,
         rows,
     )
+}
+
+/// Formats the time until the end of a backoff; `None` if that has passed.
+fn remaining(until_millis: u64) -> Option<String> {
+    let millis = until_millis.saturating_sub(Timestamp::now().as_millisecond().unsigned_abs());
+    let time = SignedDuration::from_secs(millis.div_ceil(1000).cast_signed());
+    (millis > 0).then(|| format!("{time:#}"))
 }
 
 /// Names the state of a task. One whose worker is gone stays open until a master reassigns it.

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "undrain",
         usage: "path worker",
-        about: "Lets a drained worker receive tasks again",
+        about: "Lets a drained or backed-off worker receive tasks again",
         flags: &[],
         count: 2..=2,
         run: |shell, args| Box::pin(cluster::undrain(shell, args)),
@@ -39,7 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "movetask",
         usage: "path task worker",
-        about: "Moves a cluster's task to a worker",
+        about: "Moves a cluster's task to a worker, and ends the backoff of both",
         flags: &[],
         count: 3..=3,
         run: |shell, args| Box::pin(cluster::move_task(shell, args)),

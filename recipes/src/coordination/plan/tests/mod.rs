@@ -10,18 +10,19 @@ use quorate_client::Stat;
 use tokio::time::Instant;
 
 use super::*;
+use crate::coordination::blame::blame;
 use crate::coordination::board::Board;
-use crate::coordination::model::{Task, WorkerInfo};
+use crate::coordination::model::{Task, WorkerInfo, store};
 use crate::coordination::task_table::SETTLE_AFTER;
 
 const GRACE: Duration = Duration::from_secs(60);
 
 struct Model {
     board: Board,
-    began: Instant,
     now: Instant,
     zxid: i64,
     grace: Duration,
+    session_timeout: Duration,
     max_moves: usize,
     /// The ids of the workers on which every task fails.
     broken: Vec<usize>,
@@ -32,14 +33,15 @@ impl Model {
     fn new(capacities: &[u32], tasks: usize) -> Self {
         let mut model = Model {
             board: Board::default(),
-            began: Instant::now(),
             now: Instant::now(),
             zxid: 0,
             grace: Duration::ZERO,
+            session_timeout: Duration::ZERO,
             max_moves: usize::MAX,
             broken: Vec::new(),
             recalls: 0,
         };
+        model.board.tasks.clock = Some((model.now, 0));
         for (id, capacity) in capacities.iter().enumerate() {
             model.join(id, *capacity);
         }
@@ -56,9 +58,13 @@ impl Model {
             czxid: self.zxid,
             ..Stat::default()
         };
-        self.board
-            .workers
-            .insert(format!("{id},{:04}", self.zxid), (info, stat));
+        let name = format!("{id},{:04}", self.zxid);
+        self.board.running.insert(name.clone(), ());
+        self.board.workers.insert(name, (info, stat));
+    }
+
+    fn millis(&self) -> u64 {
+        self.board.tasks.wall_millis(self.now)
     }
 
     /// Returns the name of the oldest worker with this id.
@@ -71,7 +77,12 @@ impl Model {
         name.cloned().unwrap_or_else(|| format!("{id},gone"))
     }
 
-    fn kill(&mut self, id: usize) {
+    fn leave(&mut self, id: usize) {
+        self.board.running.remove(&self.name(id));
+        self.crash(id);
+    }
+
+    fn crash(&mut self, id: usize) {
         self.board.workers.remove(&self.name(id));
     }
 
@@ -85,7 +96,7 @@ impl Model {
         self.zxid += 1;
         let stat = Stat {
             mzxid: self.zxid,
-            mtime: (self.now - self.began).as_millis() as i64,
+            mtime: self.millis().cast_signed(),
             ..Stat::default()
         };
         self.board
@@ -114,11 +125,23 @@ impl Model {
 
     /// Executes one plan, and returns its length.
     fn plan(&mut self) -> usize {
-        let (roster, _) = self.board.advance(self.now, self.grace, Duration::ZERO);
-        let mut steps = self.board.health.blame.take_steps();
-        if steps.is_empty() {
-            steps = plan(&roster, self.board.tasks.cohorts(), self.max_moves);
+        let (roster, _) = self
+            .board
+            .advance(self.now, self.grace, self.session_timeout);
+        let updates = self.board.backoff_updates(self.millis());
+        for (id, update) in &updates {
+            store(&mut self.board.backoffs, id, update.record.clone());
+            if let Some(worker) = &update.crashed {
+                self.board.running.remove(worker);
+                for step in blame(&self.board.tasks, worker, self.millis()) {
+                    self.apply(&step.task, &step.action);
+                }
+            }
         }
+        if !updates.is_empty() {
+            return self.plan();
+        }
+        let steps = plan(&roster, self.board.tasks.cohorts(), self.max_moves);
         assert_eq!(
             BTreeSet::from_iter(steps.iter().map(|step| &step.task)).len(),
             steps.len()
@@ -135,9 +158,10 @@ impl Model {
             let worker = task.worker.clone().unwrap_or_default();
             let is_broken = self.broken.iter().any(|id| self.name(*id) == worker);
             let next = match task.state {
-                TaskState::Opening if is_broken => task.failed(&worker, "broken").released(),
+                TaskState::Opening if is_broken => task.failed(&worker, "broken", 0).released(),
                 TaskState::Opening => Some(Task {
                     state: TaskState::Open,
+                    fencing_token: Some(self.zxid.into()),
                     ..task
                 }),
                 TaskState::Closing => task.released(),
@@ -198,22 +222,23 @@ proptest! {
     fn plans_converge_to_balance_after_any_history(
         tasks in 0..30_usize,
         max_moves in 1..40_usize,
-        events in vec((0..8, 0..5_usize, 1..4_u32), 0..40),
+        events in vec((0..9, 0..5_usize, 1..4_u32), 0..40),
     ) {
         let mut model = Model { max_moves, ..Model::new(&[1, 2], tasks) };
         for (event, id, capacity) in events {
             match event {
                 0 | 1 => model.join(id, capacity),
-                2 => model.kill(id),
+                2 => model.leave(id),
                 3 => model.drain(id),
                 4 => model.broken = vec![id],
+                5 => model.crash(id),
                 _ => model.react(),
             }
             model.plan();
         }
         model.broken.clear();
         model.join(9, 1);
-        model.wait(GRACE);
+        model.wait(SETTLE_AFTER);
         prop_assert_eq!(model.unserved(), 0);
         model.wait(SETTLE_AFTER);
         prop_assert!(is_balanced(&model.loads()), "{:?}", model.loads());
@@ -249,7 +274,7 @@ proptest! {
         for (id, capacity) in capacities.into_iter().enumerate() {
             model.drain(id);
             model.settle();
-            model.kill(id);
+            model.leave(id);
             model.join(id, capacity);
             prop_assert_eq!(&model.settle(), &before);
         }
@@ -262,15 +287,14 @@ fn tasks_return_home_after_overlapping_restarts() {
     let mut model = Model::new(&[1; 5], 103);
     let before = model.settle();
     for id in 0..3 {
-        model.kill(id);
+        model.leave(id);
         model.settle();
     }
     for id in 0..3 {
         model.join(id, 1);
         model.settle();
     }
-    // The tasks that had just opened on all three workers back off briefly.
-    assert_eq!(model.wait(Duration::from_secs(2)), before);
+    assert_eq!(model.settle(), before);
 }
 
 #[test]
@@ -278,7 +302,7 @@ fn moves_are_limited_and_wait_for_tasks_without_an_owner() {
     let mut model = Model::new(&[1, 1], 40);
     model.max_moves = 3;
     model.settle();
-    model.kill(1);
+    model.leave(1);
     model.join(2, 9);
     assert_eq!((model.plan(), model.plan(), model.recalls), (20, 0, 0));
     for _ in 0..10 {
@@ -295,16 +319,16 @@ fn grace_period_covers_the_start_and_restarts() {
     assert_eq!(model.wait(GRACE / 2), [None; 12]);
     model.join(1, 1);
     let before = model.wait(GRACE / 2);
-    model.kill(0);
+    model.leave(0);
     assert_eq!(model.wait(GRACE / 2), before);
     model.join(0, 1);
     // This process restarts before its session has expired.
     model.join(1, 1);
     model.wait(GRACE / 2);
-    model.kill(1);
+    model.leave(1);
     assert_eq!(model.settle(), before);
     assert_eq!((model.loads(), model.recalls), (vec![(6, 1); 2], 0));
-    model.kill(0);
+    model.leave(0);
     assert_eq!(model.wait(GRACE), [Some(1); 12]);
 }
 
@@ -329,7 +353,7 @@ fn pinned_tasks_stay_until_their_home_has_retired() {
         model.apply(task, &Action::Pin("1".to_owned()));
     }
     assert_eq!(model.wait(SETTLE_AFTER), [1, 1, 1, 0].map(Some));
-    model.kill(1);
+    model.leave(1);
     model.wait(SETTLE_AFTER);
     model.join(1, 1);
     model.settle();
@@ -365,12 +389,11 @@ proptest! {
         tasks in 0..40_usize,
         max_moves in 1..40_usize,
     ) {
-        let mut model = Model { max_moves, ..Model::new(&capacities, tasks) };
+        let mut model = Model { max_moves, session_timeout: GRACE, ..Model::new(&capacities, tasks) };
         let before = model.settle();
         model.join(0, capacities[0]);
-        model.settle();
-        prop_assert!(is_balanced(&model.loads()), "{:?}", model.loads());
-        model.kill(0);
+        prop_assert_eq!(&model.wait(GRACE), &before);
+        model.crash(0);
         prop_assert_eq!(model.settle(), before);
     }
 }

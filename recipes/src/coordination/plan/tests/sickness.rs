@@ -1,90 +1,183 @@
 //! Workers and tasks that keep crashing or failing.
 
 use super::*;
+use crate::coordination::blame::STABLE_AFTER;
+use crate::coordination::model::SOLE_CRASH;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Model {
-    /// Replaces a worker after five seconds.
+    /// Replaces a worker that crashes.
     fn restart(&mut self, id: usize, next: usize) {
-        self.wait(5 * SECOND);
-        self.kill(id);
+        self.crash(id);
         self.join(next, 1);
+        self.plan();
         self.settle();
+    }
+
+    fn set_starting(&mut self, id: usize, is_starting: bool) {
+        let (info, _) = self.board.workers.get_mut(&self.name(id)).unwrap();
+        info.min_ready_millis = is_starting.into();
+    }
+
+    fn join_starting(&mut self, id: usize) {
+        self.join(id, 1);
+        self.set_starting(id, true);
     }
 
     /// Returns the number of tasks that a worker has after `time`.
     fn load_after(&mut self, id: usize, time: Duration) -> usize {
         self.wait(time).iter().filter(|it| **it == Some(id)).count()
     }
-}
 
-#[test]
-fn crash_loop_gets_tasks_back_gradually_even_if_its_id_changes() {
-    for ids in [[1; 5], [1, 2, 3, 4, 5]] {
-        let mut model = Model::new(&[1, 1], 16);
-        for pair in ids[..4].windows(2) {
-            model.restart(pair[0], pair[1]);
-        }
-        assert_eq!([9, 1].map(|s| model.load_after(ids[3], s * SECOND)), [0, 1]);
-        model.restart(ids[3], ids[4]);
-        let loads = [19, 1, 59, 1, 5, 5].map(|s| model.load_after(ids[4], s * SECOND));
-        assert_eq!(loads, [0, 1, 1, 2, 4, 8]);
+    fn counts(&mut self) -> Vec<usize> {
+        self.settle();
+        self.loads().iter().map(|(tasks, _)| *tasks).collect()
     }
-}
 
-#[test]
-fn restarts_and_outages_are_not_penalized() {
-    let excuses: [fn(&mut Model); 4] = [
-        |model| drop(model.wait(GRACE)),
-        |model| model.drain(1),
-        |model| model.board.health.note_outage(model.now + 5 * SECOND),
-        |model| {
-            for (name, task) in model.tasks() {
-                if task.worker == Some(model.name(1)) {
-                    model.write(
-                        &name,
-                        Some(Task {
-                            state: TaskState::Offline,
-                            ..task
-                        }),
-                    );
-                }
+    /// Crashes the worker of the task `poison` for `seconds`, and returns the number of crashes.
+    fn crashes_of_poison(&mut self, seconds: usize, has_new_ids: bool) -> usize {
+        self.wait(STABLE_AFTER);
+        self.write("poison", Some(Task::NEW));
+        let mut crashes = 0;
+        for new_id in 100..100 + seconds / 5 {
+            if let Some(Some(id)) = self.wait(5 * SECOND).pop() {
+                self.restart(id, if has_new_ids { new_id } else { id });
+                crashes += 1;
             }
-        },
-    ];
-    for excuse in excuses {
-        let mut model = Model::new(&[1, 1], 16);
-        let before = model.settle();
-        for _ in 0..5 {
-            excuse(&mut model);
-            model.restart(1, 1);
-            assert_eq!(model.settle(), before);
         }
-        assert!(model.tasks().iter().all(|(_, task)| task.failure.is_none()));
+        crashes
     }
 }
 
 #[test]
-fn only_worker_gets_all_tasks_despite_its_crashes() {
-    let mut model = Model::new(&[1], 8);
-    for _ in 0..10 {
-        model.restart(0, 0);
-        assert_eq!(model.load_after(0, 30 * SECOND), 8);
-    }
-}
-
-#[test]
-fn failing_worker_is_probed_with_one_task_until_it_recovers() {
+fn id_backs_off_from_its_second_crash_and_is_then_forgotten() {
     let mut model = Model::new(&[1, 1], 16);
-    model.broken = vec![1];
-    for _ in 0..3 {
-        assert_eq!(model.load_after(0, SECOND), 16);
-        assert_eq!(model.load_after(0, SETTLE_AFTER), 15);
+    let before = model.wait(STABLE_AFTER);
+    model.restart(1, 1);
+    assert_eq!(model.wait(STABLE_AFTER), before);
+    for seconds in [60, 120, 240, 300, 300] {
+        model.restart(1, 1);
+        // A crash during the backoff renews it.
+        model.wait(30 * SECOND);
+        model.restart(1, 1);
+        let loads = [seconds - 1, 1].map(|s| model.load_after(1, s * SECOND));
+        assert_eq!(loads, [0, 8]);
+        model.wait(STABLE_AFTER);
     }
+    assert_eq!(model.wait(SETTLE_AFTER), before);
+    assert!(model.board.backoffs.is_empty());
+    assert!(model.tasks().iter().all(|(_, task)| task.failure.is_none()));
+}
+
+#[test]
+fn departures_are_not_crashes() {
+    let mut model = Model::new(&[1, 1], 16);
+    let before = model.settle();
+    for _ in 0..5 {
+        model.leave(1);
+        model.join(1, 1);
+        assert_eq!(model.settle(), before);
+    }
+    assert!(model.board.backoffs.is_empty());
+    assert!(model.tasks().iter().all(|(_, task)| task.failure.is_none()));
+}
+
+#[test]
+fn backoff_raises_no_worker_above_twice_its_share() {
+    let mut model = Model::new(&[1; 4], 24);
+    model.wait(STABLE_AFTER);
+    for id in 0..4 {
+        model.restart(id, id);
+        model.restart(id, id);
+        model.wait(16 * SECOND);
+        let counts = model.counts();
+        assert!(counts.iter().all(|count| *count <= 12), "{counts:?}");
+    }
+}
+
+#[test]
+fn starting_worker_takes_offline_tasks_but_causes_no_recall() {
+    let mut model = Model::new(&[1], 24);
+    model.settle();
+    model.join_starting(1);
+    assert_eq!(model.counts(), [24, 0]);
+    model.join(2, 1);
+    assert_eq!((model.counts(), model.recalls), (vec![12, 0, 12], 12));
+    model.write("new", Some(Task::NEW));
+    assert_eq!(model.counts(), [12, 1, 12]);
+    model.set_starting(1, false);
+    assert!(model.counts().iter().all(|count| *count >= 8));
+}
+
+#[test]
+fn deploy_to_starting_workers_piles_up_no_tasks() {
+    for offset in [0, 4] {
+        let mut model = Model::new(&[1; 4], 24);
+        model.settle();
+        for id in 0..4 {
+            model.drain(id);
+            let counts = model.counts();
+            assert!(counts.iter().all(|count| *count <= 8), "{counts:?}");
+            model.leave(id);
+            model.join_starting(id + offset);
+        }
+        for id in 0..4 {
+            model.set_starting(id + offset, false);
+        }
+        assert_eq!(model.counts(), [6; 4]);
+    }
+}
+
+#[test]
+fn tasks_of_a_crash_avoid_starting_workers_unless_those_are_the_majority() {
+    for (proven, expected) in [(3, 8), (1, 6)] {
+        let mut model = Model::new(&[1; 4], 24);
+        model.wait(STABLE_AFTER);
+        for id in proven..4 {
+            model.crash(id);
+        }
+        for id in 4..7 {
+            model.join_starting(id);
+        }
+        assert_eq!(model.counts()[0], expected);
+    }
+}
+
+#[test]
+fn starting_worker_takes_its_tasks_back_after_a_crash() {
+    let mut model = Model::new(&[1; 4], 24);
+    let before = model.wait(STABLE_AFTER);
+    model.crash(0);
+    model.join_starting(0);
+    assert_eq!(model.settle(), before);
+}
+
+#[test]
+fn rollback_of_a_crashing_build_leaves_few_tasks_backed_off() {
+    let mut model = Model::new(&[1; 4], 24);
+    for second in 0..600 {
+        model.wait(SECOND);
+        model.restart(second % 4, second % 4);
+    }
+    model.wait(30 * SECOND);
+    assert!(model.unserved() <= 2, "{}", model.unserved());
+}
+
+#[test]
+fn nothing_more_is_recalled_for_a_failing_worker() {
+    let mut model = Model::new(&[1], 16);
+    model.max_moves = 2;
+    model.settle();
+    model.broken = vec![1];
+    model.join(1, 1);
+    for _ in 0..9 {
+        assert_eq!((model.load_after(0, GRACE), model.recalls), (16, 2));
+    }
+    assert_eq!(model.board.backoffs["1"].crashes, 0);
     model.broken.clear();
-    model.wait(SECOND);
     assert_eq!(model.load_after(1, SETTLE_AFTER), 8);
+    assert!(model.board.backoffs.is_empty());
 }
 
 #[test]
@@ -102,51 +195,66 @@ fn retries_respect_capacity() {
 #[test]
 fn poison_task_backs_off_even_if_it_is_recalled_from_the_crashed_worker() {
     let mut model = Model::new(&[1, 1], 8);
-    model.wait(GRACE);
+    model.wait(STABLE_AFTER);
     model.write("poison", Some(Task::NEW));
     let mut crashes = 0;
     for _ in 0..100 {
         if let Some(id) = model.wait(5 * SECOND)[8] {
             model.apply("poison", &Action::Recall(Home::Keep));
-            model.kill(id);
-            model.join(id, 1);
-            model.plan();
+            model.restart(id, id);
             crashes += 1;
         }
     }
-    assert!(crashes < 12, "{crashes}");
+    assert!(crashes <= 5, "{crashes}");
     assert_eq!(model.unserved(), 1);
 }
 
 #[test]
-fn poison_task_keeps_its_crashes_when_its_missing_home_is_replaced() {
-    let mut model = Model::new(&[1, 1], 8);
-    model.wait(GRACE);
-    model.write("poison", Some(Task::NEW));
-    let mut crashes = 0;
-    for new_id in 2..722 {
-        if let Some(id) = model.wait(5 * SECOND)[8] {
-            model.kill(id);
-            model.join(new_id, 1);
-            model.plan();
-            crashes += 1;
-        }
+fn poison_task_crashes_a_worker_every_ten_minutes_whatever_the_ids() {
+    for (workers, has_new_ids) in [(1, false), (1, true), (4, false), (4, true)] {
+        let mut model = Model::new(&vec![1; workers], 8);
+        let crashes = model.crashes_of_poison(3600, has_new_ids);
+        assert!((6..=11).contains(&crashes), "{crashes} in an hour");
+        assert_eq!(model.unserved(), 1);
+        assert_eq!(model.tasks()[8].1.crash().unwrap().error, SOLE_CRASH);
     }
-    assert!(crashes < 18, "{crashes} in an hour");
 }
 
 #[test]
-fn first_retry_avoids_a_worker_on_trial() {
-    let mut model = Model::new(&[1, 1, 1], 30);
-    for _ in 0..3 {
-        model.restart(2, 2);
+fn suspect_is_blamed_again_only_if_it_has_started() {
+    for (has_started, crashes, seconds) in [(false, 1, 0), (true, 2, 60)] {
+        let mut model = Model::new(&[1], 1);
+        model.settle();
+        model.crash(0);
+        model.join(1, 1);
+        model.plan();
+        let (name, mut task) = model.tasks().remove(0);
+        task.fencing_token = has_started.then(|| 1.into());
+        model.write(&name, Some(task));
+        model.restart(1, 2);
+        let crash = model.tasks().remove(0).1.failure.unwrap();
+        assert_eq!(
+            (crash.attempts, crash.until_millis),
+            (crashes, seconds * 1000)
+        );
     }
-    // The trial has room for a task one second later, when the retries are due.
-    model.wait(9 * SECOND);
-    for (name, mut task) in model.tasks() {
-        task.failure = None;
+}
+
+#[test]
+fn sole_suspect_is_retried_on_the_worker_with_the_fewest_tasks() {
+    let mut model = Model::new(&[8, 8, 1], 34);
+    assert_eq!(model.crashes_of_poison(10, false), 2);
+    assert_eq!(model.wait(GRACE * 2).pop().unwrap(), Some(2));
+}
+
+#[test]
+fn first_retry_avoids_a_starting_worker() {
+    let mut model = Model::new(&[1, 1], 30);
+    model.settle();
+    model.join_starting(2);
+    for (name, task) in model.tasks().into_iter().step_by(3) {
         let worker = task.worker.clone().unwrap();
-        model.write(&name, task.failed(&worker, "transient").released());
+        model.write(&name, task.failed(&worker, "transient", 0).released());
     }
     assert_eq!(model.load_after(2, SECOND), 0);
     assert_eq!(model.unserved(), 0);

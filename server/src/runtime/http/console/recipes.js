@@ -1,6 +1,6 @@
 // The recipes view: a card for each lock, election, queue, cluster and so on.
 
-import { age, finder, link, make, number, quiet, sessionLink, table, visible } from './elements.js';
+import { age, finder, link, make, number, quiet, sessionLink, table, time, visible } from './elements.js';
 import { ask } from './server.js';
 
 /** The recipes whose znode names are meaningful to people. */
@@ -69,6 +69,7 @@ const workers = (cluster) => [
     ['Capacity', (row) => number(row.capacity), true],
     ['Load', (row) => number(row.load), true],
     ['Session', (row) => row.session ? sessionLink(row.session) : ''],
+    ['Backoff', (row) => row.backoff ? `until ${time(row.backoff.until)}: ${visible(row.backoff.reason)}` : ''],
   ], cluster.workers) : '',
   more(cluster.worker_count, cluster.workers),
 ];
@@ -85,6 +86,7 @@ function tasks(cluster) {
       ['Age', (row) => age(row.since), true],
       ['Pinned to', (row) => visible(row.pinned_to ?? '')],
       ['Failures', (row) => number(row.attempts), true],
+      ['Retry at', (row) => time(row.retry_at)],
       ['Last error', (row) => visible(row.error ?? '')],
     ], cluster.tasks) : '',
     more(cluster.task_count, cluster.tasks),

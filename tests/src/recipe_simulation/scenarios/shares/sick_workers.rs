@@ -1,6 +1,8 @@
-//! A worker or a task that stays sick. The healthy tasks must be available meanwhile.
+//! A worker or a task that stays sick, possibly during a deploy. The healthy tasks must be available
+//! meanwhile, and no healthy worker may be overloaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::ops::Range;
 use std::rc::Rc;
@@ -13,7 +15,7 @@ use quorate_simulation::Scenario;
 use quorate_simulation::ensemble::Millis;
 use quorate_simulation::faults::{Fault, Plan};
 use quorate_simulation::world::{Host, broken};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::PATH;
 use crate::recipe_simulation::scenarios::{Main, Round};
@@ -24,10 +26,11 @@ const SICK_SLOT: usize = 0;
 const TASKS: usize = 16;
 const POISON: &str = "poison";
 const DEADLINE: Duration = Duration::from_secs(20);
-/// The number of tasks that may be probing the sick worker at any time.
-const MAX_PROBES: usize = 1;
-/// Each retry of a poison task crashes a healthy worker, so only the average can be bounded.
-const MIN_PERCENT_WITH_POISON: usize = 90;
+const MIN_READY: Duration = Duration::from_secs(30);
+/// The time between the restarts of two workers in a deploy.
+const DEPLOY_GAP: Duration = Duration::from_secs(10);
+/// The seconds for which the absence of a worker may still raise the share of the others.
+const REBALANCE_SECONDS: usize = 180;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Sickness {
@@ -48,8 +51,8 @@ impl Sickness {
     /// Returns the seconds of a run in which the sickness must be contained.
     fn checked_seconds(self) -> Range<u64> {
         match self {
-            // The long backoff starts with the seventh failure, and each can take two minutes.
-            Sickness::PoisonTask => 1200..1800,
+            // The backoff reaches ten minutes with the fourth crash, and each can take two minutes.
+            Sickness::PoisonTask => 600..1200,
             Sickness::HangsWhileOpening | Sickness::OpensSlowly => 150..750,
             // With one move at a time, every task may take a deadline.
             Sickness::HangsWhileClosing => 420..440,
@@ -66,6 +69,9 @@ struct Settings {
     opens_before_crash: bool,
     restart_delay: Millis,
     changes_ids: bool,
+    min_ready: Duration,
+    /// When a rolling restart of the healthy workers starts.
+    deploy: Option<Duration>,
     /// Whether the workers are the masters, instead of the observer.
     workers_govern: bool,
     grace: Duration,
@@ -78,6 +84,9 @@ type Serving = Arc<Mutex<BTreeMap<String, Weak<usize>>>>;
 pub(super) struct SickWorkers {
     settings: Settings,
     serving: Serving,
+    /// Has one more owner for each worker that accepts tasks, except for a sick one.
+    healthy: Arc<()>,
+    start: OnceCell<Instant>,
 }
 
 impl Scenario for SickWorkers {
@@ -118,12 +127,16 @@ impl SickWorkers {
             Sickness::HangsWhileClosing,
             Sickness::PoisonTask,
         ];
+        // Only `min_ready` protects from a crash loop whose ids change.
+        let changes_ids = fastrand::bool();
         let settings = Settings {
             sickness: sicknesses[fastrand::usize(..sicknesses.len())],
             fuse: [100, 2_000, 20_000][fastrand::usize(..3)],
             opens_before_crash: fastrand::bool(),
             restart_delay: [5_000, 30_000][fastrand::usize(..2)],
-            changes_ids: fastrand::bool(),
+            changes_ids,
+            min_ready: MIN_READY * u32::from(changes_ids || fastrand::bool()),
+            deploy: fastrand::bool().then(|| Duration::from_secs(fastrand::u64(100..380))),
             workers_govern: fastrand::bool(),
             grace: Duration::from_secs([0, 5][fastrand::usize(..2)]),
             max_moves: [1, 4, usize::MAX][fastrand::usize(..3)],
@@ -131,11 +144,14 @@ impl SickWorkers {
         Rc::new(SickWorkers {
             settings,
             serving: Serving::default(),
+            healthy: Arc::default(),
+            start: OnceCell::new(),
         })
     }
 
     async fn run(&self, host: &Host) -> Round {
         let (settings, is_worker) = (self.settings, host.process.slot < WORKERS);
+        self.start.get_or_init(Instant::now);
         host.work(if host.process.life > 0 {
             settings.restart_delay
         } else {
@@ -158,13 +174,33 @@ impl SickWorkers {
             error = Box::pin(master.run()), if is_worker == settings.workers_govern => Err(error.into()),
             outcome = Box::pin(self.work(host, &cluster, &id)), if is_worker => outcome,
             outcome = Box::pin(self.observe(&cluster)), if !is_worker => outcome,
+            outcome = Box::pin(self.check_loads()), if !is_worker => outcome,
         }
     }
 
     async fn work(&self, host: &Host, cluster: &Cluster, id: &str) -> Round {
-        let (settings, process, serving) = (self.settings, host.clone(), Arc::clone(&self.serving));
-        let handler = move |task| settings.serve(process, serving, task);
-        let _worker = Worker::start(cluster, &WorkerInfo::new(id), DEADLINE, handler).await?;
+        let (settings, slot) = (self.settings, host.process.slot);
+        let start = async |id: &str| {
+            let (process, serving) = (host.clone(), Arc::clone(&self.serving));
+            let handler = move |task| settings.serve(process, serving, task);
+            let info = WorkerInfo::new(id).min_ready(settings.min_ready);
+            let worker = Worker::start(cluster, &info, DEADLINE, handler).await?;
+            let healthy = settings.is_healthy(slot).then(|| Arc::clone(&self.healthy));
+            Ok::<_, quorate_recipes::Error>((worker, healthy))
+        };
+        let (worker, healthy) = start(id).await?;
+        let turn = settings.deploy.zip(self.start.get());
+        let turn = turn.map(|(at, start)| *start + at + DEPLOY_GAP * slot as u32);
+        let _running = match turn.filter(|at| settings.is_healthy(slot) && *at > Instant::now()) {
+            Some(turn) => {
+                sleep_until(turn).await;
+                drop(healthy);
+                worker.shutdown(DEPLOY_GAP / 2).await?;
+                let suffix = if settings.changes_ids { "-new" } else { "" };
+                start(&format!("{id}{suffix}")).await?
+            }
+            None => (worker, healthy),
+        };
         match settings.sickness {
             _ if host.process.slot != SICK_SLOT => {}
             Sickness::CrashesAfterJoining => settings.crash(host).await,
@@ -199,7 +235,7 @@ impl SickWorkers {
                 .unwrap()
                 .get(task)
                 .and_then(Weak::upgrade);
-            slot.is_some_and(|slot| has_poison || *slot != SICK_SLOT) && owners.get(task).is_some()
+            slot.is_some_and(|slot| settings.is_healthy(*slot)) && owners.get(task).is_some()
         };
         let (mut total, mut previous) = (0, BTreeSet::new());
         for second in seconds.clone() {
@@ -207,7 +243,7 @@ impl SickWorkers {
             let current: BTreeSet<_> = names.filter(is_available).collect();
             // A move between healthy workers takes less than a second.
             let available = current.union(&previous).count();
-            if !has_poison && second > seconds.start && available + MAX_PROBES < TASKS {
+            if second > seconds.start && available < TASKS && settings.min_percent() == 100 {
                 broken::<()>(
                     "availability",
                     format!(
@@ -219,23 +255,72 @@ impl SickWorkers {
             previous = current;
             sleep(Duration::from_secs(1)).await;
         }
-        if has_poison {
-            let percent = 100 * total / TASKS / seconds.count();
-            let failure = &cluster.tasks().await?[POISON].failure;
-            if percent < MIN_PERCENT_WITH_POISON || failure.is_none() {
-                broken::<()>(
-                    "availability",
-                    format!(
-                        "tasks were {percent} % available; poison has {failure:?}: {settings:?}"
-                    ),
-                )?;
-            }
+        let percent = (100 * total).div_ceil(TASKS * seconds.count());
+        let poison = cluster.tasks().await?.remove(POISON).map(|it| it.failure);
+        if percent < settings.min_percent() || poison == Some(None) {
+            let what =
+                format!("tasks were {percent} % available; poison has {poison:?}: {settings:?}");
+            broken::<()>("availability", what)?;
         }
         Ok(())
+    }
+
+    /// Checks every second that no healthy worker serves more than twice its fair share.
+    async fn check_loads(&self) -> Round {
+        let sick = usize::from(!self.settings.is_healthy(SICK_SLOT));
+        let mut fleets = VecDeque::new();
+        loop {
+            fleets.push_front(Arc::strong_count(&self.healthy) - 1 + sick);
+            fleets.truncate(REBALANCE_SECONDS);
+            let fleet = fleets.iter().min().map_or(1, |fleet| *fleet.max(&1));
+            let mut loads = [0; WORKERS];
+            let serving = Vec::from_iter(
+                self.serving
+                    .lock()
+                    .unwrap()
+                    .values()
+                    .filter_map(Weak::upgrade),
+            );
+            for slot in serving
+                .into_iter()
+                .filter(|slot| self.settings.is_healthy(**slot))
+            {
+                loads[*slot] += 1;
+            }
+            if loads
+                .iter()
+                .any(|load| *load > 2 * (TASKS + 1 - sick).div_ceil(fleet))
+            {
+                let what = format!(
+                    "the loads of {fleet} workers are {loads:?}: {:?}",
+                    self.settings
+                );
+                broken::<()>("overload", what)?;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
     }
 }
 
 impl Settings {
+    fn is_healthy(self, slot: usize) -> bool {
+        slot != SICK_SLOT || self.sickness == Sickness::PoisonTask
+    }
+
+    /// Returns the least average availability. At 100, no task may be unavailable for a second.
+    fn min_percent(self) -> usize {
+        match self.sickness {
+            // Each process outlives `min_ready`, and then takes a share out of service.
+            Sickness::CrashesWithAnyTask if self.changes_ids => 50,
+            // After each backoff, a worker gets its share again, or the poison crashes a worker.
+            Sickness::CrashesWithAnyTask | Sickness::PoisonTask => 90,
+            Sickness::HangsWhileOpening | Sickness::OpensSlowly => 95,
+            // A sick worker may take drained tasks, and a drain may find no master.
+            _ if self.deploy.is_some() => 90,
+            _ => 100,
+        }
+    }
+
     async fn serve(self, host: Host, serving: Serving, task: ServedTask) -> Result<(), String> {
         host.note(|| format!("opens {}", task.name()));
         host.work(300).await;
