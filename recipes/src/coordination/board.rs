@@ -119,11 +119,13 @@ impl Board {
             }
             available.push((id_of(name), stat.czxid, name));
             let backoff = self.backoff_of(name, self.tasks.wall_millis(now));
-            if backoff.is_some_and(|it| it.crashes > 0) {
+            let has_crashed = backoff.map(|it| it.crashes > 0);
+            if has_crashed == Some(false) || self.tasks.failing.contains(name) {
+                roster.failing.insert(name.clone());
+            } else if has_crashed == Some(true) {
                 crashing.insert(name.clone());
             }
-            let is_failing = backoff.is_some_and(|it| it.crashes == 0);
-            if is_failing || self.tasks.failing.contains(name) || info.min_ready_millis > 0 {
+            if info.min_ready_millis > 0 || roster.failing.contains(name) {
                 roster.unproven.insert(name.clone());
             }
         }
@@ -140,13 +142,15 @@ impl Board {
             if !older.is_empty() && self.waits.is_running(awaited, overlap, now) {
                 frozen.extend(namesakes.iter().map(|it| it.2.clone()));
                 superseded.extend(older.iter().map(|it| it.2));
-            } else if !crashing.contains(*newest) {
+            } else if !crashing.contains(*newest) && !roster.failing.contains(*newest) {
                 healthy += capacity;
             }
         }
         // Otherwise the healthy workers would get more than twice their share.
         if 2 * healthy >= total {
             frozen.append(&mut crashing);
+        } else {
+            roster.failing.clear();
         }
         // A worker that waits for its predecessor is better than none.
         if frozen.len() == available.len() {

@@ -21,7 +21,7 @@ use super::served_task::Served;
 use super::tenure::Membership;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::grants::hold::confirm;
+use crate::internal::grants::hold::{HoldState, confirm};
 use crate::internal::paths::{child, join};
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
@@ -90,16 +90,17 @@ impl Member {
             retries.mark_healthy();
             let guard = Arc::clone(&self.joined.borrow().guard);
             let error = self.serve(&guard).await;
+            // A partition that the session barely survives costs the tasks as much as an expiry.
+            if guard.state() == HoldState::Lost(LostReason::Unconfirmed) {
+                self.joined.send_modify(|joined| joined.marker.keep());
+            }
             self.end_membership(Ok(Served::default()));
             let mut failed = Some(error);
             while let Some(error) = failed.take() {
                 if let Err(error) = retries.back_off(error).await {
                     return error;
                 }
-                info!(
-                    path = self.cluster.path(),
-                    "worker is rejoining the cluster"
-                );
+                info!(path = self.cluster.path(), "worker is rejoining");
                 let info = self.info.borrow_and_update().clone();
                 match enter(&self.cluster, &info).await {
                     Ok(joined) => drop(self.joined.send_replace(joined)),

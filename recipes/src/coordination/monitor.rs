@@ -152,13 +152,9 @@ impl<'a> Monitor<'a> {
 
 /// Returns the reason, the id or task, and the end of each long backoff.
 fn backoffs(board: &Board, is_at_rest: bool) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let workers = board.backoffs.iter().map(|(id, it)| {
-        let reason = if it.crashes > 0 {
-            "crashing"
-        } else {
-            "failing"
-        };
-        (reason, id.as_str(), it.until_millis)
+    let workers = board.backoffs.iter().map(|(id, it)| match it.crashes {
+        0 => ("failing", id.as_str(), it.until_millis),
+        _ => ("crashing", id.as_str(), it.until_millis),
     });
     let tasks = board.tasks.entries().take_while(move |_| !is_at_rest);
     workers.chain(tasks.filter_map(|(name, it)| {

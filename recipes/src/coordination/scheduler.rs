@@ -128,9 +128,8 @@ impl<'a> Scheduler<'a> {
         self.mirror.refresh(&mut self.board).await?;
         let session = self.cluster.client().session();
         let timeout = session.map_or(Duration::ZERO, |session| session.timeout());
-        Ok(self
-            .board
-            .advance(Instant::now(), self.policy.grace, timeout))
+        let (now, grace) = (Instant::now(), self.policy.grace);
+        Ok(self.board.advance(now, grace, timeout))
     }
 
     async fn expire_drains(&mut self, leadership: &Leadership) -> Result<(), Error> {
@@ -142,10 +141,7 @@ impl<'a> Scheduler<'a> {
             let delete = leadership.transaction().delete(&path, None);
             let outcome = is_committed(self.mirror.during(delete.commit()).await);
             if self.failures.isolate(&path, outcome)? == Some(true) {
-                info!(
-                    path = self.cluster.path(),
-                    id, "drain of an absent worker expired"
-                );
+                info!(path, "drain of an absent worker expired");
             }
         }
         Ok(())

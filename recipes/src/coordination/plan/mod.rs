@@ -29,6 +29,8 @@ pub(super) struct Roster {
     pub(super) frozen: BTreeSet<String>,
     /// The workers for which no task is recalled, because they are starting or failing.
     pub(super) unproven: BTreeSet<String>,
+    /// The unproven workers that receive only retries.
+    pub(super) failing: BTreeSet<String>,
     /// The names of missing workers that have crashed.
     pub(super) crashed: BTreeSet<String>,
     /// Whether the tasks of a crash avoid the unproven workers, which may be the next processes of a
@@ -165,7 +167,11 @@ impl<'a> Planner<'a> {
             own.or_else(|| self.by_id.get(id).copied())
         };
         let home = cohort.home.as_deref().and_then(with_id);
-        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live) || is_suspect(cohort);
+        // A task that has recovered keeps no place at a home that may be the cause.
+        let has_moved =
+            cohort.state == TaskState::Open && home.is_none_or(|at| self.is_unproven[at]);
+        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live) && !has_moved;
+        let has_failed = has_failed || is_suspect(cohort);
         // Tasks that are not admitted remain guests, so they keep their homes and pins.
         let home = home.filter(|at| {
             home == host || has_failed || self.roster.admits(self.workers[*at], cohort)
@@ -226,14 +232,18 @@ impl<'a> Planner<'a> {
             next.map_or(Rank::Unclaimed, |group| group.rank)
         };
         let total = count(groups, Group::needs_place);
-        let balanced = shares(total, &self.capacities, next_claim);
+        let mut capacities = self.capacities.clone();
+        for (name, capacity) in self.workers.iter().zip(&mut capacities) {
+            *capacity *= u32::from(!self.roster.failing.contains(*name));
+        }
+        let balanced = shares(total, &capacities, next_claim);
         if !self.is_unproven.contains(&true) {
             return balanced;
         }
         let held = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
         let held = Vec::from_iter(claims.iter().map(held));
         let mut spare = self.spare_tasks(groups, &held);
-        let (mut capacities, mut quotas) = (self.capacities.clone(), vec![0; held.len()]);
+        let mut quotas = vec![0; held.len()];
         for at in (0..held.len()).filter(|at| self.is_unproven[*at]) {
             let taken = spare.min(balanced[at].saturating_sub(held[at]));
             (capacities[at], quotas[at], spare) = (0, held[at] + taken, spare - taken);

@@ -57,8 +57,7 @@ impl Planner<'_> {
             .workers
             .binary_search(&cohort.failed_on.as_deref()?)
             .ok();
-        let has_proven = self.is_unproven.contains(&false);
-        let is_doubtful = |at: usize| has_proven && self.is_unproven[at];
+        let is_doubtful = |at: usize| self.roster.prefers_proven && self.is_unproven[at];
         // After one failure, which may be transient, an unproven worker is the worse choice.
         let is_avoided = |at: usize| cohort.attempts <= 1 && is_doubtful(at);
         let capacity = |at: usize| f64::from(self.capacities[at]);

@@ -196,6 +196,7 @@ impl SickWorkers {
                 sleep_until(turn).await;
                 drop(healthy);
                 worker.shutdown(DEPLOY_GAP / 2).await?;
+                sleep(DEPLOY_GAP / 5).await;
                 let suffix = if settings.changes_ids { "-new" } else { "" };
                 start(&format!("{id}{suffix}")).await?
             }
@@ -313,9 +314,10 @@ impl Settings {
             // Each process outlives `min_ready`, and then takes a share out of service.
             Sickness::CrashesWithAnyTask if self.changes_ids => 50,
             // After each backoff, a worker gets its share again, or the poison crashes a worker.
-            Sickness::CrashesWithAnyTask | Sickness::PoisonTask => 90,
+            Sickness::CrashesWithAnyTask | Sickness::FlappingLink | Sickness::PoisonTask => 90,
             Sickness::HangsWhileOpening | Sickness::OpensSlowly => 95,
             // A sick worker may take drained tasks, and a drain may find no master.
+            _ if self.deploy.is_some() && self.changes_ids => 80,
             _ if self.deploy.is_some() => 90,
             _ => 100,
         }
