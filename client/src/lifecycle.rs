@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::future::pending;
 use std::io;
 use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -264,6 +265,13 @@ impl Client {
                 Err(_) => Ok(()),
             }
         }
+    }
+
+    /// Returns whether the session uses one of the [`Extensions`](quorate_proto::Extensions). This
+    /// is a hint: it is known only after a first reply, and may change with the server.
+    #[doc(hidden)]
+    pub fn has_extension(&self, feature: i32) -> bool {
+        self.shared().status.extensions.load(Relaxed) & feature != 0
     }
 
     /// Makes [`close`](Client::close) commit `transaction` first, unless it is dropped or the

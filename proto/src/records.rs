@@ -453,6 +453,10 @@ impl Extensions {
     /// The server reports that it has consumed a one-shot watch whose event the client may not
     /// receive.
     pub const WITHHELD: i32 = 16;
+
+    /// The server may append a [`GetDataResponse`] to the events of a persistent watch. A client
+    /// subscribes by appending this number to a `getData` of the watched znode.
+    pub const VALUES: i32 = 32;
 }
 
 /// The server's reply to a [`ConnectRequest`]. It has no header.

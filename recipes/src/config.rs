@@ -12,7 +12,8 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
-use crate::internal::reads::watched_read::{is_unbroken, watch_node, watch_node_and_connection};
+use crate::internal::reads::node_values::{watch_node, watch_node_and_connection};
+use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::runtime::backoff::Backoff;
@@ -294,11 +295,14 @@ impl<T: Payload> Config<T> {
         let Settings {
             client, path, acl, ..
         } = &self.settings;
-        let set = |transaction: Transaction| match version {
-            Some(version) => transaction.set_data_if(path, data, version),
-            None => transaction.set_data(path, data, None),
+        let written = match version {
+            Some(version) => {
+                let set = |write: Transaction| write.set_data_if(path, data, version);
+                self.receipts.write(path, set).await
+            }
+            None => self.receipts.overwrite(path, data).await,
         };
-        match self.receipts.write(path, set).await {
+        match written {
             Ok(written) => Ok(stored::keep_written(client, path, written.as_deref(), acl).await?),
             Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => Ok(false),
             Err(error) => Err(error.into()),

@@ -16,7 +16,7 @@ use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
 use crate::internal::paths::join;
-use crate::internal::reads::watched_read::watch_node;
+use crate::internal::reads::node_values::watch_node;
 use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::{RetryLoop, in_any_session};
 use crate::internal::runtime::backoff::Backoff;

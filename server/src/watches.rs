@@ -49,6 +49,8 @@ struct WatchEntry {
     watcher: WatcherId,
     data: Modes,
     child: Modes,
+    /// Whether the persistent watch receives values (spec: extensions, section 7).
+    wants_value: bool,
 }
 
 impl WatchEntry {
@@ -317,6 +319,7 @@ impl<S: Clone> Watches<S> {
                 watcher,
                 data: Modes::NONE,
                 child: Modes::NONE,
+                wants_value: false,
             };
             watched.entries.insert(position, entry);
             self.watchers.add_path(watcher, id, watched.memory());
@@ -338,9 +341,20 @@ impl<S: Clone> Watches<S> {
         self.total += entry.tables() - before;
     }
 
-    /// Calls `notify` once for each watcher of `event` at `path`, and removes the one-shot watches
-    /// that fired.
-    pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
+    /// Subscribes the persistent watch of `watcher` on `path`, if there is one, to values.
+    pub(crate) fn send_values(&mut self, watcher: u64, path: &str) {
+        if let Some((watcher, id)) = self.watchers.find(watcher).zip(self.paths.find(path))
+            && let Some(watched) = self.paths.at_mut(id)
+            && let Ok(position) = watched.position(watcher)
+        {
+            let entry = &mut watched.entries[position];
+            entry.wants_value = entry.data.has(Modes::PERSISTENT);
+        }
+    }
+
+    /// Calls `notify` once for each watcher of `event` at `path`, with whether it wants the value,
+    /// and removes the one-shot watches that fired.
+    pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S, bool)) {
         let (data, child) = triggered_tables(event);
         let is_triggered = |entry: &WatchEntry| {
             (data && entry.data != Modes::NONE) || (child && entry.child != Modes::NONE)
@@ -349,14 +363,14 @@ impl<S: Clone> Watches<S> {
         let watched = id.and_then(|id| self.paths.at(id));
         let entries = watched.map_or(&[][..], |watched| &watched.entries);
         let notified = entries.iter().filter(|entry| is_triggered(entry));
-        notified.for_each(|entry| self.notify(entry, &mut notify));
+        notified.for_each(|entry| self.notify(entry, &mut |sink| notify(sink, entry.wants_value)));
         if data && self.recursive > 0 {
             let notified = |watcher| {
                 watched
                     .and_then(|at| at.get(watcher))
                     .is_some_and(is_triggered)
             };
-            self.notify_ancestors(path, notified, &mut notify);
+            self.notify_ancestors(path, notified, &mut |sink| notify(sink, false));
         }
         if let Some(id) = id {
             self.take_one_shots(id, data, child);
@@ -526,6 +540,7 @@ impl<S: Clone> Watches<S> {
         let before = entry.tables();
         let had_data = entry.data.remove(data);
         let had_child = entry.child.remove(child);
+        entry.wants_value &= entry.data.has(Modes::PERSISTENT);
         self.total -= before - entry.tables();
         if entry.tables() == 0 {
             watched.entries.remove(position);
@@ -616,7 +631,7 @@ mod tests {
 
     fn fire(watches: &mut Watches<u64>, event: EventType, path: &str) -> Vec<u64> {
         let mut seen = Vec::new();
-        watches.fire(event, path, |sink| seen.push(*sink));
+        watches.fire(event, path, |sink, _| seen.push(*sink));
         seen.sort_unstable();
         seen
     }

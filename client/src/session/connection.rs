@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -471,6 +472,8 @@ impl Connection {
             _ => registry.skip(),
         }
         let can_tell = self.in_doubt.set_features(features) && !self.read_only;
+        let unused = if can_tell { 0 } else { Extensions::RECALL };
+        status.extensions.store(features & !unused, Relaxed);
         if !self.is_recovering() {
             return;
         }

@@ -2,8 +2,9 @@
 
 use std::io;
 
-use quorate_proto::jute::{Decode, DecodeError, Reader};
-use quorate_proto::{ErrorCode, ReplyHeader, WatcherEvent};
+use bytes::Bytes;
+use quorate_proto::jute::{DecodeError, Reader};
+use quorate_proto::{ErrorCode, GetDataResponse, ReplyHeader, WatcherEvent};
 
 use crate::net::wire::{Frame, invalid};
 use crate::session::status::Status;
@@ -14,7 +15,15 @@ use crate::watch::registry::Registry;
 /// Delivers a watch event, and records its zxid so that the client does not reconnect to a server
 /// that is behind it.
 pub(super) fn notify(frame: &Frame, registry: &mut Registry, status: &Status) -> io::Result<()> {
-    let event = WatcherEvent::from_slice(&frame.body).map_err(invalid)?;
+    let mut reader = Reader::new(&frame.body);
+    let event: WatcherEvent<'_> = reader.read().map_err(invalid)?;
+    if !reader.is_empty()
+        && let Ok(GetDataResponse { data, stat }) = reader.read()
+    {
+        // A slice would keep the whole input buffer alive.
+        let data = Bytes::copy_from_slice(data.unwrap_or_default());
+        registry.offer_value(event.path, &data, stat);
+    }
     let zxid = Some(frame.header.zxid).filter(|zxid| *zxid > 0);
     status.saw_zxid(frame.header.zxid);
     registry.dispatch(event.kind, event.path, zxid);

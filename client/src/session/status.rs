@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -113,6 +113,8 @@ pub(crate) struct Status {
     guard_margin: Option<Duration>,
     /// The number of [`SessionHold`](crate::SessionHold)s.
     pub(crate) holds: AtomicUsize,
+    /// The [`Extensions`](quorate_proto::Extensions) of the last server that was queried.
+    pub(crate) extensions: AtomicI32,
     /// The connection that outlives the runtime for the sake of those holds.
     pub(crate) parking: Parking,
     /// The hold implied by the latest call to `session_deadline`.
@@ -176,6 +178,7 @@ impl Status {
             deadline: watch::Sender::new(None),
             guard_margin,
             holds: AtomicUsize::new(0),
+            extensions: AtomicI32::new(0),
             parking: Parking::default(),
             implicit_hold: Mutex::new(None),
             has_ephemerals: AtomicBool::new(false),

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_proto::Stat;
 
 use crate::chroot::Chroot;
 use crate::error::Error;
@@ -31,6 +33,8 @@ struct Inner {
     /// Called when the consumer is dropped.
     on_drop: OnDrop,
     events: VecDeque<WatchedEvent>,
+    /// The last value that came with an event. Boxed, because most watches have none.
+    value: Option<Box<(Bytes, Stat)>>,
     /// Whether events are being dropped. The consumer receives `Missed` after the queued events.
     missed: bool,
     /// The error that follows the queued events.
@@ -69,6 +73,16 @@ impl Mailbox {
                 inner.missed = true;
             }
         });
+    }
+
+    pub(super) fn set_value(&self, data: Bytes, stat: Stat) {
+        self.inner.lock().value = Some(Box::new((data, stat)));
+    }
+
+    /// Takes the value, if it is that of the transaction `zxid`.
+    pub(super) fn take_value(&self, zxid: i64) -> Option<(Bytes, Stat)> {
+        let value = self.inner.lock().value.take_if(|it| it.1.mzxid == zxid);
+        value.map(|it| *it)
     }
 
     /// Records that later events may be missing.
@@ -149,6 +163,7 @@ impl Subscription {
         let inner = Inner {
             on_drop,
             events: VecDeque::new(),
+            value: None,
             missed: false,
             end: None,
             finished: false,

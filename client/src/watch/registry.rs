@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_proto::{ChangesRequest, EventType, SetWatches2, Stat, WatcherType, path};
 
 use crate::error::Error;
@@ -240,6 +241,13 @@ impl Registry {
         ]
         .iter()
         .all(|table| !table.contains_key(path))
+    }
+
+    /// Passes the value that came with an event to the persistent watches on `path`.
+    pub(crate) fn offer_value(&self, path: &str, data: &Bytes, stat: Stat) {
+        for watcher in self.persistent.get(path).iter().flat_map(|it| &it.watchers) {
+            watcher.mailbox.set_value(data.clone(), stat);
+        }
     }
 
     /// Delivers an event to all matching watches.

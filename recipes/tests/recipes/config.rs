@@ -6,13 +6,14 @@ use bytes::Bytes;
 use futures::StreamExt;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::{Client, Config, ConfigTree, Error, Json, Payload};
+use quorate_recipes::client::{self, Transaction};
+use quorate_recipes::{Acl, Client, Config, ConfigTree, Error, Json, Payload, Perms};
 use quorate_testkit::relay::Fault;
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, relayed,
-    relayed_and_direct, two_clients, with_every_fault,
+    LONG, OPERATIONS, connect, expire, next, nothing_left, on_breaking_connections, one_client,
+    reconnect, relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
 };
 
 const KEY: &str = "/config/limit";
@@ -49,6 +50,72 @@ async fn config_is_set_read_updated_and_watched() {
     config.delete().await.unwrap();
     assert_eq!(next(&mut versions).await.unwrap(), None);
     assert_eq!(config.update(increment).await.unwrap(), Some(Json(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watcher_reads_only_if_the_event_has_no_value() {
+    let (_server, relay, relayed, writer) = relayed_and_direct().await;
+    writer.create("/key", "first", Persistent).await.unwrap();
+    relayed.sync("/").await.unwrap();
+    let mut values = Config::<String>::new(&relayed, "/key").watch();
+    next(&mut values).await.unwrap();
+    let mut reads_after = async |data: &[&str]| {
+        let before = relay.traffic().requests(OpCode::GetData);
+        let set = |write: Transaction, data: &&str| write.set_data("/key", *data, None);
+        data.iter()
+            .fold(writer.transaction(), set)
+            .commit()
+            .await
+            .unwrap();
+        let value = next(&mut values).await.unwrap().unwrap();
+        let (stored, stat) = writer.get_data("/key").await.unwrap();
+        assert_eq!(
+            (value.value.as_bytes(), value.version, value.zxid),
+            (&stored[..], stat.version, stat.mzxid)
+        );
+        relay.traffic().requests(OpCode::GetData) - before
+    };
+    assert_eq!(reads_after(&["small"]).await, 0);
+    assert_eq!(reads_after(&[&"large".repeat(10_000)]).await, 1);
+    // The new connection has no subscription until the next read.
+    reconnect(&relay, &relayed).await;
+    assert_eq!(reads_after(&["unsubscribed"]).await, 1);
+    assert_eq!(reads_after(&["subscribed"]).await, 0);
+    assert_ne!(reads_after(&["never committed", "committed"]).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watcher_gets_no_value_after_it_has_lost_read_access() {
+    let (_server, client) = one_client().await;
+    client.create("/key", "public", Persistent).await.unwrap();
+    let mut values = Config::<String>::new(&client, "/key").watch();
+    next(&mut values).await.unwrap();
+    set_acl(
+        &client,
+        "/key",
+        &[Acl::new(Perms::WRITE, "world", "anyone")],
+    )
+    .await;
+    client.set_data("/key", "secret", None).await.unwrap();
+    assert_matches!(
+        next(&mut values).await,
+        Err(Error::Client(client::Error::NoAuth { .. }))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_set_is_one_transaction_that_is_applied_once() {
+    let (_server, relay, _relayed, client) = relayed_and_direct().await;
+    config(&client).set(&Json(0)).await.unwrap();
+    let version = async || config(&client).get().await.unwrap().unwrap().version;
+    let faults = with_every_fault(&relay, &[OpCode::Multi], async |_| {
+        let (fresh, before) = (connect(relay.address(), LONG).await, version().await);
+        fresh.exists("/").await.unwrap();
+        config(&fresh).set(&Json(1)).await.unwrap();
+        assert_eq!(version().await, before + 1);
+    });
+    assert!(faults.await > 0);
+    assert_eq!(relay.traffic().requests(OpCode::Create2), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

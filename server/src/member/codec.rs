@@ -50,6 +50,8 @@ mod kind {
     pub(super) const PROPOSE_ID: i32 = 0x5155_0003;
     /// A Quorate extension.
     pub(super) const COMMIT_ID: i32 = 0x5155_0004;
+    /// A Quorate extension.
+    pub(super) const DURABLE: i32 = 0x5155_0005;
 }
 
 /// An error decoding a quorum packet.
@@ -111,6 +113,7 @@ pub(super) fn encode(packet: &Packet, out: &mut Vec<u8>) {
         Packet::Proposal(entry) => encode_proposal(entry, out),
         Packet::Inform(entry) => encode_parts(kind::INFORM, entry.zxid, Some(&entry.bytes), out),
         Packet::Commit { zxid } => encode_parts(kind::COMMIT, *zxid, None, out),
+        Packet::Durable { zxid } => encode_parts(kind::DURABLE, *zxid, None, out),
         Packet::Ack { zxid } => encode_parts(kind::ACK, *zxid, None, out),
         // An Apache ZooKeeper leader drops a learner whose PING has a null session list.
         Packet::Ping { zxid, sessions } => encode_parts(kind::PING, *zxid, Some(sessions), out),
@@ -321,6 +324,7 @@ fn packet_of(
         kind::PROPOSAL => Packet::Proposal(Entry { zxid, bytes: data }),
         kind::INFORM => Packet::Inform(Entry { zxid, bytes: data }),
         kind::COMMIT => Packet::Commit { zxid },
+        kind::DURABLE => Packet::Durable { zxid },
         kind::ACK => Packet::Ack { zxid },
         kind::PING => Packet::Ping {
             zxid,
@@ -595,11 +599,11 @@ mod tests {
         let samples = [
             (
                 leader_info(EnsembleId::NONE),
-                "00000011 0000000200000000 00000008 00010000 00000007 ffffffff",
+                "00000011 0000000200000000 00000008 00010000 0000000f ffffffff",
             ),
             (
                 leader_info(id),
-                "00000011 0000000200000000 00000014 00010000 00000007 00000005 00000000000000ab ffffffff",
+                "00000011 0000000200000000 00000014 00010000 0000000f 00000005 00000000000000ab ffffffff",
             ),
             (
                 learner_info,

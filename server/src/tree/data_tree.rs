@@ -36,6 +36,11 @@ pub trait Observer {
     /// Called after `event` at the znode `path`, which has (or had) the ACL `acl`.
     fn changed(&mut self, event: EventType, path: &str, acl: &AclList);
 
+    /// Called after the data of `node` was set. By default, calls [`changed`](Self::changed).
+    fn data_set(&mut self, node: &Node, acl: &AclList) {
+        self.changed(EventType::NodeDataChanged, node.path(), acl);
+    }
+
     /// Called after a TTL node was created or deleted, as indicated by `event`.
     fn counts_ttl_node(&mut self, _event: EventType) {}
 }
@@ -655,7 +660,7 @@ impl Tree {
         });
         self.charge_quota(txn.path, 0, grown);
         let node = self.nodes.expect(id);
-        observer.changed(EventType::NodeDataChanged, txn.path, self.acl(node));
+        observer.data_set(node, self.acl(node));
         Applied::Stat(node.stat())
     }
 

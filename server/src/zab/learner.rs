@@ -49,6 +49,8 @@ pub(super) struct Learner {
     grace_until: Millis,
     /// The last transaction known to be committed; less may be applied until the member serves.
     committed: Zxid,
+    /// The leader's last DURABLE.
+    leader_durable: Zxid,
     /// Acknowledgements that wait for the disk, in the order in which they are to be sent.
     pending_acks: VecDeque<PendingAck>,
     /// Whether it has requested a snapshot.
@@ -142,6 +144,7 @@ impl Learner {
             last_busy: 0,
             grace_until: 0,
             committed: Zxid(0),
+            leader_durable: Zxid(0),
             pending_acks: VecDeque::new(),
             wants_snapshot: false,
             held_packets: Vec::new(),
@@ -682,6 +685,10 @@ impl Learner {
                 member.out.push(Output::Deliver { from, packet });
                 Ok(())
             }
+            Packet::Durable { zxid } => {
+                self.leader_durable = zxid;
+                self.commit_durable(member)
+            }
             Packet::ProposeId(id) => {
                 member.accept_id(self.epoch, id);
                 self.proposed_id = Some(id);
@@ -788,6 +795,13 @@ impl Learner {
         member.activate_config_upto(zxid);
         member.apply(zxid);
         self.check_role(member, leader)
+    }
+
+    /// Commits the transactions that both this member and its leader have on disk. The leader's
+    /// module `quorum_of_two` has the argument.
+    pub(super) fn commit_durable(&mut self, member: &mut PeerState) -> StepResult {
+        let zxid = self.leader_durable.min(member.history.durable_zxid());
+        self.handle_commit(member, zxid, self.leader)
     }
 
     /// Sends the acknowledgements whose entries are durable, in order.

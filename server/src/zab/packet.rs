@@ -14,7 +14,7 @@ pub struct Features(pub u32);
 
 impl Features {
     /// All features of this version.
-    pub const ALL: Features = Features(7);
+    pub const ALL: Features = Features(15);
 
     /// Returns whether COMMIT and ACK are cumulative, HANDOVER is supported, and REVALIDATE may
     /// carry several sessions.
@@ -31,6 +31,11 @@ impl Features {
     /// proposed to close that session.
     pub(crate) fn renews_sessions(self) -> bool {
         self.0 & 4 != 0
+    }
+
+    /// Returns whether DURABLE is supported.
+    pub(crate) fn quorum_of_two(self) -> bool {
+        self.0 & 8 != 0
     }
 }
 
@@ -123,6 +128,12 @@ pub enum Packet {
     Proposal(Entry),
     /// COMMIT. Between [`Features::extended`] members it stands for all proposals up to `zxid`.
     Commit {
+        /// The transaction.
+        zxid: Zxid,
+    },
+    /// DURABLE: the leader has all proposals up to `zxid` on disk, and is a quorum together with the
+    /// receiver. The follower commits them once it has them on disk too.
+    Durable {
         /// The transaction.
         zxid: Zxid,
     },

@@ -177,6 +177,11 @@ impl QuorumPeer {
         self.member.history.applied()
     }
 
+    /// Returns the last transaction that it has on disk.
+    pub fn durable(&self) -> Zxid {
+        self.member.history.durable_zxid()
+    }
+
     /// Returns the voters that abstain from the current election, as far as this member knows.
     pub fn abstentions(&self) -> Vec<Abstention> {
         self.election.abstentions()
@@ -333,6 +338,7 @@ impl QuorumPeer {
             (State::Leading(leader), Input::IdentityWritten) => leader.agree_on_id(member),
             (State::Learning(learner), Input::Durable { .. } | Input::IdentityWritten) => {
                 learner.acknowledge(member);
+                return learner.commit_durable(member);
             }
             (State::Learning(learner), Input::EpochWritten { .. }) => learner.epoch_written(member),
             (State::Learning(learner), Input::Truncated { last_zxid }) => {

@@ -78,6 +78,13 @@ pub enum MemberBug {
     SyncEarly,
     /// Responds to a `sync` before a quorum has confirmed the leader.
     SyncUnconfirmed,
+    /// Responds to a `sync` of the leader's own client from its commit point, which a follower may
+    /// have passed.
+    SyncFromCommitPoint,
+    /// Lets a follower commit before the leader's fsync.
+    AnnounceEarly,
+    /// Lets a follower commit while a reconfig is pending.
+    AnnounceDuringReconfig,
 }
 
 /// An input that reports all entries as durable.
@@ -128,6 +135,15 @@ impl MemberBug {
                 outputs.push(link.map_or(Output::Synced, |link| send(link, Packet::Sync)));
                 return None;
             }
+            (MemberBug::SyncFromCommitPoint, Input::Sync { epoch, link: None })
+                if peer.is_active_leader()
+                    && *epoch == peer.epoch()
+                    && peer.pending_syncs() == 0
+                    && peer.applied() < peer.durable() =>
+            {
+                outputs.push(Output::Synced);
+                return None;
+            }
             _ => {}
         }
         Some(input)
@@ -154,7 +170,28 @@ impl MemberBug {
             }
             self.add(peer, applied, output, outputs);
         }
+        self.announce(peer, outputs);
         told
+    }
+
+    /// Adds a DURABLE that is premature, although the receiver is a quorum with the leader in the
+    /// active configuration.
+    fn announce(self, peer: &QuorumPeer, outputs: &mut Vec<Output>) {
+        let (active, proposed) = peer.membership();
+        let zxid = match (self, proposed) {
+            (MemberBug::AnnounceEarly, None) => peer.last_zxid(),
+            (MemberBug::AnnounceDuringReconfig, Some(_)) => peer.durable(),
+            _ => return,
+        };
+        if peer.is_active_leader() && zxid > peer.applied() {
+            let mut learners = peer.learners();
+            learners.retain(|(_, sid, _)| active.is_quorum(|it| it == peer.id() || it == *sid));
+            outputs.extend(
+                learners
+                    .iter()
+                    .map(|it| send(it.0, Packet::Durable { zxid })),
+            );
+        }
     }
 
     /// Returns the premature inputs that a leader's output triggers.

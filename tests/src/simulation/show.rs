@@ -30,6 +30,7 @@ impl fmt::Display for Show<'_, Packet> {
             Packet::Proposal(entry) => write!(f, "PROPOSAL {}", Z(entry.zxid)),
             Packet::Inform(entry) => write!(f, "INFORM {}", Z(entry.zxid)),
             Packet::Commit { zxid } => write!(f, "COMMIT {}", Z(*zxid)),
+            Packet::Durable { zxid } => write!(f, "DURABLE {}", Z(*zxid)),
             Packet::Ack { zxid } => write!(f, "ACK {}", Z(*zxid)),
             Packet::Diff { zxid } => write!(f, "DIFF {}", Z(*zxid)),
             Packet::Truncate { zxid } => write!(f, "TRUNC {}", Z(*zxid)),

@@ -51,11 +51,12 @@ impl Ensemble {
     }
 
     pub(super) fn send(&mut self, from: usize, link: Link, message: Message) {
-        self.send_after(0, from, link, message);
+        self.send_in(1, from, link, message);
     }
 
-    fn send_after(&mut self, wait: Millis, from: usize, link: Link, message: Message) {
-        let mut delay = wait + self.delay() + self.profile.latency.peer;
+    /// Sends a message that takes the latency of `hops` messages between servers.
+    fn send_in(&mut self, hops: u64, from: usize, link: Link, message: Message) {
+        let mut delay = self.delay() + hops * self.profile.latency.peer;
         if self.profile.stalls && self.leader != Some(from) && self.chance(0.1) {
             delay += self.rng.u64(..1_000);
         }
@@ -89,19 +90,30 @@ impl Ensemble {
         self.settle(to);
     }
 
+    /// Returns the messages between a proposal and its commit. A Quorate follower that is a quorum
+    /// with its leader commits without a round trip.
+    fn hops_to_commit(&self) -> u64 {
+        if self.members.len() <= 3 && self.profile.counts_syncs {
+            1
+        } else {
+            2
+        }
+    }
+
     /// Queues a leader's proposals. Those of a deposed leader are dropped.
     fn propose(&mut self, at: usize) {
         let Latency { peer, fsync, .. } = self.profile.latency;
+        let hops = self.hops_to_commit();
         while let Some(proposals) = self.members[at].service.take_proposals() {
             for input in proposals {
                 match input {
                     Input::Sync { link, .. } if self.profile.syncs_alone => self.synced(at, link),
                     _ if self.leader != Some(at) => {}
-                    // Without a commit to wait for, the leader needs a round trip to confirm its role.
+                    // Without a commit to wait for, the leader may need a round trip to confirm its role.
                     Input::Sync {
                         link: Some(link), ..
                     } if self.proposed.is_empty() => {
-                        self.send_after(2 * peer, at, link, Message::Packet(Packet::Sync));
+                        self.send_in(2 * hops - 1, at, link, Message::Packet(Packet::Sync));
                     }
                     Input::Sync { link, .. } if self.proposed.is_empty() => self.synced(at, link),
                     Input::Sync { link, .. } => self.proposed.push_back(Proposal::Sync(link)),
@@ -112,7 +124,7 @@ impl Ensemble {
                                 set_ahead(&mut entry, self.ahead);
                             }
                             self.proposed.push_back(Proposal::Txn(entry));
-                            let delay = self.delay() + 2 * peer + fsync;
+                            let delay = self.delay() + hops * peer + fsync;
                             self.commit_due = self.commit_due.max(self.now + delay);
                             self.at(self.commit_due, Event::Commit(self.epoch));
                         }
@@ -125,7 +137,11 @@ impl Ensemble {
 
     fn synced(&mut self, leader: usize, link: Option<Link>) {
         match link {
-            Some(link) => self.send(leader, link, Message::Packet(Packet::Sync)),
+            // The leader must first learn of the commit.
+            Some(link) => {
+                let hops = 3 - self.hops_to_commit();
+                self.send_in(hops, leader, link, Message::Packet(Packet::Sync));
+            }
             None => self.members[leader].service.synced(),
         }
     }
@@ -140,7 +156,8 @@ impl Ensemble {
             self.give(leader, self.committed.len(), 0);
             let links: Vec<Link> = self.links.keys().copied().collect();
             for link in links {
-                self.send(leader, link, Message::Committed(self.committed.len()));
+                let committed = Message::Committed(self.committed.len());
+                self.send_in(self.hops_to_commit() - 1, leader, link, committed);
             }
         }
         while let Some(&Proposal::Sync(link)) = self.proposed.front() {

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch_read;
 pub(crate) mod child_names;
+pub(crate) mod node_values;
 pub(crate) mod node_watch;
 pub(crate) mod optional;
 pub(crate) mod shared_listing;

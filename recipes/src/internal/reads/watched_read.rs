@@ -76,55 +76,6 @@ pub(crate) fn is_unbroken(connection: &watch::Receiver<State>) -> bool {
     unchanged && *connection.borrow() == State::Connected
 }
 
-/// Returns a stream of the znode's state after each change or reconnect, with the connection on
-/// which it was read. It survives session expiry, and ends after any other error.
-pub(crate) fn watch_node_and_connection(
-    client: Client,
-    path: String,
-) -> impl Stream<Item = Result<(Found, watch::Receiver<State>), Error>> + Send + Unpin {
-    Box::pin(try_stream! {
-        loop {
-            client.connected().await?;
-            let mut connection = client.watch_state();
-            let (found, watch) = match read_watched(&client, &path).await {
-                Err(error) if session_was_renewed(&client, &error) => continue,
-                found => found?,
-            };
-            yield (found, connection.clone());
-            let changed = tokio::select! {
-                biased;
-                changed = changed(&client, watch) => changed,
-                _ = connection.changed() => Ok(()),
-            };
-            changed?;
-        }
-    })
-}
-
-/// Returns a stream of the znode's current state and each change. It survives session expiry, and
-/// ends after any other error.
-pub(crate) fn watch_node(
-    client: Client,
-    path: String,
-) -> impl Stream<Item = Result<Found, Error>> + Send + Unpin {
-    Box::pin(try_stream! {
-        let mut known = None;
-        loop {
-            let (found, watch) = match read_watched(&client, &path).await {
-                Err(error) if session_was_renewed(&client, &error) => continue,
-                found => found?,
-            };
-            // A re-created znode may have the same version.
-            let seen = found.as_ref().map(|(_, stat)| (stat.czxid, stat.mzxid));
-            if known != Some(seen) {
-                known = Some(seen);
-                yield found;
-            }
-            changed(&client, watch).await?;
-        }
-    })
-}
-
 /// Returns a stream of the current child names and each change; the set is empty while the znode
 /// does not exist. It survives session expiry, and ends after any other error.
 pub(crate) fn watch_children(

@@ -19,10 +19,11 @@ use crate::pipeline::read::reads;
 use crate::pipeline::request::{ReadRequest, RequestKind, RequestOrigin};
 use crate::pipeline::responses::output::Output;
 use crate::pipeline::responses::response::{
-    accept_session, created_path, encode_event, encode_reply, has_moved, reject_session,
+    accept_session, created_path, encode_event, encode_event_with_value, encode_reply, has_moved,
+    reject_session,
 };
 use crate::pipeline::service::Service;
-use crate::tree::{AclList, Applied, Observer, Tree, permits};
+use crate::tree::{AclList, Applied, Node, Observer, Tree, permits};
 use crate::watches::{PATHS_PER_REMOVAL, Watches};
 
 /// Requests processed per acquisition of the tree lock, which bounds how long reads wait.
@@ -34,6 +35,11 @@ const MAX_KEPT_BYTES: usize = 1 << 20;
 /// The maximum total size of the large reply bodies. A queued read cannot be delayed, so its
 /// connection is closed if it adds a body beyond this.
 const MAX_SHARED_BYTES: usize = 1 << 30;
+
+/// An event omits a larger value, which would be copied for each watcher under the tree lock.
+const MAX_VALUE_BYTES: usize = 16 << 10;
+/// An event omits its value if the client has more unread bytes than this.
+const MAX_VALUE_BACKLOG: usize = 64 << 10;
 
 /// Applies transactions and responds to requests.
 #[derive(Debug)]
@@ -286,6 +292,7 @@ impl Applier {
             ended: matches!(entry.txn, Txn::CloseSession(_)).then_some(entry.header.session_id),
             audit: self.service.audit.as_ref(),
             watches: &mut watches,
+            txn: &entry.txn,
             zxid: entry.header.zxid,
             frame: &mut self.scratch,
             filled: &mut self.filled,
@@ -343,6 +350,7 @@ struct Dispatcher<'a> {
     ended: Option<SessionId>,
     audit: Option<&'a AuditLog>,
     watches: &'a mut Watches<Arc<Connection>>,
+    txn: &'a Txn<'a>,
     zxid: Zxid,
     /// The event's frame, encoded once for all watchers.
     frame: &'a mut Vec<u8>,
@@ -383,18 +391,9 @@ impl Dispatcher<'_> {
                 }
             });
     }
-}
 
-impl Observer for Dispatcher<'_> {
-    fn counts_ttl_node(&mut self, event: EventType) {
-        let metrics = self.metrics;
-        match event {
-            EventType::NodeCreated => metrics.ttl_node_created_count.add(1),
-            _ => metrics.ttl_node_deleted_count.add(1),
-        }
-    }
-
-    fn changed(&mut self, event: EventType, path: &str, acl: &AclList) {
+    /// Notifies the watchers of an event. `node` has the value, for those that want it.
+    fn dispatch(&mut self, event: EventType, path: &str, acl: &AclList, node: Option<&Node>) {
         if let (Some(audit), Some(_), EventType::NodeDeleted) = (self.audit, self.ended, event) {
             audit.ephemeral_gone(path);
         }
@@ -404,8 +403,8 @@ impl Observer for Dispatcher<'_> {
         }
         self.frame.clear();
         let mut to_disconnect = Vec::new();
-        let mut watchers = 0;
-        self.watches.fire(event, path, |connection| {
+        let (mut watchers, mut with_value) = (0, None);
+        self.watches.fire(event, path, |connection, wants_value| {
             watchers += 1;
             if self.frame.is_empty() {
                 encode_event(self.frame, self.zxid, event, path);
@@ -417,7 +416,15 @@ impl Observer for Dispatcher<'_> {
                 to_disconnect.push(Arc::clone(connection));
                 return;
             }
-            send_event(connection, self.frame, self.tally, self.filled);
+            let mut frame = &*self.frame;
+            if let Some(node) = node.filter(|_| wants_value)
+                && connection.backlog() <= MAX_VALUE_BACKLOG
+                && let Some(longer) =
+                    with_value.get_or_insert_with(|| value_frame(self.txn, self.zxid, node))
+            {
+                frame = longer;
+            }
+            send_event(connection, frame, self.tally, self.filled);
         });
         if watchers > 0 {
             self.metrics.triggered_watches(event).add(watchers, 1);
@@ -433,6 +440,40 @@ impl Observer for Dispatcher<'_> {
             }
         }
     }
+}
+
+impl Observer for Dispatcher<'_> {
+    fn counts_ttl_node(&mut self, event: EventType) {
+        let metrics = self.metrics;
+        match event {
+            EventType::NodeCreated => metrics.ttl_node_created_count.add(1),
+            _ => metrics.ttl_node_deleted_count.add(1),
+        }
+    }
+
+    fn changed(&mut self, event: EventType, path: &str, acl: &AclList) {
+        self.dispatch(event, path, acl, None);
+    }
+
+    fn data_set(&mut self, node: &Node, acl: &AclList) {
+        self.dispatch(EventType::NodeDataChanged, node.path(), acl, Some(node));
+    }
+}
+
+/// Encodes the event for `node` with its value, unless that is large, or another operation of the
+/// transaction may change it: no client may see a state within a multi.
+fn value_frame(txn: &Txn<'_>, zxid: Zxid, node: &Node) -> Option<Vec<u8>> {
+    let affects =
+        |part: &&Txn<'_>| written_path(part).is_some_and(|it| it.starts_with(node.path()));
+    let is_final = match txn {
+        Txn::Multi(parts) => parts.iter().filter(affects).count() == 1,
+        _ => true,
+    };
+    (is_final && node.data().map_or(0, <[u8]>::len) <= MAX_VALUE_BYTES).then(|| {
+        let mut frame = Vec::new();
+        encode_event_with_value(&mut frame, zxid, node);
+        frame
+    })
 }
 
 /// Queues an event for a connection, and counts it.

@@ -255,6 +255,11 @@ impl<'a> ReadHandler<'a> {
             GetDataResponse { data, stat }.encode(out);
             return Ok(None);
         }
+        let subscription = self.request.body.get(size_of::<i32>() + path.len() + 1..);
+        if subscription == Some(&Extensions::VALUES.to_be_bytes()) {
+            let id = self.request.connection.id();
+            self.service.watches.lock().send_values(id, path);
+        }
         let node = self.readable(path)?;
         if watch {
             self.watch(|watches, id, sink| watches.watch_data(id, sink, path))?;
@@ -296,7 +301,7 @@ impl<'a> ReadHandler<'a> {
         let features = self.service.replay.features() | confirms;
         (features != 0).then_some(Extensions {
             version: 1,
-            features,
+            features: features | Extensions::VALUES,
         })
     }
 

@@ -2,14 +2,14 @@
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    ConnectResponse, Create2Response, CreateResponse, ErrorCode, EventType, MultiResponse,
-    MultiResult, OpCode, ReplyHeader, SessionId, StatResponse, Txn, TxnEntry, WatcherEvent, Zxid,
-    frame, xid,
+    ConnectResponse, Create2Response, CreateResponse, ErrorCode, EventType, GetDataResponse,
+    MultiResponse, MultiResult, OpCode, ReplyHeader, SessionId, StatResponse, Txn, TxnEntry,
+    WatcherEvent, Zxid, frame, xid,
 };
 
 use crate::pipeline::clients::connection::{Connection, Flag};
 use crate::session::{PASSWORD_BYTES, password};
-use crate::tree::Applied;
+use crate::tree::{Applied, Node};
 use crate::txn::WantedStats;
 
 /// Appends the connect response that grants a session.
@@ -52,10 +52,29 @@ pub(in crate::pipeline) fn encode_event(
     event: EventType,
     path: &str,
 ) {
+    encode_event_and(out, zxid, event, path, |_| {});
+}
+
+/// Appends the frame of a data change with the new value (spec: extensions, section 7).
+pub(in crate::pipeline) fn encode_event_with_value(out: &mut Vec<u8>, zxid: Zxid, node: &Node) {
+    let (data, stat) = (node.data(), node.stat());
+    encode_event_and(out, zxid, EventType::NodeDataChanged, node.path(), |out| {
+        GetDataResponse { data, stat }.encode(out);
+    });
+}
+
+fn encode_event_and(
+    out: &mut Vec<u8>,
+    zxid: Zxid,
+    event: EventType,
+    path: &str,
+    rest: impl FnOnce(&mut Vec<u8>),
+) {
     let (xid, zxid, err) = (xid::NOTIFICATION, zxid.0, ErrorCode::OK);
     frame::write(out, |out| {
         ReplyHeader { xid, zxid, err }.encode(out);
         WatcherEvent::new(event, path).encode(out);
+        rest(out);
     });
 }
 

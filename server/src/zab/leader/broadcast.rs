@@ -99,6 +99,7 @@ impl Leader {
         while let Some(zxid) = self.committable(member) {
             self.commit(member, zxid)?;
         }
+        self.announce_durable(member);
         self.try_hand_over(member)
     }
 
@@ -138,7 +139,7 @@ impl Leader {
         })
     }
 
-    fn commit(&mut self, member: &mut PeerState, zxid: Zxid) -> StepResult {
+    pub(super) fn commit(&mut self, member: &mut PeerState, zxid: Zxid) -> StepResult {
         let mut next_leader = None;
         let changes = member.pending_config() == Some(zxid);
         if changes {
@@ -158,6 +159,9 @@ impl Leader {
             learner.committed(member, &status);
         }
         self.answer_syncs(member);
+        if !self.announced.is_empty() {
+            self.start_syncs(member);
+        }
         if changes {
             // A quorum of the new configuration may have responded already.
             self.confirm_leadership(member);

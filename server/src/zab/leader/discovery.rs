@@ -182,7 +182,12 @@ impl Leader {
     }
 
     /// Handles ACKEPOCH.
-    pub(super) fn handle_ack_epoch(&mut self, member: &mut PeerState, link: Link, packet: &Packet) {
+    pub(super) fn handle_ack_epoch(
+        &mut self,
+        member: &mut PeerState,
+        link: Link,
+        packet: &Packet,
+    ) -> StepResult {
         let Packet::AckEpoch {
             last_zxid,
             current,
@@ -190,17 +195,23 @@ impl Leader {
             digest,
         } = *packet
         else {
-            return;
+            return Ok(());
         };
         let newer = current.is_some_and(|current| {
             (current, last_zxid) > (member.durable_epochs.current, member.history.last())
         });
         if self.phase == LeaderPhase::AwaitingEpochAcks && newer {
-            return self.drop_learner(member, link, "learner has a newer history than the leader");
+            self.drop_learner(member, link, "learner has a newer history than the leader");
+            return Ok(());
         }
         // Apache ZooKeeper learners do not report this in FOLLOWERINFO.
         if self.lacks_epoch(last_zxid.max(Zxid(0)).epoch()) {
-            return self.drop_learner(member, link, LOST);
+            self.drop_learner(member, link, LOST);
+            return Ok(());
+        }
+        // Otherwise the learner has lost its disk, or requests a snapshot.
+        if current.is_none() && last_zxid >= Zxid(0) {
+            self.commit_announced(member, link, last_zxid)?;
         }
         if let Some(learner) = self.learners.get_mut(&link) {
             learner.unverified_digest = digest;
@@ -214,6 +225,7 @@ impl Leader {
             LeaderPhase::Synchronizing | LeaderPhase::Active => self.start_syncs(member),
             _ => {}
         }
+        Ok(())
     }
 
     fn try_take_epoch(&mut self, member: &mut PeerState) {
@@ -262,11 +274,14 @@ impl Leader {
         self.until = member.now + member.settings.init_limit;
     }
 
-    /// Starts synchronizing the learners that have sent ACKEPOCH.
-    fn start_syncs(&mut self, member: &mut PeerState) {
+    /// Starts synchronizing the learners that have sent ACKEPOCH, except for those that may have
+    /// [committed](super::quorum_of_two) more than the leader.
+    pub(super) fn start_syncs(&mut self, member: &mut PeerState) {
         let status = self.status(member);
+        self.announced.retain(|_, zxid| *zxid > status.committed);
         for learner in self.learners.values_mut() {
-            if learner.stage == JoinStage::EpochAcked {
+            if learner.stage == JoinStage::EpochAcked && !self.announced.contains_key(&learner.sid)
+            {
                 learner.begin_sync(member, &status);
             }
         }

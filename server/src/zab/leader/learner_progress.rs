@@ -44,6 +44,8 @@ pub(super) struct LearnerProgress {
     pub(super) sent: Zxid,
     /// The last transaction whose commit was sent to it.
     commit_sent: Zxid,
+    /// The last DURABLE that was sent to it.
+    pub(super) announced: Zxid,
     /// Its pending `sync` requests.
     pub(super) syncs: PendingSyncs,
     pings: Pings,
@@ -144,6 +146,7 @@ impl LearnerProgress {
             acked: Zxid(0),
             sent: Zxid(0),
             commit_sent: Zxid(0),
+            announced: Zxid(0),
             syncs: PendingSyncs::default(),
             pings: Pings::default(),
             awaited_ack: None,
@@ -411,7 +414,10 @@ impl LearnerProgress {
         if zxid <= self.commit_sent {
             return;
         }
-        if self.features.extended() {
+        if zxid <= self.announced.min(self.acked) {
+            // The follower has committed it, or does so when the DURABLE arrives.
+            self.note_commit_sent(member, status, zxid);
+        } else if self.features.extended() {
             let activated = member.activated.iter().map(|(version, _)| *version);
             let commit_sent = self.commit_sent;
             let crossed: Vec<Zxid> = activated

@@ -5,6 +5,7 @@ mod discovery;
 mod ensemble_id;
 mod handover;
 mod learner_progress;
+mod quorum_of_two;
 mod read_index;
 mod sync_plan;
 
@@ -33,6 +34,8 @@ pub(super) struct Leader {
     /// The last transaction before the epoch.
     initial_zxid: Zxid,
     learners: BTreeMap<Link, LearnerProgress>,
+    /// The last DURABLE on the closed links of each follower, unless it has reported its history since.
+    announced: BTreeMap<ServerId, Zxid>,
     /// The deadline of the phase, until the leader is active.
     until: Millis,
     /// When learners are next pinged and checked for timeouts.
@@ -89,6 +92,7 @@ impl Leader {
             previous_epoch: member.durable_epochs.current,
             initial_zxid: member.history.last(),
             learners: BTreeMap::new(),
+            announced: BTreeMap::new(),
             until: member.now + limit,
             next_beat_at: member.now + member.settings.tick / 2,
             next_ping_at: member.now,
@@ -354,7 +358,8 @@ impl Leader {
 
     pub(super) fn closed(&mut self, member: &mut PeerState, link: Link) {
         let gone = self.learners.remove(&link);
-        if gone.is_some_and(|learner| learner.stage == JoinStage::Serving) {
+        if let Some(gone) = gone.filter(|learner| learner.stage == JoinStage::Serving) {
+            self.keep_announced(member, &gone);
             member.out.push(Output::LearnerLeft { link });
         }
     }
@@ -385,7 +390,7 @@ impl Leader {
                 return self.handle_learner_info(member, link, &packet);
             }
             (JoinStage::AwaitingEpochAck, packet @ Packet::AckEpoch { .. }) => {
-                self.handle_ack_epoch(member, link, &packet);
+                return self.handle_ack_epoch(member, link, &packet);
             }
             (JoinStage::AwaitingNewLeaderAck, Packet::Ack { zxid }) => {
                 return self.handle_new_leader_ack(member, link, zxid);

@@ -5,7 +5,8 @@
 //! learners had accepted a newer epoch, so no other leader had committed anything when the round
 //! started. `sync`s that arrive during a round share the next one.
 //!
-//! Committing a transaction proposed after the `sync` proves the same.
+//! Committing a transaction proposed after the `sync` proves the same, and so does the request of a
+//! follower that is a [quorum](super::quorum_of_two) with the leader.
 
 use std::collections::VecDeque;
 
@@ -67,12 +68,15 @@ impl Leader {
         }
         let zxid = member.history.last();
         let round = self.rounds.started + 1;
-        let syncs = match link {
+        let status = self.status(member);
+        let syncs = match link.map(|link| self.learners.get_mut(&link)) {
             None => &mut self.rounds.syncs,
-            Some(link) => match self.learners.get_mut(&link) {
-                Some(learner) if learner.stage == JoinStage::Serving => &mut learner.syncs,
-                _ => return,
-            },
+            Some(Some(learner)) if learner.is_quorum_with_leader(member) => {
+                learner.syncs.0.push_back(PendingSync { zxid, round: 0 });
+                return learner.answer_syncs(member, &status);
+            }
+            Some(Some(learner)) if learner.stage == JoinStage::Serving => &mut learner.syncs,
+            Some(_) => return,
         };
         syncs.0.push_back(PendingSync { zxid, round });
         self.rounds.requested = round;

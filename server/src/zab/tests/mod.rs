@@ -5,6 +5,7 @@ mod around;
 pub(super) mod cluster;
 mod failures;
 mod losses;
+mod quorum_of_two;
 mod reconfiguration;
 mod transactions;
 
@@ -536,6 +537,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
             },
             12 => Packet::UpToDate,
             13 | 14 => Packet::Ack { zxid },
+            15 if flag => Packet::Durable { zxid },
             15 => Packet::HandOver { to: sid },
             _ => Packet::Proposal(change(zxid, "nonsense")),
         }

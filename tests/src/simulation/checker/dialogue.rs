@@ -21,6 +21,8 @@ pub(super) struct Dialogue {
     /// The zxid at which synchronization started. Everything up to it is committed.
     begun: Zxid,
     committed: Zxid,
+    /// The last DURABLE.
+    durable: Zxid,
     new_leader: bool,
     acknowledged: Option<Zxid>,
     up_to_date: bool,
@@ -57,6 +59,7 @@ impl Dialogue {
             Packet::Commit { zxid } | Packet::CommitAndActivate { zxid, .. } => {
                 self.commit(*zxid, chain)?;
             }
+            Packet::Durable { zxid } => self.durable = *zxid,
             Packet::Sync => self.answer_sync(chain)?,
             Packet::NewLeader { epoch, .. } => {
                 let expected = self.sent.is_some() && !self.new_leader;
@@ -120,7 +123,8 @@ impl Dialogue {
         let told = if self.observer {
             self.sent.unwrap_or(Zxid(0))
         } else {
-            self.committed
+            let shared = self.durable.min(self.acknowledged.unwrap_or_default());
+            self.committed.max(shared)
         };
         demand!(
             "C4",

@@ -116,6 +116,8 @@ pub struct Checker {
     dialogues: BTreeMap<WireId, Dialogue>,
     /// The newest committed transaction.
     pub committed: Zxid,
+    /// The last DURABLE of each epoch. Followers may decide that these transactions are committed.
+    announced: BTreeMap<u32, Zxid>,
     /// The newest epoch whose leader had a quorum.
     pub established: u32,
     /// The number of leaders that had a quorum.
@@ -155,6 +157,7 @@ impl Checker {
             members: known.into_iter().map(seen).collect(),
             dialogues: BTreeMap::new(),
             committed: Zxid(0),
+            announced: BTreeMap::new(),
             established: 0,
             leaders: 0,
             steady: false,
@@ -322,7 +325,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks a leader's decision that everything up to `zxid` is committed.
+    /// Checks a member's decision that everything up to `zxid` is committed.
     pub fn decides(&mut self, member: usize, zxid: Zxid) -> Checked {
         let (who, txn, committed) = (Name(member), Z(zxid), Z(self.committed));
         if self.chain.contains(self.committed, zxid) {
@@ -422,7 +425,11 @@ impl Checker {
     /// Checks that a member may apply a transaction.
     pub fn applies(&mut self, member: usize, entry: &Entry) -> Checked {
         let serves = self.members[member].serves;
-        if serves.is_some_and(|epoch| self.chain.leader(epoch) == Some(member)) {
+        let may_decide = |epoch| {
+            self.chain.leader(epoch) == Some(member)
+                || self.announced.get(&epoch) >= Some(&entry.zxid)
+        };
+        if serves.is_some_and(may_decide) {
             self.decides(member, entry.zxid)?;
         }
         let seen = &mut self.members[member];
@@ -488,6 +495,11 @@ impl Checker {
         let established = epoch.filter(|epoch| self.members[member].serves == Some(*epoch));
         let (zxid, successor) = match packet {
             Packet::UpToDate => return self.founds(member, epoch.unwrap_or(0)),
+            Packet::Durable { zxid } => {
+                let announced = self.announced.entry(zxid.epoch()).or_default();
+                *announced = *zxid.max(announced);
+                return Ok(());
+            }
             Packet::Commit { zxid } => (*zxid, None),
             Packet::Inform(entry) => (entry.zxid, None),
             Packet::CommitAndActivate { zxid, leader } => (*zxid, Some(*leader)),

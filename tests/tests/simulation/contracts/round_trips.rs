@@ -127,99 +127,99 @@ async fn round(members: &[DoubleBarrier]) -> Result {
 
 #[rustfmt::skip]
 const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
-    ("write", [1, 2, 1], code!(|it| {
+    ("write", [1, 1, 1], code!(|it| {
         let [a] = it.handles(Client::clone).await?;
         it.time(async { Ok(a.set_data("/app", "", None).await?) })
             .await?;
     })),
-    ("lock, new path", [2, 4, 2], code!(|it| {
+    ("lock, new path", [2, 2, 2], code!(|it| {
         let [a] = it.handles(|client| Lock::new(client, PATH)).await?;
         it.time(a.acquire()).await?;
     })),
-    ("lock", [1, 2, 1], code!(|it| {
+    ("lock", [1, 1, 1], code!(|it| {
         let [a] = it.handles(|client| Lock::new(client, PATH)).await?;
         a.acquire().await?.release().await?;
         it.time(a.acquire()).await?;
     })),
-    ("lock, idle session", [1, 2, 1], code!(|it| {
+    ("lock, idle session", [1, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| Lock::new(client, PATH)).await?;
         advance(30_000).await;
         a.acquire().await?.release().await?;
         it.time(b.acquire()).await?;
     })),
-    ("lock, try", [2, 4, 1], code!(|it| {
+    ("lock, try", [2, 2, 1], code!(|it| {
         let [a] = it.handles(|client| Lock::new(client, PATH)).await?;
         a.acquire().await?.release().await?;
         it.time(a.try_acquire()).await?;
     })),
-    ("lock, release", [1, 2, 1], code!(|it| {
+    ("lock, release", [1, 1, 1], code!(|it| {
         let [a] = it.handles(|client| Lock::new(client, PATH)).await?;
         it.time(a.acquire().await?.release()).await?;
     })),
-    ("lock, handover", [1, 2, 1], code!(|it| {
+    ("lock, handover", [1, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| Lock::new(client, PATH)).await?;
         it.time_until(a.acquire().await?.release(), b.acquire())
             .await?;
     })),
-    ("read lock", [1, 2, 1], code!(|it| {
+    ("read lock", [1, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| RwLock::new(client, PATH)).await?;
         let _other = b.read().await?;
         it.time(a.read()).await?;
     })),
-    ("semaphore, new path", [4, 6, 3], code!(|it| {
+    ("semaphore, new path", [4, 3, 3], code!(|it| {
         let [a] = it.handles(|client| Semaphore::new(client, PATH, 1)).await?;
         it.time(a.acquire()).await?;
     })),
-    ("semaphore", [2, 4, 2], code!(|it| {
+    ("semaphore", [2, 2, 2], code!(|it| {
         let [a] = it.handles(|client| Semaphore::new(client, PATH, 1)).await?;
         a.acquire().await?.release().await?;
         it.time(a.acquire()).await?;
     })),
-    ("semaphore, handover", [3, 4, 2], code!(|it| {
+    ("semaphore, handover", [3, 2, 2], code!(|it| {
         let [a, b] = it.handles(|client| Semaphore::new(client, PATH, 1)).await?;
         it.time_until(a.acquire().await?.release(), b.acquire())
             .await?;
     })),
-    ("election, handover", [1, 2, 1], code!(|it| {
+    ("election, handover", [1, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| Election::new(client, PATH)).await?;
         it.time_until(a.campaign().await?.release(), b.campaign())
             .await?;
     })),
-    ("barrier, open", [1, 2, 1], code!(|it| {
+    ("barrier, open", [1, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| Barrier::new(client, PATH)).await?;
         a.close().await?;
         it.time_until(a.open(), b.wait()).await?;
     })),
-    ("double barrier, enter", [4, 4, 2], code!(|it| {
+    ("double barrier, enter", [4, 2, 2], code!(|it| {
         let members = it.double_barrier().await?;
         let others = try_join_all(members[1..].iter().map(DoubleBarrier::enter));
         it.time_until(members[0].enter(), others).await?;
     })),
-    ("double barrier, leave", [5, 4, 2], code!(|it| {
+    ("double barrier, leave", [5, 2, 2], code!(|it| {
         let members = it.double_barrier().await?;
         let mut inside = try_join_all(members.iter().map(DoubleBarrier::enter)).await?;
         let last = inside.pop().unwrap();
         let others = try_join_all(inside.into_iter().map(Inside::leave));
         it.time_until(last.leave(), others).await?;
     })),
-    ("double barrier, round", [10, 10, 5], code!(|it| {
+    ("double barrier, round", [10, 5, 5], code!(|it| {
         let members = it.double_barrier().await?;
         it.time(round(&members)).await?;
     })),
-    ("group, join", [2, 2, 1], code!(|it| {
+    ("group, join", [2, 1, 1], code!(|it| {
         let [a, b] = it.handles(|client| Group::<u32>::new(client, PATH)).await?;
         let (_first, mut members) = (b.join("b", &0).await?, b.watch());
         members.try_next().await?;
         it.time_until(a.join("a", &0), members.try_next()).await?;
     })),
-    ("config, first set", [2, 4, 2], code!(|it| {
+    ("config, first set", [1, 1, 1], code!(|it| {
         let [a, b] = it
             .handles(|client| Config::<u32>::new(client, PATH))
             .await?;
         a.set(&0).await?;
         it.time(b.set(&1)).await?;
     })),
-    ("config, change", [2, 2, 1], code!(|it| {
+    ("config, change", [1, 1, 1], code!(|it| {
         let [a, b] = it
             .handles(|client| Config::<u32>::new(client, PATH))
             .await?;
@@ -228,26 +228,26 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         values.try_next().await?;
         it.time_until(a.set(&1), values.try_next()).await?;
     })),
-    ("queue, put", [1, 2, 1], code!(|it| {
+    ("queue, put", [1, 1, 1], code!(|it| {
         it.time(it.backlog().await?.put(&0)).await?;
     })),
-    ("queue, take", [2, 2, 1], code!(|it| {
+    ("queue, take", [2, 1, 1], code!(|it| {
         it.time(it.backlog().await?.take()).await?;
     })),
-    ("queue, done", [2, 4, 1], code!(|it| {
+    ("queue, done", [2, 2, 1], code!(|it| {
         it.time(it.backlog().await?.take().await?.done()).await?;
     })),
-    ("queue, item", [4, 6, 2], code!(|it| {
+    ("queue, item", [4, 3, 2], code!(|it| {
         let queue = it.backlog().await?;
         it.time(async { queue.take().await?.done().await }).await?;
     })),
-    ("queue, wake", [3, 4, 2], code!(|it| {
+    ("queue, wake", [3, 2, 2], code!(|it| {
         let [a, b] = it.handles(|client| Queue::<u32>::new(client, PATH)).await?;
         a.put(&0).await?;
         b.pop().await?;
         it.time_until(a.put(&0), b.take()).await?;
     })),
-    ("counter", [2, 4, 1], code!(|it| {
+    ("counter", [2, 2, 1], code!(|it| {
         let [a] = it.handles(|client| Counter::new(client, PATH)).await?;
         a.add(1).await?;
         it.time(a.add(1)).await?;
