@@ -3,9 +3,8 @@
 use std::any::TypeId;
 use std::future::pending;
 use std::io;
-use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::Stream;
@@ -250,10 +249,7 @@ impl Client {
     ///
     /// The close starts when this method is called. Dropping the future does not cancel it.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let last = mem::take(&mut *self.shared().on_close.lock());
-        for transaction in last.iter().filter_map(Weak::upgrade) {
-            drop(Transaction::clone(&transaction).commit());
-        }
+        self.shared().status.commit_last_transactions();
         let (reply, closed) = oneshot::channel();
         let shared = self.scope.leave();
         let sent = shared.control.send(Control::Close(Some(reply)));
@@ -279,7 +275,7 @@ impl Client {
     #[doc(hidden)]
     pub fn commit_on_close(&self, transaction: &Arc<Transaction>) {
         let shared = self.shared();
-        let mut last = shared.on_close.lock();
+        let mut last = shared.status.on_close.lock();
         last.retain(|earlier| earlier.strong_count() > 0);
         last.push(Arc::downgrade(transaction));
     }
@@ -305,6 +301,7 @@ impl Client {
         let (reply, detached) = oneshot::channel();
         let shared = self.shared();
         let common = Arc::clone(&shared.common);
+        shared.status.commit_last_transactions();
         common.detaching.send_replace(true);
         if common.detaching.receiver_count() == 0 {
             self.scope.leave_open(reply);

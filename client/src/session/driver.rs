@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::{replace, take};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -266,6 +267,7 @@ impl Driver {
     /// queued requests and `closeSession`, as far as the socket accepts them without blocking. A
     /// session that is held is closed by its last hold instead.
     fn close_now(&mut self, connection: &mut Connection) {
+        self.status.commit_last_transactions();
         // A holder that sees the state below must not be able to queue the delete of its znode.
         self.queue.close();
         // Set the state first: other clients may acquire this session's locks at any moment.
@@ -538,6 +540,7 @@ impl Driver {
             self.status.set_state(State::Disconnected);
         }
         self.status.set_server(None);
+        self.status.extensions.store(0, Ordering::Relaxed);
         self.registry.disconnected(self.status.last_reply_zxid());
         self.status.metrics.disconnected(true);
         if connection.requires_auth() {

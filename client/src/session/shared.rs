@@ -19,7 +19,6 @@ use crate::net::transport::Security;
 use crate::retry::RetryPolicy;
 use crate::session::command::{Command, Control, Credential};
 use crate::session::status::{Session, Status};
-use crate::transaction::Transaction;
 use crate::watch::mailbox::OnDrop;
 
 /// The settings and state that all sessions of a client share.
@@ -69,8 +68,6 @@ pub(crate) struct Shared {
     pub(crate) status: Arc<Status>,
     /// Whether the session is being closed or detached, and so rejects new requests.
     pub(crate) leaving: AtomicBool,
-    /// See [`commit_on_close`](crate::Client::commit_on_close).
-    pub(crate) on_close: Mutex<Vec<Weak<Transaction>>>,
     pub(crate) common: Arc<Common>,
 }
 
@@ -90,7 +87,6 @@ impl Shared {
             on_watch_drop: Arc::new(on_watch_drop),
             status,
             leaving: AtomicBool::new(false),
-            on_close: Mutex::default(),
             common,
         })
     }

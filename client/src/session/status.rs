@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use crate::metrics::Metrics;
 use crate::session::parked::Parking;
 use crate::state::State;
 use crate::suspension::Suspension;
+use crate::transaction::Transaction;
 
 /// The id, password and last zxid of a session, with which another client can resume it.
 ///
@@ -113,8 +114,10 @@ pub(crate) struct Status {
     guard_margin: Option<Duration>,
     /// The number of [`SessionHold`](crate::SessionHold)s.
     pub(crate) holds: AtomicUsize,
-    /// The [`Extensions`](quorate_proto::Extensions) of the last server that was queried.
+    /// The [`Extensions`](quorate_proto::Extensions) of the current server, once it has reported them.
     pub(crate) extensions: AtomicI32,
+    /// See [`commit_on_close`](crate::Client::commit_on_close).
+    pub(crate) on_close: Mutex<Vec<Weak<Transaction>>>,
     /// The connection that outlives the runtime for the sake of those holds.
     pub(crate) parking: Parking,
     /// The hold implied by the latest call to `session_deadline`.
@@ -170,6 +173,14 @@ struct Live {
 }
 
 impl Status {
+    /// Queues the transactions that precede the end of the session.
+    pub(crate) fn commit_last_transactions(&self) {
+        let last = std::mem::take(&mut *self.on_close.lock());
+        for transaction in last.iter().filter_map(Weak::upgrade) {
+            drop(Transaction::clone(&transaction).commit());
+        }
+    }
+
     pub(crate) fn new(saved: Option<Session>, guard_margin: Option<Duration>) -> Self {
         Status {
             state: watch::Sender::new(State::Connecting),
@@ -179,6 +190,7 @@ impl Status {
             guard_margin,
             holds: AtomicUsize::new(0),
             extensions: AtomicI32::new(0),
+            on_close: Mutex::default(),
             parking: Parking::default(),
             implicit_hold: Mutex::new(None),
             has_ephemerals: AtomicBool::new(false),

@@ -27,8 +27,10 @@ pub struct WorkerBackoff {
     /// The end of the backoff, in milliseconds since the Unix epoch. A first crash causes no
     /// backoff, so this is the time at which the master has recorded it.
     pub until_millis: u64,
-    /// The number of crashes, without those during a backoff; 0 if the worker's tasks fail.
+    /// The number of crashes, without those during a backoff that crashes have caused.
     pub crashes: u32,
+    /// Whether the cause is that the worker's tasks fail, rather than a crash.
+    pub is_failing: bool,
     /// The znode name of the worker that has crashed or failed last.
     pub worker: String,
 }
@@ -38,12 +40,14 @@ impl WorkerBackoff {
         now_millis < self.until_millis
     }
 
-    fn after_crash(earlier: Option<&Self>, worker: &str, now_millis: u64) -> Self {
+    /// Returns the number of crashes after another one.
+    fn count_crash(&self, now_millis: u64) -> u32 {
         // A crash during the backoff renews it, and took no new task out of service.
-        let crashes = earlier.map_or(1, |it| {
-            let is_counted = it.crashes == 0 || !it.is_in_force(now_millis);
-            it.crashes.saturating_add(is_counted.into())
-        });
+        let is_counted = self.is_failing || !self.is_in_force(now_millis);
+        self.crashes.saturating_add(is_counted.into())
+    }
+
+    fn after_crashes(crashes: u32, worker: &str, now_millis: u64) -> Self {
         let (reason, delay) = match crashes.checked_sub(2) {
             Some(more) => ("it keeps crashing", MIN_BACKOFF << more.min(10)),
             None => ("it has crashed once", 0),
@@ -52,6 +56,7 @@ impl WorkerBackoff {
             reason: reason.to_owned(),
             until_millis: now_millis + delay.min(MAX_BACKOFF),
             crashes,
+            is_failing: false,
             worker: worker.to_owned(),
         }
     }
@@ -69,31 +74,33 @@ pub(super) struct Update {
 impl Board {
     /// Returns the writes that are due, by id.
     pub(super) fn backoff_updates(&self, now_millis: u64) -> BTreeMap<String, Update> {
-        let (mut updates, serving) = (BTreeMap::new(), self.serving());
+        let (mut updates, serving) = (BTreeMap::<_, Update>::new(), self.serving());
         for (id, it) in &self.backoffs {
-            let has_recovered = it.crashes == 0
+            let has_recovered = it.is_failing
                 && (serving.contains(&it.worker) || !self.workers.contains_key(&it.worker));
             // An end that no backoff can reach comes from a wrong clock.
             let is_too_late = it.until_millis > now_millis + 2 * TEN_MINUTES;
             if has_recovered || is_too_late || it.until_millis + TEN_MINUTES <= now_millis {
-                updates.insert(id.clone(), Update::default());
+                updates.entry(id.clone()).or_default().record = (has_recovered && it.crashes > 0)
+                    .then(|| WorkerBackoff::after_crashes(it.crashes, &it.worker, now_millis));
             }
         }
         for worker in &self.tasks.failing {
-            let record = Some(WorkerBackoff {
+            let id = id_of(worker);
+            updates.entry(id.to_owned()).or_default().record = Some(WorkerBackoff {
                 reason: "its tasks fail, and none has opened".to_owned(),
                 until_millis: now_millis + TEN_MINUTES,
-                crashes: 0,
+                crashes: self.backoffs.get(id).map_or(0, |it| it.crashes),
+                is_failing: true,
                 worker: worker.clone(),
             });
-            let crashed = None;
-            updates.insert(id_of(worker).to_owned(), Update { crashed, record });
         }
         let missing = |name: &&String| !self.workers.contains_key(*name);
         for worker in self.running.keys().filter(missing) {
             let (id, crashed) = (id_of(worker), Some(worker.clone()));
+            let crashes = (self.backoffs.get(id)).map_or(1, |it| it.count_crash(now_millis));
             let record = (!self.drained.contains_key(id))
-                .then(|| WorkerBackoff::after_crash(self.backoffs.get(id), worker, now_millis));
+                .then(|| WorkerBackoff::after_crashes(crashes, worker, now_millis));
             updates.insert(id.to_owned(), Update { crashed, record });
         }
         updates

@@ -81,8 +81,9 @@ impl Board {
         let homes = BTreeSet::from_iter(cohorts.filter_map(|it| it.home.as_ref()));
         let available = roster.capacities.iter().filter(|(_, it)| **it > 0);
         // Dead processes count as workers until their sessions expire, so the homes bound the fleet.
-        let size = available.clone().count();
-        roster.prefers_proven = 2 * (size - roster.unproven.len()) >= size.min(homes.len());
+        let fleet = available.clone().count().min(homes.len());
+        let is_proven = |name| !roster.unproven.contains(name) && !roster.frozen.contains(name);
+        roster.prefers_proven = 2 * available.clone().filter(|it| is_proven(it.0)).count() >= fleet;
         let ids = available.map(|(name, _)| id_of(name));
         let known = BTreeSet::from_iter(ids.chain(self.drained.keys().map(String::as_str)));
         for &name in busy.iter().filter(|it| !self.workers.contains_key(**it)) {
@@ -119,7 +120,7 @@ impl Board {
             }
             available.push((id_of(name), stat.czxid, name));
             let backoff = self.backoff_of(name, self.tasks.wall_millis(now));
-            let has_crashed = backoff.map(|it| it.crashes > 0);
+            let has_crashed = backoff.map(|it| !it.is_failing);
             if has_crashed == Some(false) || self.tasks.failing.contains(name) {
                 roster.failing.insert(name.clone());
             } else if has_crashed == Some(true) {

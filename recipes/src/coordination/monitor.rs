@@ -55,18 +55,15 @@ impl<'a> Monitor<'a> {
     }
 
     /// Reports a record that the master has written.
-    pub(super) fn report_backoff(&self, record: &WorkerBackoff, now_millis: u64) {
+    pub(super) fn report_backoff(&self, record: &WorkerBackoff, is_crash: bool, now: u64) {
         let (path, worker) = (self.path, &record.worker);
-        if record.crashes > 0 {
+        if is_crash {
             self.meter.count_crash();
             warn!(path, worker, "worker crashed");
         }
-        if record.is_in_force(now_millis) {
-            let seconds = (record.until_millis - now_millis) / 1000;
-            warn!(
-                path,
-                worker, seconds, "worker is backed off: {}", record.reason
-            );
+        if record.is_in_force(now) {
+            let (seconds, reason) = ((record.until_millis - now) / 1000, &record.reason);
+            warn!(path, worker, seconds, "worker is backed off: {reason}");
         }
     }
 
@@ -152,9 +149,9 @@ impl<'a> Monitor<'a> {
 
 /// Returns the reason, the id or task, and the end of each long backoff.
 fn backoffs(board: &Board, is_at_rest: bool) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let workers = board.backoffs.iter().map(|(id, it)| match it.crashes {
-        0 => ("failing", id.as_str(), it.until_millis),
-        _ => ("crashing", id.as_str(), it.until_millis),
+    let workers = board.backoffs.iter().map(|(id, it)| {
+        let reason = if it.is_failing { "failing" } else { "crashing" };
+        (reason, id.as_str(), it.until_millis)
     });
     let tasks = board.tasks.entries().take_while(move |_| !is_at_rest);
     workers.chain(tasks.filter_map(|(name, it)| {

@@ -15,7 +15,7 @@ use super::board::Board;
 use super::cluster::Cluster;
 use super::executor::Executor;
 use super::mirror::Mirror;
-use super::model::Folder;
+use super::model::{Folder, id_of};
 use super::monitor::Monitor;
 use super::outcome::{Failures, RETRY_AFTER, is_committed};
 use super::plan::{Roster, plan};
@@ -171,8 +171,10 @@ impl<'a> Scheduler<'a> {
         for ((id, update), outcome) in updates.iter().zip(outcomes) {
             if self.failures.isolate(id, outcome)? != Some(true) {
                 self.retry_backoffs_at = Some(Instant::now() + RETRY_AFTER);
+                // Only a stored backoff expires.
+                self.board.tasks.failing.retain(|it| id_of(it) != id);
             } else if let Some(record) = &update.record {
-                monitor.report_backoff(record, now_millis);
+                monitor.report_backoff(record, update.crashed.is_some(), now_millis);
                 let crashed = update.crashed.iter();
                 steps.extend(crashed.flat_map(|it| blame(&self.board.tasks, it, now_millis)));
             }

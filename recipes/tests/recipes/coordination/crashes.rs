@@ -8,7 +8,7 @@ use quorate_testkit::{soon, until};
 
 use super::handlers::start;
 use super::{TASKS, add_tasks, cluster, join, join_as, leading, serves};
-use crate::support::{LONG, PATH, Servers, children, expire, next, one_client, set_acl};
+use crate::support::{LONG, PATH, Servers, children, connect, expire, next, one_client, set_acl};
 
 async fn backoff(cluster: &Cluster, id: &str) -> Option<WorkerBackoff> {
     cluster.overview().await.unwrap().backoffs.remove(id)
@@ -53,6 +53,31 @@ async fn departure_is_no_crash_however_often_it_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn return_from_main_is_no_crash() {
+    let (server, client) = one_client().await;
+    let address = server.address().to_string();
+    let main = move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().unwrap();
+        let worker = runtime.block_on(async {
+            let own = connect(&address, LONG).await;
+            join(&cluster(&own), "w").await
+        });
+        // The session's task ends before the last clone of the worker.
+        drop(runtime);
+        drop(worker);
+    };
+    tokio::task::spawn_blocking(main).await.unwrap();
+    let is_empty = async |folder| {
+        children(&client, &format!("{PATH}/{folder}"))
+            .await
+            .is_empty()
+    };
+    until("the departure", async || is_empty("workers").await).await;
+    assert!(is_empty("running").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
     let (server, client) = one_client().await;
     let cluster = cluster(&client);
@@ -83,8 +108,8 @@ async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
 async fn expired_and_invalid_records_are_deleted() {
     let (_server, client) = one_client().await;
     let folder = format!("{PATH}/backoff");
-    let ending =
-        |at: u64| format!(r#"{{"reason":"","until_millis":{at},"crashes":2,"worker":"w,1"}}"#);
+    let fields = r#""reason":"","crashes":2,"is_failing":false,"worker":"w,1""#;
+    let ending = |at: u64| format!(r#"{{{fields},"until_millis":{at}}}"#);
     for (id, data) in [
         ("past", ending(1)),
         ("far", ending(u64::MAX)),

@@ -174,10 +174,35 @@ fn nothing_more_is_recalled_for_a_failing_worker() {
     for _ in 0..9 {
         assert_eq!((model.load_after(0, GRACE), model.recalls), (16, 2));
     }
-    assert_eq!(model.board.backoffs["1"].crashes, 0);
+    assert!(model.board.backoffs["1"].is_failing);
     model.broken.clear();
     assert_eq!(model.load_after(1, SETTLE_AFTER), 8);
     assert!(model.board.backoffs.is_empty());
+}
+
+#[test]
+fn failing_tasks_do_not_erase_the_crashes_of_their_worker() {
+    let mut model = Model::new(&[1, 1], 16);
+    model.wait(STABLE_AFTER);
+    model.broken = vec![1];
+    for crashes in 1..=2 {
+        model.restart(1, 1);
+        model.wait(GRACE);
+        assert_eq!(model.board.backoffs["1"].crashes, crashes);
+    }
+}
+
+#[test]
+fn orphans_go_to_a_starting_worker_if_the_proven_one_is_backed_off() {
+    let mut model = Model::new(&[1, 1, 1], 24);
+    model.wait(STABLE_AFTER);
+    model.restart(0, 0);
+    model.wait(STABLE_AFTER);
+    model.restart(0, 0);
+    assert_eq!(model.counts(), [0, 12, 12]);
+    model.crash(2);
+    model.join_starting(3);
+    assert!(model.load_after(1, 30 * SECOND) <= 16);
 }
 
 #[test]
