@@ -17,7 +17,7 @@ use crate::session::request::{Request, WatchRequest};
 use crate::session::shared::Shared;
 use crate::state::State;
 use crate::watch::event::WatchKind;
-use crate::watch::mailbox::Subscription;
+use crate::watch::mailbox::{Lifetime, Subscription};
 
 /// The version number that matches any version.
 pub(crate) const ANY_VERSION: i32 = -1;
@@ -508,8 +508,12 @@ impl Client {
         request.synced = self.linearizable && context.operation.reads_tree();
         let subscription = watch.map(|(kind, path)| {
             let (chroot, on_drop) = (self.chroot.clone(), Arc::clone(&session.on_watch_drop));
-            let outlives_sessions = self.scope.outlives_sessions();
-            let subscription = Subscription::new(path, chroot, on_drop, outlives_sessions);
+            let (kind, lifetime) = match kind {
+                WatchKind::Values => (WatchKind::Persistent, Lifetime::Connection),
+                _ if self.scope.outlives_sessions() => (kind, Lifetime::Client),
+                _ => (kind, Lifetime::Session),
+            };
+            let subscription = Subscription::new(path, chroot, on_drop, lifetime);
             let mailbox = Arc::clone(subscription.mailbox());
             request.watch = Some(WatchRequest { kind, mailbox });
             subscription

@@ -129,8 +129,7 @@ impl Client {
     }
 
     /// Like [`get_data`](Client::get_data), and asks the server to send
-    /// [values](PersistentWatch::value_at) to the [`watch`](Client::watch) on `path` while this
-    /// connection lasts.
+    /// [values](PersistentWatch::value_at) to the [watch](Client::watch_for_values) on `path`.
     #[doc(hidden)]
     pub fn get_data_and_values(&self, path: &str) -> Reply<(Bytes, Stat)> {
         let body = |path: &str, out: &mut Vec<u8>| {
@@ -375,6 +374,13 @@ impl Client {
     #[doc(alias("addWatch", "PERSISTENT"))]
     pub fn watch(&self, path: &str) -> Reply<PersistentWatch> {
         self.add_watch(path, WatchKind::Persistent, AddWatchMode::Persistent)
+    }
+
+    /// Like [`watch`](Client::watch), but ends with the connection, so that the client can still
+    /// move to a server without persistent watches.
+    #[doc(hidden)]
+    pub fn watch_for_values(&self, path: &str) -> Reply<PersistentWatch> {
+        self.add_watch(path, WatchKind::Values, AddWatchMode::Persistent)
     }
 
     /// Sets a persistent recursive watch on a znode, which need not exist. It reports creations,

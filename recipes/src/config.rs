@@ -179,7 +179,8 @@ impl<T: Payload> Config<T> {
     ///
     /// # Errors
     ///
-    /// Same as [`update`](Self::update).
+    /// Same as [`update`](Self::update). The outcome of a session's first write is also unknown if
+    /// the request is lost, and the next server cannot replay what has happened since.
     ///
     /// # Cancel safety
     ///

@@ -217,6 +217,10 @@ impl ExactlyOnce {
                 // The client may have to keep its receipts elsewhere.
                 Err(error)
                     if error.outcome() == Outcome::DidNotHappen && !error.is_session_over() => {}
+                Err(_) if matches!(Box::pin(node.was_created()).await, Ok(true)) => {
+                    self.put_back(Receipt { node, version: 0 });
+                    return Ok(None);
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -64,4 +64,6 @@ pub(crate) enum WatchKind {
     Persistent,
     /// A persistent watch on a znode and its descendants.
     PersistentRecursive,
+    /// A `Persistent` watch that ends with its connection. The session task sees only the former.
+    Values,
 }

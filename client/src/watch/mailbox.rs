@@ -19,13 +19,20 @@ const MAX_QUEUED_EVENTS: usize = 4096;
 /// Notifies the session task that the application has dropped a watch.
 pub(crate) type OnDrop = Arc<dyn Fn(Arc<Mailbox>) + Send + Sync>;
 
+/// How long a persistent watch lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    Connection,
+    Session,
+    Client,
+}
+
 /// The queue of events between the session task and a watch.
 pub(crate) struct Mailbox {
     /// The server-side path.
     pub(crate) path: Box<str>,
     chroot: Chroot,
-    /// Whether a persistent watch continues in the next session.
-    outlives_sessions: bool,
+    pub(super) lifetime: Lifetime,
     inner: Mutex<Inner>,
 }
 
@@ -51,7 +58,7 @@ impl Mailbox {
     /// if the watch was dropped or is bound to its session.
     pub(crate) fn move_to_next_session(&self, on_drop: &OnDrop) -> bool {
         let mut inner = self.inner.lock();
-        let moves = self.outlives_sessions && !inner.abandoned;
+        let moves = self.lifetime == Lifetime::Client && !inner.abandoned;
         if moves {
             inner.on_drop = Arc::clone(on_drop);
         }
@@ -154,12 +161,7 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    pub(crate) fn new(
-        path: &str,
-        chroot: Chroot,
-        on_drop: OnDrop,
-        outlives_sessions: bool,
-    ) -> Self {
+    pub(crate) fn new(path: &str, chroot: Chroot, on_drop: OnDrop, lifetime: Lifetime) -> Self {
         let inner = Inner {
             on_drop,
             events: VecDeque::new(),
@@ -174,7 +176,7 @@ impl Subscription {
             mailbox: Arc::new(Mailbox {
                 path: path.into(),
                 chroot,
-                outlives_sessions,
+                lifetime,
                 inner: Mutex::new(inner),
             }),
         }

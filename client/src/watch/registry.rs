@@ -12,7 +12,7 @@ use quorate_proto::{ChangesRequest, EventType, SetWatches2, Stat, WatcherType, p
 use crate::error::Error;
 use crate::watch::cursor::{Event, WatchCursor};
 use crate::watch::event::{EventKind, WatchKind};
-use crate::watch::mailbox::{Mailbox, OnDrop};
+use crate::watch::mailbox::{Lifetime, Mailbox, OnDrop};
 
 /// The total size of the paths in one `setWatches` request, well below the servers' frame limit.
 const SET_WATCHES_BYTES: usize = 128 * 1024;
@@ -372,6 +372,10 @@ impl Registry {
             self.table(kind).retain(|_, slot| {
                 (slot.pending, slot.unserved) = (0, 0);
                 slot.on_server = false;
+                let is_over = |w: &mut Watcher| w.mailbox.lifetime == Lifetime::Connection;
+                for watcher in slot.watchers.extract_if(.., is_over) {
+                    watcher.mailbox.end(Error::Closed);
+                }
                 !slot.watchers.is_empty()
             });
         }
@@ -449,7 +453,7 @@ impl Registry {
         match kind {
             WatchKind::Data { .. } => &mut self.data,
             WatchKind::Children => &mut self.children,
-            WatchKind::Persistent => &mut self.persistent,
+            WatchKind::Persistent | WatchKind::Values => &mut self.persistent,
             WatchKind::PersistentRecursive => &mut self.recursive,
         }
     }
@@ -475,7 +479,7 @@ impl WatchKind {
         match self {
             WatchKind::Data { .. } => WatcherType::Data,
             WatchKind::Children => WatcherType::Children,
-            WatchKind::Persistent => WatcherType::Persistent,
+            WatchKind::Persistent | WatchKind::Values => WatcherType::Persistent,
             WatchKind::PersistentRecursive => WatcherType::PersistentRecursive,
         }
     }
@@ -558,7 +562,8 @@ mod tests {
         for i in 0..10_000 {
             for kind in WatchKind::ALL {
                 let path = format!("/some/path/of/usual/length/{i}");
-                let watch = Subscription::new(&path, Chroot::default(), on_drop.clone(), true);
+                let watch =
+                    Subscription::new(&path, Chroot::default(), on_drop.clone(), Lifetime::Client);
                 registry.expect(kind, &path);
                 assert_eq!(registry.settle(kind, watch.mailbox(), Some(1)), None);
                 held.push(watch);
@@ -598,7 +603,8 @@ mod tests {
         let on_drop: OnDrop = Arc::new(drop);
         let [stream, _children] =
             [WatchKind::PersistentRecursive, WatchKind::Children].map(|kind| {
-                let watch = Subscription::new("/a", Chroot::default(), on_drop.clone(), true);
+                let watch =
+                    Subscription::new("/a", Chroot::default(), on_drop.clone(), Lifetime::Client);
                 registry.expect(kind, "/a");
                 assert_eq!(registry.settle(kind, watch.mailbox(), Some(1)), None);
                 watch
@@ -674,7 +680,7 @@ mod tests {
             match kind {
                 WatchKind::Data { .. } => nodes || on(&self.nodes, WatcherType::Data),
                 WatchKind::Children => lists || on(&self.lists, WatcherType::Children),
-                WatchKind::Persistent => nodes && lists,
+                WatchKind::Persistent | WatchKind::Values => nodes && lists,
                 WatchKind::PersistentRecursive => recursive,
             }
         }
@@ -752,8 +758,12 @@ mod tests {
                     succeeds,
                 } => {
                     let kind = WatchKind::ALL[*kind];
-                    let watch =
-                        Subscription::new(path, Chroot::default(), self.on_drop.clone(), true);
+                    let watch = Subscription::new(
+                        path,
+                        Chroot::default(),
+                        self.on_drop.clone(),
+                        Lifetime::Client,
+                    );
                     let mailbox = Arc::clone(watch.mailbox());
                     self.registry.expect(kind, path);
                     self.to_server

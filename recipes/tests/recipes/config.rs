@@ -77,8 +77,10 @@ async fn watcher_reads_only_if_the_event_has_no_value() {
     };
     assert_eq!(reads_after(&["small"]).await, 0);
     assert_eq!(reads_after(&[&"large".repeat(10_000)]).await, 1);
-    // The new connection has no subscription until the next read.
+    // A server without persistent watches would reject their restoration.
     reconnect(&relay, &relayed).await;
+    relayed.sync("/").await.unwrap();
+    assert_eq!(relay.traffic().requests(OpCode::SetWatches2), 0);
     assert_eq!(reads_after(&["unsubscribed"]).await, 1);
     assert_eq!(reads_after(&["subscribed"]).await, 0);
     assert_ne!(reads_after(&["never committed", "committed"]).await, 0);
@@ -97,6 +99,21 @@ async fn watcher_gets_no_value_after_it_has_lost_read_access() {
     )
     .await;
     client.set_data("/key", "secret", None).await.unwrap();
+    assert_matches!(
+        next(&mut values).await,
+        Err(Error::Client(client::Error::NoAuth { .. }))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watcher_notices_the_creation_of_an_unreadable_znode() {
+    let (_server, client) = one_client().await;
+    client.sync("/").await.unwrap();
+    let mut values = Config::<String>::new(&client, "/key").watch();
+    assert!(next(&mut values).await.unwrap().is_none());
+    let acl = [Acl::new(Perms::WRITE, "world", "anyone")];
+    let options = client::CreateOptions::new(Persistent).acl(&acl);
+    client.create("/key", "secret", options).await.unwrap();
     assert_matches!(
         next(&mut values).await,
         Err(Error::Client(client::Error::NoAuth { .. }))

@@ -459,8 +459,11 @@ impl World {
             Output::Connect { to, .. } => self.check(|it| it.elects(at, to))?,
             Output::Broadcast { entries, .. } => self.check(|it| it.proposes(at, &entries))?,
             Output::SendSnapshot { link, .. } => {
-                let committed = self.checker.committed;
-                process.committed_before.insert(link, committed);
+                let wire = process.links.get(&link);
+                if let Some(wire) = wire.and_then(|(wire, _)| self.net.wires.get(wire)) {
+                    let committed = self.checker.committed_with(at, wire.ends[0].member);
+                    process.committed_before.insert(link, committed);
+                }
             }
             Output::Close { link, .. } => {
                 process.given_up.insert(link);

@@ -94,13 +94,16 @@ impl Follower {
     async fn try_read(&mut self) -> Result<Found, ClientError> {
         let (client, path) = (&self.client, &self.path);
         if client.has_extension(Extensions::VALUES) {
-            let watch = self.events.is_none().then(|| client.watch(path));
+            let watch = self.events.is_none().then(|| client.watch_for_values(path));
             let read = Requests::new(client).retry(|| client.get_data_and_values(path));
             let (watch, found) = tokio::join!(biased; OptionFuture::from(watch), read);
             self.events = self.events.take().or(watch.and_then(Result::ok));
-            if self.events.is_some() {
+            // Only a one-shot watch reports the creation of a znode that the client may not read.
+            if self.events.is_some()
+                && let Some(found) = optional(found)?
+            {
                 self.oneshot = None;
-                return optional(found);
+                return Ok(Some(found));
             }
         }
         self.events = None;

@@ -272,13 +272,19 @@ impl Protected {
             match self.try_create_after(node_spec, first.clone()).await {
                 Ok(_) => return Ok(self),
                 Err(error) if error.outcome() == Outcome::DidNotHappen => return Err(error),
-                Err(_) if matches!(self.search().await?, Search::Found(..)) => {
-                    self.existence = Existence::At(self.pattern(), 0);
-                    return Ok(self);
-                }
+                Err(_) if self.was_created().await? => return Ok(self),
                 Err(_) => {}
             }
         }
+    }
+
+    /// Searches for the non-sequential znode after a create with an unknown outcome.
+    pub(crate) async fn was_created(&mut self) -> Result<bool, Error> {
+        let is_found = matches!(self.search().await?, Search::Found(..));
+        if is_found {
+            self.existence = Existence::At(self.pattern(), 0);
+        }
+        Ok(is_found)
     }
 
     /// Like [`create_after`](Self::create_after), but returns the results of `first`, and fails if

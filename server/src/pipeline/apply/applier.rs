@@ -40,6 +40,8 @@ const MAX_SHARED_BYTES: usize = 1 << 30;
 const MAX_VALUE_BYTES: usize = 16 << 10;
 /// An event omits its value if the client has more unread bytes than this.
 const MAX_VALUE_BACKLOG: usize = 64 << 10;
+/// The events of a longer multi omit their values, because each would scan all its operations.
+const MAX_VALUE_PARTS: usize = 16;
 
 /// Applies transactions and responds to requests.
 #[derive(Debug)]
@@ -466,6 +468,7 @@ fn value_frame(txn: &Txn<'_>, zxid: Zxid, node: &Node) -> Option<Vec<u8>> {
     let affects =
         |part: &&Txn<'_>| written_path(part).is_some_and(|it| it.starts_with(node.path()));
     let is_final = match txn {
+        Txn::Multi(parts) if parts.len() > MAX_VALUE_PARTS => false,
         Txn::Multi(parts) => parts.iter().filter(affects).count() == 1,
         _ => true,
     };

@@ -210,7 +210,7 @@ impl Leader {
             return Ok(());
         }
         // Otherwise the learner has lost its disk, or requests a snapshot.
-        if current.is_none() && last_zxid >= Zxid(0) {
+        if current.is_none() && last_zxid > Zxid(0) {
             self.commit_announced(member, link, last_zxid)?;
         }
         if let Some(learner) = self.learners.get_mut(&link) {

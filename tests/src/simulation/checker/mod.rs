@@ -116,6 +116,8 @@ pub struct Checker {
     dialogues: BTreeMap<WireId, Dialogue>,
     /// The newest committed transaction.
     pub committed: Zxid,
+    /// The newest transaction that each member has decided to be committed, on any of its disks.
+    decided: BTreeMap<usize, Zxid>,
     /// The last DURABLE of each epoch. Followers may decide that these transactions are committed.
     announced: BTreeMap<u32, Zxid>,
     /// The newest epoch whose leader had a quorum.
@@ -157,6 +159,7 @@ impl Checker {
             members: known.into_iter().map(seen).collect(),
             dialogues: BTreeMap::new(),
             committed: Zxid(0),
+            decided: BTreeMap::new(),
             announced: BTreeMap::new(),
             established: 0,
             leaders: 0,
@@ -328,6 +331,8 @@ impl Checker {
     /// Checks a member's decision that everything up to `zxid` is committed.
     pub fn decides(&mut self, member: usize, zxid: Zxid) -> Checked {
         let (who, txn, committed) = (Name(member), Z(zxid), Z(self.committed));
+        let decided = self.decided.entry(member).or_default();
+        *decided = zxid.max(*decided);
         if self.chain.contains(self.committed, zxid) {
             return Ok(());
         }
@@ -576,6 +581,16 @@ impl Checker {
     pub fn syncs(&mut self, wire: WireId, member: usize) {
         let proposed = self.members[member].appended;
         self.dialogues.entry(wire).or_default().sync(proposed);
+    }
+
+    /// Returns the newest committed transaction whose quorum may include `learner`. A follower that
+    /// commits by itself counts only its own disk and the leader's.
+    pub fn committed_with(&self, leader: usize, learner: usize) -> Zxid {
+        if self.committed.epoch() != self.members[leader].epochs.current {
+            return self.committed;
+        }
+        let decided = |member| self.decided.get(&member).copied().unwrap_or_default();
+        decided(leader).max(decided(learner))
     }
 
     /// Checks the start of a snapshot transfer. The learner discards its own history, but may be
