@@ -132,16 +132,16 @@ pub enum Error {
 
     /// The server rejected the ACL as invalid.
     #[error(
-        "{path:?}: invalid ACL: it is empty, uses a scheme that the server does not know, or uses \
-         `auth` on an unauthenticated connection"
+        "{path:?}: invalid ACL: it is empty or has more than 1,000 entries, uses a scheme that the \
+         server does not know, or uses `auth` on an unauthenticated connection"
     )]
     InvalidAcl {
         /// The znode.
         path: String,
     },
 
-    /// The change would exceed a hard quota.
-    #[error("{path:?}: quota exceeded")]
+    /// The request would exceed a hard quota, or the server's `memoryLimit`.
+    #[error("{path:?}: quota exceeded: a hard quota, or the server's memoryLimit")]
     QuotaExceeded {
         /// The znode.
         path: String,

@@ -10,6 +10,8 @@
 //!
 #![doc = include_str!("guide/service.md")]
 //!
+#![doc = include_str!("guide/embedding.md")]
+//!
 #![doc = include_str!("guide/workers.md")]
 //!
 #![doc = include_str!("guide/testing.md")]

@@ -76,7 +76,23 @@ pub enum ServerError {
         /// The timeout that elapsed.
         patience: std::time::Duration,
     },
+    /// The server had no leader when [`Server::serving`](crate::Server::serving) timed out.
+    #[error("the server is not serving after {time:?}: {}", explain(reasons))]
+    #[non_exhaustive]
+    NotServing {
+        /// The timeout that elapsed.
+        time: std::time::Duration,
+        /// What is missing, as far as the server knows.
+        reasons: Vec<String>,
+    },
     /// A transaction that this server wrote could not be decoded.
     #[error("failed to decode a transaction written by this server: {0}")]
     OwnRecord(#[source] DecodeError),
+}
+
+fn explain(reasons: &[String]) -> String {
+    if reasons.is_empty() {
+        return "it is still electing a leader, or synchronizing with it".to_owned();
+    }
+    reasons.join(". Also, ")
 }

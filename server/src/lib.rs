@@ -1,11 +1,11 @@
 //! An embeddable ZooKeeper-compatible server.
 //!
-//! [`Server`] is a running server, and [`config`] holds its settings. For tests and demos,
-//! [`Ensemble`] runs one or more servers in the current process.
+//! [`Server`] is a running server, and [`config`] holds its settings. With
+//! [`Config::embedded`](config::Config::embedded), each replica of a service runs one member of the
+//! ensemble. For tests and demos, [`Ensemble`] runs one or more servers in the current process.
 //!
-//! The other modules can also be used on their own: [`tree`] is the replicated state, [`storage`]
-//! manages snapshots and the transaction log, [`txn`] turns requests into transactions, and
-//! [`session`] tracks session expiry.
+//! The modules [`storage`], [`tree`], [`txn`] and [`session`] are the server's internals. They keep
+//! working for existing programs, but are not supported for new ones.
 
 // Compiles and runs the examples of the README.
 #[cfg(doctest)]
@@ -52,4 +52,4 @@ pub use runtime::tls::TlsError;
 pub use runtime::tls::{Certificate, ValidityProblem, own_certificate};
 #[doc(hidden)]
 pub use runtime::word_client::ask_with_tls;
-pub use server::{Builder, Server};
+pub use server::{Builder, Role, Server};

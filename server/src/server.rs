@@ -1,13 +1,18 @@
 //! The embeddable server, which the binary also runs.
 
+mod role;
+
+use std::io::ErrorKind::Interrupted;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_proto::SessionId;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+pub use self::role::Role;
 use crate::admin::exposition;
 use crate::config::Config;
 use crate::error::ServerError;
@@ -19,7 +24,8 @@ use crate::runtime::quorum::{Faults, MemberRuntime, MemberStatus, Ports, Recover
 use crate::runtime::standalone::{Logger, LoggerWaker};
 use crate::runtime::startup::run_blocking;
 use crate::runtime::{
-    AdminListeners, AdminPorts, BackgroundTasks, HistoryReader, autopurge, write_audit_log,
+    AdminListeners, AdminPorts, BackgroundTasks, HistoryReader, OwnThreads, autopurge, trim_heap,
+    write_audit_log,
 };
 use crate::storage::disk::RealDisk;
 use crate::storage::disk_faults::DiskFaults;
@@ -28,6 +34,10 @@ use crate::storage::recovery::{Recovered, RecoveryReport};
 use crate::storage::{Case, DataLock, Storage, StorageError};
 
 /// A running server.
+///
+/// It runs on threads of its own, so the application cannot stall it by blocking its runtime. It
+/// installs no signal handler or log subscriber, and never exits the process: [`Server::stopped`]
+/// reports a fatal error. [`Config::embedded`] configures it for production.
 ///
 /// Dropping it starts a shutdown, like [`Server::shutdown`], but does not wait for it.
 ///
@@ -54,6 +64,8 @@ pub struct Server {
     operators: AdminPorts,
     _background: BackgroundTasks,
     _lock: DataLock,
+    /// `None` if the server runs on its creator's runtime.
+    threads: Option<OwnThreads>,
 }
 
 impl Server {
@@ -69,13 +81,32 @@ impl Server {
     /// Fails if the configuration is invalid, a port cannot be bound, or the data is unreadable or
     /// locked by another server.
     pub async fn start(config: Config) -> Result<Server, ServerError> {
-        config.validate()?;
-        let ports = match &config.ensemble {
-            Some(_) => Some(Ports::bind(&config).await?),
-            None => None,
-        };
-        let (links, disk) = Default::default();
-        Server::start_with(config, ports, links, disk).await
+        // This must precede the process's second thread. The start reports a failure.
+        let _ = config.select_krb5_conf();
+        let threads = OwnThreads::start().map_err(ServerError::Thread)?;
+        let (mut on_cancel, _alive) = oneshot::channel::<()>();
+        let started = threads.run(Box::pin(async move {
+            // Only this step may last indefinitely. The others must not outlive the data lock.
+            let ports = tokio::select! {
+                ports = bind_member_ports(&config) => ports?,
+                () = on_cancel.closed() => return Err(ServerError::Thread(Interrupted.into())),
+            };
+            Server::start_with(config, ports, Faults::default(), DiskFaults::default()).await
+        }));
+        let (server, threads) = started.await.map_err(|_| ServerError::Panicked)?;
+        let mut server = server?;
+        server.threads = Some(threads);
+        Ok(server)
+    }
+
+    /// Like [`Server::start`], for a server that owns its process: it uses the caller's runtime, and
+    /// trims the heap.
+    #[cfg_attr(not(feature = "program"), allow(dead_code))]
+    pub(crate) async fn start_as_program(config: Config) -> Result<Server, ServerError> {
+        let (ports, (links, disk)) = (bind_member_ports(&config).await?, Default::default());
+        let server = Server::start_with(config, ports, links, disk).await?;
+        tokio::spawn(trim_heap(Arc::clone(&server.service)));
+        Ok(server)
     }
 
     /// Starts an ensemble member on the pre-bound `ports`, or a standalone server. A member serves
@@ -143,6 +174,7 @@ impl Server {
             operators,
             _background: background,
             _lock: lock,
+            threads: None,
         })
     }
 
@@ -208,7 +240,33 @@ impl Server {
     /// # Errors
     ///
     /// Returns the error that had already stopped the server, if any.
-    pub async fn shutdown(self) -> Result<(), Arc<ServerError>> {
+    pub async fn shutdown(mut self) -> Result<(), Arc<ServerError>> {
+        let Some(threads) = self.threads.take() else {
+            return self.leave().await;
+        };
+        let stopped = threads.run(Box::pin(self.leave())).await;
+        stopped.map_err(|_| ServerError::Panicked)?.0
+    }
+
+    /// Runs `application`, which ends the application's use of the ensemble, and then calls
+    /// [`Server::shutdown`]. Returns the output of `application`.
+    ///
+    /// Pass `client.close()`: it releases the guards and ends the session while this member still
+    /// counts toward the quorum, so that another replica takes over immediately.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Server::shutdown`].
+    pub async fn shutdown_after<T>(
+        self,
+        application: impl Future<Output = T>,
+    ) -> Result<T, Arc<ServerError>> {
+        let output = application.await;
+        self.shutdown().await.map(|()| output)
+    }
+
+    /// Transfers leadership, closes the idle connections, and stops.
+    async fn leave(self) -> Result<(), Arc<ServerError>> {
         if let Some(quorum) = &self.quorum {
             // Shut down even if no follower can take over.
             let time_limit = self.service.config.shutdown_timeout;
@@ -288,6 +346,25 @@ impl Drop for Server {
         if let Some(quorum) = &self.quorum {
             quorum.begin_stop();
         }
+        if let Some(threads) = self.threads.take() {
+            let service = Arc::clone(&self.service);
+            drop(threads.run(async move {
+                let stopped = async {
+                    service.status.wait_until_stopped().await;
+                    service.connections.wait_until_closed().await;
+                };
+                let _ = timeout(service.config.shutdown_timeout, stopped).await;
+            }));
+        }
+    }
+}
+
+/// Validates the configuration, and binds the ports of an ensemble member.
+async fn bind_member_ports(config: &Config) -> Result<Option<Ports>, ServerError> {
+    config.validate()?;
+    match &config.ensemble {
+        Some(_) => Ports::bind(config).await.map(Some),
+        None => Ok(None),
     }
 }
 
@@ -489,7 +566,8 @@ mod tests {
     /// On a single thread, an aborted task cannot end unless `closed` waits for it.
     #[tokio::test]
     async fn closing_the_client_port_waits_for_its_accept_task() {
-        let server = Server::builder().start().await.unwrap();
+        let (config, (links, disk)) = (Config::temporary().unwrap(), Default::default());
+        let server = Server::start_with(config, None, links, disk).await.unwrap();
         let runtime = tokio::runtime::Handle::current().metrics();
         let before = runtime.num_alive_tasks();
         server.clients.close();

@@ -448,7 +448,7 @@ async fn rejected_set_watches_ends_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_consumer_receives_missed() {
+async fn slow_consumer_is_notified_of_missed_events() {
     let (_server, client, mut peer) = connected().await;
     let mode = AddWatchMode::Persistent;
     let mut watch = watch_all(&client, &mut peer, "/a", mode).await;

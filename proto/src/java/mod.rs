@@ -3,4 +3,5 @@
 pub mod jaas;
 pub mod options;
 pub mod properties;
+pub mod text;
 pub mod tls;

@@ -1,10 +1,47 @@
-//! Decodes the text files that hold passwords or JVM options, however an editor has saved them.
+//! Reads the files of a configuration, however an editor has saved them.
 
-use crate::properties;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+use super::properties;
+
+/// The size limit for a configuration file.
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// Reads a file of a configuration.
+///
+/// # Errors
+///
+/// Fails on an I/O error, or if the file is too large.
+pub fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = File::open(path)?
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)?;
+    if read as u64 > MAX_FILE_BYTES {
+        let what = format!("file is larger than {MAX_FILE_BYTES} bytes");
+        return Err(io::Error::new(ErrorKind::InvalidData, what));
+    }
+    Ok(bytes)
+}
+
+/// Reads a text file that holds passwords or JVM options.
+///
+/// # Errors
+///
+/// Fails like [`read_bounded`] and [`decode`].
+pub fn read_text(path: &Path) -> Result<String, String> {
+    decode(&read_bounded(path).map_err(|error| error.to_string())?)
+}
 
 /// Decodes each line as UTF-8 or else as ISO 8859-1, so that a comment in one encoding does not
 /// change a password in the other. Drops byte order marks, and normalizes line endings.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
+///
+/// # Errors
+///
+/// Fails if the bytes are binary data or UTF-16.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     if bytes.contains(&0) {
         return Err("not a text file, or encoded as UTF-16; save it as UTF-8".to_owned());
     }
@@ -14,7 +51,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
 }
 
 /// Returns the password in a file that holds nothing else, without surrounding whitespace.
-pub(super) fn single_password(text: &str) -> Result<&str, String> {
+///
+/// # Errors
+///
+/// Fails if the file also has a comment.
+pub fn single_password(text: &str) -> Result<&str, String> {
     let password = text.trim();
     let is_comment = |(_, line): &(usize, &str)| line.trim_start().starts_with('#');
     match (1..).zip(text.lines()).find(is_comment) {

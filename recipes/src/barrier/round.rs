@@ -173,7 +173,8 @@ impl Round {
         join(&self.directory, REPORT)
     }
 
-    /// Returns the founders that remain of the members `names`, in the same order.
+    /// Returns those of the members `names` that still exist and joined before the round opened, in
+    /// the same order.
     pub(super) async fn founders(
         &self,
         znodes: &Znodes,

@@ -340,7 +340,7 @@ impl Semaphore {
     ) -> Result<bool, Error> {
         let requests = Requests::new(turn.client());
         loop {
-            // If there is room, this saves the sync and the removal of a watch.
+            // Try without a sync or a watch first: free permits need neither.
             if self.has_room(number, taken.take()).await? {
                 return Ok(true);
             }

@@ -57,7 +57,7 @@ enum Claim<T> {
 impl<T: Payload> Items<T> {
     /// Claims an available item, if there is one.
     pub(super) async fn claim_available(&self) -> Result<Option<Item<T>>, Error> {
-        let claims = self.znodes.claims();
+        let claims = self.znodes.claims_path();
         let mut backoff = Backoff::between(Duration::ZERO, MAX_PAUSE);
         loop {
             after_cleanups(self.client(), &claims).await;
@@ -131,7 +131,7 @@ impl<T: Payload> Items<T> {
     /// Claims the first item that cannot be decoded, if there is one.
     pub(super) async fn claim_unreadable(&self) -> Result<Option<Item<Bytes>>, Error> {
         let client = self.client();
-        let claims = self.znodes.claims();
+        let claims = self.znodes.claims_path();
         let claimed = HashSet::<_>::from_iter(Requests::new(client).children(&claims).await?);
         let view = self.history.backlog.list_anew(&self.znodes).await?.view;
         let is_open = |entry: &&Entry| !claimed.contains(&entry.name);
@@ -234,7 +234,7 @@ impl<T: Payload> Items<T> {
         // A unique id, as kazoo writes, distinguishes this claim from those of other tasks.
         data.extend(unique(self.client()).simple().to_string().bytes());
         let settings = Settings {
-            path: self.znodes.claims(),
+            path: self.znodes.claims_path(),
             // Curator consumers assume that the lock path keeps existing.
             containers: 0,
             data,

@@ -199,7 +199,7 @@ impl<T: Payload> Items<T> {
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn len(&self) -> Result<usize, Error> {
         let (znodes, backlog) = (&self.znodes, &self.history.backlog);
-        let has_nested_claims = znodes.claims().starts_with(&znodes.item(""));
+        let has_nested_claims = znodes.claims_path().starts_with(&znodes.item(""));
         match self.long_parent().await? {
             Some((parent, children)) if backlog.has_only_items(&parent) && !has_nested_claims => {
                 Ok(children)
@@ -222,7 +222,7 @@ impl<T: Payload> Items<T> {
     async fn long_parent(&self) -> Result<Option<(Stat, usize)>, Error> {
         let (client, entries) = (self.client(), self.znodes.entries());
         // A cancelled completion may still delete its item.
-        after_cleanups(client, &self.znodes.claims()).await;
+        after_cleanups(client, &self.znodes.claims_path()).await;
         let parent = Requests::new(client).synced_stat(&entries).await?;
         Ok(parent.and_then(|parent| {
             let children = usize::try_from(parent.num_children).ok()?;
@@ -247,7 +247,7 @@ impl<T: Payload> Items<T> {
     ///
     /// Same as [`len`](Self::len).
     pub async fn claimed(&self) -> Result<Vec<Contender>, Error> {
-        let (client, claims) = (self.client(), self.znodes.claims());
+        let (client, claims) = (self.client(), self.znodes.claims_path());
         let names = Requests::new(client).children(&claims).await?;
         let paths = names.iter().map(|name| join(&claims, name)).collect();
         read_contenders(client, paths).await

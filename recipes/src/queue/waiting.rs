@@ -68,7 +68,7 @@ impl<T: Payload> Items<T> {
         left_to_others: &mut HashSet<String>,
     ) -> Result<Option<Item<T>>, Error> {
         loop {
-            let claims = self.znodes.claims();
+            let claims = self.znodes.claims_path();
             after_cleanups(self.client(), &claims).await;
             let reads = try_join(
                 Requests::new(self.client()).names_watched(&claims),

@@ -36,7 +36,7 @@ impl Znodes {
     }
 
     /// Returns the parent of the claims.
-    pub(super) fn claims(&self) -> String {
+    pub(super) fn claims_path(&self) -> String {
         let path = &self.settings.path;
         match (&self.claims, self.settings.layout) {
             (Some(claims), _) => claims.clone(),

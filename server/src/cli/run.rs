@@ -32,7 +32,7 @@ use crate::cli::{
 pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -> ExitCode {
     let loaded = files.load();
     if let Ok(LoadedConfig { config, .. }) = &loaded {
-        // This must precede the log's thread. `Server::start` reports a failure.
+        // This must precede the log's thread. The start reports a failure.
         let _ = config.select_krb5_conf();
     }
     let log = match Log::install(options) {
@@ -158,7 +158,7 @@ async fn serve(config: Config, log: &Log) -> ExitCode {
     let shutdown_timeout = config.shutdown_timeout;
     let secure_port = config.secure_client_port;
     let server = tokio::select! {
-        started = Server::start(config) => match started {
+        started = Server::start_as_program(config) => match started {
             Ok(server) => server,
             Err(error) => {
                 error!("{error}");

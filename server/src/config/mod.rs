@@ -1,8 +1,8 @@
 //! Server configuration: the keys and defaults of `zoo.cfg`, typed and validated.
 //!
 //! A [`Config`] holds the settings. [`Source`] reads them from a file, from JVM options in the
-//! environment, and from flags. An application that embeds the server starts from [`Config::new`]
-//! or [`Config::temporary`] and sets the fields. [`Setting::all`] lists every key with its default
+//! environment, and from flags. An application that embeds the server starts from
+//! [`Config::embedded`], [`Config::new`] or [`Config::temporary`] and sets the fields. [`Setting::all`] lists every key with its default
 //! and description. Invalid settings cause a [`ConfigError`], which lists every problem with its
 //! line. Warnings, such as a key that has no effect, are [`Notice`]s.
 
@@ -10,8 +10,8 @@ mod auth_to_local;
 mod digest_algorithm;
 mod dynamic;
 mod effective;
+mod embedded;
 mod error;
-mod file;
 pub(crate) mod file_url;
 mod kerberos;
 mod kerberos_logins;
@@ -24,7 +24,6 @@ mod shell;
 mod start_options;
 #[cfg(test)]
 mod tests;
-mod text;
 mod tls;
 mod types;
 mod unsupported;
@@ -39,17 +38,19 @@ use std::{
     time::Duration,
 };
 
+use quorate_proto::java::text;
+
 pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
 pub use dynamic::DynamicFiles;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
-#[cfg(feature = "program")]
-pub(crate) use file::read_text;
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
 #[cfg(feature = "program")]
 pub(crate) use kerberos_logins::ServiceKeys;
 pub use load::{LoadedConfig, PartialConfig, Source, similar_key};
 pub use settings::{Config, Scope, Setting};
+#[cfg(feature = "program")]
+pub(crate) use text::read_text;
 pub use tls::TlsSettings;
 #[cfg(feature = "program")]
 pub(crate) use types::is_secret;

@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
+use super::ProblemKind::{BadValue, Conflict, Missing, Unsupported};
 use super::{Config, ConfigError, Problem, ProblemKind, SettingOrigin};
 use crate::membership::MembershipRules;
 use crate::tree::Tree;
+
+/// Reports a problem if its first argument is true. The others are the key, the kind, the
+/// description and the remedy.
+type Rule<'a> = &'a mut dyn FnMut(bool, &str, ProblemKind, &str, &str);
 
 impl Config {
     /// Returns the rules that the members must satisfy, at startup and in a reconfiguration.
@@ -49,10 +54,18 @@ impl Config {
                 });
             }
         };
-        use ProblemKind::{BadValue, Conflict, Missing, Unsupported};
-        let members_use_tls = self.ssl_quorum || self.port_unification;
-        let secures_metrics = self.secure_prometheus_address().is_some();
+        self.check_directory_and_ports(&mut rule);
+        self.check_client_tls(&mut rule);
+        self.check_timeouts(&mut rule);
+        self.check_limits(&mut rule);
+        self.check_client_authentication(&mut rule);
+        self.check_https(&mut rule);
+        self.check_quorum_authentication(&mut rule);
+        self.check_ensemble(&mut rule);
+        found
+    }
 
+    fn check_directory_and_ports(&self, rule: Rule<'_>) {
         rule(
             self.data_dir.as_os_str().is_empty(),
             "dataDir",
@@ -74,6 +87,11 @@ impl Config {
             "secureClientPortAddress is set but secureClientPort is not set",
             "add the port, as in secureClientPort=2281",
         );
+    }
+
+    fn check_client_tls(&self, rule: Rule<'_>) {
+        let members_use_tls = self.ssl_quorum || self.port_unification;
+        let secures_metrics = self.secure_prometheus_address().is_some();
         rule(
             (self.offers_tls() || members_use_tls || self.offers_https() || secures_metrics)
                 && !cfg!(feature = "tls"),
@@ -100,6 +118,9 @@ impl Config {
             "client certificates are requested, but ssl.trustStore.location specifies no CA",
             "specify the file with the CAs that sign them, or set ssl.clientAuth=none",
         );
+    }
+
+    fn check_timeouts(&self, rule: Rule<'_>) {
         rule(
             self.tick_time.is_zero(),
             "tickTime",
@@ -125,6 +146,9 @@ impl Config {
             "maxSessionTimeout does not fit the 32 bits of the protocol",
             "lower it, or tickTime, to 2147483647 ms at most",
         );
+    }
+
+    fn check_limits(&self, rule: Rule<'_>) {
         rule(
             i32::try_from(self.jute_max_buffer).is_err(),
             "jute.maxbuffer",
@@ -153,6 +177,9 @@ impl Config {
             "znode.container.maxPerMinute must be greater than 0",
             "raise it; its default is 10000",
         );
+    }
+
+    fn check_client_authentication(&self, rule: Rule<'_>) {
         rule(
             self.enforce_auth_enabled && !self.require_sasl && self.enforce_auth_schemes.is_empty(),
             "enforce.auth.schemes",
@@ -178,6 +205,10 @@ impl Config {
                  users defined)",
             );
         }
+    }
+
+    fn check_https(&self, rule: Rule<'_>) {
+        let secures_metrics = self.secure_prometheus_address().is_some();
         rule(
             self.offers_https() && self.quorum_tls.key_store.is_none(),
             "ssl.quorum.keyStore.location",
@@ -211,6 +242,9 @@ impl Config {
             "specify the file with the CAs that sign them, or set \
              metricsProvider.ssl.need.client.auth=false",
         );
+    }
+
+    fn check_quorum_authentication(&self, rule: Rule<'_>) {
         for (enabled, key, needed, missing) in [
             (
                 self.quorum_learner_requires_sasl,
@@ -244,6 +278,10 @@ impl Config {
             "quorum SASL authentication is enabled, but no password is configured",
             "set quorum.auth.user and quorum.auth.passwordPath, or java.security.auth.login.config",
         );
+    }
+
+    fn check_ensemble(&self, rule: Rule<'_>) {
+        let members_use_tls = self.ssl_quorum || self.port_unification;
         for (store, key, holds) in [
             (
                 &self.quorum_tls.key_store,
@@ -280,7 +318,6 @@ impl Config {
                 "an ensemble requires it; the usual value is 5 ticks",
             );
         }
-        found
     }
 }
 

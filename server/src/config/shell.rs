@@ -10,7 +10,8 @@ use std::path::Path;
 
 use quorate_proto::java::options;
 
-use super::{SettingOrigin, file::read_bounded, text};
+use super::SettingOrigin;
+use super::text::{self, read_bounded};
 
 /// The placeholder for text that needs a real shell. No variable can contain a NUL.
 pub(super) const UNKNOWN: char = '\0';

@@ -1,4 +1,6 @@
-//! Steps the peer, and executes its outputs in order.
+//! Steps the peer, and has its outputs executed in order.
+
+mod outputs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +11,14 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quorate_proto::Zxid;
 use scopeguard::defer_on_unwind;
 
+use self::outputs::Executor;
 use super::lost_leader::LostLeader;
 use super::metrics::RoleTimer;
 use super::{
     DiskWork, Flushed, Inbox, LinkEnd, LinkError, Links, MemberEnv, Received, SnapshotProgress,
     SnapshotSender, Socket, TreeReplaced, metrics,
 };
-use crate::pipeline::{Mode, Service, millis};
+use crate::pipeline::{Mode, Service};
 use crate::tree::Tree;
 use crate::zab::election::Abstention;
 use crate::zab::{
@@ -477,7 +480,13 @@ impl<S: Socket> MemberDriver<S> {
                 self.service.fail_writes_in_doubt();
             }
             role_timer.count(&output, now, &self.service);
-            self.execute(env, output, role_state, &mut after);
+            let mut executor = Executor {
+                driver: self,
+                env,
+                role_state,
+                after: &mut after,
+            };
+            executor.execute(output);
         }
         if let Some(lost) = role_state
             .lost_leader
@@ -537,154 +546,6 @@ impl<S: Socket> MemberDriver<S> {
             after = self.step(env, inputs);
         }
     }
-
-    fn execute(
-        &self,
-        env: &impl MemberEnv<Socket = S>,
-        output: Output,
-        role_state: &mut RoleState,
-        after: &mut AfterStep<S>,
-    ) {
-        match output {
-            Output::Notify { to, notification } => env.vote(to, notification),
-            Output::Connect { link, to } => env.dial(link, to),
-            Output::Send { link, packet } => {
-                if let Some(link) = self.links.get(link) {
-                    link.push(&packet);
-                    after.flush_later(link);
-                }
-            }
-            Output::Broadcast { links, entries } => {
-                for link in links.iter().filter_map(|link| self.links.get(*link)) {
-                    link.push_proposals(&entries);
-                    after.flush_later(link);
-                }
-            }
-            Output::Mark { link } => {
-                if let Some(link) = self.links.get(link) {
-                    link.mark();
-                    after.flush_later(link);
-                }
-            }
-            Output::Close { link, reason } => self.close(env, link, reason),
-            Output::SendSnapshot { link, zxid } => {
-                if let Some(link) = self.links.get(link) {
-                    env.send_snapshot(SnapshotSender::new(link, zxid));
-                }
-            }
-            Output::ReadLog { link, after, upto } => env.read_log(link, after, upto),
-            Output::Append { entries, position } => {
-                env.work(DiskWork::Append { entries, position });
-            }
-            Output::WriteEpoch { file, epoch } => {
-                env.work(DiskWork::WriteEpoch { file, epoch });
-            }
-            Output::WriteIdentity(identity) => env.work(DiskWork::WriteIdentity(identity)),
-            Output::SetAside { zxid } => env.work(DiskWork::SetAside { zxid }),
-            Output::Truncate { zxid } => env.work(DiskWork::Truncate { zxid }),
-            Output::Apply { entries } => {
-                self.service.apply(entries);
-                after.applies = true;
-            }
-            Output::Synced => {
-                self.service.synced();
-                after.applies = true;
-            }
-            Output::Looking {
-                reason,
-                handed_over,
-                lost_leader,
-            } => {
-                tracing::info!(reason, "LOOKING: looking for a leader");
-                if let Some(leader) = lost_leader {
-                    let at = env.now();
-                    role_state.lost_leader = Some(LostLeader { leader, reason, at });
-                }
-                role_state.serve_by = None;
-                self.service.end_role(handed_over);
-            }
-            Output::Resign { reason } => {
-                tracing::info!(reason, "transferring leadership");
-                after.resigns = true;
-            }
-            Output::Lead { epoch } => {
-                tracing::info!(epoch, "LEADING: this server leads the ensemble");
-                role_state.is_ahead = false;
-                let config = &self.service.config;
-                let time_limit = config.tick_time * config.sync_limit;
-                role_state.serve_by = Some(env.now() + millis(time_limit));
-                self.service.lead(epoch);
-            }
-            Output::Follow {
-                epoch,
-                leader,
-                link,
-                features,
-                observer,
-            } => {
-                let role = if observer { "OBSERVING" } else { "FOLLOWING" };
-                tracing::info!(%leader, epoch, observer, "{role}: synchronized with the leader");
-                role_state.is_ahead = false;
-                self.service.follow(epoch, link, features, observer);
-            }
-            Output::LearnerJoined {
-                link,
-                sid,
-                observer,
-            } => {
-                tracing::info!(server = %sid, observer, "learner synchronized");
-                if !self.has_member(sid)
-                    && let Some(link) = self.links.get(link)
-                {
-                    env.non_member_joined(&link, sid);
-                }
-                self.service.learner_joined(link, sid, observer);
-            }
-            Output::Ahead { leader, last_zxid } => {
-                warn_of_lost_data(leader, last_zxid);
-                role_state.is_ahead = true;
-            }
-            Output::Differs { sid, last_zxid } => tracing::error!(
-                server = %sid,
-                zxid = %last_zxid,
-                "learner's history differs from the leader's at the same zxid: one of them ran \
-                 outside the ensemble, or its files were replaced. Sending a snapshot (SNAP); the \
-                 learner keeps its own data in `replaced` under its dataDir, unless it runs an \
-                 earlier release"
-            ),
-            Output::LearnerLeft { link } => self.service.learner_left(link),
-            Output::Deliver { from, packet } => after.deliver.push((from, packet)),
-            Output::ProposeConfig { config } => {
-                env.work(DiskWork::ProposeConfig(config.clone()));
-                self.service.propose_config(config.clone());
-                self.set_configs(env, &[self.config(), Arc::new(config)]);
-            }
-            Output::HeardOfConfig { config } => {
-                let mut configs = self.configs();
-                // Each election may report it again.
-                if configs.iter().all(|known| known.version != config.version) {
-                    configs.push(Arc::new(config));
-                    self.set_configs(env, &configs);
-                }
-            }
-            Output::Activate { config } => {
-                env.work(DiskWork::Activate(config.clone()));
-                self.service.activate(config.clone());
-                // A reconfiguration may have been proposed while this member was joining.
-                let mut configs = self.configs();
-                configs.retain(|known| known.version > config.version);
-                configs.insert(0, Arc::new(config));
-                self.set_configs(env, &configs);
-            }
-        }
-    }
-
-    fn set_configs(&self, env: &impl MemberEnv<Socket = S>, configs: &[Arc<Membership>]) {
-        // Store them first: tasks woken by `reach` read them on another thread, and are woken only
-        // once.
-        *self.configs.lock() = configs.to_vec();
-        env.reach(configs);
-    }
 }
 
 impl Core {
@@ -713,18 +574,6 @@ impl Core {
             self.tell(env, now, Input::Closed { link }, installed);
         }
     }
-}
-
-fn warn_of_lost_data(leader: ServerId, last_zxid: Zxid) {
-    tracing::error!(
-        %leader,
-        zxid = %last_zxid,
-        "not joining the leader: this server has transactions of a newer epoch than the leader's. \
-         It keeps its files. To continue with its data, stop the other servers, start only as many \
-         as form a quorum with this one, and start the rest once it serves. To discard its data, \
-         stop this server and move its version-2 away. Until then it can win the next election, and \
-         the others then take its data"
-    );
 }
 
 #[cfg(test)]

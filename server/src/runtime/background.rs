@@ -1,5 +1,5 @@
 //! Background tasks: session expiry, container reaping, disconnecting clients while there is no
-//! leader, heap trimming, and autopurge.
+//! leader, and autopurge.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,6 @@ use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::trim::trim_heap;
 use super::{snapshots, stop_on_panic};
 use crate::pipeline::{Service, reap, reapable};
 use crate::storage::Storage;
@@ -41,7 +40,6 @@ impl BackgroundTasks {
         let service = || Arc::clone(service);
         tasks.spawn(stop_on_panic(service(), expire_sessions(service())));
         tasks.spawn(stop_on_panic(service(), reap_containers(service())));
-        tasks.spawn(stop_on_panic(service(), trim_heap(service())));
         BackgroundTasks { tasks }
     }
 }

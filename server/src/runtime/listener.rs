@@ -40,8 +40,8 @@ impl Listener {
         Ok(Listener { socket, address })
     }
 
-    /// Returns the bound address. `0.0.0.0` is not reported as `::`, to which a local client cannot
-    /// connect if IPv6 is disabled.
+    /// Returns the bound address. If `0.0.0.0` was requested, returns that even for a dual-stack
+    /// socket, because a local client cannot connect to `::` while IPv6 is disabled.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MIN_FREED_BYTES: u64 = 8 << 20;
 
 /// Trims the heap whenever the server's state has shrunk substantially.
-pub(super) async fn trim_heap(service: Arc<Service>) {
+pub(crate) async fn trim_heap(service: Arc<Service>) {
     let mut peak = 0;
     loop {
         if let Some(used) = service.try_memory() {

@@ -1,6 +1,9 @@
 //! Persistent state in Apache ZooKeeper's formats: the transaction log, snapshots, epoch files, and
 //! recovery from them (spec: disk formats).
 //!
+//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
+//! use it.
+//!
 //! The disk model: a sector is written atomically; data that was not fsynced may be lost in any
 //! part and order; a rename is atomic; a name is durable once its directory is fsynced; and fsynced
 //! bytes do not change, or else a checksum detects it. After a failed fsync, a file's data may stay

@@ -1,5 +1,8 @@
 //! The replicated state: znodes, their ACLs and quotas, and sessions.
 //!
+//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
+//! use it.
+//!
 //! The tree performs no I/O and reads no clock. It changes only through [`Tree::apply`], whether a
 //! transaction comes from a client, the leader or the log. It contains only committed transactions,
 //! so nothing is ever rolled back.

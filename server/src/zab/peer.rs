@@ -187,6 +187,11 @@ impl QuorumPeer {
         self.election.abstentions()
     }
 
+    /// Returns whether a voter has sent a vote on its current election connection.
+    pub(crate) fn hears_from(&self, sid: ServerId) -> bool {
+        self.election.hears_from(sid)
+    }
+
     /// Returns why the member neither serves nor votes, if another ensemble supersedes its own.
     pub fn superseded(&self) -> Option<Superseded> {
         self.election.superseded()

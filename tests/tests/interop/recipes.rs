@@ -33,13 +33,13 @@ async fn lock_interoperates_with_curator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_recipes_interoperate_with_kazoo() {
+async fn recipes_share_their_znodes_with_kazoo() {
     let program = || foreign::python("kazoo_recipes.py");
     on_both_servers(Layout::Kazoo, program, PATH, Test::recipes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_recipes_interoperate_with_curator() {
+async fn recipes_share_their_znodes_with_curator() {
     let curator = Curator::compile("CuratorRecipes");
     on_both_servers(Layout::Curator, || curator.command(), PATH, Test::recipes).await;
 }

@@ -8,6 +8,7 @@
 mod abstention;
 mod differential_replay;
 mod docs;
+mod embedded;
 mod ensemble;
 mod error_hints;
 mod faults;

@@ -8,10 +8,10 @@ use futures::future::select_ok;
 use quorate_client::{ClientBuilder, ConnectString, KerberosOptions};
 use quorate_kerberos::{Cause, Credentials, Target, Tickets};
 use quorate_proto::java::jaas::{JaasFile, LoginModule, predefined_property};
+use quorate_proto::java::text;
 
 use crate::connect::java_settings::JavaSettings;
 use crate::output::console::note;
-use crate::syntax::text;
 
 const FILE: &str = "java.security.auth.login.config";
 
@@ -124,7 +124,7 @@ fn warn(source: &str, reason: &dyn fmt::Display) {
 
 /// Returns `None` if the file has no section for clients.
 fn read(path: &Path, settings: &JavaSettings) -> Result<Option<Mechanism>, String> {
-    let text = text::read_file(path).map_err(|error| error.to_string())?;
+    let text = text::read_text(path)?;
     let file = JaasFile::parse(&text, &|name| property(settings, name))?;
     let section = match settings.get("zookeeper.sasl.clientconfig") {
         Some(section) => section,

@@ -225,8 +225,9 @@ fn explain(command: &str, error: &Error) -> String {
             format!("Ephemerals cannot have children: {path}")
         }
         Error::InvalidAcl { path } => format!(
-            "Acl is not valid : {path} (`auth` needs a credential, which `addauth` adds; \
-             `digest` needs user:hash; `x509` needs servers with client TLS)"
+            "Acl is not valid : {path} (an ACL has at most 1,000 entries; `auth` needs a \
+             credential, which `addauth` adds; `digest` needs user:hash; `x509` needs servers with \
+             client TLS)"
         ),
         Error::InvalidPath(PathError::Relative { path }) => {
             format!("{error}: did you mean /{path}?")

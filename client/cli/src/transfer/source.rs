@@ -134,7 +134,7 @@ impl Subtree {
                 self.left_out += 1;
                 continue;
             }
-            self.masked += u64::from(is_masked(&znode));
+            self.masked += u64::from(has_masked_digest(&znode));
             return Ok(Some((znode, stat)));
         }
     }
@@ -148,7 +148,7 @@ impl Source for Subtree {
 
 /// Returns whether the server has masked a password hash as `x`, as it does for sessions without
 /// the admin permission (spec: client protocol, section 11).
-pub(super) fn is_masked(znode: &Znode) -> bool {
+pub(super) fn has_masked_digest(znode: &Znode) -> bool {
     let mut acl = znode.acl.iter();
     acl.any(|entry| entry.id.scheme == "digest" && entry.id.id.ends_with(":x"))
 }

@@ -11,7 +11,7 @@ use quorate_client::{
 };
 
 use super::counters::{self, Counters};
-use super::source::{Failures, IN_FLIGHT, Source, is_masked};
+use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
 use crate::output::result::Failure;
 use crate::transfer::export::{Kind, Znode, moved};
 
@@ -244,7 +244,7 @@ impl Target {
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
         let (client, path) = (&self.client, &znode.path);
         let data = client.set_data(path, znode.data.as_deref(), None);
-        if is_masked(znode) {
+        if has_masked_digest(znode) {
             // Keep the existing ACL: no password matches the masked hash `x`.
             return data.await.map(drop);
         }
@@ -327,7 +327,7 @@ impl Done {
             Ok(Written::Overwritten { czxid }) => {
                 self.newest_overwritten = self.newest_overwritten.max(czxid);
                 self.overwritten += 1;
-                if is_masked(&znode) {
+                if has_masked_digest(&znode) {
                     let path = &znode.path;
                     let kept =
                         format!("kept the ACL of {path}: the new one has masked password hashes");

@@ -60,7 +60,7 @@ async fn jaas_login_in_jvm_options_applies_unless_a_flag_overrides_it() {
     let (jaas, password) = (dir.path().join("jaas"), dir.path().join("password"));
     fs::write(
         &jaas,
-        r#"Client { M required username=ann password="${pw}"; };"#,
+        b"// caf\xe9\rClient { M required username=ann password=\"${pw}\"; };",
     )
     .unwrap();
     let login = format!(

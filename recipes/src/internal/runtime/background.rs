@@ -133,8 +133,8 @@ impl RetryLoop {
     /// that call this have no other way to report it.
     pub(crate) async fn back_off(&mut self, error: Error) -> Result<(), Error> {
         match self.severity(&error) {
-            Severity::Rejected => self.handle(Severity::Fatal, error).await,
-            severity => self.handle(severity, error).await,
+            Severity::Rejected => self.react_to(Severity::Fatal, error).await,
+            severity => self.react_to(severity, error).await,
         }
     }
 
@@ -153,7 +153,7 @@ impl RetryLoop {
         if severity == Severity::Rejected {
             report(&error);
         }
-        self.handle(severity, error).await
+        self.react_to(severity, error).await
     }
 
     /// Classifies an error. Once the task has been healthy, rejections are transient.
@@ -167,7 +167,7 @@ impl RetryLoop {
         }
     }
 
-    async fn handle(&mut self, severity: Severity, error: Error) -> Result<(), Error> {
+    async fn react_to(&mut self, severity: Severity, error: Error) -> Result<(), Error> {
         let RetryLoop { task, path, .. } = self;
         match severity {
             Severity::NextSession => return Ok(()),

@@ -1,7 +1,7 @@
 //! Builds the ensemble from the `server.N` lines, the dynamic configuration file and `myid`.
 
 use super::Reader;
-use crate::config::file::read_bounded;
+use crate::config::text::read_bounded;
 use crate::config::{ProblemKind, SettingOrigin, values};
 use crate::membership::{Ensemble, HostPort, Members, Membership, ServerId};
 use crate::properties::{self, hexadecimal, integer};

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, io::ErrorKind, path::Path};
 
 use super::Reader;
-use crate::config::file::read_bounded;
+use crate::config::text::read_bounded;
 use crate::config::{Members, Problem, ProblemKind, Scope, Setting, SettingOrigin};
 use crate::config::{unsupported, values};
 use crate::properties::{self, Property, hexadecimal};

@@ -5,8 +5,8 @@ use std::{io, path::Path};
 use quorate_proto::java::options;
 
 use super::Reader;
-use crate::config::file::read_text;
 use crate::config::shell::{self, CONDITIONAL, Failure, UNEVALUATED, UNKNOWN};
+use crate::config::text::read_text;
 use crate::config::types::is_secret;
 use crate::config::{Members, Notice, ProblemKind, Scope, Setting, SettingOrigin};
 

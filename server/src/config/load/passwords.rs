@@ -5,8 +5,8 @@ use std::path::Path;
 use quorate_proto::java::jaas::{JaasFile, predefined_property};
 
 use super::{JAAS_KEY, Reader};
-use crate::config::file::read_text;
 use crate::config::kerberos_logins::{credentials, service_keys};
+use crate::config::text::read_text;
 use crate::config::{ProblemKind, Secret, ServerLogins, shell::UNKNOWN, text};
 use crate::platform;
 

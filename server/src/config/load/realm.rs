@@ -6,7 +6,7 @@ use quorate_kerberos::Credentials;
 
 use super::Reader;
 use crate::config::SettingOrigin;
-use crate::config::file::read_bounded;
+use crate::config::text::read_bounded;
 
 impl Reader {
     /// Appends that realm to the configured principals that have none.

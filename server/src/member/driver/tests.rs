@@ -145,7 +145,13 @@ fn member_with_link() -> (
 impl MemberDriver<SinkSocket> {
     fn decides(&self, env: &RecordingEnv, output: Output) {
         let role_state = &mut self.core.lock().role_state;
-        self.execute(env, output, role_state, &mut AfterStep::default());
+        let mut executor = Executor {
+            driver: self,
+            env,
+            role_state,
+            after: &mut AfterStep::default(),
+        };
+        executor.execute(output);
     }
 }
 

@@ -170,7 +170,7 @@ impl ConnectionDriver {
         match frames.next_request() {
             Ok(request) => {
                 let (header, body) = request?;
-                Some((self.check_op(header)?, header, body))
+                Some((self.admit_operation(header)?, header, body))
             }
             Err(reason) => {
                 self.close(reason);
@@ -180,7 +180,7 @@ impl ConnectionDriver {
     }
 
     /// Returns the request's opcode, or `None` if the request is rejected.
-    fn check_op(&mut self, header: RequestHeader) -> Option<OpCode> {
+    fn admit_operation(&mut self, header: RequestHeader) -> Option<OpCode> {
         let knows = |op: &OpCode| {
             let feature = replay::feature_for(*op);
             feature == 0 || self.service.replay.features() & feature != 0

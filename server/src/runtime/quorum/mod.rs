@@ -348,6 +348,24 @@ impl MemberRuntime {
         }
     }
 
+    /// Returns the active configuration.
+    pub(crate) fn membership(&self) -> Arc<Membership> {
+        self.member.config()
+    }
+
+    /// Describes the other voters from which this member receives no votes.
+    pub(crate) fn silent_voters(&self) -> Vec<String> {
+        let (membership, own_id) = (self.membership(), self.service.config.server_id());
+        let is_silent = |sid| sid != own_id && !self.member.peer().hears_from(sid);
+        let silent = membership.members.voters().filter(|it| is_silent(it.0));
+        let described = silent.filter_map(|(sid, member)| {
+            let at = member.addresses.first()?;
+            let at = HostPort::new(&at.host, at.election_port);
+            Some(format!("server {sid} does not respond at {at}"))
+        });
+        described.collect()
+    }
+
     /// Transfers leadership, to the server `to` if given. Does nothing unless this member is the
     /// leader.
     pub(crate) fn hand_over(self: &Arc<Self>, to: Option<ServerId>) {

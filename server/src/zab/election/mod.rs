@@ -209,6 +209,11 @@ impl Election {
         }
     }
 
+    /// Returns whether a voter has sent a vote on its current election connection.
+    pub(crate) fn hears_from(&self, sid: ServerId) -> bool {
+        self.view.voters[sid].has_responded
+    }
+
     /// Handles an election connection that was established, lost or could not be made. A failure
     /// expires quickly, because the server may have restarted.
     ///

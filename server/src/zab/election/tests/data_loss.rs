@@ -347,7 +347,7 @@ fn newest_history_is_not_hidden_from_a_restarted_voter_that_waits_for_it() {
 }
 
 #[test]
-fn restarted_member_waits_a_limited_time_for_a_newer_history_that_it_avoids() {
+fn restarted_member_stops_waiting_for_an_avoided_server_with_a_newer_history() {
     let mut net = first_of_three(restarted(LAGGING, 1));
     net.member(1).avoid(ServerId(3), 60_000);
     net.give(

@@ -1,0 +1,77 @@
+//! One replica of the service. It reports to the demo on standard output, and stops gracefully when
+//! its standard input closes, as a real service would on SIGTERM.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_examples::Failure;
+use quorate_recipes::{Client, CreateMode, Election, Error, Leadership};
+use quorate_server::Server;
+use quorate_server::config::Config;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
+
+#[tokio::main]
+pub(crate) async fn run(id: u8, members: &[String], home: &Path) -> Result<(), Failure> {
+    let terminated = end_of_input();
+    let config = Config::embedded(id, members, home.join(format!("replica-{id}"))).await?;
+    let server = Server::start(config).await?;
+    let role = server.serving(Duration::from_secs(60)).await?;
+    let client = Client::builder().session_timeout(SESSION_TIMEOUT);
+    let members = server.connect_string();
+    let client = client.shuffle(false).connect(&members).await?;
+    writeln!(io::stdout(), "serving {role:?}")?;
+
+    tokio::select! {
+        failed = lead(&client, home) => failed?,
+        failed = write(&client, id) => failed?,
+        failed = server.stopped() => failed?,
+        _ = terminated => {}
+    }
+    Ok(server.shutdown_after(client.close()).await??)
+}
+
+/// Works whenever this replica is the service's leader.
+async fn lead(client: &Client, home: &Path) -> Result<(), Failure> {
+    let election = Election::new(client, "/leader");
+    loop {
+        match election.lead(async |it| work(it, home).await).await {
+            Err(Error::Lost { .. }) => {}
+            ended => return ended?,
+        }
+    }
+}
+
+/// Holds a file lock until the work is cancelled. The operating system thus detects a second leader.
+async fn work(leadership: &Leadership, home: &Path) -> Result<(), Failure> {
+    let resource = File::create(home.join("resource"))?;
+    let locked = resource.try_lock();
+    locked.map_err(|error| format!("another replica still leads: {error}"))?;
+    writeln!(io::stdout(), "leading {}", leadership.fencing_token().get())?;
+    std::future::pending().await
+}
+
+/// Keeps writing to a new znode, and fails unless each write takes effect exactly once.
+async fn write(client: &Client, id: u8) -> Result<(), Failure> {
+    let prefix = format!("/load-{id}-");
+    let created = client.create(&prefix, "", CreateMode::EphemeralSequential);
+    let path = created.await?.path;
+    for version in 0.. {
+        client.set_data(&path, "load", Some(version)).await?;
+        writeln!(io::stdout(), "wrote")?;
+        sleep(WRITE_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns a future that completes when standard input closes.
+fn end_of_input() -> oneshot::Receiver<io::Result<u64>> {
+    let (sender, closed) = oneshot::channel();
+    std::thread::spawn(move || sender.send(io::copy(&mut io::stdin(), &mut io::sink())));
+    closed
+}
