@@ -200,9 +200,9 @@ pub(super) async fn enter(cluster: &Cluster, info: &WorkerInfo) -> Result<Joined
         reason: LostReason::NodeDeleted,
     };
     let node = planned.create_at(node_spec).await?.ok_or_else(lost)?;
-    let marker = Marker::create(&cluster.bound_to(node.client()), &name).await;
-    let confirmed = confirm(&node).await?.ok_or_else(lost)?;
-    let guard = Guard::new(None, cluster.path(), node, confirmed);
+    let bound = cluster.bound_to(node.client());
+    let (marker, confirmed) = tokio::join!(biased; Marker::create(&bound, &name), confirm(&node));
+    let guard = Guard::new(None, cluster.path(), node, confirmed?.ok_or_else(lost)?);
     Ok(Joined {
         guard: Arc::new(guard),
         capacity: info.capacity,

@@ -130,6 +130,9 @@ impl Mirror {
                 source.changed.names.extend(source.unreadable.clone());
             }
         }
+        // Setting the watches together saves round trips. The loop below retries a failure.
+        let sources = self.sources.iter_mut().filter(|it| it.watch.is_none());
+        futures::future::join_all(sources.map(|it| it.start_reading(&self.client))).await;
         for at in 0..self.sources.len() {
             while let Err(error) = self.refresh_source(at, replica).await {
                 self.retries.back_off(error.into()).await?;
