@@ -352,9 +352,19 @@ impl<S: Clone> Watches<S> {
         }
     }
 
-    /// Calls `notify` once for each watcher of `event` at `path`, with whether it wants the value,
-    /// and removes the one-shot watches that fired.
-    pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S, bool)) {
+    /// Calls `notify` once for each watcher of `event` at `path`, and removes the one-shot watches
+    /// that fired.
+    pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
+        self.fire_with_values(event, path, |sink, _| notify(sink));
+    }
+
+    /// Like [`fire`](Self::fire), and tells `notify` whether the watcher wants the value.
+    pub(crate) fn fire_with_values(
+        &mut self,
+        event: EventType,
+        path: &str,
+        mut notify: impl FnMut(&S, bool),
+    ) {
         let (data, child) = triggered_tables(event);
         let is_triggered = |entry: &WatchEntry| {
             (data && entry.data != Modes::NONE) || (child && entry.child != Modes::NONE)
@@ -631,7 +641,7 @@ mod tests {
 
     fn fire(watches: &mut Watches<u64>, event: EventType, path: &str) -> Vec<u64> {
         let mut seen = Vec::new();
-        watches.fire(event, path, |sink, _| seen.push(*sink));
+        watches.fire(event, path, |sink| seen.push(*sink));
         seen.sort_unstable();
         seen
     }

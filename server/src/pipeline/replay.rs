@@ -302,7 +302,7 @@ fn collect_events(requests: &mut [ReplayRequest], watches: &mut Watches<usize>, 
     let mut frame = Vec::new();
     let is_complete = changes(&txn, &mut |event, path| {
         frame.clear();
-        watches.fire(event, path, |at, _| {
+        watches.fire(event, path, |at| {
             if frame.is_empty() {
                 encode_event(&mut frame, entry.zxid, event, path);
             }

@@ -406,28 +406,29 @@ impl Dispatcher<'_> {
         self.frame.clear();
         let mut to_disconnect = Vec::new();
         let (mut watchers, mut with_value) = (0, None);
-        self.watches.fire(event, path, |connection, wants_value| {
-            watchers += 1;
-            if self.frame.is_empty() {
-                encode_event(self.frame, self.zxid, event, path);
-            }
-            if !public && !acl.permits(Perms::READ, &connection.ids()) {
-                return;
-            }
-            if self.lagging {
-                to_disconnect.push(Arc::clone(connection));
-                return;
-            }
-            let mut frame = &*self.frame;
-            if let Some(node) = node.filter(|_| wants_value)
-                && connection.backlog() <= MAX_VALUE_BACKLOG
-                && let Some(longer) =
-                    with_value.get_or_insert_with(|| value_frame(self.txn, self.zxid, node))
-            {
-                frame = longer;
-            }
-            send_event(connection, frame, self.tally, self.filled);
-        });
+        self.watches
+            .fire_with_values(event, path, |connection, wants_value| {
+                watchers += 1;
+                if self.frame.is_empty() {
+                    encode_event(self.frame, self.zxid, event, path);
+                }
+                if !public && !acl.permits(Perms::READ, &connection.ids()) {
+                    return;
+                }
+                if self.lagging {
+                    to_disconnect.push(Arc::clone(connection));
+                    return;
+                }
+                let mut frame = &*self.frame;
+                if let Some(node) = node.filter(|_| wants_value)
+                    && connection.backlog() <= MAX_VALUE_BACKLOG
+                    && let Some(longer) =
+                        with_value.get_or_insert_with(|| value_frame(self.txn, self.zxid, node))
+                {
+                    frame = longer;
+                }
+                send_event(connection, frame, self.tally, self.filled);
+            });
         if watchers > 0 {
             self.metrics.triggered_watches(event).add(watchers, 1);
         }
