@@ -247,7 +247,7 @@ check('recipes show the masters, workers and tasks of a cluster', async () => {
     await local.create(`/store/workers/${id},1`, JSON.stringify({ id, address: `${id}:9000`, capacity: 2, load: 7 }), EPHEMERAL);
   }
   await local.create('/store/backoff', '');
-  for (const [id, ends] of [['a', -60_000], ['d', 600_000]]) {
+  for (const [id, ends] of Object.entries({ a: -60_000, d: 600_000 })) {
     await local.create(`/store/backoff/${id}`, JSON.stringify({ reason: 'it keeps crashing', until_millis: Date.now() + ends }));
   }
   const failed = { state: 'offline', worker: null, failure: { attempts: 3, worker: 'a,1', error: 'disk full', until_millis: Date.now() + 600_000 } };
