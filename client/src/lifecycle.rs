@@ -19,7 +19,7 @@ use crate::host::Host;
 use crate::retry::RetryPolicy;
 use crate::session::command::Control;
 use crate::session::hold::SessionHold;
-use crate::session::status::Session;
+use crate::session::status::{LastRequest, Session};
 use crate::state::State;
 use crate::transaction::Transaction;
 
@@ -277,7 +277,7 @@ impl Client {
         let shared = self.shared();
         let mut last = shared.status.on_close.lock();
         last.retain(|earlier| earlier.strong_count() > 0);
-        last.push(Arc::downgrade(transaction));
+        last.push(Arc::<Transaction>::downgrade(transaction));
     }
 
     /// Ends this client without closing the session. The session and its ephemeral znodes live on
@@ -379,5 +379,11 @@ impl Client {
                 Err(error) => warn!(%path, %error, "background delete failed"),
             }
         });
+    }
+}
+
+impl LastRequest for Transaction {
+    fn queue(&self) {
+        drop(self.clone().commit());
     }
 }

@@ -207,11 +207,8 @@ fn free_addresses() -> Result<Vec<String>, Failure> {
     // Outgoing connections use ports of 127.0.0.1, and could take those of a stopped replica. Only
     // Linux has other loopback addresses by default.
     let [_, _, high, low] = std::process::id().to_be_bytes();
-    let host = if cfg!(target_os = "linux") {
-        Ipv4Addr::new(127, high, low, 2)
-    } else {
-        Ipv4Addr::LOCALHOST
-    };
+    let own = Ipv4Addr::new(127, high, low, 2);
+    let host = TcpListener::bind((own, 0)).map_or(Ipv4Addr::LOCALHOST, |_| own);
     let mut held = Vec::new();
     let mut port = || -> Result<u16, Failure> {
         let listener = TcpListener::bind((host, 0))?;

@@ -198,7 +198,7 @@ async fn run_script(processes: &mut Processes, args: &Args, rng: &mut Rng) -> Re
         let victims = inject(processes, fault, rng).await?;
         let are_replaced =
             |status: &Status| victims.iter().all(|name| status.has_recovered_from(name));
-        processes.until("failover completes", are_replaced).await?;
+        operations::await_failover(processes, are_replaced).await?;
         let seconds = began.elapsed().as_secs_f64();
         let monitor = Arc::clone(&processes.monitor);
         monitor.log(format_args!("failover completed in {seconds:.2} s"));

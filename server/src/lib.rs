@@ -52,4 +52,5 @@ pub use runtime::tls::TlsError;
 pub use runtime::tls::{Certificate, ValidityProblem, own_certificate};
 #[doc(hidden)]
 pub use runtime::word_client::ask_with_tls;
-pub use server::{Builder, Role, Server};
+pub use server::role::Role;
+pub use server::{Builder, Server};

@@ -1,6 +1,6 @@
 //! The embeddable server, which the binary also runs.
 
-mod role;
+pub(crate) mod role;
 
 use std::io::ErrorKind::Interrupted;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +12,6 @@ use quorate_proto::SessionId;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-pub use self::role::Role;
 use crate::admin::exposition;
 use crate::config::Config;
 use crate::error::ServerError;

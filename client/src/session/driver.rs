@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::{replace, take};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -525,8 +524,7 @@ impl Driver {
     /// because a request must not execute if an earlier one did not. If nothing was in flight,
     /// queued requests wait for the next connection.
     fn connection_lost(&mut self, mut connection: Connection, error: io::Error) {
-        let session = self.status.session_id();
-        info!(%session, %error, "connection lost");
+        info!(session = %self.status.session_id(), %error, "connection lost");
         if self.session.is_some() {
             self.last_contact = Some(connection.heartbeats.last_received);
         }
@@ -540,7 +538,6 @@ impl Driver {
             self.status.set_state(State::Disconnected);
         }
         self.status.set_server(None);
-        self.status.extensions.store(0, Ordering::Relaxed);
         self.registry.disconnected(self.status.last_reply_zxid());
         self.status.metrics.disconnected(true);
         if connection.requires_auth() {

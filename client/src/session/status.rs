@@ -17,7 +17,11 @@ use crate::metrics::Metrics;
 use crate::session::parked::Parking;
 use crate::state::State;
 use crate::suspension::Suspension;
-use crate::transaction::Transaction;
+
+/// A request that precedes the end of its session.
+pub(crate) trait LastRequest: Send + Sync {
+    fn queue(&self);
+}
 
 /// The id, password and last zxid of a session, with which another client can resume it.
 ///
@@ -117,7 +121,7 @@ pub(crate) struct Status {
     /// The [`Extensions`](quorate_proto::Extensions) of the current server, once it has reported them.
     pub(crate) extensions: AtomicI32,
     /// See [`commit_on_close`](crate::Client::commit_on_close).
-    pub(crate) on_close: Mutex<Vec<Weak<Transaction>>>,
+    pub(crate) on_close: Mutex<Vec<Weak<dyn LastRequest>>>,
     /// The connection that outlives the runtime for the sake of those holds.
     pub(crate) parking: Parking,
     /// The hold implied by the latest call to `session_deadline`.
@@ -176,8 +180,8 @@ impl Status {
     /// Queues the transactions that precede the end of the session.
     pub(crate) fn commit_last_transactions(&self) {
         let last = std::mem::take(&mut *self.on_close.lock());
-        for transaction in last.iter().filter_map(Weak::upgrade) {
-            drop(Transaction::clone(&transaction).commit());
+        for request in last.iter().filter_map(Weak::upgrade) {
+            request.queue();
         }
     }
 
@@ -321,6 +325,7 @@ impl Status {
 
     pub(crate) fn set_server(&self, server: Option<SocketAddr>) {
         self.live.lock().server = server;
+        self.extensions.store(0, Ordering::Relaxed);
     }
 
     pub(crate) fn failed(&self, error: io::Error) {

@@ -101,6 +101,8 @@ async fn follow_membership_tracks_an_ensemble_that_grows_and_shrinks() {
     let clients = crowd(&ensemble).await;
 
     let added = [ensemble.add().await.unwrap(), ensemble.add().await.unwrap()];
+    // A client that moves to a server that is still joining falls back to another, and stays there.
+    ensemble.settled().await.unwrap();
     let lines = added.map(|id| ensemble.member_line(id).unwrap()).join(",");
     let joining = Membership::Change {
         joining: Some(&lines),

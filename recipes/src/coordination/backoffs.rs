@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::board::Board;
-use super::model::{TaskState, id_of};
+use super::model::{TaskState, WorkerBackoff, id_of};
 
 /// The bounds of the backoff after crashes, in milliseconds. It starts with the second crash, and
 /// doubles with each further one.
@@ -14,26 +12,6 @@ const MIN_BACKOFF: u64 = 60_000;
 const MAX_BACKOFF: u64 = 300_000;
 /// The backoff of a worker whose tasks fail, and the time for which a record outlasts its backoff.
 const TEN_MINUTES: u64 = 600_000;
-
-/// The recent crashes or failures of the workers with one id, from [`Overview`](super::Overview).
-///
-/// The [guide](crate::guide#backoff) describes the effect. The master deletes the record ten
-/// minutes after the end of the backoff.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct WorkerBackoff {
-    /// The reason, for operators.
-    pub reason: String,
-    /// The end of the backoff, in milliseconds since the Unix epoch. A first crash causes no
-    /// backoff, so this is the time at which the master has recorded it.
-    pub until_millis: u64,
-    /// The number of crashes, without those during a backoff that crashes have caused.
-    pub crashes: u32,
-    /// Whether the cause is that the worker's tasks fail, rather than a crash.
-    pub is_failing: bool,
-    /// The znode name of the worker that has crashed or failed last.
-    pub worker: String,
-}
 
 impl WorkerBackoff {
     pub(super) fn is_in_force(&self, now_millis: u64) -> bool {

@@ -8,37 +8,16 @@ use std::time::Duration;
 
 use super::model::{CRASH, Failure, SOLE_CRASH, Task, TaskState, millis};
 use super::step::{Action, Step};
-use super::task_table::{Entry, TaskTable, Timer, fraction};
+use super::task_table::{
+    Entry, MAX_CRASH_BACKOFF, STABLE_AFTER, Suspicion, TaskTable, Timer, fraction,
+};
 
-/// A task that has been open for this long is no suspect.
-pub(super) const STABLE_AFTER: Duration = Duration::from_secs(120);
-/// The bounds of a sole suspect's backoff. It quadruples with each crash after the second, and once
+/// The first backoff of a sole suspect. It quadruples with each crash after the second, and once
 /// more if the task was still opening, which is stronger evidence.
 const MIN_CRASH_BACKOFF: Duration = Duration::from_secs(15);
-pub(super) const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
 /// The bounds of the time over which the retries of several suspects are spread. It also quadruples.
 const MIN_SPREAD: Duration = Duration::from_secs(4);
 const MAX_SPREAD: Duration = Duration::from_secs(30);
-
-/// The evidence that a task crashes its workers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suspicion {
-    /// One crash, which any task can suffer. The task moves like any other.
-    Once,
-    Repeated,
-    /// Like `Repeated`, and the task was the only suspect of the last crash.
-    Sole,
-}
-
-impl Suspicion {
-    pub(super) fn of(crash: &Failure) -> Self {
-        match crash.attempts {
-            ..=1 => Suspicion::Once,
-            _ if crash.error == SOLE_CRASH => Suspicion::Sole,
-            _ => Suspicion::Repeated,
-        }
-    }
-}
 
 /// Returns the steps that record the crash of `worker` in its suspects.
 pub(super) fn blame(tasks: &TaskTable, worker: &str, now_millis: u64) -> Vec<Step> {

@@ -7,9 +7,8 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
-use super::backoffs::WorkerBackoff;
 use super::mirror::Replica;
-use super::model::{Folder, WorkerInfo, decoded, id_of, name_of, store};
+use super::model::{Folder, WorkerBackoff, WorkerInfo, decoded, id_of, name_of, store};
 use super::plan::Roster;
 use super::task_table::{SETTLE_AFTER, TaskTable};
 use crate::internal::requests::Found;

@@ -3,12 +3,12 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
 use quorate_client::Error as ClientError;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tracing::{instrument, warn};
 
@@ -16,14 +16,12 @@ use super::cluster::Cluster;
 use super::controls::Controls;
 use super::handler::{Delivery, Handler};
 use super::model::WorkerInfo;
-use super::served_task::ServedTask;
+use super::served_task::{ServedTask, USER_PANICKED};
 use super::worker::Worker;
 use crate::error::Error;
 
 /// How long a new worker waits for [`Worker::serve`] before it opens tasks without a handler.
 const HANDLER_WAIT: Duration = Duration::from_secs(1);
-
-pub(super) const USER_PANICKED: &str = "the last user of the task panicked";
 
 impl Worker {
     /// Joins a cluster without a handler or a deadline, and waits until the worker is visible to the
@@ -139,14 +137,6 @@ fn listing(is_listed: watch::Sender<bool>) -> Handler {
     let mut handler = Handler::new(serve, None);
     handler.lists_late = true;
     handler
-}
-
-/// The clones of a task that the application has, apart from those in the worker's maps.
-#[derive(Debug, Default)]
-pub(super) struct Clones {
-    count: AtomicUsize,
-    /// Notified if a panic drops the last one.
-    panicked: Notify,
 }
 
 impl ServedTask {

@@ -87,10 +87,9 @@ mod task_table;
 mod tenure;
 mod worker;
 
-pub use backoffs::WorkerBackoff;
 pub use cluster::Cluster;
 pub use master::Master;
-pub use model::{Failure, Task, TaskState, WorkerInfo};
+pub use model::{Failure, Task, TaskState, WorkerBackoff, WorkerInfo};
 pub use overview::Overview;
 pub use owners::{Owner, Owners};
 pub use served_task::ServedTask;

@@ -90,6 +90,26 @@ pub struct Task {
     pub fencing_token: Option<FencingToken>,
 }
 
+/// The recent crashes or failures of the workers with one id, from [`Overview`](super::Overview).
+///
+/// The [guide](crate::guide#backoff) describes the effect. The master deletes the record ten
+/// minutes after the end of the backoff.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkerBackoff {
+    /// The reason, for operators.
+    pub reason: String,
+    /// The end of the backoff, in milliseconds since the Unix epoch. A first crash causes no
+    /// backoff, so this is the time at which the master has recorded it.
+    pub until_millis: u64,
+    /// The number of crashes, without those during a backoff that crashes have caused.
+    pub crashes: u32,
+    /// Whether the cause is that the worker's tasks fail, rather than a crash.
+    pub is_failing: bool,
+    /// The znode name of the worker that has crashed or failed last.
+    pub worker: String,
+}
+
 /// A failure of a task's [handler](super::Worker::start), or a crash that the task may have caused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

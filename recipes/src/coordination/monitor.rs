@@ -7,9 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::backoffs::WorkerBackoff;
 use super::board::Board;
-use super::model::{SOLE_CRASH, TaskState, id_of};
+use super::model::{SOLE_CRASH, TaskState, WorkerBackoff, id_of};
 use super::step::Action;
 use crate::internal::metrics::ClusterMeter;
 

@@ -6,10 +6,9 @@ use async_stream::try_stream;
 use futures::{Stream, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
-use super::backoffs::WorkerBackoff;
 use super::cluster::Cluster;
 use super::mirror::{Mirror, Replica};
-use super::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
+use super::model::{Folder, Task, WorkerBackoff, WorkerInfo, decoded, name_of, store};
 use crate::cache::Cache;
 use crate::error::Error;
 use crate::internal::reads::watched_read::changed;

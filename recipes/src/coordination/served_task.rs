@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
-use super::legacy::Clones;
 use super::model::name_of;
 use crate::error::LostReason;
 use crate::fencing::{FencedTransaction, FencingToken};
 use crate::guard::Guard;
 use crate::internal::grants::hold::HoldState;
+
+pub(super) const USER_PANICKED: &str = "the last user of the task panicked";
 
 /// The served tasks by name.
 pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
@@ -189,4 +191,12 @@ impl ServedTask {
             .transaction()
             .fence(&self.grant.assignment)
     }
+}
+
+/// The clones of a task that the application has, apart from those in the worker's maps.
+#[derive(Debug, Default)]
+pub(super) struct Clones {
+    pub(super) count: AtomicUsize,
+    /// Notified if a panic drops the last one.
+    pub(super) panicked: Notify,
 }

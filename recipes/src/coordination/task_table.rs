@@ -8,11 +8,14 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
-use super::blame::{MAX_CRASH_BACKOFF, STABLE_AFTER, Suspicion};
-use super::model::{Task, TaskState, backoff, id_of, millis};
+use super::model::{Failure, SOLE_CRASH, Task, TaskState, backoff, id_of, millis};
 
 /// The time after which a task's worker becomes its home, if the task has failed or its home is gone.
 pub(super) const SETTLE_AFTER: Duration = Duration::from_secs(600);
+/// A task that has been open for this long is no suspect.
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(120);
+/// The longest backoff of a suspect.
+pub(super) const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
 
 /// The names of the tasks in each cohort. A cluster at rest has one cohort per worker.
 pub(super) type Cohorts = BTreeMap<Cohort, BTreeSet<Arc<str>>>;
@@ -54,6 +57,26 @@ pub(super) struct Cohort {
     /// The number of failures of a task that is ready for a retry; otherwise 0.
     pub(super) attempts: u32,
     pub(super) timer: Option<Timer>,
+}
+
+/// The evidence that a task crashes its workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Suspicion {
+    /// One crash, which any task can suffer. The task moves like any other.
+    Once,
+    Repeated,
+    /// Like `Repeated`, and the task was the only suspect of the last crash.
+    Sole,
+}
+
+impl Suspicion {
+    pub(super) fn of(crash: &Failure) -> Self {
+        match crash.attempts {
+            ..=1 => Suspicion::Once,
+            _ if crash.error == SOLE_CRASH => Suspicion::Sole,
+            _ => Suspicion::Repeated,
+        }
+    }
 }
 
 /// The meaning of a task's running timer.

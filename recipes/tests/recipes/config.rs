@@ -54,7 +54,8 @@ async fn config_is_set_read_updated_and_watched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_reads_only_if_the_event_has_no_value() {
-    let (_server, relay, relayed, writer) = relayed_and_direct().await;
+    let (server, relay, relayed, writer) = relayed_and_direct().await;
+    let usual_reads = usize::from(!server.sends_values());
     writer.create("/key", "first", Persistent).await.unwrap();
     relayed.sync("/").await.unwrap();
     let mut values = Config::<String>::new(&relayed, "/key").watch();
@@ -75,14 +76,14 @@ async fn watcher_reads_only_if_the_event_has_no_value() {
         );
         relay.traffic().requests(OpCode::GetData) - before
     };
-    assert_eq!(reads_after(&["small"]).await, 0);
+    assert_eq!(reads_after(&["small"]).await, usual_reads);
     assert_eq!(reads_after(&[&"large".repeat(10_000)]).await, 1);
     // A server without persistent watches would reject their restoration.
     reconnect(&relay, &relayed).await;
     relayed.sync("/").await.unwrap();
     assert_eq!(relay.traffic().requests(OpCode::SetWatches2), 0);
     assert_eq!(reads_after(&["unsubscribed"]).await, 1);
-    assert_eq!(reads_after(&["subscribed"]).await, 0);
+    assert_eq!(reads_after(&["subscribed"]).await, usual_reads);
     assert_ne!(reads_after(&["never committed", "committed"]).await, 0);
 }
 
@@ -122,7 +123,7 @@ async fn watcher_notices_the_creation_of_an_unreadable_znode() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_set_is_one_transaction_that_is_applied_once() {
-    let (_server, relay, _relayed, client) = relayed_and_direct().await;
+    let (server, relay, _relayed, client) = relayed_and_direct().await;
     config(&client).set(&Json(0)).await.unwrap();
     let version = async || config(&client).get().await.unwrap().unwrap().version;
     let faults = with_every_fault(&relay, &[OpCode::Multi], async |_| {
@@ -132,7 +133,8 @@ async fn first_set_is_one_transaction_that_is_applied_once() {
         assert_eq!(version().await, before + 1);
     });
     assert!(faults.await > 0);
-    assert_eq!(relay.traffic().requests(OpCode::Create2), 0);
+    let has_own_create = relay.traffic().requests(OpCode::Create2) > 0;
+    assert_eq!(has_own_create, !server.replays_replies());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -113,6 +113,11 @@ impl Servers {
         !matches!(self.kind, Kind::Apache { .. })
     }
 
+    /// Returns whether these servers send values with their events.
+    pub(crate) fn sends_values(&self) -> bool {
+        !matches!(self.kind, Kind::Apache { .. })
+    }
+
     /// Returns whether the watch events of these servers are known to have a zxid.
     pub(crate) fn numbers_events(&self) -> bool {
         !matches!(self.kind, Kind::Apache { .. })

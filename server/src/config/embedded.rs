@@ -43,7 +43,8 @@ impl Config {
     /// # Errors
     ///
     /// Fails if an address is invalid, this member's host cannot be resolved, or the directory is
-    /// not writable or belongs to another id.
+    /// not writable or belongs to another id. Also fails if `members` has shrunk by more than one
+    /// since the last start, because the old and the new members could each form a quorum.
     ///
     /// # Panics
     ///
@@ -64,7 +65,7 @@ fn server_lines(
     id: u8,
     members: impl IntoIterator<Item = impl AsRef<str>>,
 ) -> Result<String, ConfigError> {
-    let mut lines = Vec::new();
+    let (mut lines, mut seen) = (Vec::new(), Vec::new());
     for (number, address) in (1..).zip(members) {
         let invalid = |what| {
             let advice = "write it as in app-1:2888:3888;2181";
@@ -72,6 +73,10 @@ fn server_lines(
             problem(ProblemKind::Members, what, advice)
         };
         let mut member: Member = address.as_ref().trim().parse().map_err(invalid)?;
+        if seen.contains(&member.addresses) {
+            return Err(invalid("an earlier member has the same one".to_owned()));
+        }
+        seen.push(member.addresses.clone());
         let Some(client) = &mut member.client else {
             return Err(invalid("it has no client port".to_owned()));
         };
@@ -108,11 +113,28 @@ fn write_and_load(id: u8, lines: &str, data_dir: &Path) -> Result<Config, Server
         }
     }
     let (file, dir) = (absolute.join(FILE), properties::escape(dir));
+    let earlier = disk.read(&file, MAX_FILE_BYTES)?.unwrap_or_default();
+    reject_shrinking(&properties::decode(earlier), lines, &file)?;
     write(&disk, &file, &format!("{SETTINGS}dataDir={dir}\n{lines}"))?;
     let mut config = Source::file(file).load()?.config;
     // A reconfiguration must not be stored in a file that the next start replaces.
     config.file = None;
     Ok(config)
+}
+
+/// Fails if a majority of the `new` members need not overlap with one of the `earlier` members.
+fn reject_shrinking(earlier: &str, new: &str, file: &Path) -> Result<(), ConfigError> {
+    let count = |text: &str| text.lines().filter(|it| it.starts_with("server.")).count();
+    let (earlier, new) = (count(earlier), count(new));
+    if earlier <= new + 1 {
+        return Ok(());
+    }
+    let what = format!("the ensemble has {earlier} members, but the list has only {new}");
+    let advice = format!(
+        "list all members, or remove one per deploy. If the others are gone for good, delete {}",
+        file.display()
+    );
+    Err(problem(ProblemKind::Members, what, &advice))
 }
 
 /// Replaces a file unless it already has this content, so that a member can start on a full disk.

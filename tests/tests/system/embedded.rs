@@ -111,12 +111,18 @@ async fn sole_member_listens_only_on_its_address_and_keeps_its_data() {
 #[tokio::test]
 async fn invalid_arguments_are_rejected_with_their_cause() {
     let home = Home::temporary();
-    let valid = ["127.0.0.1:1:2;3", "127.0.0.1:4:5;6"];
+    let valid = ["127.0.0.1:1:2;3", "127.0.0.1:4:5;6", "127.0.0.1:7:8;9"];
     Config::embedded(1, valid, home.dir()).await.unwrap();
     let written = home.read("embedded.cfg");
     for (id, members, cause) in [
-        (0, &valid[..], "the id 0 is not between 1 and 2"),
-        (3, &valid, "the id 3 is not between 1 and 2"),
+        (0, &valid[..], "the id 0 is not between 1 and 3"),
+        (4, &valid, "the id 4 is not between 1 and 3"),
+        (1, &valid[..1], "has 3 members, but the list has only 1"),
+        (
+            1,
+            &[valid[0]; 3],
+            "member 2: an earlier member has the same",
+        ),
         (2, &valid, "belongs to member \"1\", not to 2"),
         (1, &["127.0.0.1:2181"], "the address of member 1"),
         (1, &[valid[0], "b:1:2"], "member 2: it has no client port"),

@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use self::retries::Load;
 use self::shares::shares;
-use super::blame::Suspicion;
 use super::model::{TaskState, id_of};
 use super::step::{Action, Home, MAX_STEPS, Step};
+use super::task_table::Suspicion;
 use super::task_table::{Cohort, Cohorts, Timer};
 
 /// The workers, as planning sees them.

@@ -1,8 +1,8 @@
 //! Where a task that has failed, or may have crashed a worker, is retried.
 
 use super::{Group, Planner, is_suspect};
-use crate::coordination::blame::Suspicion;
 use crate::coordination::model::TaskState;
+use crate::coordination::task_table::Suspicion;
 use crate::coordination::task_table::{Cohort, fraction};
 
 /// The least probability that a retry leaves the worker on which the task has failed.

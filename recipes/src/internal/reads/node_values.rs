@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::watched_read::{changed, read_watched};
 use crate::error::{Error, session_was_renewed};
-use crate::internal::requests::{Found, Requests, optional};
+use crate::internal::requests::{Found, Requests};
 
 /// Returns a stream of the znode's current state and each change. It survives session expiry, and
 /// ends after any other error.
@@ -95,12 +95,12 @@ impl Follower {
         let (client, path) = (&self.client, &self.path);
         if client.has_extension(Extensions::VALUES) {
             let watch = self.events.is_none().then(|| client.watch_for_values(path));
-            let read = Requests::new(client).retry(|| client.get_data_and_values(path));
+            let read = Requests::new(client).data_and_values(path);
             let (watch, found) = tokio::join!(biased; OptionFuture::from(watch), read);
             self.events = self.events.take().or(watch.and_then(Result::ok));
             // Only a one-shot watch reports the creation of a znode that the client may not read.
             if self.events.is_some()
-                && let Some(found) = optional(found)?
+                && let Some(found) = found?
             {
                 self.oneshot = None;
                 return Ok(Some(found));

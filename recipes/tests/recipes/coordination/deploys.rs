@@ -134,10 +134,10 @@ async fn failover_cost_does_not_grow_with_the_tasks() {
         })
         .await;
         let _second = spawn_master(standby);
-        // The standby watches its last folder once it has loaded the tasks.
+        // The standby syncs to read its place in line, and then before it lists each of six folders.
         soon(
             "the load",
-            relay.until(|traffic| traffic.answers(OpCode::AddWatch) >= 6),
+            relay.until(|traffic| traffic.answers(OpCode::Sync) >= 7),
         )
         .await;
         let before = relay.traffic().response_bytes();

@@ -13,7 +13,12 @@ const ACYCLIC: [&str; 3] = ["client/src", "client/cli/src", "recipes/src"];
 
 /// The folders of the server that implement one type, with a file per topic. Those files call each
 /// other's methods, so moving the definitions would only hide the cycles.
-const SPLIT_TYPES: [&str; 3] = ["runtime/quorum/", "zab/election/", "zab/leader/"];
+const SPLIT_TYPES: [&str; 4] = [
+    "member/driver",
+    "runtime/quorum/",
+    "zab/election/",
+    "zab/leader/",
+];
 
 fn import_graph(sources: &str) -> ImportGraph {
     let sources = root().join(sources);

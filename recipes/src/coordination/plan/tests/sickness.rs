@@ -1,8 +1,8 @@
 //! Workers and tasks that keep crashing or failing.
 
 use super::*;
-use crate::coordination::blame::STABLE_AFTER;
 use crate::coordination::model::SOLE_CRASH;
+use crate::coordination::task_table::STABLE_AFTER;
 
 const SECOND: Duration = Duration::from_secs(1);
 
