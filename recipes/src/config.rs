@@ -179,8 +179,7 @@ impl<T: Payload> Config<T> {
     ///
     /// # Errors
     ///
-    /// Same as [`update`](Self::update). The outcome of a session's first write is also unknown if
-    /// the request is lost, and the next server cannot replay what has happened since.
+    /// Same as [`update`](Self::update).
     ///
     /// # Cancel safety
     ///
@@ -296,14 +295,11 @@ impl<T: Payload> Config<T> {
         let Settings {
             client, path, acl, ..
         } = &self.settings;
-        let written = match version {
-            Some(version) => {
-                let set = |write: Transaction| write.set_data_if(path, data, version);
-                self.receipts.write(path, set).await
-            }
-            None => self.receipts.overwrite(path, data).await,
+        let set = |transaction: Transaction| match version {
+            Some(version) => transaction.set_data_if(path, data, version),
+            None => transaction.set_data(path, data, None),
         };
-        match written {
+        match self.receipts.write(path, set).await {
             Ok(written) => Ok(stored::keep_written(client, path, written.as_deref(), acl).await?),
             Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => Ok(false),
             Err(error) => Err(error.into()),

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::{
-    Acl, Client, CreateMode, CreateOptions, Error as ClientError, OPEN_ACL, Outcome, Transaction,
+    Acl, Client, CreateMode, CreateOptions, Error as ClientError, OPEN_ACL, Transaction,
     TransactionResult, path,
 };
-use quorate_proto::Extensions;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -189,56 +188,6 @@ impl ExactlyOnce {
         })
     }
 
-    /// Like [`write`](Self::write), for a write that sets data unconditionally. If it needs a new
-    /// receipt, it creates that in the same transaction.
-    ///
-    /// Such a transaction cannot be retried, because a receipt that another client has deleted looks
-    /// like one that was never created. So it needs a server that reports the outcome itself.
-    pub(crate) async fn overwrite(
-        &self,
-        path: &str,
-        data: &[u8],
-    ) -> Result<Option<Vec<TransactionResult>>, ClientError> {
-        let set = |transaction: Transaction| transaction.set_data(path, data, None);
-        if !self.has_idle_receipt()
-            && self.client.has_extension(Extensions::RECALL)
-            && let Ok(_turn) = self.receipts.turns.try_acquire()
-        {
-            require_writable(&self.client, path)?;
-            let node_spec = self.receipt_spec(PATH);
-            let mut node = node_spec.plan();
-            let write = set(node.client().transaction());
-            match Box::pin(node.try_create_after(node_spec, write)).await {
-                Ok(results) => {
-                    self.put_back(Receipt { node, version: 0 });
-                    return Ok(Some(results));
-                }
-                Err(ClientError::Transaction { index: 0, source }) => return Err(*source),
-                // The client may have to keep its receipts elsewhere.
-                Err(error)
-                    if error.outcome() == Outcome::DidNotHappen && !error.is_session_over() => {}
-                Err(_) if matches!(Box::pin(node.was_created()).await, Ok(true)) => {
-                    self.put_back(Receipt { node, version: 0 });
-                    return Ok(None);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        self.write(path, set).await
-    }
-
-    fn receipt_spec<'a>(&'a self, parent: &'a str) -> NodeSpec<'a> {
-        NodeSpec {
-            client: &self.client,
-            path: parent,
-            containers: 1,
-            create_path: CreatePath::OnDemand,
-            naming: Layout::default().unique(),
-            data: b"",
-            acl: OPEN_ACL,
-        }
-    }
-
     /// Executes a transaction exactly once, and returns its results unless the reply was lost. An
     /// error has an unknown outcome if the transaction has. Fails immediately on a read-only
     /// server, with an error that names `path`.
@@ -310,7 +259,15 @@ impl ExactlyOnce {
         }
         let mut refused = None;
         for parent in receipt_parents(path) {
-            let node_spec = self.receipt_spec(&parent);
+            let node_spec = NodeSpec {
+                client: &self.client,
+                path: &parent,
+                containers: 1,
+                create_path: CreatePath::OnDemand,
+                naming: Layout::default().unique(),
+                data: b"",
+                acl: OPEN_ACL,
+            };
             let name = node_spec.naming.prefix(unique(&self.client));
             match Protected::create_with(node_spec, name).await {
                 Ok((node, _)) => return Ok(Receipt { node, version: 0 }),

@@ -472,8 +472,7 @@ impl Connection {
             _ => registry.skip(),
         }
         let can_tell = self.in_doubt.set_features(features) && !self.read_only;
-        let unused = if can_tell { 0 } else { Extensions::RECALL };
-        status.extensions.store(features & !unused, Relaxed);
+        status.extensions.store(features, Relaxed);
         if !self.is_recovering() {
             return;
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::model::{CRASH, Failure, SOLE_CRASH, Task, TaskState, millis};
+use super::model::{CRASH, Failure, SOLE_CRASH, TaskState, millis};
 use super::step::{Action, Step};
 use super::task_table::{
     Entry, MAX_CRASH_BACKOFF, STABLE_AFTER, Suspicion, TaskTable, Timer, fraction,
@@ -28,11 +28,14 @@ pub(super) fn blame(tasks: &TaskTable, worker: &str, now_millis: u64) -> Vec<Ste
         TaskState::Opening => true,
         _ => now_millis.saturating_sub(stat.mtime.unsigned_abs()) < millis(STABLE_AFTER),
     };
-    let rank = |task: &Task| (task.state == TaskState::Opening, task.crash().is_some());
     let mut suspects = tasks.assigned_to(worker);
     suspects.retain(|(_, it)| is_candidate(it));
-    let top = suspects.iter().map(|(_, it)| rank(&it.task)).max();
-    suspects.retain(|(_, it)| Some(rank(&it.task)) == top);
+    // A task that has opened while another was still opening is as new as that one.
+    let opening = (suspects.iter()).filter(|(_, it)| it.task.state == TaskState::Opening);
+    let since = opening.map(|(_, it)| it.stat.mzxid).min().unwrap_or(0);
+    let rank = |it: &Entry| (it.stat.mzxid >= since, it.task.crash().is_some());
+    let top = suspects.iter().map(|(_, it)| rank(it)).max();
+    suspects.retain(|(_, it)| Some(rank(it)) == top);
     let is_sole = suspects.len() == 1 && has_room(tasks);
     let step = |(name, Entry { task, .. }): (&Arc<str>, &Entry)| {
         let attempts = task.crash().map_or(1, |it| it.attempts.saturating_add(1));

@@ -12,8 +12,8 @@ use quorate_testkit::relay::Fault;
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    LONG, OPERATIONS, connect, expire, next, nothing_left, on_breaking_connections, one_client,
-    reconnect, relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
+    OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, reconnect,
+    relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
 };
 
 const KEY: &str = "/config/limit";
@@ -119,22 +119,6 @@ async fn watcher_notices_the_creation_of_an_unreadable_znode() {
         next(&mut values).await,
         Err(Error::Client(client::Error::NoAuth { .. }))
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn first_set_is_one_transaction_that_is_applied_once() {
-    let (server, relay, _relayed, client) = relayed_and_direct().await;
-    config(&client).set(&Json(0)).await.unwrap();
-    let version = async || config(&client).get().await.unwrap().unwrap().version;
-    let faults = with_every_fault(&relay, &[OpCode::Multi], async |_| {
-        let (fresh, before) = (connect(relay.address(), LONG).await, version().await);
-        fresh.exists("/").await.unwrap();
-        config(&fresh).set(&Json(1)).await.unwrap();
-        assert_eq!(version().await, before + 1);
-    });
-    assert!(faults.await > 0);
-    let has_own_create = relay.traffic().requests(OpCode::Create2) > 0;
-    assert_eq!(has_own_create, !server.replays_replies());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -268,32 +268,6 @@ impl Protected {
         node_spec: NodeSpec<'_>,
         first: Transaction,
     ) -> Result<Self, Error> {
-        loop {
-            match self.try_create_after(node_spec, first.clone()).await {
-                Ok(_) => return Ok(self),
-                Err(error) if error.outcome() == Outcome::DidNotHappen => return Err(error),
-                Err(_) if self.was_created().await? => return Ok(self),
-                Err(_) => {}
-            }
-        }
-    }
-
-    /// Searches for the non-sequential znode after a create with an unknown outcome.
-    pub(crate) async fn was_created(&mut self) -> Result<bool, Error> {
-        let is_found = matches!(self.search().await?, Search::Found(..));
-        if is_found {
-            self.existence = Existence::At(self.pattern(), 0);
-        }
-        Ok(is_found)
-    }
-
-    /// Like [`create_after`](Self::create_after), but returns the results of `first`, and fails if
-    /// the outcome is unknown.
-    pub(crate) async fn try_create_after(
-        &mut self,
-        node_spec: NodeSpec<'_>,
-        first: Transaction,
-    ) -> Result<Vec<TransactionResult>, Error> {
         let (path, own_index) = (self.pattern(), first.len());
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let transaction = first.create(&path, node_spec.data, options);
@@ -302,12 +276,7 @@ impl Protected {
             self.expect_creation()?;
             let commit = || transaction.clone().commit();
             match parents.attempt(|| node_spec.create_path(), commit).await {
-                Ok(mut results) => {
-                    // Not all servers report the zxid in a transaction.
-                    self.existence = Existence::At(path, 0);
-                    results.truncate(own_index);
-                    return Ok(results);
-                }
+                Ok(_) => break,
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {
                     self.existence = Existence::No;
                     let lacks_parent = matches!(&error, Error::Transaction { index, source }
@@ -317,9 +286,13 @@ impl Protected {
                     }
                     parents.on_missing(error).await?;
                 }
-                Err(error) => return Err(error),
+                Err(_) if matches!(self.search().await?, Search::Found(..)) => break,
+                Err(_) => {}
             }
         }
+        // Not all servers report the zxid in a transaction.
+        self.existence = Existence::At(path, 0);
+        Ok(self)
     }
 
     /// Detaches the znode from this value, so that it lives until its session ends.

@@ -212,7 +212,7 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         members.try_next().await?;
         it.time_until(a.join("a", &0), members.try_next()).await?;
     })),
-    ("config, first set", [1, 1, 1], code!(|it| {
+    ("config, first set", [2, 2, 2], code!(|it| {
         let [a, b] = it
             .handles(|client| Config::<u32>::new(client, PATH))
             .await?;

@@ -206,6 +206,24 @@ fn orphans_go_to_a_starting_worker_if_the_proven_one_is_backed_off() {
 }
 
 #[test]
+fn task_that_opens_first_is_a_suspect_beside_those_still_opening() {
+    let mut model = Model::new(&[1], 0);
+    let worker = model.name(0);
+    for (name, state) in [
+        ("earlier", TaskState::Open),
+        ("slow", TaskState::Opening),
+        ("quick", TaskState::Open),
+    ] {
+        let mut task = Task::NEW;
+        (task.state, task.worker) = (state, Some(worker.clone()));
+        model.write(name, Some(task));
+    }
+    let steps = blame(&model.board.tasks, &worker, model.millis());
+    let suspects = BTreeSet::from_iter(steps.iter().map(|step| &*step.task));
+    assert_eq!(suspects, BTreeSet::from(["quick", "slow"]));
+}
+
+#[test]
 fn retries_respect_capacity() {
     for (capacities, tasks) in [(&[1, 8, 8][..], 850), (&[1, 8], 450)] {
         let mut model = Model::new(capacities, tasks);

@@ -13,7 +13,7 @@ use quorate_simulation::world::{Host, broken};
 use tokio::time::timeout;
 
 use super::model::{Grant, Handle, Owners, Users};
-use super::{PATH, THINGS};
+use super::{PATH, THINGS, end_backoffs};
 use crate::recipe_simulation::scenarios::calls::{cancel, maybe_cancel};
 use crate::recipe_simulation::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, Through, is_tired, participants, rounds,
@@ -154,12 +154,14 @@ impl Clusters {
     }
 }
 
-/// Adds a task or, until the faults end, sometimes removes one or reports a load.
+/// Adds a task or, until the faults end, sometimes removes one or reports a load. Afterwards it
+/// sometimes ends the backoffs.
 async fn administer(host: &Host, cluster: &Cluster, worker: &Worker) -> Round {
     let thing = THINGS[fastrand::usize(..THINGS.len())];
     let outcome = match fastrand::u8(..12) {
         0 if !host.is_over() => maybe_cancel(host, "remove_task", cluster.remove_task(thing)).await,
         1 if !host.is_over() => Some(worker.report(fastrand::u64(..100)).await),
+        2 if host.is_over() => Some(end_backoffs(cluster).await),
         _ => maybe_cancel(host, "add_task", cluster.add_task(thing)).await,
     };
     Ok(outcome.unwrap_or(Ok(()))?)

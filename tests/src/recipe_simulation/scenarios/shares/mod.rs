@@ -7,6 +7,9 @@ mod model;
 mod partitions;
 mod sick_workers;
 
+use quorate_recipes::Error;
+use quorate_recipes::coordination::{Cluster, Failure};
+
 use clusters::Clusters;
 use handlers::Handlers;
 use partitions::Partitions;
@@ -42,3 +45,23 @@ pub(super) const SICK_WORKERS: Recipe = Recipe {
 
 const PATH: &str = "/shares";
 const THINGS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Ends the long backoffs that the crashes have caused, as an operator would. They may last for ten
+/// minutes, and a run must finish within two.
+async fn end_backoffs(cluster: &Cluster) -> Result<(), Error> {
+    let overview = cluster.overview().await?;
+    for (id, _) in overview.backoffs.iter().filter(|(_, it)| it.crashes > 1) {
+        match cluster.undrain_worker(id).await {
+            Err(Error::NotFound { .. }) => {}
+            ended => ended?,
+        }
+    }
+    for (name, task) in &overview.tasks {
+        let is_sole_suspect = |it: &Failure| it.error.contains("only this task");
+        if task.failure.as_ref().is_some_and(is_sole_suspect) && overview.worker_of(name).is_none()
+        {
+            cluster.remove_task(name).await?;
+        }
+    }
+    Ok(())
+}
