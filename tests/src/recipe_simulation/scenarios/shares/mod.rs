@@ -57,9 +57,9 @@ async fn end_backoffs(cluster: &Cluster) -> Result<(), Error> {
         }
     }
     for (name, task) in &overview.tasks {
-        let is_sole_suspect = |it: &Failure| it.error.contains("only this task");
-        if task.failure.as_ref().is_some_and(is_sole_suspect) && overview.worker_of(name).is_none()
-        {
+        // A repeated suspect waits, and then stays on its new worker for two minutes.
+        let is_suspect = |it: &Failure| it.attempts > 1 && it.error.contains("worker was lost");
+        if task.failure.as_ref().is_some_and(is_suspect) {
             cluster.remove_task(name).await?;
         }
     }
