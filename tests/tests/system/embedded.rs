@@ -191,11 +191,11 @@ async fn full_disk_is_reported_to_the_application() {
 #[tokio::test]
 async fn member_with_a_wiped_or_foreign_directory_gets_the_data_of_its_ensemble() {
     let (service, other) = (Service::new(3), Service::new(3));
-    let strangers = other.start_all().await;
+    let foreign_servers = other.start_all().await;
     for name in ["/foreign", "/longer", "/history"] {
-        create(&strangers[2], name).await;
+        create(&foreign_servers[2], name).await;
     }
-    shut_down(strangers).await;
+    shut_down(foreign_servers).await;
 
     let mut servers = service.start_all().await;
     create(&servers[0], "/own").await;
@@ -266,16 +266,16 @@ async fn assert_requires_credentials(mut service: Service, client: ClientBuilder
     let addresses = servers[0].connect_string();
     let client = client.connect(&addresses).await.unwrap();
     client.set_data("/", "member", None).await.unwrap();
-    let stranger = async {
+    let outsider = async {
         let client = Client::connect(&addresses).await?;
-        client.set_data("/", "stranger", None).await
+        client.set_data("/", "outsider", None).await
     };
-    stranger.await.unwrap_err();
+    outsider.await.unwrap_err();
 
     servers.pop().unwrap().shutdown().await.unwrap();
     service.configure = Box::new(|_| {});
-    let stranger = service.start(3).await;
-    let error = stranger.serving(Duration::from_secs(1)).await.unwrap_err();
+    let outsider = service.start(3).await;
+    let error = outsider.serving(Duration::from_secs(1)).await.unwrap_err();
     assert_matches!(&*error, ServerError::NotServing { .. });
 }
 

@@ -584,7 +584,7 @@ impl Checker {
     }
 
     /// Returns the newest committed transaction whose quorum may include `learner`. A follower that
-    /// commits by itself counts only its own disk and the leader's.
+    /// commits without a COMMIT counts only its own disk and the leader's.
     pub fn committed_with(&self, leader: usize, learner: usize) -> Zxid {
         if self.committed.epoch() != self.members[leader].epochs.current {
             return self.committed;
