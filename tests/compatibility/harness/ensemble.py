@@ -169,6 +169,15 @@ class Ensemble:
                 member.quorate("check")
             self._replace(member, target, f"{count} of 3 migrated", verify)
 
+    def kill_leader(self, verify: Callable[[str], None]) -> None:
+        """Kills the leader, calls `verify` while it is down, and restarts it."""
+        leader = self.leader()
+        leader.kill()
+        self.verify("leader killed")
+        verify("leader killed")
+        leader.start(self.scenario.context.server)
+        self.verify("leader restarted")
+
     def roll_back(self, verify: Callable[[str], None]) -> None:
         """Replaces the leader with Apache ZooKeeper, and calls `verify`."""
         self._replace(self.leader(), Server.APACHE, "leader rolled back", verify)

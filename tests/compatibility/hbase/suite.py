@@ -95,13 +95,7 @@ def _failover(scenario: Scenario) -> None:
     cluster.verify("at the start")
 
     # First, because the other failovers then depend on watches from before the election.
-    leader = ensemble.leader()
-    leader.kill()
-    ensemble.verify("leader killed")
-    cluster.verify("leader killed")
-    leader.start(scenario.context.server)
-    ensemble.verify("leader restarted")
-
+    ensemble.kill_leader(cluster.verify)
     cluster.kill_master()
     cluster.kill_region_server()
     cluster.load.verify_no_errors()

@@ -1,0 +1,1 @@
+"""Patroni and PostgreSQL on Quorate."""
