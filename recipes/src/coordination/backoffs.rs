@@ -34,8 +34,8 @@ impl WorkerBackoff {
             reason: reason.to_owned(),
             until_millis: now_millis + delay.min(MAX_BACKOFF),
             crashes,
-            is_failing: false,
             worker: worker.to_owned(),
+            ..WorkerBackoff::default()
         }
     }
 }
@@ -70,15 +70,17 @@ impl Board {
                 until_millis: now_millis + TEN_MINUTES,
                 crashes: self.backoffs.get(id).map_or(0, |it| it.crashes),
                 is_failing: true,
+                was_unproven: false,
                 worker: worker.clone(),
             });
         }
-        let missing = |name: &&String| !self.workers.contains_key(*name);
-        for worker in self.running.keys().filter(missing) {
+        let missing = |it: &(&String, _)| !self.workers.contains_key(it.0);
+        for (worker, &was_unproven) in self.running.iter().filter(missing) {
             let (id, crashed) = (id_of(worker), Some(worker.clone()));
             let crashes = (self.backoffs.get(id)).map_or(1, |it| it.count_crash(now_millis));
-            let record = (!self.drained.contains_key(id))
-                .then(|| WorkerBackoff::after_crashes(crashes, worker, now_millis));
+            let mut record = WorkerBackoff::after_crashes(crashes, worker, now_millis);
+            record.was_unproven = was_unproven && crashes == 1;
+            let record = (!self.drained.contains_key(id)).then_some(record);
             updates.insert(id.to_owned(), Update { crashed, record });
         }
         updates

@@ -21,8 +21,9 @@ pub(super) struct Board {
     /// The requested moves by task: the id of the destination, and the version of the request.
     pub(super) moves: BTreeMap<String, (String, i32)>,
     pub(super) drained: BTreeMap<String, ()>,
-    /// The [markers](super::marker) by worker name.
-    pub(super) running: BTreeMap<String, ()>,
+    /// The [markers](super::marker) by worker name, and whether the worker was last seen within
+    /// its `min_ready`.
+    pub(super) running: BTreeMap<String, bool>,
     pub(super) backoffs: BTreeMap<String, WorkerBackoff>,
     /// Whether the cluster has been seen without workers, or at first without assignments.
     has_seen_start: Option<bool>,
@@ -77,14 +78,19 @@ impl Board {
         let mut roster = self.live_roster(grace.saturating_add(session_timeout * 3 / 2), now);
         let (cohorts, waits) = (self.tasks.cohorts().keys(), &mut self.waits);
         let busy = BTreeSet::from_iter(cohorts.clone().filter_map(|it| it.worker.as_ref()));
-        let homes = BTreeSet::from_iter(cohorts.filter_map(|it| it.home.as_ref()));
         let available = roster.capacities.iter().filter(|(_, it)| **it > 0);
-        // Dead processes count as workers until their sessions expire, so the homes bound the fleet.
-        let fleet = available.clone().count().min(homes.len());
-        let is_proven = |name| !roster.unproven.contains(name) && !roster.frozen.contains(name);
-        roster.prefers_proven = 2 * available.clone().filter(|it| is_proven(it.0)).count() >= fleet;
-        let ids = available.map(|(name, _)| id_of(name));
+        let ids = available.clone().map(|(name, _)| id_of(name));
         let known = BTreeSet::from_iter(ids.chain(self.drained.keys().map(String::as_str)));
+        // Each process of a crash loop may be given a task, but none is a member of the fleet.
+        let is_stray = |id: &&String| self.backoffs.get(*id).is_some_and(|it| it.was_unproven);
+        let homes = cohorts.filter_map(|it| it.home.as_ref());
+        let (strays, homes): (BTreeSet<_>, _) =
+            homes.partition(|id| is_stray(id) && !known.contains(id.as_str()));
+        roster.retired.extend(strays.into_iter().cloned());
+        // Dead processes count as workers until their sessions expire, so the homes bound the fleet.
+        let fleet = available.clone().count().min(homes.len()).max(1);
+        let is_proven = |name| !roster.unproven.contains(name) && !roster.frozen.contains(name);
+        roster.prefers_proven = 2 * available.filter(|it| is_proven(it.0)).count() >= fleet;
         for &name in busy.iter().filter(|it| !self.workers.contains_key(**it)) {
             let id = id_of(name);
             if waits.is_running(Awaited::Restart(name.clone()), grace, now) && !known.contains(id) {
@@ -114,6 +120,9 @@ impl Board {
             let is_drained = self.drained.contains_key(id_of(name));
             let capacity = if is_drained { 0 } else { info.capacity };
             roster.capacities.insert(name.clone(), capacity);
+            if let Some(is_unproven) = self.running.get_mut(name) {
+                *is_unproven = info.min_ready_millis > 0;
+            }
             if capacity == 0 {
                 continue;
             }
@@ -214,7 +223,7 @@ impl Replica for Board {
             Folder::Tasks => self.tasks.set(name, decoded(path, found), Instant::now()),
             Folder::Workers => store(&mut self.workers, name, decoded(path, found)),
             Folder::Drained => store(&mut self.drained, name, found.map(drop)),
-            Folder::Running => store(&mut self.running, name, found.map(drop)),
+            Folder::Running => store(&mut self.running, name, found.map(|_| false)),
             Folder::Backoff => {
                 // An invalid record counts as expired, so that the master replaces or deletes it.
                 let record = |it| decoded(path, Some(it)).unwrap_or_default().0;

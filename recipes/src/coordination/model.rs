@@ -106,6 +106,10 @@ pub struct WorkerBackoff {
     pub crashes: u32,
     /// Whether the cause is that the worker's tasks fail, rather than a crash.
     pub is_failing: bool,
+    /// Whether the only crash came before the end of the worker's
+    /// [`min_ready`](WorkerInfo::min_ready), so that no task waits for this id.
+    #[serde(default)]
+    pub was_unproven: bool,
     /// The znode name of the worker that has crashed or failed last.
     pub worker: String,
 }

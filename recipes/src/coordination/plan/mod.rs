@@ -47,9 +47,13 @@ pub(super) struct Roster {
 impl Roster {
     /// Returns whether tasks may claim a place on `worker`, their home. A claim of a task that is
     /// on another live worker, or was just recalled from one, would be a recall for the home.
+    ///
+    /// Nor does a task return from an unproven worker: no other task could take its place, so the
+    /// home would be overloaded.
     fn admits(&self, worker: &str, cohort: &Cohort) -> bool {
+        let is_proven = |name: &str| !self.unproven.contains(name);
         let is_orphan = |name| !self.capacities.contains_key(name);
-        !self.unproven.contains(worker)
+        (is_proven(worker) && cohort.worker.as_deref().is_none_or(is_proven))
             || cohort.pinned
             || cohort.worker.as_ref().map_or(self.is_starting, is_orphan)
     }
@@ -151,8 +155,7 @@ impl<'a> Planner<'a> {
 
     /// Determines the claim of a cohort; `None` if its worker is frozen or is expected to restart.
     fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
-        let is_frozen = |name| self.roster.frozen.contains(name);
-        if cohort.worker.as_ref().is_some_and(is_frozen) {
+        if (cohort.worker.as_ref()).is_some_and(|name| self.roster.frozen.contains(name)) {
             return None;
         }
         let is_live = |name: &str| self.roster.capacities.contains_key(name);

@@ -59,7 +59,7 @@ impl Model {
             ..Stat::default()
         };
         let name = format!("{id},{:04}", self.zxid);
-        self.board.running.insert(name.clone(), ());
+        self.board.running.insert(name.clone(), false);
         self.board.workers.insert(name, (info, stat));
     }
 

@@ -312,3 +312,34 @@ fn operator_moves_a_task_back_to_the_worker_on_which_it_failed() {
     model.apply("0", &Action::Pin("0".to_owned()));
     assert_eq!(model.settle(), [Some(0)]);
 }
+
+#[test]
+fn tasks_leave_a_crash_loop_whose_dead_processes_outnumber_the_workers() {
+    let mut model = Model::new(&[1; 3], 0);
+    (100..110).for_each(|id| model.join_starting(id));
+    for task in 0..26 {
+        model.write(&task.to_string(), Some(Task::NEW));
+    }
+    model.plan();
+    // The oldest session expires as the next process joins. None of them opens a task.
+    for id in 100..120 {
+        model.crash(id);
+        model.join_starting(id + 10);
+        model.plan();
+    }
+    let loads = model.loads();
+    let on_proven = (0..3).map(|id| model.board.tasks.assigned_to(&model.name(id)).len());
+    assert_eq!(on_proven.sum::<usize>(), 26, "{loads:?}");
+}
+
+#[test]
+fn tasks_do_not_return_from_a_starting_worker_to_overload_their_home() {
+    let mut model = Model::new(&[1, 1], 16);
+    model.settle();
+    model.join_starting(2);
+    model.leave(0);
+    assert_eq!(model.counts(), [8, 8]);
+    model.join(0, 1);
+    model.drain(1);
+    assert_eq!(model.counts(), [8, 0, 8]);
+}

@@ -269,9 +269,11 @@ impl SickWorkers {
     /// Checks every second that no healthy worker serves more than twice its fair share.
     async fn check_loads(&self) -> Round {
         let sick = usize::from(!self.settings.is_healthy(SICK_SLOT));
+        // A drained worker has no share.
+        let sick_shares = sick - usize::from(self.settings.sickness == Sickness::HangsWhileClosing);
         let mut fleets = VecDeque::new();
         loop {
-            fleets.push_front(Arc::strong_count(&self.healthy) - 1 + sick);
+            fleets.push_front(Arc::strong_count(&self.healthy) - 1 + sick_shares);
             fleets.truncate(REBALANCE_SECONDS);
             let fleet = fleets.iter().min().map_or(1, |fleet| *fleet.max(&1));
             let mut loads = [0; WORKERS];
