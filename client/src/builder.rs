@@ -141,9 +141,13 @@ impl ClientBuilder {
     /// timeout. The client limits the margin to between 1 % and 40 % of that timeout, so
     /// [`Duration::ZERO`] and [`Duration::MAX`] select those bounds.
     ///
-    /// A guard survives a stall of 80 % of the timeout, less the margin. With Apache ZooKeeper and
-    /// Quorate before 0.4, it survives less than half of the timeout, less the margin. Do not raise
-    /// the margin there: with the largest, no guard is granted unless the round trip to the leader
+    /// A guard survives a stall of 80 % of the timeout, less the margin.
+    ///
+    /// Apache ZooKeeper and Quorate before 0.4 do not report renewals, so the client must assume the
+    /// longest possible tick, and a guard survives a stall of less than half of the timeout. With a
+    /// timeout of at least five ticks, that assumption already leaves a holder a fifth of the timeout
+    /// to stop, so the client does not subtract the default margin again. It does subtract a margin
+    /// that you set. With the largest, no guard is granted there unless the round trip to the leader
     /// is below a fortieth of the timeout.
     pub fn guard_margin(mut self, margin: Duration) -> Self {
         self.guard_margin = Some(margin);

@@ -156,6 +156,8 @@
 #[doc = include_str!("../README.md")]
 struct Readme;
 
+#[doc(hidden)]
+pub mod __private;
 mod auth;
 mod builder;
 mod call;
@@ -207,8 +209,6 @@ pub use retry::RetryPolicy;
 pub use session::hold::SessionHold;
 pub use session::status::Session;
 pub use state::State;
-#[doc(hidden)]
-pub use subtree::Subtree;
 #[cfg(feature = "tls")]
 pub use tokio_rustls::rustls;
 pub use transaction::{MultiRead, ReadResult, Transaction, TransactionResult};

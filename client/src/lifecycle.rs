@@ -202,7 +202,8 @@ impl Client {
 
     /// Returns how long before the [`session_deadline`](Client::session_deadline) guards are lost;
     /// see [`ClientBuilder::guard_margin`](crate::ClientBuilder::guard_margin). The result depends
-    /// on the negotiated timeout, so it is meaningful only after the first connection.
+    /// on the negotiated timeout, so it is meaningful only after the first connection. With Apache
+    /// ZooKeeper, the default margin shrinks while the deadline itself includes one.
     pub fn guard_margin(&self) -> Duration {
         self.shared().status.guard_margin()
     }
@@ -213,8 +214,9 @@ impl Client {
     /// While a hold exists, the client sends ten heartbeats per timeout through the ensemble's
     /// leader, which advances [`session_deadline`](Client::session_deadline). If the leader does
     /// not respond through the connected server, the client fails over after a quarter of the
-    /// timeout, or after up to five seconds if the deadline allows. Replies arrive in order, so a
-    /// read that follows a heartbeat waits for the leader too.
+    /// timeout, or after up to five seconds if the deadline allows. A client with only one address
+    /// stays until a second connection to that address gets a response. Replies arrive in order, so
+    /// a read that follows a heartbeat waits for the leader too.
     ///
     /// # Examples
     ///

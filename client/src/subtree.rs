@@ -14,7 +14,6 @@ use crate::error::Error;
 const IN_FLIGHT: usize = 256;
 
 /// A subtree, as far as it could be listed.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Subtree {
     /// All paths in order, each parent directly before its descendants.
@@ -59,7 +58,7 @@ impl Client {
             let parent = path::parent(path).filter(|parent| *parent != "/");
             match (self.create(path, data, options).await, parent) {
                 (Err(Error::NoNode { .. }), Some(parent)) => {
-                    self.ensure_path(parent, "".into(), 0, options.acl).await?;
+                    ensure_path(self, parent, "".into(), 0, options.acl).await?;
                 }
                 (created, _) => return created,
             }
@@ -87,7 +86,7 @@ impl Client {
             return Err(Error::InvalidArgument { path, reason });
         }
         self.sync(path).await?;
-        let mut subtree = match self.list_subtree(path).await {
+        let mut subtree = match list_subtree(self, path).await {
             Err(Error::NoNode { .. }) => return Ok(()),
             subtree => subtree?,
         };
@@ -107,98 +106,98 @@ impl Client {
         }
         Ok(())
     }
+}
 
-    /// Lists a subtree. Fails if the root does not exist or the session ends. Any other error only
-    /// omits the descendants of one znode.
-    #[doc(hidden)]
-    pub async fn list_subtree(&self, root: &str) -> Result<Subtree, Error> {
-        let (client, mut found) = (self.retrying(), Subtree::default());
-        let mut unread = vec![root.to_owned()];
-        while !unread.is_empty() {
-            let paths = unread.split_off(unread.len().saturating_sub(IN_FLIGHT));
-            let listings = Vec::from_iter(paths.iter().map(|path| client.get_children(path)));
-            for (path, listing) in paths.into_iter().zip(listings) {
-                match listing.await {
-                    Ok(names) => unread.extend(names.iter().map(|name| path::join(&path, name))),
-                    // It was deleted after its parent was listed.
-                    Err(Error::NoNode { .. }) if path != root => continue,
-                    Err(error @ Error::NoNode { .. }) => return Err(error),
-                    Err(error) if error.is_session_over() => return Err(error),
-                    Err(error) => drop(found.unlisted.insert(path.clone(), error)),
-                }
-                found.paths.push(path);
+/// Lists a subtree. Fails if the root does not exist or the session ends. Any other error only
+/// omits the descendants of one znode.
+pub async fn list_subtree(client: &Client, root: &str) -> Result<Subtree, Error> {
+    let client = client.retrying();
+    let mut found = Subtree::default();
+    let mut unread = vec![root.to_owned()];
+    while !unread.is_empty() {
+        let paths = unread.split_off(unread.len().saturating_sub(IN_FLIGHT));
+        let listings = Vec::from_iter(paths.iter().map(|path| client.get_children(path)));
+        for (path, listing) in paths.into_iter().zip(listings) {
+            match listing.await {
+                Ok(names) => unread.extend(names.iter().map(|name| path::join(&path, name))),
+                // It was deleted after its parent was listed.
+                Err(Error::NoNode { .. }) if path != root => continue,
+                Err(error @ Error::NoNode { .. }) => return Err(error),
+                Err(error) if error.is_session_over() => return Err(error),
+                Err(error) => drop(found.unlisted.insert(path.clone(), error)),
             }
-        }
-        found.paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
-        Ok(found)
-    }
-
-    /// Creates `path` and its ancestors unless they exist, and returns how many it has created. The
-    /// last `containers` of them become containers, and the rest are persistent.
-    #[doc(hidden)]
-    pub async fn ensure_path(
-        &self,
-        path: &str,
-        data: Data<'_>,
-        containers: usize,
-        acl: &[Acl<'_>],
-    ) -> Result<u64, Error> {
-        let ancestors = successors(path::parent(path), |path| path::parent(path));
-        let lineage = Vec::from_iter(once(path).chain(ancestors.take_while(|path| *path != "/")));
-        let create = |level| self.create_level(lineage[level], data, level < containers, acl);
-        // Usually only the last znodes are missing.
-        let (mut levels, mut created) = (containers.clamp(1, lineage.len()), 0);
-        loop {
-            let mut outcomes = join_all((0..levels).rev().map(&create)).await;
-            created += outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
-            // Only the deepest znode that had a parent matters.
-            while let [_, .., Err(Error::NoNode { .. })] = outcomes[..] {
-                outcomes.pop();
-            }
-            let missing = levels - outcomes.len();
-            match outcomes.pop().unwrap_or(Ok(())) {
-                Ok(()) | Err(Error::NodeExists { .. }) => {}
-                // Servers check the permission first, even if an operator has created the znode.
-                Err(Error::NoAuth { .. }) if self.is_present(lineage[missing]).await? => {}
-                // With all levels, the missing parent is the chroot, which is never created.
-                Err(Error::NoNode { .. }) if levels < lineage.len() => {
-                    levels = lineage.len();
-                    continue;
-                }
-                Err(error) => return Err(error),
-            }
-            // Otherwise a parent was deleted, or was created after its child's attempt.
-            if missing == 0 {
-                return Ok(created);
-            }
+            found.paths.push(path);
         }
     }
+    found.paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
+    Ok(found)
+}
 
-    async fn create_level(
-        &self,
-        path: &str,
-        data: Data<'_>,
-        is_container: bool,
-        acl: &[Acl<'_>],
-    ) -> Result<(), Error> {
-        let create = |mode| self.create(path, data, CreateOptions::new(mode).acl(acl));
-        if is_container {
-            match create(CreateMode::Container).await {
-                // The server does not support containers.
-                Err(error) if error.code() == Some(ErrorCode::UNIMPLEMENTED) => {}
-                created => return created.map(drop),
+/// Creates `path` and its ancestors unless they exist, and returns how many it has created. The
+/// last `containers` of them become containers, and the rest are persistent.
+pub async fn ensure_path(
+    client: &Client,
+    path: &str,
+    data: Data<'_>,
+    containers: usize,
+    acl: &[Acl<'_>],
+) -> Result<u64, Error> {
+    let ancestors = successors(path::parent(path), |path| path::parent(path));
+    let lineage = Vec::from_iter(once(path).chain(ancestors.take_while(|path| *path != "/")));
+    let create = |level| create_level(client, lineage[level], data, level < containers, acl);
+    // Usually only the last znodes are missing.
+    let mut levels = containers.clamp(1, lineage.len());
+    let mut created = 0;
+    loop {
+        let mut outcomes = join_all((0..levels).rev().map(&create)).await;
+        created += outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
+        // Only the deepest znode that had a parent matters.
+        while let [_, .., Err(Error::NoNode { .. })] = outcomes[..] {
+            outcomes.pop();
+        }
+        let missing = levels - outcomes.len();
+        match outcomes.pop().unwrap_or(Ok(())) {
+            Ok(()) | Err(Error::NodeExists { .. }) => {}
+            // Servers check the permission first, even if an operator has created the znode.
+            Err(Error::NoAuth { .. }) if is_present(client, lineage[missing]).await? => {}
+            // With all levels, the missing parent is the chroot, which is never created.
+            Err(Error::NoNode { .. }) if levels < lineage.len() => {
+                levels = lineage.len();
+                continue;
             }
+            Err(error) => return Err(error),
         }
-        create(CreateMode::Persistent).await.map(drop)
+        // Otherwise a parent was deleted, or was created after its child's attempt.
+        if missing == 0 {
+            return Ok(created);
+        }
     }
+}
 
-    async fn is_present(&self, path: &str) -> Result<bool, Error> {
-        let (synced, found) = (self.sync(path), self.exists(path));
-        synced.await?;
-        match found.await {
-            // Only an existing znode has an ACL.
-            Err(Error::NoAuth { .. }) => Ok(true),
-            found => Ok(found?.is_some()),
+async fn create_level(
+    client: &Client,
+    path: &str,
+    data: Data<'_>,
+    is_container: bool,
+    acl: &[Acl<'_>],
+) -> Result<(), Error> {
+    let create = |mode| client.create(path, data, CreateOptions::new(mode).acl(acl));
+    if is_container {
+        match create(CreateMode::Container).await {
+            // The server does not support containers.
+            Err(error) if error.code() == Some(ErrorCode::UNIMPLEMENTED) => {}
+            created => return created.map(drop),
         }
+    }
+    create(CreateMode::Persistent).await.map(drop)
+}
+
+async fn is_present(client: &Client, path: &str) -> Result<bool, Error> {
+    let (synced, found) = (client.sync(path), client.exists(path));
+    synced.await?;
+    match found.await {
+        // Only an existing znode has an ACL.
+        Err(Error::NoAuth { .. }) => Ok(true),
+        found => Ok(found?.is_some()),
     }
 }

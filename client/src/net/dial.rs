@@ -40,6 +40,8 @@ pub(crate) struct Handshake {
     pub(crate) hosts: usize,
     /// When the handshake was sent. The server's session timer starts no earlier than this.
     pub(crate) sent_at: Instant,
+    /// The time from the first packet to the address until the end of the login.
+    pub(crate) took: Duration,
 }
 
 /// Connects to the first address of a server that accepts the session. Addresses in `last` are
@@ -130,6 +132,7 @@ async fn handshake(
     params: &HandshakeParams,
     within: Duration,
 ) -> Result<Handshake, ConnectError> {
+    let started = Instant::now();
     let kerberos = match &security.kerberos {
         // The shorter limit expires first, so that the error names the KDC.
         Some(kerberos) => Some((kerberos, kerberos.begin(server, within / 2).await?)),
@@ -160,6 +163,7 @@ async fn handshake(
         server: address,
         hosts: 1,
         sent_at,
+        took: started.elapsed(),
     })
 }
 
@@ -270,6 +274,7 @@ mod tests {
             untried: false,
             failures: 0,
             slow_failures: 0,
+            is_overtaken: false,
             fastest: None,
             is_held: false,
             timeout: T,

@@ -12,6 +12,8 @@ pub(crate) enum ConnectError {
     Denied(Error),
     /// The server is unreachable or is not serving; another one may be.
     Unreachable(io::Error),
+    /// The only host has not responded, although it has responded to a later connection.
+    Overtaken,
 }
 
 impl From<io::Error> for ConnectError {

@@ -1,5 +1,6 @@
 //! Reaching a server: host selection, backoff, DNS, TCP, TLS, the handshake, SASL and framing.
 
+pub(crate) mod canary;
 pub(crate) mod dial;
 pub(crate) mod error;
 pub(crate) mod host_provider;

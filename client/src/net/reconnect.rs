@@ -13,11 +13,11 @@ const MAX_ROUND_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SESSION_PAUSE: Duration = Duration::from_secs(10);
 /// The minimum timeout of an attempt, regardless of the number of servers.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(1);
-/// The initial timeout for the only host, until the duration of a handshake is known.
+/// The initial length of a short attempt, until the duration of a handshake is known.
 const FIRST_HOST_ATTEMPT: Duration = Duration::from_secs(2);
-/// The minimum timeout for the only host. A failure that takes half of this is slow.
-pub(crate) const MIN_HOST_ATTEMPT: Duration = Duration::from_millis(500);
-/// The timeout for the only host doubles after this many slow failures.
+/// The minimum length of a short attempt.
+const MIN_HOST_ATTEMPT: Duration = Duration::from_millis(500);
+/// The length of a short attempt doubles after this many slow failures.
 const ATTEMPTS_PER_DOUBLING: u32 = 4;
 /// The longest stall that a holder waits out although it could fail over, unless a quarter of its
 /// session timeout is longer.
@@ -34,6 +34,9 @@ pub(crate) struct History {
     pub(crate) failures: u32,
     /// The number of attempts since the last handshake that were slow to fail.
     pub(crate) slow_failures: u32,
+    /// Whether a [canary](crate::net::canary) has shown that some connections to the only host
+    /// reach a dead server.
+    pub(crate) is_overtaken: bool,
     /// The duration of the fastest successful attempt.
     pub(crate) fastest: Option<Duration>,
     /// Whether a guard relies on the session.
@@ -106,9 +109,10 @@ pub(crate) fn plan(history: &History, chance: f64) -> Attempt {
     let least = MIN_ATTEMPT_TIME.min(history.timeout);
     let share = left.unwrap_or(history.timeout) / divisor(servers);
     let within = share.max(least);
-    let most = match servers {
-        1 => only_host_limit(history),
-        _ => Duration::MAX,
+    let most = if history.is_overtaken {
+        short_attempt(history)
+    } else {
+        Duration::MAX
     };
     Attempt {
         after,
@@ -120,11 +124,16 @@ pub(crate) fn plan(history: &History, chance: f64) -> Attempt {
     }
 }
 
-/// Returns the time limit of an attempt if the client knows only one host.
+/// Returns whether an attempt that failed after `took` may have failed for lack of time.
+pub(crate) fn is_slow_failure(took: Duration) -> bool {
+    took >= MIN_HOST_ATTEMPT / 2
+}
+
+/// Returns the time within which the only host should complete a handshake.
 ///
-/// That host may be a load balancer that sends some connections to a dead server, so the client
-/// needs many short attempts. It may also be a slow server, so the attempts get longer.
-fn only_host_limit(history: &History) -> Duration {
+/// Behind a load balancer with a dead server, the client needs many short attempts. The live
+/// servers may be slow, so the attempts get longer.
+pub(crate) fn short_attempt(history: &History) -> Duration {
     let first = history.fastest.map_or(FIRST_HOST_ATTEMPT, |took| took * 3);
     let first = first.max(history.timeout / 30).max(MIN_HOST_ATTEMPT);
     first.saturating_mul(2u32.saturating_pow(history.slow_failures / ATTEMPTS_PER_DOUBLING))
@@ -174,6 +183,8 @@ pub(crate) struct Timing {
     pub(crate) max_sync_timeout: Duration,
     /// The time before the loss of a guard that is reserved for reaching another server.
     pub(crate) failover: Duration,
+    /// With only one host, start a [canary](crate::net::canary) this long before failing over.
+    pub(crate) canary_lead: Duration,
 }
 
 impl Timing {
@@ -193,6 +204,7 @@ impl Timing {
             min_sync_timeout: timeout / 4,
             max_sync_timeout: (timeout / 4).max(MAX_STALL),
             failover: timeout / 5,
+            canary_lead: timeout / 8,
         }
     }
 }
@@ -211,6 +223,7 @@ mod tests {
             untried: false,
             failures,
             slow_failures: 0,
+            is_overtaken: false,
             fastest: None,
             is_held: false,
             timeout: T,
@@ -298,11 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn only_host_gets_short_attempts_that_grow() {
+    fn only_host_gets_short_attempts_that_grow_once_it_is_overtaken() {
         let millis = |fastest: Option<u64>, slow_failures| {
             let history = History {
                 fastest: fastest.map(Duration::from_millis),
                 slow_failures,
+                is_overtaken: true,
                 ..lost(1, slow_failures, Duration::ZERO)
             };
             let limit = plan(&history, 0.0).limit;
@@ -311,6 +325,8 @@ mod tests {
         let limits = [0, 3, 4, 8, 99].map(|failures| millis(Some(1), failures));
         assert_eq!(limits, [500, 500, 1_000, 2_000, T.as_millis()]);
         assert_eq!((millis(None, 0), millis(Some(900), 0)), (2_000, 2_700));
+        let patient = plan(&lost(1, 0, Duration::ZERO), 0.0).limit;
+        assert_eq!(patient.share(Duration::ZERO, 1, 1), T);
     }
 
     #[test]
@@ -337,6 +353,7 @@ mod tests {
                 untried,
                 failures,
                 slow_failures: failures,
+                is_overtaken: false,
                 fastest: None,
                 is_held: false,
                 timeout,

@@ -21,6 +21,7 @@ use crate::session::command::Credential;
 use crate::session::events::{catch_up, notify};
 use crate::session::heartbeat::Heartbeats;
 use crate::session::in_doubt::{InDoubtWrites, LostWrite};
+use crate::session::margin::Margins;
 use crate::session::pipeline::{Pipeline, Role};
 use crate::session::request::{Failure, Request, Response, WatchRequest};
 use crate::session::status::Status;
@@ -46,6 +47,8 @@ pub(crate) struct Connection {
     /// Whether the server is read-only.
     read_only: bool,
 
+    /// The operations of the application that the server has responded to.
+    answered: Vec<OpCode>,
     /// Whether the server has responded to a request since the handshake.
     has_replied: bool,
     /// Whether the server requires a credential that it has not received. It then closes the
@@ -83,13 +86,13 @@ impl Connection {
     /// recovery of the `in_doubt` writes.
     pub(crate) fn new(
         handshake: Handshake,
-        guard_margin: Duration,
+        margins: Margins,
         next_xid: i32,
         in_doubt: InDoubtWrites,
     ) -> Self {
         Connection {
             pipeline: Pipeline::new(handshake.wire, next_xid),
-            heartbeats: Heartbeats::new(handshake.timeout, guard_margin, handshake.sent_at),
+            heartbeats: Heartbeats::new(handshake.timeout, margins, handshake.sent_at),
             watch_checks: WatchChecks::new(handshake.timeout),
             in_doubt,
             auths: VecDeque::new(),
@@ -97,6 +100,7 @@ impl Connection {
             synced: ErrorCode::OK,
             last_zxid: 0,
             read_only: handshake.read_only,
+            answered: Vec::new(),
             has_replied: false,
             requires_auth: false,
             rejected_all: false,
@@ -143,6 +147,21 @@ impl Connection {
     /// Returns whether the server has responded to a request and has not rejected the client.
     pub(crate) fn has_served_request(&self) -> bool {
         self.has_replied && !self.requires_auth && !self.rejected_credential
+    }
+
+    /// Returns the operations of the application that are in flight, and that this server has never
+    /// responded to.
+    pub(crate) fn unanswered_operations(&self) -> Vec<OpCode> {
+        let mut operations = Vec::new();
+        for request in &self.pipeline.in_flight {
+            if let Role::Respond { operation, .. } = request.role
+                && !self.answered.contains(&operation)
+                && !operations.contains(&operation)
+            {
+                operations.push(operation);
+            }
+        }
+        operations
     }
 
     /// Returns whether the server has rejected a credential.
@@ -409,6 +428,9 @@ impl Connection {
                     .last_received
                     .saturating_duration_since(expected.sent_at);
                 status.metrics.answered(operation, code, took);
+                if !self.answered.contains(&operation) {
+                    self.answered.push(operation);
+                }
                 let body = frame.body;
                 let code = match self.synced {
                     failed if synced && failed != ErrorCode::OK => failed,

@@ -13,11 +13,12 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use crate::connect_string::Server;
+use crate::net::canary::Canary;
 use crate::net::dial::{Handshake, HandshakeParams, dial};
 use crate::net::error::{ConnectError, is_permanent};
 use crate::net::host_provider::HostProvider;
 use crate::net::probe::{self, Found};
-use crate::net::reconnect::{Attempt, History, MIN_HOST_ATTEMPT, Timing, plan};
+use crate::net::reconnect::{Attempt, History, Timing, is_slow_failure, plan, short_attempt};
 use crate::net::resolver::ServerNames;
 use crate::net::transport::Security;
 use crate::session::closing::SessionEnd;
@@ -54,6 +55,10 @@ pub(super) struct Connector {
     try_last: Vec<SocketAddr>,
     /// The number of hosts that the last server's name resolved to.
     hosts_per_name: usize,
+    /// The second connection to the only host, while the leader's response is late on the first.
+    canary: Option<BoxFuture<'static, ()>>,
+    /// Whether a canary has overtaken the current connection, or an attempt since the last one.
+    is_overtaken: bool,
     /// The search for a read-write server, while connected to a read-only one.
     search: Option<BoxFuture<'static, Found>>,
     search_pause: Duration,
@@ -80,6 +85,8 @@ impl Connector {
             auth_demands: 0,
             try_last: Vec::new(),
             hosts_per_name: 1,
+            canary: None,
+            is_overtaken: false,
             search: None,
             search_pause: probe::FIRST_PAUSE,
             moving_since: None,
@@ -128,17 +135,7 @@ impl Connector {
         Server,
         impl Future<Output = Result<Handshake, ConnectError>> + use<>,
     ) {
-        let history = History {
-            servers: self.servers.list().len(),
-            untried: self.servers.is_untried(),
-            failures: self.failures,
-            slow_failures: self.slow_failures,
-            fastest: self.fastest,
-            is_held: self.status.has_holds(),
-            timeout,
-            silence: last_contact.map(|at| at.elapsed()),
-            short_lived: self.short_lived,
-        };
+        let history = self.history(timeout, last_contact);
         let Attempt { after, limit } = plan(&history, fastrand::f64());
         // An attempt that was slow to fail has already spared the servers for that long.
         let after = after.saturating_sub(std::mem::take(&mut self.failed_after));
@@ -148,15 +145,68 @@ impl Connector {
         let (target, security) = (server.clone(), self.security.clone());
         let (is_first, try_last) = (self.failures == 0, self.try_last.clone());
         let names = self.names.clone();
+        let canary = self.new_canary(history);
         let attempt = async move {
             sleep(after).await;
             tokio::select! {
                 biased;
                 outcome = dial(&target, &names, &security, &params, limit, &try_last) => outcome,
+                outcome = race_canary(canary, short_attempt(&history), &params) => outcome,
                 never = warn_when_slow(&target, limit.within), if is_first => match never {},
             }
         };
         (server, attempt)
+    }
+
+    fn history(&self, timeout: Duration, last_contact: Option<Instant>) -> History {
+        History {
+            servers: self.servers.list().len(),
+            untried: self.servers.is_untried(),
+            failures: self.failures,
+            slow_failures: self.slow_failures,
+            is_overtaken: self.is_overtaken,
+            fastest: self.fastest,
+            is_held: self.status.has_holds(),
+            timeout,
+            silence: last_contact.map(|at| at.elapsed()),
+            short_lived: self.short_lived,
+        }
+    }
+
+    /// Returns whether another connection could reach another server than the current one.
+    pub(super) fn has_alternative(&self) -> bool {
+        self.hosts() > 1 || self.is_overtaken
+    }
+
+    /// Returns a canary for the only host, unless an alternative is known already.
+    fn new_canary(&self, history: History) -> Option<Canary> {
+        if self.has_alternative() {
+            return None;
+        }
+        let server = self.servers.list().first()?.clone();
+        let names = self.names.clone();
+        Some(Canary::new(server, names, self.security.clone(), history))
+    }
+
+    /// Looks for an [alternative](Self::has_alternative) for as long as the leader's response
+    /// `is_late` on the current connection. `timeout` is the session timeout.
+    pub(super) fn poll_canary(&mut self, cx: &mut Context<'_>, is_late: bool, timeout: Duration) {
+        if !is_late {
+            self.canary = None;
+            self.is_overtaken = false;
+            return;
+        }
+        if self.canary.is_none()
+            && let Some(canary) = self.new_canary(self.history(timeout, None))
+        {
+            self.canary = Some(Box::pin(canary.overtake(self.status.last_zxid())));
+        }
+        if let Some(canary) = &mut self.canary
+            && canary.as_mut().poll(cx).is_ready()
+        {
+            self.canary = None;
+            self.is_overtaken = true;
+        }
     }
 
     /// Records a failed attempt. Fails if no other server can accept the session either.
@@ -187,6 +237,12 @@ impl Connector {
                 let is_permanent = is_permanent(&error);
                 self.count_failure(error, is_permanent);
             }
+            ConnectError::Overtaken => {
+                self.is_overtaken = true;
+                let reason = "no response, although a later connection to the host got one";
+                let error = io::Error::new(io::ErrorKind::TimedOut, reason);
+                return self.attempt_failed(server, error.into());
+            }
         }
         Ok(())
     }
@@ -194,7 +250,7 @@ impl Connector {
     fn count_failure(&mut self, error: io::Error, is_permanent: bool) {
         self.failures = self.failures.saturating_add(1);
         self.failed_after = self.attempt_begun.elapsed();
-        let is_slow = self.failed_after >= MIN_HOST_ATTEMPT / 2;
+        let is_slow = is_slow_failure(self.failed_after);
         self.slow_failures = self.slow_failures.saturating_add(is_slow.into());
         self.status.metrics.attempt_failed();
         self.permanent_failures = if is_permanent {
@@ -210,9 +266,10 @@ impl Connector {
 
     /// Records a successful handshake.
     pub(super) fn connected(&mut self, handshake: &Handshake) {
-        let took = self.attempt_begun.elapsed();
+        let took = handshake.took;
         self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
         self.slow_failures = 0;
+        self.is_overtaken = false;
         self.hosts_per_name = handshake.hosts;
         self.servers.on_connected();
         self.status.set_server(handshake.server);
@@ -255,6 +312,7 @@ impl Connector {
             self.auth_failures += usize::from(connection.rejected_credential());
         }
         self.try_last.extend(self.status.server());
+        self.canary = None;
         self.search = None;
         self.auth_demands += usize::from(connection.rejected_all_requests());
         connection.rejected_all_requests() && self.auth_demands < self.hosts()
@@ -299,6 +357,26 @@ impl Connector {
             self.start_search();
         }
     }
+}
+
+/// Races `canary` against an attempt with `params` that should take no longer than `expected`.
+async fn race_canary(
+    canary: Option<Canary>,
+    expected: Duration,
+    params: &HandshakeParams,
+) -> Result<Handshake, ConnectError> {
+    let Some(canary) = canary else {
+        return pending().await;
+    };
+    if params.session.is_none() {
+        // The canary's new session is as good as the attempt's.
+        sleep(expected).await;
+        return Box::pin(canary.open_session(params)).await;
+    }
+    // The attempt must be repeated afterwards, so the canary starts early.
+    sleep(expected / 2).await;
+    Box::pin(canary.overtake(params.last_zxid)).await;
+    Err(ConnectError::Overtaken)
 }
 
 /// Logs that a server is slow to respond, before the attempt times out.

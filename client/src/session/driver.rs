@@ -24,6 +24,7 @@ use crate::session::renewal::SessionRenewer;
 use crate::session::request::Failure;
 use crate::session::shared::{Common, Settings, Shared};
 use crate::session::status::Status;
+use crate::session::unanswered::UnansweredOperations;
 use crate::state::State;
 use crate::watch::registry::{Registry, Removal};
 
@@ -47,6 +48,7 @@ pub(crate) struct Driver {
     registry: Registry,
     /// The writes whose replies were lost. The connection owns them while there is one.
     in_doubt: InDoubtWrites,
+    unanswered: UnansweredOperations,
     /// The settings, without the servers and credentials, which `connector` and `queue` own.
     settings: Settings,
     session: Option<(SessionId, [u8; 16])>,
@@ -85,6 +87,7 @@ impl Driver {
             status: Arc::clone(&status),
             registry: Registry::default(),
             in_doubt: InDoubtWrites::new(settings.recover_lost_replies),
+            unanswered: UnansweredOperations::default(),
             // Assume that a resumed session has its full timeout left.
             last_contact: settings.saved.as_ref().map(|_| Instant::now()),
             session: settings.saved.take().map(|it| (it.id(), it.password())),
@@ -136,6 +139,7 @@ impl Driver {
         next.renewer = Weak::clone(&self.renewer);
         next.renewed = Some(Instant::now());
         next.reset_wait_deadline();
+        next.unanswered = take(&mut self.unanswered);
         next.registry = self.registry.move_to_next_session(&shared.on_watch_drop);
         let lifetime = self.established.map(|at| at.elapsed());
         if lifetime.is_some_and(|lifetime| lifetime < self.negotiated * 2) {
@@ -336,7 +340,7 @@ impl Driver {
         let recovers = self.settings.recover_lost_replies;
         let mut connection = Connection::new(
             handshake,
-            self.status.guard_margin(),
+            self.status.margins(),
             self.next_xid,
             replace(&mut self.in_doubt, InDoubtWrites::new(recovers)),
         );
@@ -396,6 +400,7 @@ impl Driver {
                 written?;
                 progressed = true;
             }
+            progressed |= self.poll_alternative(connection, cx);
             self.connector.poll_search(cx);
             if self.closing.requested().is_none()
                 && self.connector.must_move(connection, self.negotiated)
@@ -421,6 +426,14 @@ impl Driver {
                 ready!(std::pin::pin!(tokio::task::yield_now()).poll(cx));
             }
         }
+    }
+
+    /// Notifies the heartbeats whether failing over could help. Returns whether that has changed.
+    fn poll_alternative(&mut self, connection: &mut Connection, cx: &mut Context<'_>) -> bool {
+        let heartbeats = &mut connection.heartbeats;
+        self.connector
+            .poll_canary(cx, heartbeats.is_late, self.negotiated);
+        heartbeats.set_alternative(self.connector.has_alternative())
     }
 
     /// Encodes queued requests while the in-flight and buffer limits allow.
@@ -527,6 +540,11 @@ impl Driver {
         info!(session = %self.status.session_id(), %error, "connection lost");
         if self.session.is_some() {
             self.last_contact = Some(connection.heartbeats.last_received);
+        }
+        // A server that demands a credential has stated its reason.
+        if !connection.requires_auth() {
+            self.unanswered
+                .connection_lost(&connection.unanswered_operations());
         }
         let resend = self.connector.connection_lost(&connection);
         if connection.has_served_request() || self.wait_deadline.is_none() {

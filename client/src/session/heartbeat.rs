@@ -20,6 +20,7 @@ use crate::net::reconnect::Timing;
 use crate::net::transport::Transport;
 use crate::net::wire::{Wire, write_request};
 use crate::session::lease::SessionLease;
+use crate::session::margin::Margins;
 use crate::session::pipeline::{Pipeline, Role};
 use crate::session::status::Status;
 
@@ -33,6 +34,10 @@ pub(super) struct Heartbeats {
     sync_sent: Option<Instant>,
     /// When the first of the consecutive `sync` heartbeats that the server rejected was sent.
     rejected_since: Option<Instant>,
+    /// Whether the client is about to give up waiting for a `sync` heartbeat to succeed.
+    pub(super) is_late: bool,
+    /// Whether failing over could reach another server. If not, the client keeps waiting.
+    has_alternative: bool,
     /// When the last bytes of a reply arrived. Pings and events do not count once complete.
     pub(super) progress: Instant,
     /// When the next `sync` heartbeat is due, if the session is held then.
@@ -46,14 +51,16 @@ pub(super) struct Heartbeats {
 
 impl Heartbeats {
     /// Starts the timers after a handshake that was sent at `handshake_sent`.
-    pub(super) fn new(timeout: Duration, margin: Duration, handshake_sent: Instant) -> Self {
+    pub(super) fn new(timeout: Duration, margins: Margins, handshake_sent: Instant) -> Self {
         let now = Instant::now();
         Heartbeats {
             timing: Timing::new(timeout),
-            lease: SessionLease::new(timeout, margin, handshake_sent, now),
+            lease: SessionLease::new(timeout, margins, handshake_sent, now),
             pings: VecDeque::new(),
             sync_sent: None,
             rejected_since: None,
+            is_late: false,
+            has_alternative: false,
             progress: now,
             next_sync: now,
             last_sent: now,
@@ -74,6 +81,7 @@ impl Heartbeats {
     ) {
         self.sync_sent = None;
         self.rejected_since = None;
+        self.is_late = false;
         let is_renewed = is_renewed(reply);
         if !leader_confirms
             && !is_renewed
@@ -86,13 +94,13 @@ impl Heartbeats {
             );
         }
         let now = self.last_received;
-        let known = if is_renewed {
+        let proof = if is_renewed {
             self.lease.renewed(sent, now)
         } else {
             self.lease.relayed(sent, now)
         };
-        if let Some(known) = known {
-            status.confirm(known);
+        if let Some(proof) = proof {
+            status.confirm(proof);
         }
         self.next_sync = sent + self.timing.sync;
         // After a gap, such as a stall, the deadline could pass before regular syncs extend it.
@@ -120,6 +128,14 @@ impl Heartbeats {
             pipeline.sync(Extensions::PATH, Role::Heartbeat);
             self.sync_sent = Some(now);
         }
+    }
+
+    /// Records whether failing over could reach another server. Returns whether that has changed.
+    pub(super) fn set_alternative(&mut self, has_alternative: bool) -> bool {
+        let has_changed = self.has_alternative != has_alternative;
+        self.has_alternative = has_alternative;
+        self.overdue |= has_changed;
+        has_changed
     }
 
     /// Schedules a check for due heartbeats no later than `when`.
@@ -158,14 +174,10 @@ impl Heartbeats {
         now: Instant,
         held: Option<&Status>,
     ) -> io::Result<Instant> {
-        // Until then, a holder can wait for this server and still fail over before `deadline`.
-        let failover = self.timing.failover;
-        let wait_until = |deadline: Option<Instant>| {
-            let until = deadline.and_then(|deadline| deadline.checked_sub(failover));
-            until.unwrap_or(now)
-        };
-        let read_deadline = wait_until(held.and_then(Status::deadline))
-            .max(self.last_received + self.timing.read_timeout);
+        // Until then, a holder can wait for this server and still fail over within its session.
+        let wait_until = held.and_then(|it| it.deadline()?.checked_sub(self.timing.failover));
+        let wait_until = wait_until.unwrap_or(now);
+        let read_deadline = wait_until.max(self.last_received + self.timing.read_timeout);
         if now >= read_deadline {
             return Err(timed_out(
                 "no response from the server",
@@ -173,22 +185,15 @@ impl Heartbeats {
             ));
         }
         let mut next = read_deadline;
+        self.is_late = false;
         if let Some(status) = held {
             self.sync_if_due(pipeline, now);
             if self.sync_sent.is_none() {
                 next = next.min(self.next_sync);
             }
-            // Even the only address may lead to other servers, through a load balancer.
-            if let Some(since) = self.unconfirmed_since() {
-                let sync_deadline = wait_until(status.guard_deadline()).clamp(
-                    since + self.timing.min_sync_timeout,
-                    since + self.timing.max_sync_timeout,
-                );
-                if now >= sync_deadline {
-                    let what = "no heartbeat response from the leader through this server";
-                    return Err(timed_out(what, now - since));
-                }
-                next = next.min(sync_deadline);
+            let until = wait_until.checked_sub(status.margins().time_to_stop());
+            if let Some(check) = self.check_leader(until.unwrap_or(now), now)? {
+                next = next.min(check);
             }
         } else {
             self.rejected_since = None;
@@ -199,6 +204,23 @@ impl Heartbeats {
             due = now + self.timing.heartbeat;
         }
         Ok(next.min(due))
+    }
+
+    /// Checks how long a `sync` heartbeat has been awaited, and returns when to check again. The
+    /// client would like to wait `until` then.
+    fn check_leader(&mut self, until: Instant, now: Instant) -> io::Result<Option<Instant>> {
+        let Some(since) = self.unconfirmed_since() else {
+            return Ok(None);
+        };
+        let earliest = since + self.timing.min_sync_timeout;
+        let deadline = until.clamp(earliest, since + self.timing.max_sync_timeout);
+        let late_from = deadline - self.timing.canary_lead;
+        self.is_late = now >= late_from;
+        if now >= deadline && self.has_alternative {
+            let what = "no heartbeat response from the leader through this server";
+            return Err(timed_out(what, now - since));
+        }
+        Ok([late_from, deadline].into_iter().find(|at| *at > now))
     }
 
     /// Returns since when the client has been waiting for a `sync` heartbeat to succeed.

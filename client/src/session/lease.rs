@@ -81,6 +81,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::session::margin::{Basis, Margins};
 use crate::suspension::Suspension;
 
 /// Apache ZooKeeper's customary `tickTime`.
@@ -93,13 +94,32 @@ struct Exchange {
     answered: Instant,
 }
 
+/// A request that is known to have renewed the session on the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Proof {
+    pub(crate) sent: Instant,
+    pub(crate) basis: Basis,
+}
+
+impl Proof {
+    fn renewal(sent: Instant) -> Self {
+        let basis = Basis::Renewal;
+        Proof { sent, basis }
+    }
+
+    fn report(sent: Instant) -> Self {
+        let basis = Basis::Report;
+        Proof { sent, basis }
+    }
+}
+
 /// The evidence from one connection that the session is alive. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct SessionLease {
     /// The session's timeout.
     timeout: Duration,
     /// The last part of the lease, in which guards are already lost.
-    margin: Duration,
+    margins: Margins,
     /// Recent requests that received a response, oldest first.
     heard: VecDeque<Exchange>,
     /// The send time of the last request that passed through the leader.
@@ -123,13 +143,13 @@ impl SessionLease {
     /// Starts a lease from a handshake that was sent at `sent` and completed at `answered`.
     pub(crate) fn new(
         timeout: Duration,
-        margin: Duration,
+        margins: Margins,
         sent: Instant,
         answered: Instant,
     ) -> Self {
         SessionLease {
             timeout,
-            margin,
+            margins,
             heard: VecDeque::from([Exchange { sent, answered }]),
             relayed: sent,
             proven: sent,
@@ -164,9 +184,8 @@ impl SessionLease {
     }
 
     /// Records the leader's response to a `sync` that was sent at `sent`, after the reply to the
-    /// previous one. Returns the send time of the last request that is known to have renewed the
-    /// session on the leader.
-    pub(crate) fn relayed(&mut self, sent: Instant, answered: Instant) -> Option<Instant> {
+    /// previous one. Returns the last request that is known to have renewed the session.
+    pub(crate) fn relayed(&mut self, sent: Instant, answered: Instant) -> Option<Proof> {
         if !self.suspension.since().is_zero() {
             self.suspension = Suspension::now();
             self.wake(answered);
@@ -182,27 +201,27 @@ impl SessionLease {
         let reported = self.heard.iter().take_while(reported).count();
         // Only the latest of them still matters.
         self.heard.drain(..reported.saturating_sub(1));
-        let known = self.heard.front().filter(|_| reported > 0);
-        let known = known.map(|exchange| exchange.sent);
+        let reported = self.heard.front().filter(|_| reported > 0);
+        let reported = reported.map(|exchange| Proof::report(exchange.sent));
         self.heard(sent, answered);
-        known
-            .max(handshake_sent)
-            .filter(|known| self.can_extend(*known))
+        let proof = reported.or(handshake_sent.map(Proof::renewal));
+        proof.filter(|proof| self.can_extend(*proof))
     }
 
     /// Like [`relayed`](Self::relayed), for a response that reports a renewal.
-    pub(crate) fn renewed(&mut self, sent: Instant, answered: Instant) -> Option<Instant> {
+    pub(crate) fn renewed(&mut self, sent: Instant, answered: Instant) -> Option<Proof> {
         // The next leader may report none, and then needs this history.
         self.relayed(sent, answered);
-        (sent >= self.awake).then_some(sent)
+        (sent >= self.awake).then_some(Proof::renewal(sent))
     }
 
     /// Returns whether the next proof can arrive before a lease from `known` ends. A guard that is
     /// granted on a lease without that prospect would be lost although the session is healthy.
-    fn can_extend(&self, known: Instant) -> bool {
+    fn can_extend(&self, known: Proof) -> bool {
         let two_syncs = self.timeout / 20;
+        let margin = self.margins.of(known.basis);
         self.next_proof()
-            .is_none_or(|proof| proof + two_syncs + self.margin <= known + self.timeout)
+            .is_none_or(|proof| proof + two_syncs + margin <= known.sent + self.timeout)
     }
 
     /// Records that the machine was suspended until `now` at the latest.
@@ -214,7 +233,8 @@ impl SessionLease {
 
     /// Returns whether `deadline` is closer than regular `sync`s keep it, or too close for guards.
     pub(crate) fn is_behind(&self, deadline: Instant, now: Instant) -> bool {
-        deadline < now + (self.timeout / 2).max(self.margin + self.timeout * 3 / 10)
+        let margin = self.margins.of(Basis::Report);
+        deadline < now + (self.timeout / 2).max(margin + self.timeout * 3 / 10)
     }
 
     /// Returns the earliest time at which a `sync` helps to extend the lease.
@@ -232,6 +252,10 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(100);
 
+    fn margins() -> Margins {
+        Margins::new(TIMEOUT, Some(Duration::ZERO))
+    }
+
     fn at(begin: Instant, seconds: u64) -> Instant {
         begin + Duration::from_secs(seconds)
     }
@@ -240,48 +264,48 @@ mod tests {
     fn lease_extends_only_once_the_follower_must_have_reported_the_heartbeat() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, margins(), at(0), at(1));
         lease.heard(at(30), at(31));
         // The follower may not have reported it before this reply, but the leader has confirmed the
         // session.
-        assert_eq!(lease.relayed(at(40), at(41)), Some(at(0)));
-        assert_eq!(lease.relayed(at(41), at(42)), Some(at(0)));
-        assert_eq!(lease.relayed(at(58), at(59)), Some(at(0)));
-        assert_eq!(lease.relayed(at(59), at(60)), Some(at(30)));
+        assert_eq!(lease.relayed(at(40), at(41)), Some(Proof::renewal(at(0))));
+        assert_eq!(lease.relayed(at(41), at(42)), Some(Proof::report(at(0))));
+        assert_eq!(lease.relayed(at(58), at(59)), Some(Proof::report(at(0))));
+        assert_eq!(lease.relayed(at(59), at(60)), Some(Proof::report(at(30))));
     }
 
     #[test]
     fn lease_ignores_requests_in_flight_during_a_suspension() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, margins(), at(0), at(1));
         lease.wake(at(10));
         lease.heard(at(9), at(10));
         assert_eq!(lease.relayed(at(9), at(10)), None);
         assert_eq!(lease.relayed(at(20), at(21)), None);
         assert_eq!(lease.relayed(at(50), at(51)), None);
-        assert_eq!(lease.relayed(at(51), at(52)), Some(at(20)));
+        assert_eq!(lease.relayed(at(51), at(52)), Some(Proof::report(at(20))));
     }
 
     #[test]
     fn lease_ignores_a_renewal_in_flight_during_a_suspension() {
         let begin = Instant::now();
         let at = |seconds| at(begin, seconds);
-        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, at(0), at(1));
+        let mut lease = SessionLease::new(TIMEOUT, margins(), at(0), at(1));
         lease.wake(at(10));
         assert_eq!(lease.renewed(at(9), at(10)), None);
-        assert_eq!(lease.renewed(at(20), at(21)), Some(at(20)));
+        assert_eq!(lease.renewed(at(20), at(21)), Some(Proof::renewal(at(20))));
     }
 
     #[test]
     fn lease_stays_over_half_a_timeout_ahead_with_regular_syncs() {
         let begin = Instant::now();
-        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
+        let mut lease = SessionLease::new(TIMEOUT, margins(), begin, begin);
         for beat in 1..100 {
             let sent = at(begin, beat * 10);
             let known = lease.relayed(sent, sent + Duration::from_secs(1));
             if beat >= 5 {
-                assert!(known.unwrap() + TIMEOUT >= sent + TIMEOUT * 6 / 10);
+                assert!(known.unwrap().sent + TIMEOUT >= sent + TIMEOUT * 6 / 10);
             }
         }
     }
@@ -289,7 +313,7 @@ mod tests {
     #[test]
     fn lease_history_is_bounded_on_a_busy_connection() {
         let begin = Instant::now();
-        let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
+        let mut lease = SessionLease::new(TIMEOUT, margins(), begin, begin);
         for second in 0..10_000 {
             lease.heard(at(begin, second), at(begin, second));
         }
@@ -307,7 +331,7 @@ mod tests {
             pause in 1u64..20,
         ) {
             let begin = Instant::now();
-            let mut lease = SessionLease::new(TIMEOUT, Duration::ZERO, begin, begin);
+            let mut lease = SessionLease::new(TIMEOUT, margins(), begin, begin);
             // Each report covers everything that the follower received before it.
             let mut touched = 0;
             let (mut heard, mut now, mut known) = (0, 0, begin);
@@ -326,11 +350,35 @@ mod tests {
                 if arrived >= cut {
                     break;
                 }
-                if let Some(sign) = lease.relayed(at(begin, sent), at(begin, answered)) {
-                    known = known.max(sign);
+                if let Some(proof) = lease.relayed(at(begin, sent), at(begin, answered)) {
+                    known = known.max(proof.sent);
                 }
                 prop_assert!(known <= at(begin, touched), "{known:?} {touched}");
                 now = answered;
+            }
+        }
+
+        /// With a timeout of five ticks or more, a deadline from reports leaves a holder a fifth of
+        /// the timeout to stop, whenever its follower is partitioned.
+        #[test]
+        fn deadline_from_reports_includes_the_default_margin(
+            half_tick in 1u64..=10,
+            first_report in 0u64..10,
+            cut in 1u64..400,
+        ) {
+            let begin = Instant::now();
+            let mut lease = SessionLease::new(TIMEOUT, margins(), begin, begin);
+            let reports = Vec::from_iter((0..400).map(|n| first_report % half_tick + n * half_tick));
+            for sent in (10..cut).step_by(10) {
+                let proof = lease.relayed(at(begin, sent), at(begin, sent));
+                // The leader renews the session on the first report after a heartbeat.
+                let renewals = (0..sent).step_by(10).filter_map(|heartbeat| {
+                    reports.iter().find(|report| (heartbeat..sent).contains(report))
+                });
+                let renewed = at(begin, renewals.max().copied().unwrap_or(0));
+                if let Some(Proof { sent, basis: Basis::Report }) = proof {
+                    prop_assert!(sent + TIMEOUT / 5 <= renewed);
+                }
             }
         }
     }

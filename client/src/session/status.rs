@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::session::lease::Proof;
+use crate::session::margin::{Basis, Margins};
 use crate::session::parked::Parking;
 use crate::state::State;
 use crate::suspension::Suspension;
@@ -140,12 +142,22 @@ pub(crate) struct Status {
 pub(crate) struct Deadline {
     awake: Instant,
     suspension: Suspension,
+    basis: Basis,
 }
 
 impl Deadline {
     fn new(awake: Instant) -> Self {
-        let suspension = Suspension::now();
-        Deadline { awake, suspension }
+        Deadline {
+            awake,
+            suspension: Suspension::now(),
+            basis: Basis::Renewal,
+        }
+    }
+
+    /// Returns whether guards last longer with this deadline than with `last`.
+    fn extends(self, last: Deadline) -> bool {
+        let is_now_reported = last.basis == Basis::Renewal && self.basis == Basis::Report;
+        last.instant() < self.awake || last.instant() == self.awake && is_now_reported
     }
 
     fn instant(self) -> Instant {
@@ -381,12 +393,15 @@ impl Status {
         self.deadline.subscribe()
     }
 
-    /// Records that the leader has received a heartbeat that was sent at `sent`.
-    pub(crate) fn confirm(&self, sent: Instant) {
+    /// Records that the leader has received a heartbeat.
+    pub(crate) fn confirm(&self, Proof { sent, basis }: Proof) {
         debug_assert!(sent <= Instant::now(), "a lease never starts in the future");
-        let deadline = Deadline::new(sent + self.timeout());
+        let deadline = Deadline {
+            basis,
+            ..Deadline::new(sent + self.timeout())
+        };
         self.deadline.send_if_modified(|last| {
-            let later = last.is_none_or(|last| last.instant() < deadline.awake);
+            let later = last.is_none_or(|last| deadline.extends(last));
             if later {
                 *last = Some(deadline);
             }
@@ -400,17 +415,19 @@ impl Status {
     }
 
     /// Returns when guards are lost, unless the leader confirms the session again.
-    pub(crate) fn guard_deadline(&self) -> Option<Instant> {
+    fn guard_deadline(&self) -> Option<Instant> {
         self.deadline()?.checked_sub(self.guard_margin())
     }
 
     /// Returns the time from the loss of a guard to the session's deadline.
     pub(crate) fn guard_margin(&self) -> Duration {
-        let timeout = self.timeout();
-        let margin = self.guard_margin.unwrap_or(timeout / 5);
-        // The minimum covers clock drift and late timers.
-        let least = (timeout / 100).max(Duration::from_millis(2));
-        margin.min(timeout * 2 / 5).max(least)
+        let basis = self.deadline.borrow().map(|deadline| deadline.basis);
+        self.margins().of(basis.unwrap_or(Basis::Renewal))
+    }
+
+    /// Returns the margins for the session's current timeout.
+    pub(crate) fn margins(&self) -> Margins {
+        Margins::new(self.timeout(), self.guard_margin)
     }
 
     /// Limits `timeout` to the session's current one, if that is known. A later leader may use any

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use super::network::{BUFFER_BYTES, client_builder};
 use super::server::{
-    Hello, LONG, PASSWORD, Peer, SESSION, Server, connect_with, connected, connected_to_one_of_two,
-    stat,
+    Hello, LONG, PASSWORD, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
 };
 
 #[tokio::test(start_paused = true)]
@@ -216,26 +215,4 @@ async fn resumed_session_keeps_the_shortest_timeout_that_it_was_granted() {
         assert_eq!(client.session().unwrap().timeout(), seconds(kept));
         assert!(client.session_deadline().unwrap() <= Instant::now() + seconds(kept));
     }
-}
-
-/// Plays a load balancer that sends six connections to a dead server, and then one to a live one.
-async fn serve_seventh(server: &Server, timeout: Duration) -> Peer {
-    for _ in 0..6 {
-        server.accept().await.gone().await;
-    }
-    server.serve(timeout).await
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_address_is_retried_in_time_to_connect_and_to_keep_a_guard() {
-    let (server, timeout) = (Server::start(), Duration::from_secs(30));
-    let address = server.address();
-    let connecting = client_builder().connect(&address);
-    let (client, peer) = tokio::join!(connecting, serve_seventh(&server, timeout));
-    let client = client.unwrap();
-    let _hold = client.hold_session();
-    let lost = client.session_deadline().unwrap() - client.guard_margin();
-    peer.gone().await;
-    serve_seventh(&server, timeout).await;
-    assert!(Instant::now() < lost);
 }

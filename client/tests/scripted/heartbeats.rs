@@ -197,7 +197,7 @@ async fn heartbeat_counts_from_its_send_time() {
 }
 
 /// Responds to a heartbeat as a Quorate server does, and lets the client handle the reply.
-async fn report_renewal(peer: &mut Peer, sync: &Request, is_renewed: bool) {
+pub(super) async fn report_renewal(peer: &mut Peer, sync: &Request, is_renewed: bool) {
     assert_eq!(sync.path(), Extensions::PATH);
     let (xid, err) = (sync.xid, ErrorCode::OK);
     let mut reply = ReplyHeader { xid, zxid: 7, err }.to_vec();
@@ -262,7 +262,7 @@ async fn heartbeats_continue_after_an_error_reply() {
     let (_server, client, mut peer) = connected().await;
     let _hold = client.hold_session();
     let granted = client.session_deadline();
-    for _ in 0..2 {
+    for _ in 0..8 {
         let rejected = peer.deny(OpCode::Sync, ErrorCode::THROTTLED_OP);
         soon("the next heartbeat", rejected).await;
     }
@@ -297,5 +297,24 @@ async fn guard_margin_is_a_fifth_of_the_negotiated_timeout_unless_it_is_set() {
         let (closed, ()) =
             tokio::join!(client.close(), peer.answer(OpCode::CloseSession, &Nothing));
         closed.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_margin_is_not_subtracted_from_a_deadline_that_relies_on_reports() {
+    let timeout = Duration::from_secs(10);
+    let chosen = Duration::from_secs(1);
+    for (builder, on_reports, on_renewals) in [
+        (client_builder(), timeout / 100, timeout / 5),
+        (client_builder().guard_margin(chosen), chosen, chosen),
+    ] {
+        let server = Server::start();
+        let (client, mut peer) = connect_with(builder, &server, "", timeout).await;
+        let _hold = client.hold_session();
+        least_left_until(Instant::now() + timeout, &client, &mut peer).await;
+        assert_eq!(client.guard_margin(), on_reports);
+        let sync = peer.expect(OpCode::Sync).await;
+        report_renewal(&mut peer, &sync, true).await;
+        assert_eq!(client.guard_margin(), on_renewals);
     }
 }

@@ -17,6 +17,7 @@ mod heartbeats;
 mod linearizable;
 mod lost_replies;
 mod network;
+mod only_address;
 mod read_only;
 mod renewal;
 mod requests;

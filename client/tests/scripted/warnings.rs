@@ -9,7 +9,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::network::{CONNECT_TIME, client_builder};
-use super::server::{LONG, Server, connect_with, connected};
+use super::server::{LONG, Server, connect_with, connected, stat};
 
 /// Collects the logged warnings.
 #[derive(Clone, Default)]
@@ -18,6 +18,10 @@ struct Warnings(Arc<Mutex<String>>);
 impl Warnings {
     fn contain(&self, text: &str) -> bool {
         self.0.lock().unwrap().contains(text)
+    }
+
+    fn count(&self, text: &str) -> usize {
+        self.0.lock().unwrap().matches(text).count()
     }
 }
 
@@ -53,12 +57,10 @@ async fn unreachable_server_is_logged_immediately() {
     let (closed, silent) = (Server::start().address(), Server::start());
     for (address, what, after) in [
         (closed, "cannot connect", Duration::ZERO),
-        // The attempt itself may take 15 s.
+        // The attempt itself may take half a minute.
         (silent.address(), "no response yet", Duration::from_secs(2)),
     ] {
-        let servers = format!("{address},{}", Server::start().address());
-        let builder = client_builder().shuffle(false);
-        let _client = builder.connect_lazy(&servers).unwrap();
+        let _client = client_builder().connect_lazy(&address).unwrap();
         sleep(after + CONNECT_TIME * 2).await;
         assert!(
             warnings.contain(what) && warnings.contain(&address),
@@ -93,4 +95,28 @@ async fn short_session_timeout_is_logged_for_holders() {
         }
         assert_eq!(warnings.contain("minSessionTimeout"), is_doubtful);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_that_ends_every_connection_is_logged_once() {
+    let warnings = Warnings::default();
+    let _guard = crate::subscribe(warnings.clone());
+    let (server, client, mut peer) = connected().await;
+    for connections in 1..=6 {
+        let (answered, unanswered) = (client.exists("/a"), client.exists("/a"));
+        let unsupported = client.get_acl("/a");
+        peer.answer(OpCode::Exists, &stat()).await;
+        answered.await.unwrap();
+        drop(peer);
+        unanswered.await.unwrap_err();
+        unsupported.await.unwrap_err();
+        assert_eq!(warnings.count("GetAcl"), usize::from(connections >= 3));
+
+        // This server never resumes a session either.
+        let mut resuming = server.accept().await;
+        resuming.hello().await;
+        resuming.expired().await;
+        peer = server.serve(LONG).await;
+    }
+    assert!(!warnings.contain("Exists"));
 }

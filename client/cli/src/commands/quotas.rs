@@ -1,5 +1,6 @@
 //! Commands for quotas.
 
+use quorate_client::__private::{ensure_path, list_subtree};
 use quorate_client::{Client, CreateMode, Data, Error, OPEN_ACL};
 use quorate_proto::path;
 use serde_json::{Value, json};
@@ -160,7 +161,7 @@ async fn refuse_overlap(client: &Client, path: &str) -> Result<(), Failure> {
         above = path::parent(ancestor);
     }
     let own = quota_path(path);
-    let below = match client.list_subtree(&own).await {
+    let below = match list_subtree(client, &own).await {
         Err(Error::NoNode { .. }) => return Ok(()),
         result => result?,
     };
@@ -187,8 +188,7 @@ fn overlap(path: &str, relation: &str, other: &str) -> Failure {
 
 /// Creates a znode and its missing ancestors.
 async fn create_all(client: &Client, path: &str) -> Result<(), Error> {
-    client
-        .ensure_path(path, Data::NULL, 0, OPEN_ACL)
+    ensure_path(client, path, Data::NULL, 0, OPEN_ACL)
         .await
         .map(drop)
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt};
-use quorate_client::{Client, Error, Subtree};
+use quorate_client::__private::{Subtree, list_subtree};
+use quorate_client::{Client, Error};
 use quorate_proto::path;
 use serde_json::json;
 
@@ -61,7 +62,7 @@ const RESERVED: &str = "/zookeeper";
 async fn tree(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let root = shell.path_or_cwd(args);
     let client = shell.client().await?;
-    let Subtree { paths, unlisted } = client.list_subtree(&root).await?;
+    let Subtree { paths, unlisted } = list_subtree(&client, &root).await?;
     let text = draw(&paths);
     let output = CommandOutput::new(text, json!({ "paths": paths }));
     let failures = unlisted.into_iter().map(self::unlisted).collect();
@@ -126,7 +127,7 @@ async fn deleteall(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
     let root = args.word(0);
     let client = shell.client().await?;
     confirm(&client, root, args)?;
-    let mut found = client.list_subtree(root).await?;
+    let mut found = list_subtree(&client, root).await?;
     // The root and the servers' own znodes are kept.
     found.paths.retain(|path| path != "/");
     if root == "/" && client.chroot() == "/" {
@@ -182,7 +183,7 @@ async fn set_acl(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failur
     let client = shell.client().await?;
     let found = if args.has("-R") {
         confirm(&client, root, args)?;
-        client.list_subtree(root).await?
+        list_subtree(&client, root).await?
     } else {
         Subtree {
             paths: vec![root.to_owned()],

@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use futures::future::try_join;
-use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL, Subtree};
+use quorate_client::__private::{Subtree, list_subtree};
+use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL};
 use quorate_proto::WatcherType;
 use serde_json::{Value, json};
 
@@ -194,7 +195,7 @@ async fn ls(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     if args.has("-R") {
         args.exclusive("-R", "-s")?;
         args.exclusive("-R", "-w")?;
-        let Subtree { paths, unlisted } = client.list_subtree(path).await?;
+        let Subtree { paths, unlisted } = list_subtree(&client, path).await?;
         let text: String = paths.iter().flat_map(|path| [path, "\n"]).collect();
         let output = CommandOutput::new(text, json!({ "paths": paths }));
         let failures = unlisted.into_iter().map(subtree::unlisted).collect();

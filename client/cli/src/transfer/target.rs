@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{LocalBoxFuture, join_all, try_join};
 use futures::stream::FuturesOrdered;
+use quorate_client::__private::ensure_path;
 use quorate_client::{
     Client, CreateMode, CreateOptions, Created, Data, Error, OPEN_ACL, Outcome, Reply, Stat, path,
 };
@@ -383,6 +384,6 @@ pub(crate) async fn make_parents(client: &Client, path: &str) -> Result<u64, Err
     let client = client.at_root();
     match path::parent(&full) {
         None | Some("/") => Ok(0),
-        Some(parent) => client.ensure_path(parent, Data::NULL, 0, OPEN_ACL).await,
+        Some(parent) => ensure_path(&client, parent, Data::NULL, 0, OPEN_ACL).await,
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{FutureExt, OptionFuture};
 use parking_lot::Mutex;
+use quorate_client::__private::time_to_stop;
 use quorate_client::{
     Client, Error as ClientError, OneshotWatch, SessionHold, SessionId, Stat, State, Transaction,
 };
@@ -353,10 +354,10 @@ impl Hold {
         }
     }
 
-    /// Waits until the holder of a lost guard has dropped it, or the guard margin has passed.
+    /// Waits until the holder of a lost guard has dropped it, or has had its time to stop.
     fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let lost = self.valid_until().unwrap_or_else(Instant::now);
-        let end = lost + self.client.guard_margin();
+        let end = lost + time_to_stop(&self.client);
         let (mut state, detaching) = (self.subscribe(), detaching(&self.client));
         async move {
             tokio::select! {

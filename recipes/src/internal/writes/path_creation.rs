@@ -2,6 +2,7 @@
 //! section 2.3).
 
 use futures::future::OptionFuture;
+use quorate_client::__private::ensure_path;
 use quorate_client::{Acl, Client, Error};
 
 use crate::internal::requests::Requests;
@@ -84,7 +85,7 @@ pub(crate) async fn create_parents(
     containers: usize,
     acl: &[Acl<'_>],
 ) -> Result<(), Error> {
-    let create = || client.ensure_path(path, "".into(), containers, acl);
+    let create = || ensure_path(client, path, "".into(), containers, acl);
     Requests::new(client).retry_idempotent(create).await?;
     Ok(())
 }

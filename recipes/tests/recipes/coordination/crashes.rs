@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_recipes::client::__private::ensure_path;
 use quorate_recipes::coordination::{Cluster, WorkerBackoff, WorkerInfo};
 use quorate_recipes::{Acl, Perms};
 use quorate_testkit::{soon, until};
@@ -116,15 +117,15 @@ async fn expired_and_invalid_records_are_deleted() {
         ("odd", "?".to_owned()),
     ] {
         let path = format!("{folder}/{id}");
-        client
-            .ensure_path(
-                &path,
-                data.as_str().into(),
-                0,
-                &[Acl::new(Perms::ALL, "world", "anyone")],
-            )
-            .await
-            .unwrap();
+        ensure_path(
+            &client,
+            &path,
+            data.as_str().into(),
+            0,
+            &[Acl::new(Perms::ALL, "world", "anyone")],
+        )
+        .await
+        .unwrap();
     }
     let _master = leading(cluster(&client).master("m")).await;
     until("the deletes", async || {

@@ -10,6 +10,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::pin::pin;
 use std::process::{Child, Command, ExitStatus};
 
+use quorate_client::__private::time_to_stop;
 use quorate_recipes::{Client, Guard};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,9 +23,9 @@ use super::supervisor;
 use crate::platform::system::uptime;
 use crate::platform::types::{Outcome, Received, SIGNALLED};
 
-/// The share of the guard margin between SIGTERM and SIGKILL. The rest covers late timers.
+/// The share of the time to stop between SIGTERM and SIGKILL. The rest covers late timers.
 const GRACE_PERCENT: u32 = 85;
-/// How often per guard margin the supervisor's lease is renewed.
+/// How often the supervisor's lease is renewed within the time to stop.
 const RENEWALS: u32 = 10;
 
 const UNCONFIRMED: &str = "the session was not confirmed in time";
@@ -109,7 +110,7 @@ impl Supervised {
                 },
                 reason = &mut lost => break reason.to_string(),
                 received = signals.next() => self.forward(received, is_lingering),
-                () = sleep(client.guard_margin() / RENEWALS) => {}
+                () = sleep(time_to_stop(client) / RENEWALS) => {}
             }
             lease = current_lease(guard, client);
             if lease.terminate_at <= uptime() {
@@ -170,11 +171,15 @@ fn exit_code(status: ExitStatus) -> Option<u8> {
 fn current_lease(guard: &Guard, client: &Client) -> Lease {
     // This clock is read first, so that a pause in between shortens the lease.
     let now = uptime();
-    let until = guard.valid_until();
+    // SIGKILL must precede the session's deadline, even if the guard lasts until shortly before it.
+    let time_to_stop = time_to_stop(client);
+    let deadline = client.session_deadline();
+    let latest = deadline.and_then(|deadline| deadline.checked_sub(time_to_stop));
+    let until = guard.valid_until().min(latest);
     let left = until.map(|until| until.saturating_duration_since(Instant::now()));
     let end = now + left.unwrap_or_default();
     Lease {
         terminate_at: end,
-        kill_at: end + client.guard_margin() * GRACE_PERCENT / 100,
+        kill_at: end + time_to_stop * GRACE_PERCENT / 100,
     }
 }

@@ -1,0 +1,14 @@
+//! What the recipes and the shell need beyond the public API. Any release may change these items.
+//!
+//! They are functions, because a hidden method would shadow an application's extension trait.
+
+use std::time::Duration;
+
+use crate::client::Client;
+pub use crate::subtree::{Subtree, ensure_path, list_subtree};
+
+/// Returns the time that the holder of a lost guard needs to stop. Unlike
+/// [`Client::guard_margin`], it does not depend on how much of that time the deadline includes.
+pub fn time_to_stop(client: &Client) -> Duration {
+    client.shared().status.margins().time_to_stop()
+}

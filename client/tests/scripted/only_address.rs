@@ -1,0 +1,141 @@
+//! A client with one address, which leads to a slow server or to a load balancer with a dead one.
+
+use std::time::Duration;
+
+use quorate_client::{Client, SessionHold, State};
+use quorate_proto::OpCode;
+use quorate_testkit::raw::Nothing;
+use quorate_testkit::soon;
+use tokio::time::{Instant, sleep};
+
+use super::heartbeats::report_renewal;
+use super::network::client_builder;
+use super::server::{Peer, Request, SESSION, Server, connect_with, stat};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns a holder whose last heartbeat has just been sent, and that heartbeat.
+async fn holder(server: &Server) -> (Client, SessionHold, Peer, Request) {
+    let (client, mut peer) = connect_with(client_builder(), server, "", TIMEOUT).await;
+    let hold = client.hold_session();
+    let sync = peer.expect(OpCode::Sync).await;
+    report_renewal(&mut peer, &sync, true).await;
+    let sync = peer.expect(OpCode::Sync).await;
+    (client, hold, peer, sync)
+}
+
+/// Opens a session for a canary, which must close it again.
+async fn serve_canary(server: &Server) {
+    let mut canary = server.accept().await;
+    assert_eq!(canary.hello().await.session, 0);
+    canary.answer_hello(SESSION + 1, TIMEOUT, false).await;
+    canary.answer(OpCode::CloseSession, &Nothing).await;
+}
+
+/// Plays a load balancer that sends this many connections to a dead server.
+async fn lose_connections(server: &Server, count: usize) {
+    for _ in 0..count {
+        server.accept().await.gone().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_waits_for_a_paused_server() {
+    for percent in [30, 45, 60, 68] {
+        let server = Server::start();
+        let (client, _hold, mut peer, sync) = holder(&server).await;
+        let read = client.exists("/a");
+        let request = peer.expect(OpCode::Exists).await;
+        sleep(TIMEOUT * percent / 100).await;
+        assert_eq!(client.state(), State::Connected, "{percent} %");
+        report_renewal(&mut peer, &sync, true).await;
+        peer.ok(&request, &stat()).await;
+        soon("the read", read).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_stays_if_a_waking_server_responds_to_the_canary_first() {
+    let server = Server::start();
+    let (client, _hold, mut peer, sync) = holder(&server).await;
+    let sent = Instant::now();
+    while sent.elapsed() < TIMEOUT / 3 {
+        lose_connections(&server, 1).await;
+    }
+    serve_canary(&server).await;
+    sleep(TIMEOUT / 100).await;
+    report_renewal(&mut peer, &sync, true).await;
+
+    // The canary's response is no evidence about the next pause either.
+    peer.expect(OpCode::Sync).await;
+    sleep(TIMEOUT / 2).await;
+    assert_eq!(client.state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_leaves_a_dead_server_as_early_as_with_two_addresses() {
+    let server = Server::start();
+    let (client, _hold, peer, _) = holder(&server).await;
+    let sent = Instant::now();
+    let lost = client.session_deadline().unwrap() - client.guard_margin();
+    lose_connections(&server, 2).await;
+    serve_canary(&server).await;
+    peer.gone().await;
+    assert_eq!(sent.elapsed(), TIMEOUT / 4);
+
+    // The attempts are short now, and need no further canary.
+    lose_connections(&server, 6).await;
+    assert_eq!(server.accept().await.hello().await.session, SESSION);
+    assert!(Instant::now() < lost);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_handshake_opens_and_resumes_a_session() {
+    let slow = TIMEOUT / 3;
+    let server = Server::start();
+    let client = client_builder().connect_lazy(&server.address()).unwrap();
+    let mut peer = server.accept().await;
+    peer.hello().await;
+    sleep(slow).await;
+    peer.welcome(TIMEOUT).await;
+    soon("the session", client.connected()).await.unwrap();
+
+    let server = Server::start();
+    let (client, peer) = connect_with(client_builder(), &server, "", TIMEOUT).await;
+    drop(peer);
+    let mut peer = server.accept().await;
+    assert_eq!(peer.hello().await.session, SESSION);
+    sleep(slow).await;
+    peer.welcome(TIMEOUT).await;
+    soon("the session", client.connected()).await.unwrap();
+    // A second handshake for the same session would have closed the first connection.
+    assert_eq!(server.accept().await.hello().await.session, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn connect_uses_the_session_of_the_canary_if_the_first_server_is_dead() {
+    let server = Server::start();
+    let balancer = async {
+        let first = server.accept().await;
+        lose_connections(&server, 5).await;
+        let peer = server.serve(TIMEOUT).await;
+        first.gone().await;
+        peer
+    };
+    let address = server.address();
+    let (client, _peer) = tokio::join!(client_builder().connect(&address), balancer);
+    assert_eq!(client.unwrap().state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshake_with_a_dead_server_is_repeated_once_the_canary_gets_a_response() {
+    let server = Server::start();
+    let (_client, peer) = connect_with(client_builder(), &server, "", TIMEOUT).await;
+    drop(peer);
+    let dead = server.accept().await;
+    let sent = Instant::now();
+    serve_canary(&server).await;
+    dead.gone().await;
+    assert_eq!(server.accept().await.hello().await.session, SESSION);
+    assert!(sent.elapsed() < TIMEOUT / 25, "{:?}", sent.elapsed());
+}
