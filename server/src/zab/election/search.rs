@@ -314,7 +314,9 @@ impl Search {
 
     /// Logs a candidate that would win, but lacks transactions known to be committed.
     fn log_if_incomplete(&mut self, view: &View, vote: Vote) {
-        if vote.zxid < view.candidacy.committed
+        // Any vote beats that of an observer, which cannot tell which candidate would win.
+        if view.is_voter(view.id)
+            && vote.zxid < view.candidacy.committed
             && view.prefers(vote, self.initial)
             && self.logged.insert(Obstacle::IncompleteCandidate)
         {

@@ -1045,3 +1045,23 @@ proptest! {
         prop_assert!(net.leaders().iter().all(|(_, elected)| *elected == leader), "{:?}", net.decided);
     }
 }
+
+#[test]
+fn only_a_voter_reports_a_candidate_that_lacks_committed_transactions() {
+    let mut net = Net::of(&ensemble(3, &[4]), [1, 2, 4]);
+    let informed = |current_epoch| Candidacy {
+        committed: Zxid(9),
+        ..having(9, current_epoch)
+    };
+    net.start(4, informed(1));
+    net.start(2, informed(1));
+    // This server has persisted a leader's epoch, but not its history.
+    net.start(1, having(5, 2));
+    net.settle();
+    let has_reported = |sid| {
+        let logged = &net.search(sid).logged;
+        logged.contains(&search::Obstacle::IncompleteCandidate)
+    };
+    assert!(has_reported(2));
+    assert!(!has_reported(4));
+}
