@@ -158,13 +158,36 @@ const SIGNS: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// Returns the numbered lines of a file, without tests and comments.
+/// Returns the numbered lines of a formatted file, without comments and top-level items for tests.
 fn production_code(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let is_code =
-        |line: &&str| !line.starts_with("#[cfg(test)]") && !line.starts_with("#[cfg(all(test");
-    let lines = text.lines().take_while(is_code).enumerate();
-    let lines = lines.filter(|(_, line)| !line.trim_start().starts_with("//"));
-    lines.map(|(index, line)| (index + 1, line))
+    let mut is_in_test = false;
+    let lines = (1..).zip(text.lines());
+    lines.filter(move |(_, line)| {
+        is_in_test |= line.starts_with("#[cfg(test)]") || line.starts_with("#[cfg(all(test");
+        let is_code = !is_in_test && !line.trim_start().starts_with("//");
+        // The body of an item is indented, and its last line is not.
+        let ends_item = !line.starts_with(' ') && line.ends_with([';', '}']);
+        is_in_test &= !ends_item;
+        is_code
+    })
+}
+
+#[test]
+fn production_code_continues_after_an_item_for_tests() {
+    let lines = [
+        "#[cfg(test)]",
+        "mod tests;",
+        "use std::fs;",
+        "#[cfg(test)]",
+        "fn helper() {",
+        "    step();",
+        "}",
+        "// A comment.",
+        "fn shipped() {}",
+    ];
+    let text = lines.join("\n");
+    let code = Vec::from_iter(production_code(&text));
+    assert_eq!(code, [(3, "use std::fs;"), (9, "fn shipped() {}")]);
 }
 
 /// ARCHITECTURE.md lists the order of the server's folders, and the dependencies denied to each.
