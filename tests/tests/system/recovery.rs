@@ -41,6 +41,7 @@ procedures! {
     "recovery", "New ensemble without a leader" => new_ensemble,
     "recovery", "Abstaining member" => abstaining_member,
     "recovery", "Majority of disks lost" => majority_of_disks_lost,
+    "recovery", "Empty ensemble" => empty_ensemble,
     "recovery", "Lost quorum" => lost_quorum,
     "recovery", "Readmitting lost servers" => readmission,
     "recovery", "Readmitting lost servers with reconfig" => readmission_with_reconfig,
@@ -116,6 +117,23 @@ impl Procedure {
 }
 
 impl Hosts {
+    /// Runs the command that confirms a procedure on each of these hosts, until it prints `text`.
+    fn confirm(&self, ids: &[u16], command: &str, text: &str) {
+        for id in ids {
+            self.await_output(*id, command, text);
+        }
+    }
+
+    /// Follows steps 4 to 6 of "Majority of disks lost", with the file `backup` of server 3.
+    fn restore_everywhere(&self, procedure: &mut Procedure) {
+        self.on(&[1, 2], "cp ../server-3/backup backup");
+        let first = self.run(1, procedure.block(3));
+        let (_, rest) = first.ends_with(0).out.split_once("--epoch ").unwrap();
+        procedure.substitute("499231", rest.split(',').next().unwrap());
+        self.on(&[2, 3], procedure.block(4));
+        self.on(&self.ids, procedure.block(5));
+    }
+
     /// Follows "Lost quorum" on `survivors`, and creates `/after` there.
     fn recover(&self, procedure: &mut Procedure, survivors: &[u16]) {
         let list: Vec<String> = survivors.iter().map(u16::to_string).collect();
@@ -123,6 +141,7 @@ impl Hosts {
         self.on(survivors, procedure.block(0));
         self.on(survivors, procedure.block(1));
         self.on(survivors, procedure.block(2));
+        self.confirm(survivors, procedure.block(3), "Mode: ");
         self.create(survivors[0], "/after");
     }
 }
@@ -154,6 +173,7 @@ fn full_disk(procedure: &mut Procedure) {
     let before = snapshots();
     hosts.on(&[1], procedure.block(0));
     assert!(snapshots() < before);
+    hosts.confirm(&[1], procedure.block(1), "Mode: ");
     hosts.assert_have(&[1], "/last");
 }
 
@@ -180,6 +200,7 @@ fn corrupt_files(procedure: &mut Procedure) {
         for block in blocks {
             hosts.on(&[id], procedure.block(*block));
         }
+        hosts.confirm(&[id], procedure.block(4), "Mode: follower");
         hosts.assert_have(&[id], "/before");
     }
 }
@@ -193,6 +214,7 @@ fn corrupt_standalone_server(procedure: &mut Procedure) {
     hosts.create(1, "/lost");
     corrupt(&hosts, 1);
     hosts.on(&[1], procedure.block(0));
+    hosts.confirm(&[1], procedure.block(1), "Mode: standalone");
     hosts.assert_have(&[1], "/saved");
     assert!(!hosts.has(1, "/lost"));
 }
@@ -219,6 +241,7 @@ fn new_ensemble(procedure: &mut Procedure) {
         assert_eq!(said.ends_with(1).out.matches(ADVICE).count(), 1, "{said:?}");
     }
     hosts.on(&hosts.ids, procedure.block(0));
+    hosts.confirm(&hosts.ids, procedure.block(1), "Mode: ");
     hosts.create(1, "/first");
     hosts.assert_have(&hosts.ids, "/first");
 }
@@ -241,6 +264,7 @@ fn restoring_host_by_host(procedure: &mut Procedure) {
     procedure.substitute("499231", rest.split(',').next().unwrap());
     hosts.on(&[2, 3], procedure.block(2));
     hosts.on(&hosts.ids, procedure.block(3));
+    hosts.confirm(&hosts.ids, procedure.block(4), "Mode: ");
     hosts.create(1, "/after");
     for path in ["/before", "/after"] {
         hosts.assert_have(&hosts.ids, path);
@@ -259,10 +283,12 @@ fn abstaining_member(procedure: &mut Procedure) {
     );
     hosts.run(3, "quorate-server status zoo.cfg").ends_with(1);
     hosts.on(&[2], procedure.block(0));
+    hosts.confirm(&[2], procedure.block(1), "Mode: ");
     hosts.assert_have(&[2, 3], "/before");
 }
 
-fn majority_of_disks_lost(procedure: &mut Procedure) {
+/// Returns an ensemble without a leader, in which only server 3 still has `/before`.
+fn with_two_disks_lost() -> Hosts {
     let hosts = Hosts::running(3, "");
     hosts.stop(&[1, 2, 3]);
     hosts.home(1).wipe();
@@ -271,9 +297,48 @@ fn majority_of_disks_lost(procedure: &mut Procedure) {
     hosts.start(&[1, 2, 3]);
     hosts.await_output(1, "quorate-server status zoo.cfg", "no data");
     hosts
-        .run_in(&hosts.root, 1, procedure.block(0))
+}
+
+/// Repairs one ensemble host by host, and another with the `cluster` commands.
+fn majority_of_disks_lost(procedure: &mut Procedure) {
+    let hosts = with_two_disks_lost();
+    hosts.on(&hosts.ids, procedure.block(0));
+    hosts
+        .run(3, procedure.block(1))
+        .has("zxid=0x")
+        .has("epoch=");
+    hosts.on(&[3], procedure.block(2));
+    hosts.restore_everywhere(procedure);
+    hosts.confirm(&hosts.ids, procedure.block(6), "before");
+    drop(hosts);
+
+    let hosts = with_two_disks_lost();
+    hosts
+        .run_in(&hosts.root, 1, procedure.block(7))
         .ends_with(0);
     hosts.assert_have(&[1, 2, 3], "/before");
+}
+
+/// Two servers lose their disks, and accept a write before the third is back.
+fn empty_ensemble(procedure: &mut Procedure) {
+    let hosts = Hosts::running(3, "unanimousBootstrap=false");
+    // The restart gives the data a later epoch than the empty ensemble will have.
+    hosts.stop(&hosts.ids);
+    hosts.start(&hosts.ids);
+    hosts.create(3, "/last");
+    hosts.stop(&hosts.ids);
+    hosts.home(1).wipe();
+    hosts.home(2).wipe();
+    hosts.start(&[1, 2]);
+    hosts.create(1, "/stray");
+    hosts.start(&[3]);
+
+    hosts.on(&[3, 1, 2], procedure.block(0));
+    hosts.run(3, procedure.block(1)).ends_with(0).has("before");
+    hosts.restore_everywhere(&mut Procedure::find("recovery", "Majority of disks lost"));
+    hosts.confirm(&hosts.ids, procedure.block(2), "before");
+    hosts.assert_have(&hosts.ids, "/last");
+    assert!(!hosts.has(1, "/stray"));
 }
 
 /// The survivor with the newest history wins, although the other has the higher id.
@@ -303,6 +368,7 @@ fn readmission(procedure: &mut Procedure) {
         .has("Mode: leader");
     hosts.on(&[3], procedure.block(0));
     hosts.on(&[1, 2], procedure.block(1));
+    hosts.confirm(&hosts.ids, procedure.block(2), "Mode: ");
     hosts.assert_have(&[1, 2, 3], "/after");
     for id in [1, 2] {
         assert!(!hosts.has(id, "/missed"));
@@ -326,6 +392,7 @@ fn readmission_with_reconfig(procedure: &mut Procedure) {
             .run(3, procedure.block(1))
             .ends_with(0)
             .has(&format!("server.{id}="));
+        hosts.confirm(&[3], procedure.block(2), &format!("server.{id}="));
     }
     hosts.assert_have(&[1, 2], "/after");
     // The readmitted servers are voters, and restart as such.
@@ -359,6 +426,7 @@ fn member_with_a_newer_epoch(procedure: &mut Procedure) {
     hosts.on(&[1], procedure.block(1));
     hosts.assert_have(&survivors, "/after");
     hosts.on(&[2, 3], procedure.block(1));
+    hosts.confirm(&hosts.ids, procedure.block(2), "Mode: ");
     hosts.assert_have(&hosts.ids, "/after");
     for id in lost {
         hosts.assert_copy_has(id, "/stale-3");
@@ -395,7 +463,7 @@ fn replaced_data(procedure: &mut Procedure) {
     hosts.assert_have(&[1, 2, 3], "/alone");
     hosts.run(1, "quorate-cli doctor").has("set aside");
     hosts.on(&[1], procedure.block(2));
-    let said = hosts.run(1, "quorate-cli doctor");
+    let said = hosts.run(1, procedure.block(3));
     assert!(!said.has("0 errors").out.contains("set aside"), "{said:?}");
 }
 
@@ -414,6 +482,7 @@ fn growing_a_standalone_server(procedure: &mut Procedure) {
             hosts.assert_have(&[1, 3], "/alone");
         }
         hosts.on(&[2], procedure.block(1));
+        hosts.confirm(&hosts.ids, procedure.block(3), "Mode: ");
         hosts.assert_have(&hosts.ids, "/alone");
     }
 }
@@ -440,6 +509,7 @@ fn superseded_server(procedure: &mut Procedure) {
         &[3],
         Procedure::find("recovery", "Readmitting lost servers").block(0),
     );
+    hosts.confirm(&[1, 2], procedure.block(1), "Mode: ");
     hosts.assert_have(&hosts.ids, "/after");
 }
 

@@ -19,6 +19,7 @@ pub(super) fn adding_a_server(procedure: &mut Procedure) {
     // Unlike systemd, `quorate-server restart` refuses to interrupt the service.
     procedure.substitute("restart quorate", "stop quorate; systemctl start quorate");
     hosts.on(&[1, 2], procedure.block(1));
+    hosts.confirm(&[1, 2, 4], procedure.block(2), "Mode: ");
     hosts.assert_have(&[1, 2, 4], "/before");
 }
 
@@ -51,6 +52,7 @@ pub(super) fn moving_an_ensemble(procedure: &mut Procedure) {
             .has("members.dynamic.*");
     }
     new.on(&new.ids, procedure.block(1));
+    new.confirm(&new.ids, procedure.block(2), "Mode: ");
     new.create(3, "/copy");
     new.assert_have(&new.ids, "/before");
     assert!(!old.has(3, "/copy"));
@@ -96,9 +98,10 @@ pub(super) fn server_of_another_ensemble(procedure: &mut Procedure) {
     hosts.await_output(1, procedure.block(0), "belongs to another ensemble");
     hosts.await_output(2, "quorate-cli doctor", "a server of another ensemble");
 
-    let mut procedure = Procedure::find("recovery", "Corrupt or missing files");
-    hosts.on(&[1], procedure.block(1));
-    hosts.on(&[1], procedure.block(3));
+    let mut remedy = Procedure::find("recovery", "Corrupt or missing files");
+    hosts.on(&[1], remedy.block(1));
+    hosts.on(&[1], remedy.block(3));
+    hosts.confirm(&hosts.ids, procedure.block(1), "Mode: ");
     hosts.assert_have(&[1], "/since");
 }
 
