@@ -229,7 +229,7 @@ fn book_lists_all_pages_and_has_no_links_outside() {
     let docs = root().join("docs").canonicalize().unwrap();
     let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
     let listed = enclosed(&summary, "](", ")").map(|(_, page)| docs.join(page));
-    let listed: BTreeSet<PathBuf> = listed.collect();
+    let listed: BTreeSet<PathBuf> = listed.map(|page| page.canonicalize().unwrap()).collect();
     for folder in ["manual", "spec"] {
         let missing = texts(&docs.join(folder), "md").into_keys();
         let missing: Vec<_> = missing.filter(|page| !listed.contains(page)).collect();
