@@ -509,7 +509,10 @@ impl Client {
         let subscription = watch.map(|(kind, path)| {
             let (chroot, on_drop) = (self.chroot.clone(), Arc::clone(&session.on_watch_drop));
             let (kind, lifetime) = match kind {
-                WatchKind::Values => (WatchKind::Persistent, Lifetime::Connection),
+                WatchKind::Value => (
+                    WatchKind::Data { absent: false },
+                    Lifetime::WhileValuesArrive,
+                ),
                 _ if self.scope.outlives_sessions() => (kind, Lifetime::Client),
                 _ => (kind, Lifetime::Session),
             };

@@ -214,3 +214,5 @@ pub use tokio_rustls::rustls;
 pub use transaction::{MultiRead, ReadResult, Transaction, TransactionResult};
 pub use watch::event::{EventKind, WatchedEvent};
 pub use watch::handles::{OneshotWatch, PersistentWatch};
+#[doc(hidden)]
+pub use watch::value::{ValueChange, ValueWatch};

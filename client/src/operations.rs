@@ -4,10 +4,9 @@ use bytes::Bytes;
 use quorate_proto::jute::Encode;
 use quorate_proto::path::{self, PathError};
 use quorate_proto::{
-    Acl, AddWatchMode, Create2Response, ErrorCode, Extensions, GetAclResponse,
-    GetAllChildrenNumberResponse, GetChildren2Response, GetChildrenResponse, GetEphemeralsResponse,
-    OpCode, PathRecord, SetDataRequest, Stat, StatResponse, VersionRequest,
-    WatchRequest as WatchRecord, WatchedRequest,
+    Acl, AddWatchMode, Create2Response, ErrorCode, GetAclResponse, GetAllChildrenNumberResponse,
+    GetChildren2Response, GetChildrenResponse, GetEphemeralsResponse, OpCode, PathRecord,
+    SetDataRequest, Stat, StatResponse, VersionRequest, WatchRequest as WatchRecord,
 };
 
 use crate::call::{FRAME_OVERHEAD, data, nothing, watched};
@@ -123,20 +122,6 @@ impl Client {
     #[doc(alias = "getData")]
     pub fn get_data(&self, path: &str) -> Reply<(Bytes, Stat)> {
         self.read(OpCode::GetData, path, |context, response, _| {
-            let (data, stat) = data(context, response)?;
-            Ok((data.unwrap_or_default(), stat))
-        })
-    }
-
-    /// Like [`get_data`](Client::get_data), and asks the server to send
-    /// [values](PersistentWatch::value_at) to the [watch](Client::watch_for_values) on `path`.
-    #[doc(hidden)]
-    pub fn get_data_and_values(&self, path: &str) -> Reply<(Bytes, Stat)> {
-        let body = |path: &str, out: &mut Vec<u8>| {
-            WatchedRequest { path, watch: false }.encode(out);
-            Extensions::VALUES.encode(out);
-        };
-        self.call(OpCode::GetData, path, 4, body, |context, response, _| {
             let (data, stat) = data(context, response)?;
             Ok((data.unwrap_or_default(), stat))
         })
@@ -374,13 +359,6 @@ impl Client {
     #[doc(alias("addWatch", "PERSISTENT"))]
     pub fn watch(&self, path: &str) -> Reply<PersistentWatch> {
         self.add_watch(path, WatchKind::Persistent, AddWatchMode::Persistent)
-    }
-
-    /// Like [`watch`](Client::watch), but ends with the connection, so that the client can still
-    /// move to a server without persistent watches.
-    #[doc(hidden)]
-    pub fn watch_for_values(&self, path: &str) -> Reply<PersistentWatch> {
-        self.add_watch(path, WatchKind::Values, AddWatchMode::Persistent)
     }
 
     /// Sets a persistent recursive watch on a znode, which need not exist. It reports creations,

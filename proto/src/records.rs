@@ -457,6 +457,11 @@ impl Extensions {
     /// The server may append a [`GetDataResponse`] to the events of a persistent watch. A client
     /// subscribes by appending this number to a `getData` of the watched znode.
     pub const VALUES: i32 = 32;
+
+    /// The server may append a [`GetDataResponse`] to the next event of a one-shot data watch, which
+    /// then stays set for one more event. A client subscribes by appending this number to a
+    /// `getData` or `exists` of the watched znode.
+    pub const NEXT_VALUE: i32 = 64;
 }
 
 /// The server's reply to a [`ConnectRequest`]. It has no header.

@@ -49,8 +49,8 @@ struct WatchEntry {
     watcher: WatcherId,
     data: Modes,
     child: Modes,
-    /// Whether the persistent watch receives values (spec: extensions, section 7).
-    wants_value: bool,
+    /// The modes of `data` that are subscribed to values (spec: extensions, section 7).
+    values: Modes,
 }
 
 impl WatchEntry {
@@ -319,7 +319,7 @@ impl<S: Clone> Watches<S> {
                 watcher,
                 data: Modes::NONE,
                 child: Modes::NONE,
-                wants_value: false,
+                values: Modes::NONE,
             };
             watched.entries.insert(position, entry);
             self.watchers.add_path(watcher, id, watched.memory());
@@ -341,46 +341,61 @@ impl<S: Clone> Watches<S> {
         self.total += entry.tables() - before;
     }
 
-    /// Subscribes the persistent watch of `watcher` on `path`, if there is one, to values.
-    pub(crate) fn send_values(&mut self, watcher: u64, path: &str) {
+    /// Subscribes the watch of this kind that `watcher` has on `path`, if there is one, to values.
+    pub(crate) fn send_values(&mut self, watcher: u64, path: &str, kind: WatcherType) {
+        let (mode, _) = selected(kind);
         if let Some((watcher, id)) = self.watchers.find(watcher).zip(self.paths.find(path))
             && let Some(watched) = self.paths.at_mut(id)
             && let Ok(position) = watched.position(watcher)
+            && watched.entries[position].data.has(mode)
         {
-            let entry = &mut watched.entries[position];
-            entry.wants_value = entry.data.has(Modes::PERSISTENT);
+            watched.entries[position].values.add(mode);
         }
     }
 
     /// Calls `notify` once for each watcher of `event` at `path`, and removes the one-shot watches
     /// that fired.
     pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
-        self.fire_with_values(event, path, |sink, _| notify(sink));
+        self.fire_with_values(event, path, |sink, _| {
+            notify(sink);
+            false
+        });
     }
 
-    /// Like [`fire`](Self::fire), and tells `notify` whether the watcher wants the value.
+    /// Like [`fire`](Self::fire), and tells `notify` whether the watcher wants the value. `notify`
+    /// returns whether it has sent one. A one-shot watch then stays, without its subscription, so
+    /// that the client learns when that value is outdated.
     pub(crate) fn fire_with_values(
         &mut self,
         event: EventType,
         path: &str,
-        mut notify: impl FnMut(&S, bool),
+        mut notify: impl FnMut(&S, bool) -> bool,
     ) {
         let (data, child) = triggered_tables(event);
         let is_triggered = |entry: &WatchEntry| {
             (data && entry.data != Modes::NONE) || (child && entry.child != Modes::NONE)
         };
         let id = self.paths.find(path);
-        let watched = id.and_then(|id| self.paths.at(id));
-        let entries = watched.map_or(&[][..], |watched| &watched.entries);
-        let notified = entries.iter().filter(|entry| is_triggered(entry));
-        notified.for_each(|entry| self.notify(entry, &mut |sink| notify(sink, entry.wants_value)));
+        let watched = id.and_then(|id| self.paths.at_mut(id));
+        let entries = watched.into_iter().flat_map(|at| &mut at.entries);
+        for entry in entries.filter(|entry| is_triggered(entry)) {
+            let wants_value = entry.values != Modes::NONE;
+            let watcher = self.watchers.at(entry.watcher);
+            let has_value = watcher.is_some_and(|watcher| notify(&watcher.sink, wants_value));
+            if data && !has_value {
+                entry.values.remove(Modes::STANDARD);
+            }
+        }
         if data && self.recursive > 0 {
+            let watched = id.and_then(|id| self.paths.at(id));
             let notified = |watcher| {
                 watched
                     .and_then(|at| at.get(watcher))
                     .is_some_and(is_triggered)
             };
-            self.notify_ancestors(path, notified, &mut |sink| notify(sink, false));
+            self.notify_ancestors(path, notified, &mut |sink| {
+                notify(sink, false);
+            });
         }
         if let Some(id) = id {
             self.take_one_shots(id, data, child);
@@ -448,6 +463,8 @@ impl<S: Clone> Watches<S> {
         }
     }
 
+    /// Removes the one-shot watches that have fired. One that is still subscribed has been sent a
+    /// value, and loses only its subscription.
     fn take_one_shots(&mut self, id: PathId, data: bool, child: bool) {
         let Some(watched) = self.paths.at_mut(id) else {
             return;
@@ -455,7 +472,7 @@ impl<S: Clone> Watches<S> {
         let memory = watched.memory();
         watched.entries.retain(|entry| {
             let before = entry.tables();
-            if data {
+            if data && !entry.values.remove(Modes::STANDARD) {
                 entry.data.remove(Modes::STANDARD);
             }
             if child {
@@ -550,7 +567,7 @@ impl<S: Clone> Watches<S> {
         let before = entry.tables();
         let had_data = entry.data.remove(data);
         let had_child = entry.child.remove(child);
-        entry.wants_value &= entry.data.has(Modes::PERSISTENT);
+        entry.values.remove(data);
         self.total -= before - entry.tables();
         if entry.tables() == 0 {
             watched.entries.remove(position);

@@ -331,7 +331,9 @@ impl Connection {
             match frame.header.xid {
                 xid::NOTIFICATION => {
                     received.events += 1;
-                    notify(&frame, registry, status)?;
+                    if let Some(removal) = notify(&frame, registry, status)? {
+                        self.pipeline.send_removal(removal);
+                    }
                 }
                 xid::PING => heartbeat = self.heartbeats.pings.pop_front().or(heartbeat),
                 xid::AUTH => {

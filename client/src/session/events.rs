@@ -4,30 +4,35 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_proto::jute::{DecodeError, Reader};
-use quorate_proto::{ErrorCode, GetDataResponse, ReplyHeader, WatcherEvent};
+use quorate_proto::{ErrorCode, EventType, GetDataResponse, ReplyHeader, WatcherEvent};
 
 use crate::net::wire::{Frame, invalid};
 use crate::session::status::Status;
 use crate::watch::cursor::Event;
 use crate::watch::event::EventKind;
-use crate::watch::registry::Registry;
+use crate::watch::registry::{Registry, Removal};
 
 /// Delivers a watch event, and records its zxid so that the client does not reconnect to a server
-/// that is behind it.
-pub(super) fn notify(frame: &Frame, registry: &mut Registry, status: &Status) -> io::Result<()> {
+/// that is behind it. Returns a watch to remove on the server.
+pub(super) fn notify(
+    frame: &Frame,
+    registry: &mut Registry,
+    status: &Status,
+) -> io::Result<Option<Removal>> {
     let mut reader = Reader::new(&frame.body);
     let event: WatcherEvent<'_> = reader.read().map_err(invalid)?;
-    if !reader.is_empty()
+    let zxid = Some(frame.header.zxid).filter(|zxid| *zxid > 0);
+    status.saw_zxid(frame.header.zxid);
+    if event.kind == EventType::NodeDataChanged
+        && !reader.is_empty()
         && let Ok(GetDataResponse { data, stat }) = reader.read()
     {
         // A slice would keep the whole input buffer alive.
         let data = Bytes::copy_from_slice(data.unwrap_or_default());
-        registry.offer_value(event.path, &data, stat);
+        return Ok(registry.dispatch_value(event.path, zxid, &data, stat));
     }
-    let zxid = Some(frame.header.zxid).filter(|zxid| *zxid > 0);
-    status.saw_zxid(frame.header.zxid);
     registry.dispatch(event.kind, event.path, zxid);
-    Ok(())
+    Ok(None)
 }
 
 /// Delivers the events that a server has replayed.

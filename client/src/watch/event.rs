@@ -64,6 +64,7 @@ pub(crate) enum WatchKind {
     Persistent,
     /// A persistent watch on a znode and its descendants.
     PersistentRecursive,
-    /// A `Persistent` watch that ends with its connection. The session task sees only the former.
-    Values,
+    /// A `Data` watch that outlasts the events that carry a value. The session task sees only the
+    /// former.
+    Value,
 }

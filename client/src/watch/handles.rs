@@ -6,9 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures::Stream;
-use quorate_proto::Stat;
 
 use crate::error::Error;
 use crate::watch::event::WatchedEvent;
@@ -120,13 +118,6 @@ impl PersistentWatch {
     /// Returns the path of the watched znode.
     pub fn path(&self) -> &str {
         self.0.path()
-    }
-
-    /// Takes the data and stat that the server has sent with the event of `zxid`. Only the latest
-    /// are kept, and a server may omit them.
-    #[doc(hidden)]
-    pub fn value_at(&mut self, zxid: i64) -> Option<(Bytes, Stat)> {
-        self.0.mailbox().take_value(zxid)
     }
 }
 

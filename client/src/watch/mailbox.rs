@@ -19,11 +19,14 @@ const MAX_QUEUED_EVENTS: usize = 4096;
 /// Notifies the session task that the application has dropped a watch.
 pub(crate) type OnDrop = Arc<dyn Fn(Arc<Mailbox>) + Send + Sync>;
 
-/// How long a persistent watch lasts.
+/// How long a watch lasts. An ordinary one-shot watch ignores this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lifetime {
-    Connection,
+    /// A one-shot watch that ends with its first event without a value.
+    WhileValuesArrive,
+    /// A persistent watch that ends with its session.
     Session,
+    /// A persistent watch that continues in the next session.
     Client,
 }
 
@@ -82,14 +85,18 @@ impl Mailbox {
         });
     }
 
+    /// Stores the znode's latest value in place of an event.
     pub(super) fn set_value(&self, data: Bytes, stat: Stat) {
-        self.inner.lock().value = Some(Box::new((data, stat)));
+        self.change(|inner| inner.value = Some(Box::new((data, stat))));
     }
 
-    /// Takes the value, if it is that of the transaction `zxid`.
-    pub(super) fn take_value(&self, zxid: i64) -> Option<(Bytes, Stat)> {
-        let value = self.inner.lock().value.take_if(|it| it.1.mzxid == zxid);
-        value.map(|it| *it)
+    /// Returns whether there is a value that the consumer has not taken.
+    pub(super) fn has_value(&self) -> bool {
+        self.inner.lock().value.is_some()
+    }
+
+    pub(super) fn take_value(&self) -> Option<(Bytes, Stat)> {
+        self.inner.lock().value.take().map(|value| *value)
     }
 
     /// Records that later events may be missing.

@@ -5,3 +5,4 @@ pub(crate) mod event;
 pub(crate) mod handles;
 pub(crate) mod mailbox;
 pub(crate) mod registry;
+pub(crate) mod value;

@@ -243,11 +243,31 @@ impl Registry {
         .all(|table| !table.contains_key(path))
     }
 
-    /// Passes the value that came with an event to the persistent watches on `path`.
-    pub(crate) fn offer_value(&self, path: &str, data: &Bytes, stat: Stat) {
-        for watcher in self.persistent.get(path).iter().flat_map(|it| &it.watchers) {
-            watcher.mailbox.set_value(data.clone(), stat);
-        }
+    /// Delivers a data change that carries the new value. The server keeps its one-shot watch after
+    /// such an event, so this returns that watch if nothing needs it.
+    #[must_use]
+    pub(crate) fn dispatch_value(
+        &mut self,
+        path: &str,
+        zxid: Option<i64>,
+        data: &Bytes,
+        stat: Stat,
+    ) -> Option<Removal> {
+        let oneshots = self.data.remove_entry(path);
+        self.dispatch(EventType::NodeDataChanged, path, zxid);
+        let (key, mut slot) = oneshots?;
+        slot.watchers.retain_mut(|watcher| {
+            let stays = watcher.mailbox.lifetime == Lifetime::WhileValuesArrive;
+            if stays {
+                watcher.set_at = watcher.set_at.max(stat.mzxid);
+                watcher.mailbox.set_value(data.clone(), stat);
+            } else {
+                watcher.mailbox.deliver(EventKind::DataChanged, path, zxid);
+            }
+            stays
+        });
+        self.data.insert(key, slot);
+        self.tidy(WatchKind::Data { absent: false }, path)
     }
 
     /// Delivers an event to all matching watches.
@@ -372,10 +392,6 @@ impl Registry {
             self.table(kind).retain(|_, slot| {
                 (slot.pending, slot.unserved) = (0, 0);
                 slot.on_server = false;
-                let is_over = |w: &mut Watcher| w.mailbox.lifetime == Lifetime::Connection;
-                for watcher in slot.watchers.extract_if(.., is_over) {
-                    watcher.mailbox.end(Error::Closed);
-                }
                 !slot.watchers.is_empty()
             });
         }
@@ -451,9 +467,9 @@ impl Registry {
 
     fn table(&mut self, kind: WatchKind) -> &mut Table {
         match kind {
-            WatchKind::Data { .. } => &mut self.data,
+            WatchKind::Data { .. } | WatchKind::Value => &mut self.data,
             WatchKind::Children => &mut self.children,
-            WatchKind::Persistent | WatchKind::Values => &mut self.persistent,
+            WatchKind::Persistent => &mut self.persistent,
             WatchKind::PersistentRecursive => &mut self.recursive,
         }
     }
@@ -477,9 +493,9 @@ impl WatchKind {
 
     fn watcher_type(self) -> WatcherType {
         match self {
-            WatchKind::Data { .. } => WatcherType::Data,
+            WatchKind::Data { .. } | WatchKind::Value => WatcherType::Data,
             WatchKind::Children => WatcherType::Children,
-            WatchKind::Persistent | WatchKind::Values => WatcherType::Persistent,
+            WatchKind::Persistent => WatcherType::Persistent,
             WatchKind::PersistentRecursive => WatcherType::PersistentRecursive,
         }
     }
@@ -678,9 +694,11 @@ mod tests {
             let nodes = recursive || on(&self.nodes, WatcherType::Persistent);
             let lists = recursive || on(&self.lists, WatcherType::Persistent);
             match kind {
-                WatchKind::Data { .. } => nodes || on(&self.nodes, WatcherType::Data),
+                WatchKind::Data { .. } | WatchKind::Value => {
+                    nodes || on(&self.nodes, WatcherType::Data)
+                }
                 WatchKind::Children => lists || on(&self.lists, WatcherType::Children),
-                WatchKind::Persistent | WatchKind::Values => nodes && lists,
+                WatchKind::Persistent => nodes && lists,
                 WatchKind::PersistentRecursive => recursive,
             }
         }

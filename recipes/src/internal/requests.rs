@@ -128,11 +128,6 @@ impl Requests<'_> {
         optional(self.retry(|| self.client.get_data(path)).await)
     }
 
-    /// Like [`data`](Self::data), and subscribes the watch on `path` to the znode's values.
-    pub(crate) async fn data_and_values(self, path: &str) -> Response<Found> {
-        optional(self.retry(|| self.client.get_data_and_values(path)).await)
-    }
-
     pub(crate) async fn stat(self, path: &str) -> Response<Option<Stat>> {
         self.retry(|| self.client.exists(path)).await
     }

@@ -13,6 +13,7 @@ mod cache_reads;
 mod chroot;
 mod clock;
 mod config;
+mod config_watchers;
 mod coordination;
 mod costs;
 mod counter;

@@ -21,6 +21,7 @@ mod reaping;
 mod reply_replay;
 mod sessions;
 mod shutdown;
+mod values;
 mod weights;
 
 use std::io::{self, Read, Write};

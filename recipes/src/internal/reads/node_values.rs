@@ -2,17 +2,15 @@
 
 use async_stream::try_stream;
 use bytes::Bytes;
-use futures::future::OptionFuture;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream};
 use quorate_client::{
-    Client, Error as ClientError, EventKind, OneshotWatch, PersistentWatch, Stat, State,
+    Client, Error as ClientError, OneshotWatch, Stat, State, ValueChange, ValueWatch,
 };
-use quorate_proto::Extensions;
 use tokio::sync::watch;
 
-use super::watched_read::{changed, read_watched};
+use super::watched_read::changed;
 use crate::error::{Error, session_was_renewed};
-use crate::internal::requests::{Found, Requests};
+use crate::internal::requests::{Found, Requests, optional};
 
 /// Returns a stream of the znode's current state and each change. It survives session expiry, and
 /// ends after any other error.
@@ -59,13 +57,21 @@ pub(crate) fn watch_node_and_connection(
     })
 }
 
-/// Reads a znode and waits for its changes. A server that sends values with its events gets a
-/// persistent watch, so that a change needs no request.
+/// Reads a znode and waits for its changes. It requests one value at a time, so that the server sends
+/// values no faster than the consumer takes them.
 struct Follower {
     client: Client,
     path: String,
-    events: Option<PersistentWatch>,
-    oneshot: Option<OneshotWatch>,
+    /// The watch of the last read.
+    watch: Option<Watch>,
+    /// Whether a value was outdated before the consumer took it, and the consumer has not had to wait
+    /// since. A value that is requested in advance would then be wasted as well.
+    is_behind: bool,
+}
+
+enum Watch {
+    Creation(OneshotWatch),
+    Value(ValueWatch),
 }
 
 impl Follower {
@@ -73,8 +79,8 @@ impl Follower {
         Follower {
             client,
             path,
-            events: None,
-            oneshot: None,
+            watch: None,
+            is_behind: false,
         }
     }
 
@@ -92,51 +98,49 @@ impl Follower {
     }
 
     async fn try_read(&mut self) -> Result<Found, ClientError> {
-        let (client, path) = (&self.client, &self.path);
-        if client.has_extension(Extensions::VALUES) {
-            let watch = self.events.is_none().then(|| client.watch_for_values(path));
-            let read = Requests::new(client).data_and_values(path);
-            let (watch, found) = tokio::join!(biased; OptionFuture::from(watch), read);
-            self.events = self.events.take().or(watch.and_then(Result::ok));
-            // Only a one-shot watch reports the creation of a znode that the client may not read.
-            if self.events.is_some()
-                && let Some(found) = found?
-            {
-                self.oneshot = None;
-                return Ok(Some(found));
+        let requests = Requests::new(&self.client);
+        let read = || ValueWatch::read(&self.client, &self.path, !self.is_behind);
+        loop {
+            if let Some((data, stat, watch)) = optional(requests.retry(read).await)? {
+                self.watch = Some(Watch::Value(watch));
+                return Ok(Some((data, stat)));
+            }
+            if let (None, watch) = requests.stat_watched(&self.path).await? {
+                self.watch = Some(Watch::Creation(watch));
+                return Ok(None);
             }
         }
-        self.events = None;
-        let (found, watch) = read_watched(client, path).await?;
-        self.oneshot = Some(watch);
-        Ok(found)
     }
 
     /// Waits until the znode may have changed, and returns its value if the server has sent that.
     /// After a cancellation, the caller must read again.
     async fn changed(&mut self) -> Result<Option<(Bytes, Stat)>, ClientError> {
-        if let Some(watch) = self.oneshot.take() {
-            return changed(&self.client, watch).await.map(|()| None);
+        match self.watch.take() {
+            Some(Watch::Value(watch)) => self.value_changed(watch).await,
+            Some(Watch::Creation(watch)) => changed(&self.client, watch).await.map(|()| None),
+            None => Ok(None),
         }
-        let mut last = None;
-        while let Some(events) = &mut self.events {
-            // An event precedes every reply that reflects it, so only the last is certain to be no
-            // older than the previous read.
-            let next = match last {
-                None => Some(events.next().await),
-                Some(_) => events.next().now_or_never(),
-            };
-            match next {
-                Some(Some(Ok(event))) if event.kind == EventKind::ChildrenChanged => {}
-                Some(Some(Ok(event))) => last = Some(event),
-                // The next read reports the cause, if it persists.
-                Some(_) => self.events = None,
-                None => {
-                    let last = last.filter(|event| event.kind == EventKind::DataChanged);
-                    return Ok(last.and_then(|event| events.value_at(event.zxid?)));
-                }
+    }
+
+    async fn value_changed(&mut self, mut watch: ValueWatch) -> Result<Found, ClientError> {
+        let change = if let Some(change) = watch.changed().now_or_never() {
+            change
+        } else {
+            self.is_behind = false;
+            watch.request_value(&self.client);
+            watch.changed().await
+        };
+        match change {
+            Ok(ValueChange::Value(data, stat)) => {
+                self.watch = Some(Watch::Value(watch));
+                Ok(Some((data, stat)))
             }
+            Ok(ValueChange::Event(_)) => {
+                self.is_behind |= watch.has_unused_value();
+                Ok(None)
+            }
+            Err(error) if session_was_renewed(&self.client, &error) => Ok(None),
+            Err(error) => Err(error),
         }
-        Ok(None)
     }
 }

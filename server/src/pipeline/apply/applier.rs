@@ -413,21 +413,21 @@ impl Dispatcher<'_> {
                     encode_event(self.frame, self.zxid, event, path);
                 }
                 if !public && !acl.permits(Perms::READ, &connection.ids()) {
-                    return;
+                    return false;
                 }
                 if self.lagging {
                     to_disconnect.push(Arc::clone(connection));
-                    return;
+                    return false;
                 }
-                let mut frame = &*self.frame;
-                if let Some(node) = node.filter(|_| wants_value)
-                    && connection.backlog() <= MAX_VALUE_BACKLOG
-                    && let Some(longer) =
-                        with_value.get_or_insert_with(|| value_frame(self.txn, self.zxid, node))
-                {
-                    frame = longer;
-                }
+                let longer = node
+                    .filter(|_| wants_value && connection.backlog() <= MAX_VALUE_BACKLOG)
+                    .and_then(|node| {
+                        let encode = || value_frame(self.txn, self.zxid, node);
+                        with_value.get_or_insert_with(encode).as_ref()
+                    });
+                let frame = longer.unwrap_or(self.frame);
                 send_event(connection, frame, self.tally, self.filled);
+                longer.is_some()
             });
         if watchers > 0 {
             self.metrics.triggered_watches(event).add(watchers, 1);

@@ -255,15 +255,12 @@ impl<'a> ReadHandler<'a> {
             GetDataResponse { data, stat }.encode(out);
             return Ok(None);
         }
-        let subscription = self.request.body.get(size_of::<i32>() + path.len() + 1..);
-        if subscription == Some(&Extensions::VALUES.to_be_bytes()) {
-            let id = self.request.connection.id();
-            self.service.watches.lock().send_values(id, path);
-        }
-        let node = self.readable(path)?;
-        if watch {
+        let node = self.readable(path);
+        if watch && node.is_ok() {
             self.watch(|watches, id, sink| watches.watch_data(id, sink, path))?;
         }
+        self.subscribe_to_values(path);
+        let node = node?;
         let encode = |out: &mut Vec<u8>| {
             node.data().encode(out);
             node.stat().encode(out);
@@ -277,6 +274,20 @@ impl<'a> ReadHandler<'a> {
         }
         encode(out);
         Ok(None)
+    }
+
+    /// Subscribes the connection's watch on `path` to values, if the number of such a feature follows
+    /// the request's path and watch flag (spec: extensions, section 7).
+    fn subscribe_to_values(&self, path: &str) {
+        let rest = self.request.body.get(size_of::<i32>() + path.len() + 1..);
+        let feature = rest.and_then(|rest| rest.try_into().ok());
+        let kind = match feature.map(i32::from_be_bytes) {
+            Some(Extensions::NEXT_VALUE) => WatcherType::Data,
+            Some(Extensions::VALUES) => WatcherType::Persistent,
+            _ => return,
+        };
+        let id = self.request.connection.id();
+        self.service.watches.lock().send_values(id, path, kind);
     }
 
     /// Echoes the path. The response to a heartbeat also states whether the leader has renewed the
@@ -301,7 +312,7 @@ impl<'a> ReadHandler<'a> {
         let features = self.service.replay.features() | confirms;
         (features != 0).then_some(Extensions {
             version: 1,
-            features: features | Extensions::VALUES,
+            features: features | Extensions::VALUES | Extensions::NEXT_VALUE,
         })
     }
 
@@ -317,6 +328,7 @@ impl<'a> ReadHandler<'a> {
         if watch {
             self.watch(|watches, id, sink| watches.watch_data(id, sink, path))?;
         }
+        self.subscribe_to_values(path);
         node.ok_or(ErrorCode::NO_NODE)?.stat().encode(out);
         Ok(())
     }
