@@ -18,6 +18,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 LISTS = ROOT / ".ci" / "interface"
 CRATES = ["quorate-proto", "quorate-client", "quorate-recipes", "quorate-server", "quorate-simulation"]
+# The package and library name of an internal crate, whose items count where another re-exports them.
+INTERNAL_PACKAGE, INTERNAL_LIBRARY = "quorate-zab", "zab"
 # The optional features that are part of the stable API.
 FEATURES = "quorate-client/tls,quorate-client/metrics"
 
@@ -25,7 +27,7 @@ FEATURES = "quorate-client/tls,quorate-client/metrics"
 def document():
     """Runs rustdoc once for all crates, so that they share one build of their dependencies."""
     command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps", "--features", FEATURES]
-    command += [f"--package={crate}" for crate in CRATES]
+    command += [f"--package={crate}" for crate in [*CRATES, INTERNAL_PACKAGE]]
     flags = "-Z unstable-options --output-format json"
     json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-unstable"), "RUSTDOCFLAGS": flags}
     subprocess.run(command, cwd=ROOT, env={**os.environ, **json_output}, check=True)
@@ -163,9 +165,17 @@ class Interface:
 
     def __init__(self, documented):
         self.items = documented["index"]
+        self.paths = documented["paths"]
         self.lines = set()
         root = self.item(documented["root"])
         self.add(root, "", root["name"], frozenset())
+
+    def add_internal(self, path: list[str], parent: str, name: str) -> None:
+        """Adds the item of the internal crate that is defined at `path`."""
+        internal = Interface(documented(INTERNAL_LIBRARY))
+        internal.lines = self.lines
+        (id,) = (id for id, summary in internal.paths.items() if summary["path"] == path)
+        internal.add(internal.item(id), parent, name, frozenset())
 
     def item(self, id):
         return self.items.get(str(id)) if id is not None else None
@@ -207,11 +217,14 @@ class Interface:
 
     def add_use(self, use, parent, within):
         target = self.item(use["id"])
+        path = self.paths.get(str(use["id"]), {}).get("path", [""])
         if use["is_glob"]:
             kind, inner = only(target["inner"]) if target else ("", {})
             self.add_all(inner.get("variants" if kind == "enum" else "items", []), parent, within)
         elif target and target["id"] not in within:
             self.add({**target, "visibility": "public"}, parent, use["name"], within)
+        elif not target and path[0] == INTERNAL_LIBRARY:
+            self.add_internal(path, parent, use["name"])
         else:
             self.lines.add(f"use {parent}::{use['name']}")
 

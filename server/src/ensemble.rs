@@ -449,16 +449,13 @@ impl EnsembleBuilder {
     fn member(&self, id: ServerId, ports: &Ports) -> Result<Member, ServerError> {
         let observes = (self.voters + 1..=self.voters + self.observers)
             .any(|number| i64::try_from(number) == Ok(id.0));
-        Ok(Member {
-            addresses: vec![ports.address().map_err(ServerError::Scratch)?],
-            role: if observes {
-                PeerType::Observer
-            } else {
-                PeerType::Participant
-            },
-            client: ports.client_address(),
-            secure_client: None,
-        })
+        let role = if observes {
+            PeerType::Observer
+        } else {
+            PeerType::Participant
+        };
+        let address = ports.address().map_err(ServerError::Scratch)?;
+        Ok(Member::new(address, role, ports.client_address()))
     }
 
     fn slot(

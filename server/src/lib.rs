@@ -25,24 +25,21 @@ mod error;
 mod escape;
 #[doc(hidden)]
 pub mod member;
-mod membership;
 #[doc(hidden)]
 pub mod pipeline;
 mod platform;
-mod properties;
 mod runtime;
 mod server;
 pub mod session;
 pub mod storage;
+#[cfg(test)]
+mod test_entries;
 pub mod tree;
 pub mod txn;
 mod watches;
-#[doc(hidden)]
-pub mod zab;
 
 pub use ensemble::{Ensemble, EnsembleBuilder};
 pub use error::ServerError;
-pub use membership::ServerId;
 #[doc(hidden)]
 pub use runtime::listener::ipv4_fallback;
 #[doc(hidden)]
@@ -54,3 +51,8 @@ pub use runtime::tls::{Certificate, ValidityProblem, own_certificate};
 pub use runtime::word_client::ask_with_tls;
 pub use server::role::Role;
 pub use server::{Builder, Server};
+#[doc(hidden)]
+pub use zab;
+use zab::membership;
+#[doc(inline)]
+pub use zab::membership::ServerId;

@@ -7,16 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_proto::Zxid;
+use quorate_proto::java::properties;
 use tempfile::NamedTempFile;
 
 use crate::cli::args::Options;
 use crate::cli::pid_file::{self, Holder};
 use crate::cli::{owner, restore, server_files};
 use crate::config::{Config, DynamicFiles};
+use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
+use crate::platform;
 use crate::storage::disk::{RealDisk, directory};
 use crate::storage::{DataLock, Storage};
-use crate::{platform, properties};
 
 /// Appended to the name of the configuration file for the copy of its old content.
 const BACKUP_EXTENSION: &str = "before-recovery";
@@ -123,7 +125,7 @@ fn prepare(
         ));
     };
     storage.inspect().map_err(io::Error::other)?;
-    let shown = Membership::shown_by(&recovered.tree);
+    let shown = stored_membership(&recovered.tree);
     let effective = DynamicFiles::new(config).effective(ensemble.into(), shown);
     let effective = effective.map_err(io::Error::other)?;
     let (origin, committed) = (effective.describe(), effective.committed);

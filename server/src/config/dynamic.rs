@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use quorate_proto::Zxid;
+use quorate_proto::java::numbers::hexadecimal;
+use quorate_proto::java::properties;
 
 use super::Config;
 use super::effective::{EffectiveMembership, foreign_error, is_foreign};
 use crate::membership::{Members, Membership, ServerId};
-use crate::properties::{self, hexadecimal};
 use crate::storage::StorageError;
 use crate::storage::disk::{self, Disk, RealDisk, directory};
 use crate::storage::epoch::is_across_recovery;

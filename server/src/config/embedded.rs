@@ -2,10 +2,11 @@
 
 use std::path::{self, Path, PathBuf};
 
+use quorate_proto::java::properties;
+
 use super::{Config, ConfigError, Member, Problem, ProblemKind, SettingOrigin, Source};
 use crate::error::ServerError;
 use crate::membership::is_wildcard;
-use crate::properties;
 use crate::storage::StorageError;
 use crate::storage::disk::LatchedDisk;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_proto::java::properties;
 use quorate_proto::sasl::{PasswordHash, Purpose};
 
 use super::Secret;
-use crate::properties;
 
 /// The users that can authenticate with SASL DIGEST-MD5.
 ///

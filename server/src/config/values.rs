@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use quorate_proto::java::numbers::{integer, port};
+
 use super::auth_to_local::AuthToLocal;
 use super::types::{ClientAuth, FourLetterWords, Secret};
 use super::{DigestAlgorithm, file_url};
 use crate::membership::PeerType;
-use crate::properties::{integer, port};
 use crate::storage::snapshot::Compression;
 
 /// The keys whose numbers Apache reads by `Integer.getInteger` or `Long.getLong`.

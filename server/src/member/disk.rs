@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::Zxid;
 
+use super::stored_membership::stored_membership;
 use crate::config::DynamicFiles;
 use crate::error::ServerError;
 use crate::storage::StorageError;
@@ -168,7 +169,7 @@ impl MemberDisk {
                 tree,
                 diverged_after,
             } => {
-                let (zxid, shown) = (tree.last_zxid(), Membership::shown_by(&tree));
+                let (zxid, shown) = (tree.last_zxid(), stored_membership(&tree));
                 if let Some(config) = &shown {
                     self.files.await_tree(config)?;
                 }
@@ -228,6 +229,7 @@ mod tests {
     use super::*;
     use crate::storage::mem_disk::MemDisk;
     use crate::storage::{Storage, StorageOptions};
+    use crate::test_entries::TestEntry;
     use crate::zab::ServerId;
 
     /// A host whose tree has applied everything up to `applied`.

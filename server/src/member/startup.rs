@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_proto::Zxid;
 
+use super::stored_membership::stored_membership;
 use super::{Links, MemberDisk, MemberDriver, Socket};
 use crate::config::{Config, DynamicFiles};
 use crate::pipeline::replay::History;
@@ -89,7 +90,7 @@ impl<S: Socket> Startup<S> {
     /// Reads the epochs, the end of the log, and the committed and proposed configurations.
     fn recover_zab(&self, tree: &Tree, report: &RecoveryReport) -> Result<Recovered, StorageError> {
         let configured = self.config.ensemble.as_ref().map(Membership::from);
-        let logged = Membership::shown_by(tree);
+        let logged = stored_membership(tree);
         let logged_config = logged.as_ref().map_or(Zxid(0), |config| config.version);
         let (committed, proposed) = self.files.load(configured.unwrap_or_default(), logged)?;
         let (last_zxid, limits) = (report.last_zxid, &self.settings);

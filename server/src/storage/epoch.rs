@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_proto::Zxid;
+use zab::epoch::RECOVERY_STEP;
+pub(crate) use zab::epoch::is_across_recovery;
+pub use zab::epoch::{EpochFile, Epochs, LAST_EPOCH};
 
 use super::disk::LatchedDisk;
 use super::error::StorageError;
 use super::files::TEMPORARY_SUFFIX;
-
-/// The highest possible epoch: Apache ZooKeeper stores it as an `int`.
-pub const LAST_EPOCH: u32 = i32::MAX.cast_unsigned();
 
 /// Returns the epoch for data restored at time `now`, where `known` is the highest known epoch.
 ///
@@ -33,19 +33,9 @@ pub fn after_restore(known: u32, now: SystemTime) -> u32 {
     (hours + missing.next_multiple_of(RECOVERY_STEP)).min(LAST_EPOCH)
 }
 
-/// How far `quorate-server recover` raises the current epoch. It is a constant so that the
-/// survivors keep their order in an election without any coordination.
-const RECOVERY_STEP: u32 = 100_000;
-
 /// How far the survivors' first leader starts above their raised epochs. A survivor that misses the
 /// first election may have the highest of those, and must not outvote the writes made since.
 const RECOVERY_MARGIN: u32 = 10_000;
-
-/// Returns true if `later` is so far ahead of `epoch` that a recovery or a restore lies between the
-/// two, rather than elections.
-pub(crate) fn is_across_recovery(epoch: u32, later: u32) -> bool {
-    later.saturating_sub(epoch) >= RECOVERY_STEP / 2
-}
 
 /// Returns the epochs of a survivor with the history `last_zxid` after a recovery from a lost
 /// quorum, or `None` if no epoch is left. Repeating it changes nothing until the recovered ensemble
@@ -60,32 +50,11 @@ pub(super) fn after_recovery(epochs: Epochs, last_zxid: Zxid) -> Option<Epochs> 
     (accepted < LAST_EPOCH).then_some(Epochs { accepted, current })
 }
 
-/// The files `acceptedEpoch` and `currentEpoch`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EpochFile {
-    /// The newest epoch that this server has accepted. It never decreases.
-    Accepted,
-    /// The epoch of the last leader that this server followed; never higher than the accepted
-    /// epoch.
-    Current,
-}
-
-impl EpochFile {
-    fn name(self) -> &'static str {
-        match self {
-            EpochFile::Accepted => "acceptedEpoch",
-            EpochFile::Current => "currentEpoch",
-        }
+fn name_of(file: EpochFile) -> &'static str {
+    match file {
+        EpochFile::Accepted => "acceptedEpoch",
+        EpochFile::Current => "currentEpoch",
     }
-}
-
-/// Both epochs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Epochs {
-    /// See [`EpochFile::Accepted`].
-    pub accepted: u32,
-    /// See [`EpochFile::Current`].
-    pub current: u32,
 }
 
 /// Writes `epoch` to its file, atomically and durably.
@@ -99,7 +68,7 @@ pub fn write(
     file: EpochFile,
     epoch: u32,
 ) -> Result<(), StorageError> {
-    let name = file.name();
+    let name = name_of(file);
     let temporary = dir.join(format!("{name}{TEMPORARY_SUFFIX}"));
     disk.replace(&dir.join(name), &temporary, epoch.to_string().as_bytes())
 }
@@ -110,7 +79,7 @@ pub fn write(
 ///
 /// Returns [`StorageError::Content`] if the file is not a decimal number, or an I/O error.
 pub fn read(disk: &LatchedDisk, dir: &Path, file: EpochFile) -> Result<Option<u32>, StorageError> {
-    read_number(disk, &dir.join(file.name()))
+    read_number(disk, &dir.join(name_of(file)))
 }
 
 /// The read limit for an epoch file; longer than any valid number.
@@ -163,14 +132,14 @@ pub fn read_both(disk: &LatchedDisk, dir: &Path, last_zxid: Zxid) -> Result<Epoc
     let mut current = read(disk, dir, EpochFile::Current)?.unwrap_or(logged);
     if current < logged {
         // The crash came after the history was durable, but before the epoch was.
-        let temporary = dir.join(format!("{}{TEMPORARY_SUFFIX}", EpochFile::Current.name()));
+        let temporary = dir.join(format!("{}{TEMPORARY_SUFFIX}", name_of(EpochFile::Current)));
         if logged <= accepted || read_number(disk, &temporary)?.is_some_and(|n| n >= logged) {
             current = logged;
         }
     }
     let contradiction = |reason: String| {
         Err(StorageError::Content {
-            path: dir.join(EpochFile::Current.name()),
+            path: dir.join(name_of(EpochFile::Current)),
             reason: format!(
                 "{reason}; the files in this directory are from different times: restore them \
                  from one backup, or start with an empty data directory (keep myid)"

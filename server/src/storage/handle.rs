@@ -11,13 +11,13 @@ use quorate_proto::Zxid;
 use super::disk::{Disk, LatchedDisk, RealDisk};
 use super::epoch::{self, EpochFile, Epochs};
 use super::files::{Dirs, FileKind, Files, RESTORING, VERSION_DIR};
-use super::identity::{EnsembleId, Identity};
 use super::log::{self, CorruptLogs, Entry, LogIndex, LogRange, LogWriter};
 use super::purge::{self, Purged};
 use super::recovery::{self, Recovered, RecoveryReport};
 use super::rewrite::Rewrite;
 use super::snapshot::{self, SnapshotSource, WrittenSnapshot};
 use super::{Case, Finding, SnapshotTrigger, StorageError, StorageOptions};
+use crate::zab::{EnsembleId, Identity};
 
 /// The storage of one server. Clones are handles to the same storage: once a write or fsync has
 /// failed in one, all operations fail in all of them.
@@ -323,7 +323,7 @@ impl Storage {
 
     /// Reads the file `ensembleId`.
     pub(crate) fn identity(&self) -> Result<Identity, StorageError> {
-        Identity::read(&self.files)
+        super::identity::read(&self.files)
     }
 
     /// Raises the epochs of a stopped survivor of a lost quorum above all that the lost members can
@@ -342,7 +342,7 @@ impl Storage {
         })?;
         if identity.id_in(epochs.current) != EnsembleId::NONE {
             let epoch = identity.epoch.max(raised.current);
-            Identity { epoch, ..identity }.write(&self.files)?;
+            super::identity::write(Identity { epoch, ..identity }, &self.files)?;
         }
         // In this order, because the current epoch must never exceed the accepted one.
         self.write_epoch(EpochFile::Accepted, raised.accepted)?;

@@ -10,13 +10,13 @@ use quorate_proto::Zxid;
 use super::epoch::{EpochFile, is_across_recovery};
 use super::error::StorageError;
 use super::files::Files;
-use super::identity::Identity;
 use super::log::{Entry, LogWriter, encode_record, follows};
 use super::rewrite::Rewrite;
 use super::snapshot::StillTree;
 use super::watermarks::{WatermarkFile, Watermarks};
 use super::{Storage, diverged, recovery};
 use crate::tree::Tree;
+use crate::zab::Identity;
 
 /// Buffered records are written once they reach this size.
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
@@ -207,7 +207,7 @@ impl Replica {
 
     /// Writes the ensemble id, durably.
     pub(crate) fn write_identity(&self, identity: Identity) -> Result<(), StorageError> {
-        identity.write(&self.storage.files)
+        super::identity::write(identity, &self.storage.files)
     }
 
     /// Returns whether a recovery or a restore that this member has missed lies between its history

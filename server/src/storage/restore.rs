@@ -7,12 +7,12 @@ use quorate_proto::Zxid;
 
 use super::epoch::{self, EpochFile};
 use super::files::{Files, REPLACED_DIR};
-use super::identity::{EnsembleId, Identity};
 use super::recovery::{self, Recovered};
 use super::replica::Replica;
 use super::rewrite::Rewrite;
 use super::{Case, Storage, StorageError, backup};
 use crate::tree::Loader;
+use crate::zab::{EnsembleId, Identity};
 
 /// The result of a restore.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Storage {
             epoch,
             ..Identity::default()
         };
-        identity.write(&self.files)?;
+        super::identity::write(identity, &self.files)?;
         if member {
             self.write_epoch(EpochFile::Accepted, epoch)?;
         }

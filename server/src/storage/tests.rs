@@ -13,6 +13,7 @@ use super::mem_disk::MemDisk;
 use super::replica::Replica;
 use super::snapshot::StillTree;
 use super::*;
+use crate::test_entries::TestEntry;
 use crate::tree::Tree;
 
 /// A disk that records, for each snapshot read, whether the rewrite lock is held.

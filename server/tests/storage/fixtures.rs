@@ -4,13 +4,13 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_proto::{SessionId, Zxid};
+use quorate_server::member::stored_membership;
 use quorate_server::storage::Case;
 use quorate_server::storage::log::Entry;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
 use quorate_server::storage::replica::Replica;
 use quorate_server::tree::{Node, Tree};
-use quorate_server::zab::Membership;
 use serde_json::Value;
 
 use super::stream::sessions;
@@ -119,7 +119,9 @@ fn recovers(name: &str) -> Recovered {
 
 #[test]
 fn data_of_earlier_releases_recovers() {
-    for release in ["70cb0dc", "f4f83f3", "a799ab18", "c2c809db", "d8a9a160"] {
+    for release in [
+        "70cb0dc", "f4f83f3", "a799ab18", "c2c809db", "d8a9a160", "92a3b8a4",
+    ] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.
         for _ in 0..2 {
@@ -207,7 +209,7 @@ fn replay_from_any_snapshot_reaches_the_same_state() {
 fn new_member_database_has_the_same_config_znode_as_apache() {
     let (apache, _) = fixture("ensemble-member");
     let expected = recover(&only(&apache, |name| name == "snapshot.0")).tree;
-    let members = Membership::shown_by(&expected).unwrap();
+    let members = stored_membership(&expected).unwrap();
     for create_database in [true, false] {
         let mut options = options();
         options.members = Some(members.clone());

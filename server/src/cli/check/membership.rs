@@ -2,6 +2,7 @@
 
 use crate::cli::{processes, report::CheckReport};
 use crate::config::{Config, DynamicFiles, Ensemble};
+use crate::member::stored_membership;
 use crate::membership::Membership;
 use crate::storage::Storage;
 
@@ -27,11 +28,7 @@ pub(super) fn check(
         about.warning(what, &remedy);
     }
     let Membership { version, members } = effective.committed;
-    Some(Ensemble {
-        my_id: configured.my_id,
-        version,
-        members,
-    })
+    Some(Ensemble::new(configured.my_id, members).with_version(version))
 }
 
 /// Returns the configuration in the server's history, if it can matter and the data can be loaded.
@@ -40,5 +37,5 @@ fn logged(config: &Config, running: Option<u32>) -> Option<Membership> {
         return None;
     }
     let state = Storage::new(config.storage_options()).state(None).ok()??;
-    Membership::shown_by(&state.tree)
+    stored_membership(&state.tree)
 }

@@ -3,9 +3,10 @@
 
 use std::path::Path;
 
+use quorate_proto::java::properties::{self, Property};
+
 use super::{JAAS_KEY, Reader, jvm_options::is_jvm_key};
 use crate::config::{Config, Problem, ProblemKind, Scope, Setting, SettingOrigin, unsupported};
-use crate::properties::{self, Property};
 
 impl Reader {
     /// Returns true if a JVM option sets this key. Apache ZooKeeper then ignores the file's value.

@@ -1,10 +1,12 @@
 //! Builds the ensemble from the `server.N` lines, the dynamic configuration file and `myid`.
 
+use quorate_proto::java::numbers::{hexadecimal, integer};
+use quorate_proto::java::properties;
+
 use super::Reader;
 use crate::config::text::read_bounded;
 use crate::config::{ProblemKind, SettingOrigin, values};
 use crate::membership::{Ensemble, HostPort, Members, Membership, ServerId};
-use crate::properties::{self, hexadecimal, integer};
 
 impl Reader {
     /// Reads the members from the file that `dynamicConfigFile` names.
@@ -69,11 +71,7 @@ impl Reader {
         let my_id = my_id.unwrap_or(ServerId(-1));
         self.warn_about_hosts(my_id);
         let members = std::mem::take(&mut self.members);
-        self.config.ensemble = Some(Ensemble {
-            my_id,
-            version: self.version,
-            members,
-        });
+        self.config.ensemble = Some(Ensemble::new(my_id, members).with_version(self.version));
     }
 
     /// Returns true if the membership is incomplete because of errors, which makes further findings

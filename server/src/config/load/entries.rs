@@ -2,11 +2,13 @@
 
 use std::{collections::HashMap, io::ErrorKind, path::Path};
 
+use quorate_proto::java::numbers::hexadecimal;
+use quorate_proto::java::properties::{self, Property};
+
 use super::Reader;
 use crate::config::text::read_bounded;
 use crate::config::{Members, Problem, ProblemKind, Scope, Setting, SettingOrigin};
 use crate::config::{unsupported, values};
-use crate::properties::{self, Property, hexadecimal};
 
 /// The prefix of the warning about a probably misspelled key.
 const MISSPELT: &str = "unknown, and has no effect; did you mean ";

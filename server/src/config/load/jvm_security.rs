@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_proto::java::properties;
 use quorate_proto::java::tls::{self, Restriction, SECURITY_FILE};
 
 use super::{Reader, apache::is_in_use};
 use crate::config::shell::{self, UNKNOWN};
 use crate::config::text::read_text;
 use crate::config::{ClientAuth, Config, ProblemKind, SettingOrigin, TlsSettings, file_url};
-use crate::properties;
 
 impl Reader {
     pub(super) fn reject_unenforced_restrictions(&mut self) {

@@ -9,6 +9,7 @@ use quorate_proto::{
 use quorate_testkit::raw::mortal;
 
 use super::*;
+use crate::test_entries::TestEntry;
 use crate::zab::{Entry, Packet, Request, ServerId};
 
 /// Returns the types of all create transactions, including those inside a multi.

@@ -11,11 +11,7 @@ const MEMBERS: &str = "server.1=a:1:2;3\nserver.2=b:1:2;3\nserver.3=c:1:2;3";
 fn with_members(config: &mut Config) {
     let (members, version) = Members::read(MEMBERS).unwrap();
     let my_id = config.server_id();
-    config.ensemble = Some(config::Ensemble {
-        my_id,
-        version,
-        members,
-    });
+    config.ensemble = Some(config::Ensemble::new(my_id, members).with_version(version));
     config.reconfig_enabled = true;
     config.skip_acl = true;
 }

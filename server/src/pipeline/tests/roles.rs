@@ -8,6 +8,7 @@ use super::*;
 use crate::pipeline::Mode;
 use crate::pipeline::write::request_queue::QueueRole;
 use crate::runtime::BackgroundTasks;
+use crate::test_entries::TestEntry;
 use crate::zab::{Entry, Features, Link};
 
 #[test]

@@ -14,6 +14,7 @@ use crate::pipeline::replication::learner_packets::revalidate;
 use crate::pipeline::replication::session_list::encode_sessions;
 use crate::pipeline::{Clock, Mode};
 use crate::runtime::start_applier;
+use crate::test_entries::TestEntry;
 use crate::zab::{Entry, Features, Link, Packet, PacketSource, Request, ServerId};
 
 fn create_ephemeral(client: &mut RawClient, path: &str) -> ErrorCode {

@@ -89,7 +89,7 @@ impl Claims {
 }
 
 async fn is_listed(ip: IpAddr, listed: Vec<HostPort>) -> bool {
-    for HostPort { host, port } in listed {
+    for HostPort { host, port, .. } in listed {
         let found = resolver::SYSTEM.resolve(&host, port, GRACE_PERIOD).await;
         if found
             .iter()

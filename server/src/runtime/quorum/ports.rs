@@ -275,11 +275,12 @@ impl Ports {
             None => Err(io::Error::from(io::ErrorKind::AddrNotAvailable)),
         };
         let quorum = address(&self.quorum)?;
-        Ok(PeerAddress {
-            host: quorum.ip().to_string(),
-            quorum_port: quorum.port(),
-            election_port: address(&self.election)?.port(),
-        })
+        let election = address(&self.election)?;
+        Ok(PeerAddress::new(
+            quorum.ip().to_string(),
+            quorum.port(),
+            election.port(),
+        ))
     }
 
     /// Returns the client address, if it is already known.

@@ -25,7 +25,7 @@ pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
 ) -> io::Result<T> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the server has no known address");
     let mut tried = HashSet::new();
-    for HostPort { host, port } in candidates {
+    for HostPort { host, port, .. } in candidates {
         let addresses = match resolver::SYSTEM.resolve(&host, port, time_limit).await {
             Ok(addresses) => addresses,
             Err(error) => {

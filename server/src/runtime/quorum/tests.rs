@@ -19,6 +19,7 @@ use crate::storage::StorageOptions;
 use crate::storage::disk::RealDisk;
 use crate::storage::disk_faults::DiskFaults;
 use crate::storage::replica::Replica;
+use crate::test_entries::TestEntry;
 use crate::tree::Tree;
 use crate::zab::Entry;
 
@@ -49,12 +50,7 @@ impl Bench {
         for id in 1..=voters {
             let (other, _) = Ports::any(IpAddr::V4(Ipv4Addr::LOCALHOST)).unwrap();
             let ports = if id == 1 { &own } else { &other };
-            let member = config::Member {
-                addresses: vec![ports.address().unwrap()],
-                role: PeerType::Participant,
-                client: None,
-                secure_client: None,
-            };
+            let member = config::Member::new(ports.address().unwrap(), PeerType::Participant, None);
             members.servers.insert(ServerId(id), member);
         }
         own.client = None;

@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use quorate_proto::java::properties;
+
 use crate::platform::FileId;
 use crate::platform::processes::{self, resolve};
-use crate::properties;
 use crate::storage::VERSION_DIR;
 
 const MAIN_CLASSES: [&str; 2] = [

@@ -84,13 +84,6 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Returns true if `next` may directly follow `last`. Each leader counts from 1 in its own epoch.
-pub(crate) fn follows(last: Zxid, next: Zxid) -> bool {
-    // Signed, so that everything is newer than the -1 of a missing database.
-    let later_epoch = next.0 >> 32 > last.0 >> 32;
-    last.next() == Some(next) || (later_epoch && next.counter() == 1)
-}
-
 /// Returns the zxid in the header of a transaction.
 pub(super) fn zxid_of(body: &[u8]) -> Zxid {
     let zxid = body.get(12..20).and_then(|zxid| zxid.try_into().ok());

@@ -2,7 +2,6 @@
 //! distinguish a torn tail from corruption (spec: disk formats, sections 3, 4 and 10).
 
 mod corruption;
-mod entry;
 mod file;
 mod format;
 mod index;
@@ -13,10 +12,9 @@ mod redirty;
 mod writer;
 
 pub(super) use corruption::CorruptLogs;
-pub use entry::{Entry, LogRead};
 pub(super) use file::cut;
 pub(super) use format::HEADER_SIZE;
-pub(crate) use format::{MAX_BODY, follows};
+pub(crate) use format::MAX_BODY;
 pub use format::{Record, encode_record, record_body};
 pub(super) use index::LogIndex;
 pub use range::LogRange;
@@ -24,3 +22,5 @@ pub(super) use range::recent;
 pub use reader::LogReader;
 pub(super) use redirty::redirty;
 pub use writer::{LogOptions, LogWriter};
+pub(crate) use zab::follows;
+pub use zab::{Entry, LogRead};

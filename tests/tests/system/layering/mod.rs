@@ -13,11 +13,9 @@ const ACYCLIC: [&str; 3] = ["client/src", "client/cli/src", "recipes/src"];
 
 /// The folders of the server that implement one type, with a file per topic. Those files call each
 /// other's methods, so moving the definitions would only hide the cycles.
-const SPLIT_TYPES: [&str; 4] = [
-    "member/driver",
-    "runtime/quorum/",
-    "zab/election/",
-    "zab/leader/",
+const SPLIT_TYPES: [(&str, [&str; 2]); 2] = [
+    ("server/src", ["member/driver", "runtime/quorum/"]),
+    ("server/zab/src", ["election/", "leader/"]),
 ];
 
 fn import_graph(sources: &str) -> ImportGraph {
@@ -52,17 +50,19 @@ fn files_of_client_shell_and_recipes_have_no_import_cycle() {
 
 #[test]
 fn files_of_the_server_have_no_import_cycle_outside_split_types() {
-    let graph = import_graph("server/src");
-    let is_exempt = |file: &str| SPLIT_TYPES.iter().any(|name| file.starts_with(name));
-    if let Some(cycle) = graph.cycle(|file| !is_exempt(file)) {
-        panic!("import cycle in server/src: {}", cycle.join(" -> "));
-    }
-    for name in SPLIT_TYPES {
-        let cycle = graph.cycle(|file| file.starts_with(name));
-        assert!(
-            cycle.is_some(),
-            "{name} has no import cycle; remove it from SPLIT_TYPES"
-        );
+    for (sources, split_types) in SPLIT_TYPES {
+        let graph = import_graph(sources);
+        let is_exempt = |file: &str| split_types.iter().any(|name| file.starts_with(name));
+        if let Some(cycle) = graph.cycle(|file| !is_exempt(file)) {
+            panic!("import cycle in {sources}: {}", cycle.join(" -> "));
+        }
+        for name in split_types {
+            let cycle = graph.cycle(|file| file.starts_with(name));
+            assert!(
+                cycle.is_some(),
+                "{name} has no import cycle; remove it from SPLIT_TYPES"
+            );
+        }
     }
 }
 
@@ -230,6 +230,20 @@ fn server_folders_follow_the_documented_order_and_restrictions() {
                     broken.push(format!("{}:{number}: {sign}", shown.display()));
                 }
             }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+/// The manifest of the crate keeps runtimes out, but not the standard library.
+#[test]
+fn zab_uses_no_io_clock_or_thread() {
+    let signs = Vec::from_iter(SIGNS.iter().flat_map(|(_, signs)| *signs));
+    let mut broken = Vec::new();
+    for (path, text) in texts(&root().join("server/zab/src"), "rs") {
+        for (number, line) in production_code(&text) {
+            let found = signs.iter().filter(|sign| line.contains(**sign));
+            broken.extend(found.map(|sign| format!("{}:{number}: {sign}", path.display())));
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));

@@ -1,0 +1,311 @@
+//! Abstention: a member without data does not vote for a history that may lack writes that it
+//! acknowledged before it lost its disk (spec: election, section 5).
+//!
+//! ```text
+//! server 1   1.1 .. 1.9    the leader, briefly down
+//! server 2   1.1 .. 1.5    partitioned until now
+//! server 3   nothing       had 1.1 .. 1.9 until its disk was replaced
+//! ```
+//!
+//! Servers 2 and 3 are a quorum that would drop 1.6 to 1.9. So server 3 joins a leader that others
+//! have elected, but votes only once one of these holds:
+//!
+//! - Every other voter has reported its history.
+//! - The candidate has everything that a leader had committed when it began to synchronize this
+//!   member.
+//! - The member is new to the ensemble, and a quorum of the previous voters has reported.
+//! - The operator has created the file `initialize`.
+//!
+//! While a reconfiguration is pending, only the last of these applies.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use quorate_proto::Zxid;
+
+use super::search::{Obstacle, Search};
+use super::view::View;
+use super::vote::{NO_DATABASE, ReceivedVote, Vote};
+use super::voter::History;
+use super::{Candidacy, Notification};
+use crate::logging::event;
+use crate::{Membership, Millis, Role, ServerId};
+
+/// How long an election lasts before an abstention is logged. A shorter one is routine.
+const LOG_AFTER: Millis = 1_000;
+
+/// A voter that does not vote because it has no data. Displays the reason and the remedy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Abstention {
+    /// The abstaining voter.
+    pub member: ServerId,
+    /// The voters whose history it waits for. Empty if it waits for a leader regardless
+    /// (`db.autocreate=false`), or if its version does not report them.
+    pub awaited: Vec<ServerId>,
+}
+
+/// Evidence about the ensemble that a member without data keeps from one election to the next.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Evidence {
+    /// Whether a server has reported a history, or a configuration that implies one.
+    pub(super) has_history: bool,
+    pub(super) previous: Option<PreviousConfig>,
+}
+
+/// A configuration that other voters use, and in which this member does not vote.
+#[derive(Debug, Clone)]
+pub(super) struct PreviousConfig {
+    pub(super) config: Membership,
+    /// The voters that were seen using it.
+    pub(super) users: BTreeSet<ServerId>,
+    /// The newest epoch that they reported.
+    pub(super) epoch: i64,
+}
+
+impl Abstention {
+    /// Returns the abstention that a notification announces, if any.
+    pub fn announced_by(from: ServerId, notification: &Notification) -> Option<Abstention> {
+        let abstains = notification.state == Role::Looking && notification.zxid == NO_DATABASE;
+        abstains.then(|| Abstention {
+            member: from,
+            awaited: notification.awaited.clone(),
+        })
+    }
+
+    /// Describes the abstention.
+    pub fn reason(&self) -> String {
+        format!(
+            "server {} has no data and abstains from the election, because it may have lost \
+             writes that it acknowledged; it waits for {}",
+            self.member,
+            self.awaited_servers()
+                .unwrap_or_else(|| "the other voters to elect a leader".to_owned()),
+        )
+    }
+
+    /// Describes the step that ends the abstention.
+    pub fn remedy(&self) -> String {
+        let member = self.member;
+        match self.awaited_servers() {
+            Some(servers) => format!(
+                "start {servers}, or restore the connection; if that data is lost for good, create \
+                 an empty file named initialize in the dataDir of server {member}, and restart \
+                 server {member}"
+            ),
+            None => format!(
+                "if this is the first start of a new ensemble, create an empty file named \
+                 initialize in the dataDir of every server, and restart them. Otherwise start the \
+                 servers that have the data; if most have lost it, restore a backup on all servers \
+                 (`quorate-server cluster backup` finds the newest data), or create that file on \
+                 server {member}, and restart server {member}. That file is also needed if the \
+                 remaining data predates the last `reconfig`"
+            ),
+        }
+    }
+
+    /// Describes several abstentions, one per line, without repeating a reason and its remedy. The
+    /// order does not depend on which member reports them.
+    pub fn summarize(mut all: Vec<Abstention>) -> Vec<String> {
+        all.sort();
+        let describe = |one: &Abstention| match all.iter().find(|it| it.awaited == one.awaited) {
+            Some(first) if first != one => format!(
+                "server {} has no data and abstains, like server {}",
+                one.member, first.member
+            ),
+            _ => one.to_string(),
+        };
+        all.iter().map(describe).collect()
+    }
+
+    fn awaited_servers(&self) -> Option<String> {
+        let names: Vec<String> = self
+            .awaited
+            .iter()
+            .map(|sid| format!("server {sid}"))
+            .collect();
+        (!names.is_empty()).then(|| names.join(" and "))
+    }
+}
+
+impl fmt::Display for Abstention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.reason(), self.remedy())
+    }
+}
+
+impl Search {
+    /// Returns this member's own abstention, and those of the voters that it is connected to.
+    pub(super) fn abstentions(&self, view: &View) -> Vec<Abstention> {
+        let own = self.abstains(view).then(|| Abstention {
+            member: view.id,
+            awaited: self.awaited(view),
+        });
+        let others = view.voters.iter().filter(|(_, it)| it.failed_at.is_none());
+        let others = others.filter_map(|(_, voter)| voter.report.abstention.clone());
+        own.into_iter().chain(others).collect()
+    }
+
+    /// Returns the voters whose history the member needs before it votes.
+    pub(super) fn awaited(&self, view: &View) -> Vec<ServerId> {
+        if view.may_have_lost_data() && self.abstains(view) {
+            self.unreported(view).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns the vote to send. An abstention looks like the vote of a server without a database,
+    /// which no version of ZooKeeper counts.
+    pub(super) fn own_vote(&self, view: &View) -> Vote {
+        if view.may_have_lost_data() && self.abstains(view) {
+            return Vote {
+                zxid: NO_DATABASE,
+                ..self.initial.in_round(view.round)
+            };
+        }
+        self.proposal
+    }
+
+    /// Returns `vote`, or a better one from any round if the member may have lost its data.
+    pub(super) fn newest_reported(&self, view: &View, vote: Vote) -> Vote {
+        if !view.may_have_lost_data() {
+            return vote;
+        }
+        let reported = view
+            .voters
+            .iter()
+            .filter_map(|(_, it)| it.report.history.vote());
+        reported.fold(vote, |best, other| {
+            if view.prefers(other, best) {
+                other
+            } else {
+                best
+            }
+        })
+    }
+
+    /// Logs each abstention once, if the election has not ended promptly.
+    pub(super) fn log_abstentions(&mut self, view: &View, now: Millis) {
+        if now < self.started_at + LOG_AFTER {
+            return;
+        }
+        if view.hears_two_ensembles() && self.logged.insert(Obstacle::TwoEnsembles) {
+            event!(
+                ERROR,
+                "the other voters belong to two ensembles, and their logs have the ids. Stop the \
+                 server that has the wrong data, and move its version-2 directories away"
+            );
+        }
+        for abstention in self.abstentions(view) {
+            let obstacle = Obstacle::Abstention(abstention.member, abstention.awaited.len());
+            if self.logged.insert(obstacle) {
+                event!(WARN, "{abstention}");
+            }
+        }
+    }
+
+    /// Records what a voter's notification reveals about its history.
+    pub(super) fn record_history(
+        &self,
+        view: &mut View,
+        from: ServerId,
+        notification: &Notification,
+    ) {
+        let vote = ReceivedVote::from(notification).vote;
+        let has_data = vote.zxid != NO_DATABASE && view.is_voter(vote.leader);
+        // A candidate of weight 0 cannot win, but still proves that the ensemble is not new.
+        let shows_history = has_data && notification.shows_ensemble_history();
+        view.evidence.has_history |= shows_history;
+        let is_eligible = has_data && view.configs.committed.members.weight(vote.leader) != 0;
+        if is_eligible && shows_history {
+            self.record_previous_config(view, from, notification);
+        }
+        if is_eligible && notification.state == Role::Looking {
+            view.record_newest_history(from, vote);
+        }
+        // A superseded voter sends the vote of an observer.
+        let is_hidden = vote.zxid == Vote::NONE.zxid && view.is_candidate(from);
+        let report = &mut view.voters.entry(from).report;
+        (report.ensemble_id, report.foreign) = (notification.ensemble_id, None);
+        report.history = match notification.state {
+            Role::Looking if is_eligible => History::AtMost(vote),
+            Role::Looking if shows_history => History::Weightless,
+            Role::Looking if !is_hidden => History::Ineligible,
+            // Other versions resend their last vote on a new connection, however old it is. The
+            // voter's history may have grown since.
+            _ => History::Unknown,
+        };
+        report.abstention = Abstention::announced_by(from, notification);
+        if report.abstention.is_some() {
+            report.ballot = None;
+        }
+    }
+
+    /// Records that a voter runs a configuration without this member, as it does while an ensemble
+    /// grows by a rolling restart.
+    fn record_previous_config(&self, view: &mut View, from: ServerId, notification: &Notification) {
+        if !view.may_have_lost_data() || notification.config == view.configs.committed_text {
+            return;
+        }
+        let config = String::from_utf8_lossy(&notification.config).parse::<Membership>();
+        let excludes_member = |config: &Membership| {
+            config.version >= view.configs.committed.version && !config.is_voter(view.id)
+        };
+        let Some(config) = config.ok().filter(excludes_member) else {
+            return;
+        };
+        // The text may differ between voters, each of which can list itself by a wildcard address.
+        let voters = |config: &Membership| -> Vec<ServerId> {
+            config.members.voters().map(|(sid, _)| sid).collect()
+        };
+        let known = &mut view.evidence.previous;
+        known.take_if(|known| voters(&known.config) != voters(&config));
+        let previous = known.get_or_insert(PreviousConfig {
+            config,
+            users: BTreeSet::new(),
+            epoch: 0,
+        });
+        previous.users.insert(from);
+        previous.epoch = previous.epoch.max(notification.epoch);
+    }
+}
+
+impl View {
+    /// Returns whether the member has no history, although its ensemble is known or assumed to have
+    /// one.
+    pub(super) fn lacks_history(&self) -> bool {
+        let may_exist = self.evidence.has_history || self.settings.unanimous_bootstrap;
+        may_exist && self.candidacy.is_without_history()
+    }
+
+    /// Returns whether the member may have lost writes that it acknowledged as a voter.
+    pub(super) fn may_have_lost_data(&self) -> bool {
+        self.lacks_history() && self.is_voter(self.id)
+    }
+
+    /// Returns whether the member knows of no history that an ensemble has written.
+    pub(super) fn is_founding(&self) -> bool {
+        let own = self.candidacy;
+        let is_empty = own.current_epoch == 0 && own.last_zxid <= Zxid(0);
+        !self.evidence.has_history && (own.was_standalone || is_empty)
+    }
+}
+
+impl Notification {
+    /// Returns whether the candidate has writes that other servers may have acknowledged. Those of a
+    /// standalone server are of epoch 0, unless it was restored from a backup.
+    pub(super) fn shows_ensemble_history(&self) -> bool {
+        self.epoch > 0 && !self.is_founding
+    }
+}
+
+impl Candidacy {
+    /// Returns whether the member has no history, and may have had one. Transactions from an
+    /// unfinished first synchronization are no history, but those of a standalone server are.
+    pub(super) fn is_without_history(&self) -> bool {
+        let is_unfinished = self.last_zxid > Zxid(0) && self.last_zxid.epoch() > 0;
+        self.current_epoch == 0
+            && (self.last_zxid == Zxid(0) || is_unfinished)
+            && !self.declared_new
+    }
+}

@@ -1,0 +1,170 @@
+//! The messages of the election port (spec: election, section 3).
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_proto::Zxid;
+use thiserror::Error;
+
+use crate::{EnsembleId, Features, Role, ServerId};
+
+/// The format version of outgoing votes.
+const FORMAT: i32 = 2;
+/// The length of a vote in the oldest format, which ends before the epoch.
+const WITHOUT_EPOCH: usize = 28;
+/// The length of a vote whose format field is unreliable.
+const WITHOUT_FORMAT: usize = 40;
+/// The bits of the sender's state, which share a field with its features.
+const SERVING: u32 = 1 << 31;
+const FOUNDING: u32 = 1 << 30;
+
+/// A vote, as sent to the election port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notification {
+    /// The sender's role.
+    pub state: Role,
+    /// The leader that it votes for; `i64::MIN` if it has no vote.
+    pub leader: ServerId,
+    /// The last transaction of that leader; `i64::MIN` if the sender has no vote.
+    pub zxid: Zxid,
+    /// The round of the election.
+    pub round: i64,
+    /// The candidate's current epoch; `i64::MIN` if the sender has no vote.
+    pub epoch: i64,
+    /// The version of the vote's format.
+    pub format: i32,
+    /// The sender's committed configuration, as text; empty in formats before 2.
+    pub config: Bytes,
+    /// The sender's proposed configuration, or empty. This and the remaining fields are appended
+    /// after the fields that Apache ZooKeeper sends and reads.
+    pub proposed: Bytes,
+    /// The sender's extensions to the Apache ZooKeeper protocol. As a leader, it uses them from its
+    /// first packet.
+    pub features: Features,
+    /// Whether the sender serves clients.
+    pub is_serving: bool,
+    /// Whether the sender knows of no history other than that of a standalone server.
+    pub is_founding: bool,
+    /// The voters that an abstaining sender waits for.
+    pub awaited: Vec<ServerId>,
+    /// The sender's ensemble.
+    pub ensemble_id: EnsembleId,
+}
+
+/// An invalid election notification.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum BadNotification {
+    /// The notification is truncated.
+    #[error("invalid election notification: truncated after {length} bytes (missing {missing})")]
+    Short {
+        /// The number of bytes.
+        length: usize,
+        /// The first field that is missing.
+        missing: &'static str,
+    },
+    /// The sender's state is unknown.
+    #[error("invalid election notification: unknown server state {0} (expected 0 to 3)")]
+    State(i32),
+}
+
+impl Notification {
+    /// Encodes the vote in the newest format, ignoring `format`.
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(65 + self.config.len() + self.proposed.len());
+        bytes.put_i32(match self.state {
+            Role::Looking => 0,
+            Role::Following => 1,
+            Role::Leading => 2,
+            Role::Observing => 3,
+        });
+        bytes.put_i64(self.leader.0);
+        bytes.put_i64(self.zxid.0);
+        bytes.put_i64(self.round);
+        bytes.put_i64(self.epoch);
+        bytes.put_i32(FORMAT);
+        encode_config(&self.config, &mut bytes);
+        encode_config(&self.proposed, &mut bytes);
+        let bit = |bit, is_set| if is_set { bit } else { 0 };
+        bytes.put_u32(
+            self.features.0 | bit(SERVING, self.is_serving) | bit(FOUNDING, self.is_founding),
+        );
+        let awaited = self.awaited.iter().take(usize::from(u8::MAX));
+        bytes.put_u8(u8::try_from(awaited.len()).unwrap_or(u8::MAX));
+        awaited.for_each(|sid| bytes.put_i64(sid.0));
+        bytes.put_u32(self.ensemble_id.restore_epoch);
+        bytes.put_u64(self.ensemble_id.number);
+        bytes.freeze()
+    }
+
+    /// Decodes a vote of any format.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BadNotification`] if the input is truncated or the sender's state is unknown.
+    pub fn decode(mut bytes: Bytes) -> Result<Notification, BadNotification> {
+        let length = bytes.len();
+        let short = |missing| move |_| BadNotification::Short { length, missing };
+        let state = match bytes.try_get_i32().map_err(short("state"))? {
+            0 => Role::Looking,
+            1 => Role::Following,
+            2 => Role::Leading,
+            3 => Role::Observing,
+            other => return Err(BadNotification::State(other)),
+        };
+        let leader = bytes.try_get_i64().map(ServerId).map_err(short("leader"))?;
+        let zxid = bytes.try_get_i64().map(Zxid).map_err(short("zxid"))?;
+        let round = bytes.try_get_i64().map_err(short("round"))?;
+        let epoch = match length {
+            WITHOUT_EPOCH => i64::from(zxid.epoch().cast_signed()),
+            _ => bytes.try_get_i64().map_err(short("epoch"))?,
+        };
+        let format = match length {
+            WITHOUT_EPOCH | WITHOUT_FORMAT => 0,
+            _ => bytes.try_get_i32().map_err(short("format"))?,
+        };
+        let (mut config, mut proposed, mut features) = (Bytes::new(), Bytes::new(), 0);
+        let (mut awaited, mut ensemble_id) = (Vec::new(), EnsembleId::NONE);
+        if format >= FORMAT {
+            let missing = "end of configuration";
+            config = decode_config(&mut bytes).ok_or(BadNotification::Short { length, missing })?;
+            if let Some(text) = decode_config(&mut bytes) {
+                proposed = text;
+                features = bytes.try_get_u32().unwrap_or_default();
+                let count = bytes.try_get_u8().unwrap_or_default();
+                awaited.extend((0..count).map_while(|_| bytes.try_get_i64().ok().map(ServerId)));
+                ensemble_id = decode_id(&mut bytes).unwrap_or_default();
+            }
+        }
+        Ok(Notification {
+            state,
+            leader,
+            zxid,
+            round,
+            epoch,
+            format,
+            config,
+            proposed,
+            features: Features(features & Features::ALL.0),
+            is_serving: features & SERVING != 0,
+            is_founding: features & FOUNDING != 0,
+            awaited,
+            ensemble_id,
+        })
+    }
+}
+
+fn encode_config(config: &[u8], bytes: &mut BytesMut) {
+    bytes.put_u32(u32::try_from(config.len()).unwrap_or(u32::MAX));
+    bytes.put_slice(config);
+}
+
+fn decode_config(bytes: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(bytes.try_get_i32().ok()?).ok()?;
+    (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+fn decode_id(bytes: &mut Bytes) -> Option<EnsembleId> {
+    Some(EnsembleId {
+        restore_epoch: bytes.try_get_u32().ok()?,
+        number: bytes.try_get_u64().ok()?,
+    })
+}

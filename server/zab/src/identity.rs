@@ -1,0 +1,83 @@
+//! The changes of a member's ensemble id (spec: election, section 10.1).
+
+use quorate_proto::Zxid;
+
+use super::peer_state::PeerState;
+use super::{EnsembleId, IdProposal, Identity, Output};
+use crate::epoch::EpochFile;
+
+impl PeerState {
+    /// Returns the member's id once all requested writes are durable.
+    pub(super) fn ensemble_id(&self) -> EnsembleId {
+        self.identity.id_in(self.requested_epochs.current)
+    }
+
+    /// Makes `epoch` the current one, in the ensemble `id`. Repeating it changes nothing.
+    pub(super) fn enter_epoch(&mut self, epoch: u32, id: EnsembleId) {
+        // In this order, because the id expires when the current epoch passes its own.
+        self.take_id(epoch, id);
+        if self.requested_epochs.current != epoch {
+            self.write_epoch(EpochFile::Current, epoch);
+        }
+    }
+
+    /// Stores the id that the leader of `epoch` has announced.
+    pub(super) fn take_id(&mut self, epoch: u32, id: EnsembleId) {
+        if self.identity.id_in(epoch) == id {
+            return;
+        }
+        let proposal = if id.is_agreed() {
+            IdProposal { epoch, id }
+        } else {
+            self.identity.proposal
+        };
+        self.write_identity(id, epoch, proposal);
+    }
+
+    /// Stores the id that the leader of `epoch` has proposed.
+    pub(super) fn accept_id(&mut self, epoch: u32, id: EnsembleId) {
+        // Rule `agreement`: another leader may still choose another number.
+        let without_number = EnsembleId::restored_in(id.restore_epoch);
+        self.write_identity(without_number, epoch, IdProposal { epoch, id });
+    }
+
+    /// Prepares for the history of another ensemble: keeps a copy of the data, and takes an id that
+    /// no other server has. The member must have no transaction of a later epoch.
+    pub(super) fn leave_ensemble(&mut self, leader_epoch: u32) {
+        if self.history.last() > Zxid(0) {
+            let zxid = Zxid::new(leader_epoch, 0);
+            self.out.push(Output::SetAside { zxid });
+        }
+        // Rule `leave-first`: after a crash, neither ensemble may elect the other's history.
+        let id = self.draw_id(EnsembleId::NONE);
+        self.write_identity(id, u32::MAX, IdProposal::default());
+        // The epochs of the old ensemble would force an election in the new one.
+        if self.requested_epochs.accepted > leader_epoch {
+            self.write_epoch(EpochFile::Current, self.history.last().epoch());
+            self.write_epoch(EpochFile::Accepted, leader_epoch);
+        }
+        (self.newest_promised_epoch, self.newest_heard_epoch) = (leader_epoch, 0);
+    }
+
+    /// Returns `id` with a new random number.
+    pub(super) fn draw_id(&mut self, id: EnsembleId) -> EnsembleId {
+        // An odd factor maps distinct values to distinct values.
+        self.random_number = (self.random_number | 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let number = self.random_number;
+        EnsembleId { number, ..id }
+    }
+
+    pub(super) fn is_identity_durable(&self) -> bool {
+        self.identity_writes == 0
+    }
+
+    fn write_identity(&mut self, id: EnsembleId, epoch: u32, proposal: IdProposal) {
+        self.identity = Identity {
+            id,
+            epoch,
+            proposal,
+        };
+        self.identity_writes += 1;
+        self.out.push(Output::WriteIdentity(self.identity));
+    }
+}
