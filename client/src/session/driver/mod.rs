@@ -1,22 +1,24 @@
 //! The session task: connects, sends requests, receives replies, and reconnects.
 
+mod serving;
+
 use std::future::poll_fn;
 use std::io;
 use std::mem::{replace, take};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_proto::{ErrorCode, SessionId};
+use quorate_proto::SessionId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::metrics::Levels;
 use crate::net::dial::{Handshake, HandshakeParams};
 use crate::session::closing::{Closing, Leave, SessionEnd};
 use crate::session::command::Control;
-use crate::session::connection::{Connection, Received};
+use crate::session::connection::Connection;
 use crate::session::connector::Connector;
 use crate::session::in_doubt::InDoubtWrites;
 use crate::session::queue::CommandQueue;
@@ -28,15 +30,8 @@ use crate::session::unanswered::UnansweredOperations;
 use crate::state::State;
 use crate::watch::registry::{Registry, Removal};
 
-/// Requests are encoded only while fewer than this many bytes wait to be sent.
-const MAX_UNSENT_BYTES: usize = 256 * 1024;
 /// The number of session timeouts for which requests wait for a connection.
 const CONNECT_WAIT_TIMEOUTS: u32 = 2;
-/// The task yields after this many watch events, so that a consumer on the same thread can drain
-/// its bounded queue.
-const EVENTS_PER_TURN: usize = 512;
-/// The maximum number of requests taken from the queue in one batch.
-const REQUESTS_PER_BATCH: usize = 256;
 
 /// The session task.
 pub(crate) struct Driver {
@@ -366,125 +361,6 @@ impl Driver {
         connection
     }
 
-    /// Makes all possible progress. Returns how the session ended, or the error that ended the
-    /// connection.
-    fn poll_serve(
-        &mut self,
-        connection: &mut Connection,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<SessionEnd>> {
-        let mut events = 0;
-        loop {
-            let mut progressed = false;
-            while let Poll::Ready(Some(control)) = self.control.poll_recv(cx) {
-                self.control_connected(control, connection);
-                progressed = true;
-            }
-            progressed |= self.poll_commands(connection, cx);
-            let received = connection.poll_read(cx, &mut self.registry, &self.status);
-            if let Poll::Ready(received) = received {
-                let received = received?;
-                events += received.events;
-                if let Some(end) = self.received(received)? {
-                    return Poll::Ready(Ok(end));
-                }
-                progressed = true;
-            } else if let Poll::Ready(error) = connection.poll_timer(cx, &self.status) {
-                return Poll::Ready(Err(error));
-            }
-            if self.closing.requested().is_none() && !self.registry.is_behind() {
-                connection.check_watches(cx, &self.registry);
-            }
-            // Last, since everything above may have added output.
-            if let Poll::Ready(written) = connection.poll_write(cx) {
-                written?;
-                progressed = true;
-            }
-            progressed |= self.poll_alternative(connection, cx);
-            self.connector.poll_search(cx);
-            if self.closing.requested().is_none()
-                && self.connector.must_move(connection, self.negotiated)
-            {
-                return Poll::Ready(Err(io::Error::other("moving to another server")));
-            }
-            if self.closing.requested() == Some(Leave::Detach)
-                && self.queue.is_empty()
-                && connection.is_idle()
-                && !connection.is_recovering()
-            {
-                return Poll::Ready(Ok(SessionEnd::Left(Ok(()))));
-            }
-            if !progressed {
-                if connection.is_idle() {
-                    connection.pipeline.wire.shrink();
-                }
-                connection.observe(&self.registry, &self.status.metrics);
-                return Poll::Pending;
-            }
-            if events >= EVENTS_PER_TURN {
-                // Unlike a plain wake, this lets the `block_on` future run first.
-                ready!(std::pin::pin!(tokio::task::yield_now()).poll(cx));
-            }
-        }
-    }
-
-    /// Notifies the heartbeats whether failing over could help. Returns whether that has changed.
-    fn poll_alternative(&mut self, connection: &mut Connection, cx: &mut Context<'_>) -> bool {
-        let heartbeats = &mut connection.heartbeats;
-        self.connector
-            .poll_canary(cx, heartbeats.is_late, self.negotiated);
-        heartbeats.set_alternative(self.connector.has_alternative())
-    }
-
-    /// Encodes queued requests while the in-flight and buffer limits allow.
-    fn poll_commands(&mut self, connection: &mut Connection, cx: &mut Context<'_>) -> bool {
-        let mut progressed = false;
-        let stays = !self.connector.is_moving() || self.closing.requested().is_some();
-        // A reply must not reflect a change whose event the persistent watches have not received.
-        let can_send = stays && !self.registry.is_behind() && !connection.blocks_new_requests();
-        while can_send && connection.pipeline.wire.unsent() < MAX_UNSENT_BYTES {
-            let limit = self.settings.max_in_flight;
-            let room = limit.saturating_sub(connection.in_flight());
-            if room == 0 {
-                break;
-            }
-            match self.queue.poll_batch(cx, room.min(REQUESTS_PER_BATCH)) {
-                Poll::Pending => break,
-                Poll::Ready(0) => {
-                    if self.closing.requested() == Some(Leave::Close)
-                        && !self.closing.close_sent
-                        && !connection.is_recovering()
-                    {
-                        self.closing.close_sent = true;
-                        // Set the state before the ensemble releases this session's locks.
-                        self.status.set_state(State::Closed);
-                        connection.pipeline.send_close();
-                        progressed = true;
-                    }
-                    break;
-                }
-                Poll::Ready(_) => progressed = true,
-            }
-            // Remove watches that were dropped before these requests were issued first, so that the
-            // requests cannot fire them.
-            while let Ok(control) = self.control.try_recv() {
-                self.control_connected(control, connection);
-            }
-            debug_assert!(!self.closing.close_sent, "a request follows the close");
-            self.queue.send_batch(connection, &mut self.registry);
-        }
-        progressed
-    }
-
-    /// Handles a control message while connected.
-    fn control_connected(&mut self, control: Control, connection: &mut Connection) {
-        if matches!(control, Control::Hold) {
-            connection.start_hold(&self.status);
-        } else if let Some(removal) = self.control(control) {
-            connection.pipeline.send_removal(removal);
-        }
-    }
-
     /// Handles a control message. Returns the watch to remove on the server, if any.
     fn control(&mut self, control: Control) -> Option<Removal> {
         match control {
@@ -508,29 +384,6 @@ impl Driver {
                 .replace_servers(list, current_index, keep_current),
         }
         None
-    }
-
-    /// Handles the responses that affect the whole session.
-    fn received(&mut self, received: Received) -> io::Result<Option<SessionEnd>> {
-        let is_last_attempt = self.connector.is_last_auth_attempt();
-        for (index, code) in received.auths {
-            let Some(credential) = self.queue.credential(index) else {
-                continue;
-            };
-            if code == ErrorCode::OK {
-                self.queue.complete_auth(index, code);
-                self.connector.auth_succeeded();
-                continue;
-            }
-            let scheme = &credential.scheme;
-            warn!(session = %self.status.session_id(), scheme, "authentication failed");
-            if !is_last_attempt {
-                return Err(io::Error::other("the server rejected a credential"));
-            }
-            self.queue.complete_auth(index, code);
-            return Ok(Some(SessionEnd::AuthFailed));
-        }
-        Ok(received.closed.then_some(SessionEnd::Left(Ok(()))))
     }
 
     /// Handles the loss of a connection. Its requests fail, and so do those queued behind them,
