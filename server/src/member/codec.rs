@@ -170,10 +170,12 @@ pub(super) fn encode(packet: &Packet, out: &mut Vec<u8>) {
             epoch,
             features,
             ensemble_id,
+            is_unused,
         } => {
             let mut data = with_features(PROTOCOL_VERSION, *features);
-            if features.extended() && *ensemble_id != EnsembleId::NONE {
+            if features.extended() && (*ensemble_id != EnsembleId::NONE || *is_unused) {
                 data.extend(id_bytes(*ensemble_id));
+                data.extend(is_unused.then_some(1));
             }
             encode_parts(kind::LEADER_INFO, Zxid::new(*epoch, 0), Some(&data), out);
         }
@@ -384,6 +386,7 @@ fn packet_of(
                 epoch: zxid.epoch(),
                 features,
                 ensemble_id: ensemble_id(&mut reader).unwrap_or_default(),
+                is_unused: reader.read().unwrap_or(false),
             }
         }
         kind::ACK_EPOCH => {
@@ -489,6 +492,7 @@ mod tests {
                     epoch: 2,
                     features: Features::default(),
                     ensemble_id: EnsembleId::NONE,
+                    is_unused: false,
                 },
                 "00000011 0000000200000000 00000004 00010000 ffffffff",
             ),
@@ -587,6 +591,7 @@ mod tests {
             epoch: 2,
             features: Features::ALL,
             ensemble_id,
+            is_unused: false,
         };
         let learner_info = Packet::LearnerInfo {
             observer: false,

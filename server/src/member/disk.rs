@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::Zxid;
 
-use super::stored_membership::stored_membership;
+use super::tree_facts::{has_client_data, stored_membership};
 use crate::config::DynamicFiles;
 use crate::error::ServerError;
 use crate::storage::StorageError;
@@ -169,7 +169,9 @@ impl MemberDisk {
                 tree,
                 diverged_after,
             } => {
-                let (zxid, shown) = (tree.last_zxid(), stored_membership(&tree));
+                let zxid = tree.last_zxid();
+                let shown = stored_membership(&tree);
+                let has_client_data = has_client_data(&tree);
                 if let Some(config) = &shown {
                     self.files.await_tree(config)?;
                 }
@@ -184,7 +186,12 @@ impl MemberDisk {
                 self.replica.install(&tree)?;
                 host.finish_applying();
                 host.replace_tree(*tree);
-                host.tell(Input::Installed { link, zxid, shown });
+                host.tell(Input::Installed {
+                    link,
+                    zxid,
+                    shown,
+                    has_client_data,
+                });
             }
         }
         Ok(())

@@ -22,8 +22,8 @@ use crate::pipeline::{Mode, Service};
 use crate::tree::Tree;
 use crate::zab::election::Abstention;
 use crate::zab::{
-    BUSY_INTERVAL, Input, Link, Membership, Millis, Output, Packet, PacketSource, QuorumPeer,
-    Recovered, ServerId, Settings,
+    BUSY_INTERVAL, Contents, Input, Link, Membership, Millis, Output, Packet, PacketSource,
+    QuorumPeer, Recovered, ServerId, Settings,
 };
 
 /// The status reported for a member that is ahead of its ensemble.
@@ -68,6 +68,10 @@ struct RoleState {
     /// See [`Output::Ahead`].
     is_ahead: bool,
     lost_leader: Option<LostLeader>,
+    /// What this member has reported in its last vote, for messages to the operator.
+    own_contents: Contents,
+    /// The same for each other member.
+    other_contents: BTreeMap<ServerId, Contents>,
 }
 
 /// Work deferred until the peer's lock is released.
@@ -223,6 +227,12 @@ impl<S: Socket> MemberDriver<S> {
             let is_3_4 = notification.config.is_empty();
             self.service
                 .note_version(*from, notification.features, is_3_4);
+            let contents = notification.contents();
+            self.core
+                .lock()
+                .role_state
+                .other_contents
+                .insert(*from, contents);
         }
         self.process(env, [input]);
     }

@@ -26,9 +26,9 @@ mod outbox;
 mod settings;
 mod snapshot_sender;
 mod startup;
-mod stored_membership;
 #[cfg(test)]
 mod tests;
+mod tree_facts;
 
 pub use self::codec::PacketError;
 pub use self::disk::{Backlog, DiskWork, Host, MemberDisk};
@@ -40,4 +40,4 @@ pub use self::outbox::{Flushed, Outbox};
 pub use self::settings::settings;
 pub use self::snapshot_sender::{SnapshotProgress, SnapshotSender, TreeReplaced};
 pub use self::startup::{Started, Startup};
-pub use self::stored_membership::stored_membership;
+pub use self::tree_facts::stored_membership;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_proto::Zxid;
 
-use super::stored_membership::stored_membership;
+use super::tree_facts::{has_client_data, stored_membership};
 use super::{Links, MemberDisk, MemberDriver, Socket};
 use crate::config::{Config, DynamicFiles};
 use crate::pipeline::replay::History;
@@ -112,6 +112,7 @@ impl<S: Socket> Startup<S> {
             declared_new: report.declared_new,
             was_standalone,
             logged_config,
+            has_client_data: has_client_data(tree),
         })
     }
 }

@@ -106,6 +106,11 @@ impl Service {
         self.database.read()
     }
 
+    /// Locks the tree for reading, unless that would have to wait.
+    pub(crate) fn try_tree(&self) -> Option<RwLockReadGuard<'_, Tree>> {
+        self.database.try_read()
+    }
+
     /// Returns the time on the service's clock, in milliseconds.
     pub fn now(&self) -> u64 {
         self.clock.now()

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Distinguishes ensembles whose servers have the same ids and host names.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EnsembleId {
     /// The epoch of the `restore` that started the history, or 0.
     pub restore_epoch: u32,
@@ -81,7 +81,7 @@ impl fmt::Display for EnsembleId {
 }
 
 /// An id that a leader has proposed. The proposal of a later epoch is the greater one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IdProposal {
     /// The leader's epoch; 0 if there is no proposal.
     pub epoch: u32,
@@ -90,7 +90,7 @@ pub struct IdProposal {
 }
 
 /// What a server has stored about its ensemble.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The ensemble's id.
     pub id: EnsembleId,
@@ -108,6 +108,17 @@ impl Identity {
             return EnsembleId::NONE;
         }
         self.id
+    }
+
+    /// Returns the identity with which a server starts.
+    pub(crate) fn at_startup(self, has_client_data: bool) -> Identity {
+        if has_client_data {
+            return self;
+        }
+        // Version 0.5 gave unused ensembles a number too. The proposal remains, so the members agree
+        // on the same number again after the first write.
+        let id = EnsembleId::restored_in(self.id.restore_epoch);
+        Identity { id, ..self }
     }
 }
 

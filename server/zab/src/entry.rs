@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use quorate_proto::jute::{Decode, Reader};
-use quorate_proto::{OpCode, SetDataTxn, TxnEntry, TxnHeader, Zxid};
+use quorate_proto::{OpCode, SetDataTxn, Txn, TxnEntry, TxnHeader, Zxid};
 
 use crate::membership::Membership;
 
 /// An encoded transaction: header, body and digest. The same bytes are proposed, logged and
 /// applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// The transaction's zxid.
     pub zxid: Zxid,
@@ -34,6 +34,11 @@ impl Entry {
         self.op() == Some(OpCode::Reconfig.number())
     }
 
+    /// Returns whether the transaction changes a znode for a client. It decodes the transaction.
+    pub fn is_client_write(&self) -> bool {
+        TxnEntry::from_slice(&self.bytes).is_ok_and(|entry| changes_a_znode(&entry.txn))
+    }
+
     /// Returns the new configuration, if the transaction is a reconfiguration.
     pub fn config(&self) -> Result<Option<Membership>, &'static str> {
         if !self.is_reconfig() {
@@ -51,6 +56,20 @@ impl Entry {
         } else {
             Err("the version of a reconfiguration differs from its zxid")
         }
+    }
+}
+
+fn changes_a_znode(txn: &Txn<'_>) -> bool {
+    match txn {
+        Txn::Create(_)
+        | Txn::Create2(_)
+        | Txn::CreateContainer(_)
+        | Txn::CreateTtl(_)
+        | Txn::Delete(_)
+        | Txn::SetData(_)
+        | Txn::SetAcl(_) => true,
+        Txn::Multi(parts) => parts.iter().any(changes_a_znode),
+        _ => false,
     }
 }
 

@@ -14,7 +14,7 @@ pub fn is_across_recovery(epoch: u32, later: u32) -> bool {
 }
 
 /// The files `acceptedEpoch` and `currentEpoch`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EpochFile {
     /// The newest epoch that this server has accepted. It never decreases.
     Accepted,
@@ -24,7 +24,7 @@ pub enum EpochFile {
 }
 
 /// Both epochs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Epochs {
     /// See [`EpochFile::Accepted`].
     pub accepted: u32,

@@ -46,7 +46,7 @@ const LATE_GAP: Millis = LONGEST_PING_INTERVAL * 5 / 2;
 const MAX_WAKE_DELAY: Millis = 50;
 
 /// Computes the heartbeat timeout for other members.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct FailureDetector {
     /// The timeout in the absence of false positives.
     shortest: Millis,

@@ -9,7 +9,7 @@ use super::{Entry, Millis, Position};
 /// The tail of a member's history, with its durable and applied positions.
 ///
 /// Entries stay in memory until they are applied and durable, even if they exceed the limits.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct History {
     /// The transaction immediately before the first entry. Older transactions may exist on disk.
     floor: Zxid,

@@ -3,13 +3,37 @@
 use quorate_proto::Zxid;
 
 use super::peer_state::PeerState;
-use super::{EnsembleId, IdProposal, Identity, Output};
+use super::{ClientData, EnsembleId, IdProposal, Identity, Output};
 use crate::epoch::EpochFile;
+
+/// The last epoch of the id that a member takes when it leaves its ensemble: that id never expires.
+const UNTIL_JOINED: u32 = u32::MAX;
 
 impl PeerState {
     /// Returns the member's id once all requested writes are durable.
     pub(super) fn ensemble_id(&self) -> EnsembleId {
         self.identity.id_in(self.requested_epochs.current)
+    }
+
+    /// Returns what the member knows about the writes of clients in its history.
+    pub(super) fn client_data(&self) -> ClientData {
+        let is_committed = match self.ensemble_id() {
+            // A server that is alone commits whatever it logs.
+            EnsembleId::NONE => self.was_standalone,
+            EnsembleId::SINGLE_SERVER => !self.newest_config().is_change(),
+            // An agreement follows the commit of a write, and a restore counts as one.
+            _ => true,
+        };
+        match (self.has_client_data, is_committed) {
+            (false, _) => ClientData::Never,
+            (true, false) => ClientData::Unknown,
+            (true, true) => ClientData::Committed,
+        }
+    }
+
+    /// Returns whether the member has [left](Self::leave_ensemble) its ensemble, and joined no other.
+    pub(super) fn has_left(&self) -> bool {
+        self.identity.epoch == UNTIL_JOINED
     }
 
     /// Makes `epoch` the current one, in the ensemble `id`. Repeating it changes nothing.
@@ -23,7 +47,7 @@ impl PeerState {
 
     /// Stores the id that the leader of `epoch` has announced.
     pub(super) fn take_id(&mut self, epoch: u32, id: EnsembleId) {
-        if self.identity.id_in(epoch) == id {
+        if self.identity.id_in(epoch) == id && !self.has_left() {
             return;
         }
         let proposal = if id.is_agreed() {
@@ -50,13 +74,14 @@ impl PeerState {
         }
         // Rule `leave-first`: after a crash, neither ensemble may elect the other's history.
         let id = self.draw_id(EnsembleId::NONE);
-        self.write_identity(id, u32::MAX, IdProposal::default());
+        self.write_identity(id, UNTIL_JOINED, IdProposal::default());
         // The epochs of the old ensemble would force an election in the new one.
         if self.requested_epochs.accepted > leader_epoch {
             self.write_epoch(EpochFile::Current, self.history.last().epoch());
             self.write_epoch(EpochFile::Accepted, leader_epoch);
         }
-        (self.newest_promised_epoch, self.newest_heard_epoch) = (leader_epoch, 0);
+        self.newest_promised_epoch = leader_epoch;
+        self.newest_heard_epoch = 0;
     }
 
     /// Returns `id` with a new random number.

@@ -99,6 +99,8 @@ pub enum Input {
         /// The configuration in the snapshot. It is persisted as a proposed configuration before
         /// the snapshot becomes durable.
         shown: Option<Membership>,
+        /// Whether a client has ever written to the snapshot's tree.
+        has_client_data: bool,
     },
     /// The response to [`Output::ReadLog`].
     LogRead {
@@ -144,7 +146,7 @@ pub enum Input {
 
 /// The sender of a packet. It accompanies every packet, because the link may have closed and the
 /// role may have changed by the time the packet is handled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PacketSource {
     /// A learner of this member, on this link.
     Learner(Link),
@@ -153,7 +155,7 @@ pub enum PacketSource {
 }
 
 /// An action that a [`QuorumPeer`](super::QuorumPeer) requests from its driver.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub enum Output {
     /// Send a vote, replacing any vote still queued for that server. Never addressed to the member
     /// itself.

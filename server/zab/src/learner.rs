@@ -11,6 +11,7 @@ use super::{
     EnsembleId, Entry, Features, IdProposal, Link, MORE_FOLLOWS, Membership, Millis,
     NEXT_PING_SOON, Output, Packet, PacketSource, Position, ServerId,
 };
+use crate::ClientData;
 use crate::epoch::EpochFile;
 use crate::logging::event;
 
@@ -23,7 +24,7 @@ const LONGEST_RETRY_PAUSE: Millis = 400;
 const MAX_HELD_BYTES: usize = 256 << 20;
 
 /// The learner's side of the connection to one leader.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct Learner {
     leader: ServerId,
     observer: bool,
@@ -64,7 +65,7 @@ pub(super) struct Learner {
 }
 
 /// Whether the learner's history counts in its leader's ensemble.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Standing {
     /// It does.
     Member,
@@ -75,7 +76,7 @@ pub(super) enum Standing {
 }
 
 /// The learner's progress in joining its leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum LearnerPhase {
     /// Tries to connect, until a deadline.
     Connecting {
@@ -104,7 +105,7 @@ enum LearnerPhase {
 }
 
 /// An acknowledgement that waits for the disk.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 enum PendingAck {
     /// For NEWLEADER: sent once the history up to this position, and then the current epoch, are
     /// durable.
@@ -269,11 +270,12 @@ impl Learner {
     pub(super) fn connected(&mut self, member: &mut PeerState, link: Link) {
         self.phase = LearnerPhase::AwaitingLeaderInfo;
         self.last_heard = member.now;
+        let (_, last_zxid) = member.reported_history();
         let (accepted, history, ensemble) = match self.standing {
             Standing::Joining(id) => (0, 0, (id, IdProposal::default())),
             Standing::Member | Standing::Abstained => (
                 member.requested_epochs.accepted,
-                member.history.last().epoch(),
+                last_zxid.max(Zxid(0)).epoch(),
                 (member.ensemble_id(), member.identity.proposal),
             ),
         };
@@ -314,7 +316,8 @@ impl Learner {
         }
         self.last_busy = member.now;
         if self.is_serving() {
-            let (zxid, sessions) = (MORE_FOLLOWS, Bytes::new());
+            let zxid = MORE_FOLLOWS;
+            let sessions = Bytes::new();
             member.send(link, Packet::Ping { zxid, sessions });
         }
     }
@@ -366,8 +369,15 @@ impl Learner {
                     epoch,
                     features,
                     ensemble_id,
+                    is_unused,
                 },
             ) => {
+                // Rule `refuse-unused`: other servers may have relayed this leader's vote.
+                if is_unused && member.client_data() == ClientData::Committed {
+                    return Err(RoleEnded::because(
+                        "this server has client data, and the leader has never stored any",
+                    ));
+                }
                 if matches!(self.standing, Standing::Joining(id) if id != ensemble_id) {
                     return Err(RoleEnded::because(
                         "leader has another ensemble id than its vote",
@@ -388,6 +398,11 @@ impl Learner {
                 Err(RoleEnded::because(
                     "requested SNAP, but the leader sent DIFF or TRUNC",
                 ))
+            }
+            (LearnerPhase::AwaitingSync, Packet::Diff { .. } | Packet::Truncate { .. })
+                if member.is_disowned =>
+            {
+                self.replace_history(member, "only a snapshot can replace a disowned history")
             }
             (LearnerPhase::AwaitingSync, Packet::Diff { .. }) => {
                 member.needs_snapshot = false;
@@ -422,8 +437,8 @@ impl Learner {
             member.leave_ensemble(epoch);
         }
         if epoch < member.requested_epochs.accepted {
-            let last_zxid = member.history.last();
-            if epoch < last_zxid.epoch() {
+            let (_, last_zxid) = member.reported_history();
+            if epoch < last_zxid.max(Zxid(0)).epoch() {
                 self.phase = LearnerPhase::Refusing;
                 member.out.push(Output::Ahead {
                     leader: self.leader,
@@ -468,15 +483,16 @@ impl Learner {
         // An ACKEPOCH that counts is compared with the leader's history, so it must report the real
         // zxid.
         self.wants_snapshot = member.needs_snapshot && !counts;
+        let (current_epoch, reported) = member.reported_history();
         let last_zxid = if self.wants_snapshot {
-            -1
+            Zxid(-1)
         } else {
-            member.last_zxid().0
+            reported
         };
         let ack = Packet::AckEpoch {
-            last_zxid: Zxid(last_zxid),
-            digest: member.history.digest_at(Zxid(last_zxid)),
-            current: counts.then_some(member.durable_epochs.current),
+            last_zxid,
+            digest: member.history.digest_at(last_zxid),
+            current: counts.then_some(current_epoch),
             features: if self.features.extended() {
                 Features::ALL
             } else {

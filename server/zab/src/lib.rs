@@ -9,6 +9,7 @@
 //! The driver must execute outputs in order, and deliver the inputs of each source (a connection,
 //! the disk) in order. Delays may be arbitrary.
 
+mod contents;
 pub mod election;
 mod ensemble_id;
 mod entry;
@@ -29,6 +30,7 @@ mod settings;
 pub mod testing;
 mod types;
 
+pub use contents::{ClientData, Contents, TreeSize};
 pub use ensemble_id::{EnsembleId, IdProposal, Identity};
 pub use entry::{Entry, LogRead, follows};
 pub use io::{BUSY_INTERVAL, Input, Output, PacketSource};

@@ -9,7 +9,7 @@ use super::{EnsembleId, Entry, IdProposal, ServerId};
 
 /// Extensions to the Apache ZooKeeper quorum protocol. A leader appends its features to LEADERINFO,
 /// and only then does a learner append its own to ACKEPOCH. Apache ZooKeeper ignores both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Features(pub u32);
 
 impl Features {
@@ -40,7 +40,7 @@ impl Features {
 }
 
 /// A client's request, forwarded by a learner.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Request {
     /// The client's session.
     pub session: SessionId,
@@ -62,7 +62,7 @@ pub const NEXT_PING_SOON: &[u8] = &[1];
 pub const MORE_FOLLOWS: Zxid = Zxid(-1);
 
 /// A packet of the quorum port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Packet {
     /// FOLLOWERINFO, OBSERVERINFO: the first packet of a learner.
     LearnerInfo {
@@ -88,6 +88,8 @@ pub enum Packet {
         features: Features,
         /// The leader's ensemble.
         ensemble_id: EnsembleId,
+        /// Whether that ensemble is [unused](crate::ClientData::is_unused).
+        is_unused: bool,
     },
     /// ACKEPOCH: the learner accepts the epoch.
     AckEpoch {

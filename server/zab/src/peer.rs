@@ -9,20 +9,20 @@ use super::leader::Leader;
 use super::learner::{Learner, Standing};
 use super::peer_state::{PeerState, RoleEnded, StepResult};
 use super::{
-    EnsembleId, Input, Link, Membership, Millis, Output, Packet, Recovered, Role, ServerId,
-    Settings,
+    ClientData, EnsembleId, Input, Link, Membership, Millis, Output, Packet, Recovered, Role,
+    ServerId, Settings,
 };
 
 /// The Zab state machine of one server. It decides which messages are sent, and when.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub struct QuorumPeer {
     pub(super) member: PeerState,
-    election: Election,
-    state: State,
+    pub(super) election: Election,
+    pub(super) state: State,
     /// Connections of learners that chose this member before it decided to lead.
     early_learners: BTreeMap<Link, EarlyLearner>,
     /// When the current role started; `None` once the member is serving.
-    role_began_at: Option<Millis>,
+    pub(super) role_began_at: Option<Millis>,
     /// The number of leaders that have timed out since the member last served.
     leaders_lost: u32,
     /// The state of its random generator.
@@ -30,8 +30,8 @@ pub struct QuorumPeer {
 }
 
 /// The member's current activity.
-#[derive(Debug)]
-enum State {
+#[derive(Debug, Clone, Hash)]
+pub(super) enum State {
     /// Waits for pending writes and a backoff before it votes or joins `next_leader`.
     Pausing {
         next_leader: Option<ServerId>,
@@ -49,7 +49,7 @@ enum State {
     Learning(Box<Learner>),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 struct EarlyLearner {
     until: Millis,
     /// Its first packet, if it has arrived.
@@ -71,7 +71,8 @@ impl QuorumPeer {
     /// immediately. `seed` seeds its random number generator.
     pub fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
         let member = PeerState::new(settings, recovered, seed, now);
-        let (committed, proposed) = (member.committed.clone(), member.proposed.clone());
+        let committed = member.committed.clone();
+        let proposed = member.proposed.clone();
         QuorumPeer {
             election: Election::new(&member.settings, committed, proposed),
             member,
@@ -122,6 +123,11 @@ impl QuorumPeer {
     /// Returns the id of the member's ensemble.
     pub fn ensemble_id(&self) -> EnsembleId {
         self.member.ensemble_id()
+    }
+
+    /// Returns what the member knows about the writes of clients in its history.
+    pub fn client_data(&self) -> ClientData {
+        self.member.client_data()
     }
 
     /// Returns the member's role.
@@ -240,7 +246,8 @@ impl QuorumPeer {
             Input::Notified { from, notification } => self.notified(from, &notification),
             Input::Reachable { sid, reachable } => {
                 self.member.note_reachable(sid, reachable);
-                let (now, out) = (self.member.now, &mut self.member.out);
+                let now = self.member.now;
+                let out = &mut self.member.out;
                 let decision = self.election.reachable(now, sid, reachable, out);
                 self.apply_decision(decision)
             }
@@ -280,12 +287,14 @@ impl QuorumPeer {
     fn notified(&mut self, from: ServerId, notification: &Notification) -> StepResult {
         // Rule `foreign-vote`: its epoch, history and members are those of another ensemble.
         if self.ensemble_id().is_foreign(notification.ensemble_id) {
-            let (now, out) = (self.member.now, &mut self.member.out);
+            let now = self.member.now;
+            let out = &mut self.member.out;
             let decision = self.election.receive_foreign(now, from, notification, out);
             return self.apply_decision(decision);
         }
         self.member.heard_vote(from, notification);
-        let (now, out) = (self.member.now, &mut self.member.out);
+        let now = self.member.now;
+        let out = &mut self.member.out;
         let decision = self.election.receive(now, from, notification, out);
         if decision.is_some() {
             return self.apply_decision(decision);
@@ -329,8 +338,11 @@ impl QuorumPeer {
             }
             Input::Truncated { last_zxid } => member.on_truncated(last_zxid),
             Input::Installed {
-                zxid, ref shown, ..
-            } => member.installed(zxid, shown.clone()),
+                zxid,
+                ref shown,
+                has_client_data,
+                ..
+            } => member.installed(zxid, shown.clone(), has_client_data),
             _ => {}
         }
         match (&mut self.state, input) {
@@ -535,16 +547,17 @@ impl QuorumPeer {
     /// Returns a random number below `end`, for jitter.
     fn random(&mut self, end: u64) -> u64 {
         // Knuth's linear congruential generator, whose upper half is the more random one.
-        let (factor, step) = (6_364_136_223_846_793_005, 1_442_695_040_888_963_407);
-        self.random = self.random.wrapping_mul(factor).wrapping_add(step);
+        const FACTOR: u64 = 6_364_136_223_846_793_005;
+        const STEP: u64 = 1_442_695_040_888_963_407;
+        self.random = self.random.wrapping_mul(FACTOR).wrapping_add(STEP);
         (self.random >> 32) % end
     }
 
     /// Passes changed configurations on to the election.
     fn update_election(&mut self) {
         if std::mem::take(&mut self.member.reconfigured) {
-            let (committed, proposed) =
-                (self.member.committed.clone(), self.member.proposed.clone());
+            let committed = self.member.committed.clone();
+            let proposed = self.member.proposed.clone();
             self.election.set_membership(committed, proposed);
         }
     }
@@ -605,13 +618,19 @@ impl QuorumPeer {
             Some(Decision::Superseded) => {
                 Err(RoleEnded::because("another ensemble supersedes this one"))
             }
+            Some(Decision::Outranked) => {
+                self.member.disown_history();
+                Err(RoleEnded::because(
+                    "another server has client data, and this one has never stored any",
+                ))
+            }
             None => Ok(()),
         }
     }
 
     /// Starts leading, or follows a leader that was elected in `round` or appointed by its
     /// predecessor.
-    fn take_role(
+    pub(super) fn take_role(
         &mut self,
         leader: ServerId,
         round: Option<i64>,
@@ -628,6 +647,8 @@ impl QuorumPeer {
             }
             return Ok(());
         }
+        // No voter with data has taken part, so the member's own history is as good as any.
+        self.member.is_disowned = false;
         let leader = Box::new(Leader::new(&mut self.member, round));
         self.state = State::Leading(leader);
         for (link, early) in std::mem::take(&mut self.early_learners) {

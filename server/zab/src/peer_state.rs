@@ -36,11 +36,13 @@ pub struct Recovered {
     pub was_standalone: bool,
     /// The version of the newest configuration in the history at startup.
     pub logged_config: Zxid,
+    /// Whether a client has ever written to the tree.
+    pub has_client_data: bool,
 }
 
 /// The state that outlives a role (history, epochs, configurations), and the outputs of the current
 /// step.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct PeerState {
     pub(super) settings: Settings,
     pub(super) now: Millis,
@@ -73,10 +75,14 @@ pub(super) struct PeerState {
     pub(super) needs_snapshot: bool,
     /// Whether there is no database, so that the member must not vote.
     pub(super) database_missing: bool,
+    /// Whether the history contains a client's write, or did before a truncation.
+    pub(super) has_client_data: bool,
+    /// Whether the member reports an empty history instead of its own, which has no client data.
+    pub(super) is_disowned: bool,
     /// Whether the operator has declared a member without data to be new.
     declared_new: bool,
     /// Whether the history is still that of a standalone server.
-    was_standalone: bool,
+    pub(super) was_standalone: bool,
     /// The version of the newest configuration in the history at startup.
     logged_config: Zxid,
     /// Whether the member has served since it started.
@@ -102,7 +108,7 @@ pub(super) struct PeerState {
     /// ended.
     installing: Option<Link>,
     /// The ID of the next outgoing link.
-    next_link: u64,
+    pub(super) next_link: u64,
 }
 
 /// The end of a role, and the next step.
@@ -157,7 +163,7 @@ impl PeerState {
             history,
             durable_epochs: recovered.epochs,
             requested_epochs: recovered.epochs,
-            identity: recovered.identity,
+            identity: recovered.identity.at_startup(recovered.has_client_data),
             identity_writes: 0,
             random_number: seed,
             committed: recovered.committed,
@@ -168,6 +174,8 @@ impl PeerState {
             newest_heard_epoch: 0,
             needs_snapshot: false,
             database_missing,
+            has_client_data: recovered.has_client_data,
+            is_disowned: false,
             declared_new: recovered.declared_new,
             was_standalone: recovered.was_standalone,
             logged_config: recovered.logged_config,
@@ -209,6 +217,7 @@ impl PeerState {
     /// returned position.
     pub(super) fn append(&mut self, entries: Vec<Entry>) -> Result<Position, RoleEnded> {
         for entry in &entries {
+            self.has_client_data = self.has_client_data || entry.is_client_write();
             if let Some(config) = entry.config().map_err(RoleEnded::because)? {
                 self.activate_configs_before(config.version);
                 self.propose_config(config);
@@ -311,8 +320,15 @@ impl PeerState {
 
     /// Handles an installed snapshot. Its configuration may be uncommitted, but must be kept along
     /// with the snapshot.
-    pub(super) fn installed(&mut self, zxid: Zxid, shown: Option<Membership>) {
+    pub(super) fn installed(
+        &mut self,
+        zxid: Zxid,
+        shown: Option<Membership>,
+        has_client_data: bool,
+    ) {
         self.installing = None;
+        self.has_client_data = has_client_data;
+        self.is_disowned = false;
         self.history.reset_to(zxid);
         // The snapshot may contain uncommitted transactions.
         self.known_committed = Zxid(0);
@@ -333,12 +349,32 @@ impl PeerState {
         }
     }
 
+    /// Returns the current epoch and the last transaction, as the member reports them to others.
+    pub(super) fn reported_history(&self) -> (u32, Zxid) {
+        if self.is_disowned {
+            return (0, Zxid(0));
+        }
+        (self.durable_epochs.current, self.last_zxid())
+    }
+
+    /// Behaves like a member with a new disk, until it has received a snapshot or leads. A restart
+    /// undoes this, and the next vote from a server with data repeats it.
+    pub(super) fn disown_history(&mut self) {
+        assert!(!self.has_client_data, "a member disowns client data");
+        self.is_disowned = true;
+        self.known_committed = Zxid(0);
+        self.leader_committed = None;
+    }
+
     /// Returns this member's election credentials.
     pub(super) fn candidacy(&self) -> Candidacy {
+        let (current_epoch, last_zxid) = self.reported_history();
         Candidacy {
-            last_zxid: self.last_zxid(),
-            current_epoch: self.durable_epochs.current,
+            last_zxid,
+            current_epoch,
             ensemble_id: self.ensemble_id(),
+            client_data: self.client_data(),
+            has_left: self.has_left(),
             committed: self.known_committed,
             declared_new: self.declared_new,
             was_standalone: self.was_standalone,

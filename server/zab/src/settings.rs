@@ -3,7 +3,7 @@
 use super::{Millis, ServerId};
 
 /// The protocol settings of a member. Durations are in milliseconds.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct Settings {
     /// The member's own id.
     pub id: ServerId,

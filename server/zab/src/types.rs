@@ -11,7 +11,7 @@ pub type Millis = u64;
 pub struct Position(pub u64);
 
 /// The role of a member in its ensemble.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     /// LOOKING: takes part in leader election.
     Looking,

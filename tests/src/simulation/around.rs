@@ -12,8 +12,8 @@ use quorate_server::member::{DiskWork, Links, MemberEnv, SnapshotSender, Socket}
 use quorate_server::pipeline::{QuorumHandle, Service};
 use quorate_server::zab::election::Notification;
 use quorate_server::zab::{
-    EnsembleId, Features, Input, Link, Membership, Millis, Output, Packet, QuorumPeer, Role,
-    ServerId,
+    ClientData, EnsembleId, Features, Input, Link, Membership, Millis, Output, Packet, QuorumPeer,
+    Role, ServerId,
 };
 use quorate_simulation::executor::lock;
 
@@ -213,6 +213,7 @@ impl Around {
             Input::Notified { from, notification } if own || is_foreign(*from) => {
                 notification.features = Features::default();
                 notification.ensemble_id = EnsembleId::NONE;
+                notification.client_data = ClientData::Unknown;
             }
             Input::Received { link, packet } => {
                 let link = self.handle.links.get(*link);
@@ -221,9 +222,12 @@ impl Around {
                     Packet::LeaderInfo {
                         features,
                         ensemble_id,
+                        is_unused,
                         ..
                     } if own || other => {
-                        (*features, *ensemble_id) = (Features::default(), EnsembleId::NONE);
+                        *features = Features::default();
+                        *ensemble_id = EnsembleId::NONE;
+                        *is_unused = false;
                     }
                     Packet::AckEpoch { features, .. } if own || other => {
                         *features = Features::default();

@@ -6,8 +6,10 @@ use quorate_proto::Zxid;
 
 use super::{AfterStep, MemberDriver, RoleState};
 use crate::member::lost_leader::LostLeader;
+use crate::member::tree_facts::size_of;
 use crate::member::{DiskWork, LinkEnd, MemberEnv, SnapshotSender, Socket};
 use crate::pipeline::millis;
+use crate::zab::election::Notification;
 use crate::zab::{Link, Membership, Output, ServerId};
 
 /// The log target, which operators' filters name.
@@ -25,7 +27,7 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
     pub(super) fn execute(&mut self, output: Output) {
         let (env, service) = (self.env, &self.driver.service);
         match output {
-            Output::Notify { to, notification } => env.vote(to, notification),
+            Output::Notify { to, notification } => self.vote(to, notification),
             Output::Connect { link, to } => env.dial(link, to),
             Output::Send { link, packet } => self.queue(&[link], |it| it.push(&packet)),
             Output::Broadcast { links, entries } => {
@@ -142,13 +144,29 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
         self.driver.service.learner_joined(link, sid, observer);
     }
 
+    fn vote(&mut self, to: ServerId, mut notification: Notification) {
+        // A vote must not wait for a long transaction, and an earlier size is good enough.
+        let size = self.driver.service.try_tree().map(|tree| size_of(&tree));
+        notification.tree = size.or(self.role_state.own_contents.tree);
+        self.role_state.own_contents = notification.contents();
+        self.env.vote(to, notification);
+    }
+
     fn report_ahead(&mut self, leader: ServerId, last_zxid: Zxid) {
+        let own = self.role_state.own_contents;
+        let theirs = self
+            .role_state
+            .other_contents
+            .get(&leader)
+            .copied()
+            .unwrap_or_default();
         tracing::error!(
             target: TARGET,
             %leader,
             zxid = %last_zxid,
             "not joining the leader: this server has transactions of a newer epoch than the \
-             leader's. It keeps its files. To continue with its data, stop the other servers, start \
+             leader's, and keeps its files. The leader's {theirs}. This server's {own}. To \
+             continue with this server's data, stop the other servers, start \
              only as many as form a quorum with this one, and start the rest once it serves. To \
              discard its data, stop this server and move its version-2 away. Until then it can win \
              the next election, and the others then take its data"

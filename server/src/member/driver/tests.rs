@@ -126,6 +126,7 @@ fn member() -> MemberDriver<SinkSocket> {
         declared_new: false,
         was_standalone: false,
         logged_config: Zxid(0),
+        has_client_data: false,
     };
     MemberDriver::new(settings, recovered, &service, Arc::default(), 1, 0)
 }
@@ -178,7 +179,15 @@ fn link_close_is_deferred_until_its_snapshot_is_installed() {
     assert!(!env.inputs_seen.borrow().iter().any(closes));
     assert!(member.is_installing(link.id));
     let (link, zxid, shown) = (link.id, Zxid(0), None);
-    member.done(&env, Input::Installed { link, zxid, shown });
+    member.done(
+        &env,
+        Input::Installed {
+            link,
+            zxid,
+            shown,
+            has_client_data: true,
+        },
+    );
     assert!(closes(env.inputs_seen.borrow().last().unwrap()));
     assert!(!member.is_installing(link));
     assert_eq!(*env.installed.borrow(), [link]);
@@ -197,7 +206,15 @@ fn trunc_and_snap_are_counted_only_when_they_succeed() {
     let truncated = |last_zxid| Input::Truncated { last_zxid };
     assert_eq!(counts_after(truncated(None)), (0, 0));
     assert_eq!(counts_after(truncated(Some(zxid))), (1, 0));
-    assert_eq!(counts_after(Input::Installed { link, zxid, shown }), (1, 1));
+    assert_eq!(
+        counts_after(Input::Installed {
+            link,
+            zxid,
+            shown,
+            has_client_data: true
+        }),
+        (1, 1)
+    );
 }
 
 #[test]

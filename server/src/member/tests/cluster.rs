@@ -229,6 +229,7 @@ impl Cluster {
             declared_new: false,
             was_standalone: false,
             logged_config: Zxid(0),
+            has_client_data: tree.iter().any(Entry::is_client_write),
         };
         let own = self.members.members.servers.get(&ServerId(sid));
         let settings = Settings {
@@ -534,8 +535,14 @@ impl Cluster {
             node.base = tree.clone();
             node.log.clear();
             let shown = shown_by(&tree);
+            let has_client_data = tree.iter().any(Entry::is_client_write);
             node.tree = tree;
-            let installed = Input::Installed { link, zxid, shown };
+            let installed = Input::Installed {
+                link,
+                zxid,
+                shown,
+                has_client_data,
+            };
             self.queue.push_back((to, installed));
         }
     }

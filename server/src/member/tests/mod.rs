@@ -511,6 +511,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
                 epoch,
                 features,
                 ensemble_id: id,
+                is_unused: flag,
             },
             17 => Packet::ProposeId(id),
             18 => Packet::CommitId(id),

@@ -6,60 +6,144 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::zab::{EnsembleId, ServerId};
+use crate::zab::election::Notification;
+use crate::zab::{ClientData, Contents, EnsembleId, Role, ServerId};
 
-/// How long a server is reported after its last contact. It reconnects more often than that.
+/// How long a foreign server is reported after its last contact. It reconnects more often than that.
 const REPORT_FOR: Duration = Duration::from_secs(60);
+/// The same for a server that keeps its connection, and may repeat its vote only once a minute.
+const REPORT_CONNECTED_FOR: Duration = Duration::from_secs(90);
 /// The maximum number of reported servers, since an unauthenticated peer chooses its ids.
 const MAX_REPORTED: usize = 16;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct ForeignServers {
-    /// The id in this member's last vote.
-    own: Mutex<EnsembleId>,
-    contacts: Mutex<BTreeMap<(ServerId, IpAddr), (EnsembleId, Instant)>>,
+    /// This member, as of its last vote.
+    own: Mutex<Side>,
+    contacts: Mutex<BTreeMap<(ServerId, IpAddr), Contact>>,
+}
+
+/// A server's role and data.
+#[derive(Debug, Clone, Copy, Default)]
+struct Side {
+    role: Option<Role>,
+    contents: Contents,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Contact {
+    side: Side,
+    until: Instant,
+}
+
+impl From<&Notification> for Side {
+    fn from(vote: &Notification) -> Side {
+        Side {
+            role: Some(vote.state),
+            contents: vote.contents(),
+        }
+    }
+}
+
+impl Side {
+    fn is_foreign(self, other: Side) -> bool {
+        let id = self.contents.ensemble_id;
+        id.is_foreign(other.contents.ensemble_id)
+    }
+
+    /// Returns whether this side has data, and stays out because `other` leads an unused ensemble.
+    fn outranks(self, other: Side) -> bool {
+        let theirs = other.contents;
+        let has_data = self.contents.client_data == ClientData::Committed;
+        let is_unused = theirs.client_data.is_unused(theirs.ensemble_id);
+        let roles = (self.role, other.role);
+        has_data && is_unused && roles == (Some(Role::Looking), Some(Role::Leading))
+    }
 }
 
 impl ForeignServers {
-    pub(super) fn set_own_id(&self, id: EnsembleId) {
-        *self.own.lock() = id;
+    pub(super) fn note_own_vote(&self, vote: &Notification) {
+        *self.own.lock() = Side::from(vote);
     }
 
-    /// Records a contact, and logs a new foreign server. Returns whether the server is foreign.
-    pub(super) fn note(&self, sid: ServerId, from: IpAddr, id: EnsembleId) -> bool {
-        let (own, from) = (*self.own.lock(), from.to_canonical());
+    /// Records a vote, and logs a new server of another ensemble. Returns whether its id is foreign.
+    pub(super) fn note_vote(&self, sid: ServerId, from: IpAddr, vote: &Notification) -> bool {
+        self.note(sid, from, |_| Side::from(vote))
+    }
+
+    /// Like [`note_vote`](Self::note_vote), for a learner, which reports only its id.
+    pub(super) fn note_learner(
+        &self,
+        sid: ServerId,
+        from: IpAddr,
+        ensemble_id: EnsembleId,
+    ) -> bool {
+        self.note(sid, from, |earlier| {
+            let contents = Contents {
+                ensemble_id,
+                ..Contents::default()
+            };
+            let same = earlier.filter(|it| it.contents.ensemble_id == ensemble_id);
+            same.unwrap_or(Side {
+                role: None,
+                contents,
+            })
+        })
+    }
+
+    fn note(&self, sid: ServerId, from: IpAddr, update: impl FnOnce(Option<Side>) -> Side) -> bool {
+        let own = *self.own.lock();
+        let from = from.to_canonical();
+        let now = Instant::now();
         let mut contacts = self.contacts.lock();
-        contacts.retain(|_, (_, at)| at.elapsed() < REPORT_FOR);
-        let is_new = contacts.remove(&(sid, from)).is_none();
-        let is_foreign = own.is_foreign(id);
-        if is_foreign && contacts.len() < MAX_REPORTED {
-            contacts.insert((sid, from), (id, Instant::now()));
-            if is_new {
-                tracing::error!("{}", describe(sid, from, id, own));
+        contacts.retain(|_, contact| now < contact.until);
+        let earlier = contacts.remove(&(sid, from)).map(|contact| contact.side);
+        let side = update(earlier);
+        let is_foreign = own.is_foreign(side);
+        if let Some(report) = describe(sid, from, side, own)
+            && contacts.len() < MAX_REPORTED
+        {
+            let lifetime = if is_foreign {
+                REPORT_FOR
+            } else {
+                REPORT_CONNECTED_FOR
+            };
+            let until = now + lifetime;
+            contacts.insert((sid, from), Contact { side, until });
+            if earlier.is_none() {
+                tracing::error!("{report}");
             }
         }
         is_foreign
     }
 
-    /// Describes each foreign server that has recently made contact.
+    /// Describes each server of another ensemble that has recently made contact.
     pub(super) fn reports(&self) -> Vec<String> {
         let own = *self.own.lock();
         let contacts = self.contacts.lock();
-        let current = contacts
-            .iter()
-            .filter(|(_, (id, at))| own.is_foreign(*id) && at.elapsed() < REPORT_FOR);
+        let current = contacts.iter().filter(|(_, it)| Instant::now() < it.until);
         current
-            .map(|((sid, from), (id, _))| describe(*sid, *from, *id, own))
+            .filter_map(|((sid, from), contact)| describe(*sid, *from, contact.side, own))
             .collect()
     }
 }
 
-fn describe(sid: ServerId, from: IpAddr, id: EnsembleId, own: EnsembleId) -> String {
-    format!(
-        "ignoring server {sid} at {from}, which belongs to another ensemble: its id is {id}, and \
-         this server's is {own}. If that address is wrong, correct the server lines or the name \
-         service. If one of the two has the wrong data, stop it and move its version-2 directories \
-         away"
-    )
+/// Describes both sides and the remedy, if they belong to different ensembles.
+fn describe(sid: ServerId, from: IpAddr, theirs: Side, own: Side) -> Option<String> {
+    let remedy = if own.outranks(theirs) || theirs.outranks(own) {
+        "The server that stays out has the data, so keep its files. To bring the data back, stop the \
+         other servers and start them again, before a client writes to them. See \"Empty ensemble\""
+    } else if own.is_foreign(theirs) {
+        "If that address is wrong, correct the server lines or the name service. Otherwise the side \
+         that serves may be the wrong one: before you remove any data, see \"Server of another \
+         ensemble\""
+    } else {
+        return None;
+    };
+    Some(format!(
+        "ignoring server {sid} at {from}, which belongs to another ensemble: its {}. This server's \
+         {}. {remedy} in the manual",
+        theirs.contents, own.contents
+    ))
 }

@@ -498,8 +498,9 @@ impl MemberEnv for Arc<MemberRuntime> {
         if reason == NEWER_CONFIG && self.refusals.is_new(address.ip(), reason) {
             tracing::warn!(
                 %address,
-                "closing quorum connection: {reason}. If its data is from another installation, \
-                 stop it, and move its version-2 directories and dynamic configuration files away"
+                "closing quorum connection: {reason}. Its data may be from another installation: \
+                 compare the servers with `quorate-server digest`, and see \"Server of another \
+                 ensemble\" in the manual"
             );
         } else if self.is_of_member(link) || self.refusals.is_new(address.ip(), reason) {
             tracing::info!(%address, reason, "closing quorum connection");

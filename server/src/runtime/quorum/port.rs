@@ -232,7 +232,7 @@ impl MemberRuntime {
             }
             if let Some((sid, ensemble_id)) = inbox.peek_learner_ids() {
                 let (from, listed) = (link.socket.address.ip(), self.addresses_of(sid));
-                if self.election.foreign().note(sid, from, ensemble_id) {
+                if self.election.foreign().note_learner(sid, from, ensemble_id) {
                     return Ok(());
                 }
                 let Some(claim) = self.claims.admit(sid, from, listed).await else {

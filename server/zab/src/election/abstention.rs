@@ -35,7 +35,7 @@ use crate::{Membership, Millis, Role, ServerId};
 const LOG_AFTER: Millis = 1_000;
 
 /// A voter that does not vote because it has no data. Displays the reason and the remedy.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Abstention {
     /// The abstaining voter.
     pub member: ServerId,
@@ -45,7 +45,7 @@ pub struct Abstention {
 }
 
 /// Evidence about the ensemble that a member without data keeps from one election to the next.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Evidence {
     /// Whether a server has reported a history, or a configuration that implies one.
     pub(super) has_history: bool,
@@ -53,7 +53,7 @@ pub(super) struct Evidence {
 }
 
 /// A configuration that other voters use, and in which this member does not vote.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct PreviousConfig {
     pub(super) config: Membership,
     /// The voters that were seen using it.
@@ -157,6 +157,7 @@ impl Search {
     /// Returns the vote to send. An abstention looks like the vote of a server without a database,
     /// which no version of ZooKeeper counts.
     pub(super) fn own_vote(&self, view: &View) -> Vote {
+        // Rule `announce`: other servers must not count this member toward a quorum.
         if view.may_have_lost_data() && self.abstains(view) {
             return Vote {
                 zxid: NO_DATABASE,
@@ -168,6 +169,7 @@ impl Search {
 
     /// Returns `vote`, or a better one from any round if the member may have lost its data.
     pub(super) fn newest_reported(&self, view: &View, vote: Vote) -> Vote {
+        // Rule `newest-report`: a later round must not hide a history that the member has heard of.
         if !view.may_have_lost_data() {
             return vote;
         }
@@ -192,8 +194,8 @@ impl Search {
         if view.hears_two_ensembles() && self.logged.insert(Obstacle::TwoEnsembles) {
             event!(
                 ERROR,
-                "the other voters belong to two ensembles, and their logs have the ids. Stop the \
-                 server that has the wrong data, and move its version-2 directories away"
+                "the other voters belong to two ensembles, and their logs say what data each has. \
+                 See \"Server of another ensemble\" in the manual"
             );
         }
         for abstention in self.abstentions(view) {
@@ -223,19 +225,22 @@ impl Search {
         if is_eligible && notification.state == Role::Looking {
             view.record_newest_history(from, vote);
         }
-        // A superseded voter sends the vote of an observer.
+        // Rule `superseded-hides`: a superseded voter sends the vote of an observer.
         let is_hidden = vote.zxid == Vote::NONE.zxid && view.is_candidate(from);
         let report = &mut view.voters.entry(from).report;
-        (report.ensemble_id, report.foreign) = (notification.ensemble_id, None);
+        report.ensemble_id = notification.ensemble_id;
+        report.foreign = None;
         report.history = match notification.state {
             Role::Looking if is_eligible => History::AtMost(vote),
+            // Rule `weightless`.
             Role::Looking if shows_history => History::Weightless,
             Role::Looking if !is_hidden => History::Ineligible,
-            // Other versions resend their last vote on a new connection, however old it is. The
-            // voter's history may have grown since.
+            // Rule `looking-reports`: other versions resend their last vote on a new connection,
+            // however old it is. The voter's history may have grown since.
             _ => History::Unknown,
         };
         report.abstention = Abstention::announced_by(from, notification);
+        // Rule `withdraw`: the voter may have voted before it learned that it must abstain.
         if report.abstention.is_some() {
             report.ballot = None;
         }
@@ -249,6 +254,7 @@ impl Search {
         }
         let config = String::from_utf8_lossy(&notification.config).parse::<Membership>();
         let excludes_member = |config: &Membership| {
+            // Rule `newcomer-version`: an older configuration may predate this member's votes.
             config.version >= view.configs.committed.version && !config.is_voter(view.id)
         };
         let Some(config) = config.ok().filter(excludes_member) else {
@@ -274,6 +280,7 @@ impl View {
     /// Returns whether the member has no history, although its ensemble is known or assumed to have
     /// one.
     pub(super) fn lacks_history(&self) -> bool {
+        // Rules `abstain` and `unanimous`.
         let may_exist = self.evidence.has_history || self.settings.unanimous_bootstrap;
         may_exist && self.candidacy.is_without_history()
     }
@@ -295,6 +302,7 @@ impl Notification {
     /// Returns whether the candidate has writes that other servers may have acknowledged. Those of a
     /// standalone server are of epoch 0, unless it was restored from a backup.
     pub(super) fn shows_ensemble_history(&self) -> bool {
+        // Rule `standalone`.
         self.epoch > 0 && !self.is_founding
     }
 }
@@ -303,6 +311,7 @@ impl Candidacy {
     /// Returns whether the member has no history, and may have had one. Transactions from an
     /// unfinished first synchronization are no history, but those of a standalone server are.
     pub(super) fn is_without_history(&self) -> bool {
+        // Rule `unfinished-sync`, and rule `initialize` for `declared_new`.
         let is_unfinished = self.last_zxid > Zxid(0) && self.last_zxid.epoch() > 0;
         self.current_epoch == 0
             && (self.last_zxid == Zxid(0) || is_unfinished)

@@ -51,6 +51,7 @@ impl Search {
         out: &mut Vec<Output>,
     ) {
         // Only Quorate reports its proposed configuration.
+        // Rule `abandoned-change`.
         let lacks_change = notification.features.extended() && notification.proposed.is_empty();
         let is_later = notification.epoch > i64::from(view.candidacy.current_epoch);
         if !(lacks_change && notification.leader == from && is_later && view.is_candidate(from)) {
@@ -91,6 +92,7 @@ impl Search {
     /// with the newest history must then lead, but it only becomes a candidate once a voter of the
     /// committed configuration votes for it.
     pub(super) fn nominee(&self, view: &View, vote: Vote) -> Option<Vote> {
+        // Rule `nominee`.
         if !view.is_candidate(view.id) || self.initial.zxid == NO_DATABASE {
             return None;
         }

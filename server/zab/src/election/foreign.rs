@@ -5,55 +5,88 @@
 use quorate_proto::Zxid;
 
 use super::Notification;
-use super::rival::is_same_server;
+use super::encounter::is_same_server;
 use super::view::View;
 use super::vote::{ReceivedVote, Vote};
-use crate::{EnsembleId, Membership, Millis, Role, ServerId};
+use super::voter::Voter;
+use crate::{ClientData, EnsembleId, Membership, Millis, Role, ServerId};
 
 /// The vote of a server that serves in another ensemble.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct ForeignVote {
     ensemble_id: EnsembleId,
+    client_data: ClientData,
     received: ReceivedVote,
 }
 
 impl View {
-    /// Records a foreign vote. Returns it if the member is to join that ensemble.
-    pub(super) fn count_foreign(
-        &mut self,
-        now: Millis,
-        from: ServerId,
-        notification: &Notification,
-    ) -> Option<Vote> {
-        if !self.is_candidate(from) {
+    /// Records a foreign vote.
+    pub(super) fn record_foreign(&mut self, from: ServerId, notification: &Notification) {
+        if self.is_candidate(from) {
+            let vote = ForeignVote {
+                ensemble_id: notification.ensemble_id,
+                client_data: notification.client_data,
+                received: ReceivedVote::from(notification),
+            };
+            self.voters.entry(from).report.foreign = notification.is_serving.then_some(vote);
+        }
+    }
+
+    /// Returns the vote and the id of a foreign leader, if the member is to join it now.
+    pub(super) fn foreign_leader_to_join(&mut self, now: Millis) -> Option<(Vote, EnsembleId)> {
+        if now < self.next_join_at {
             return None;
         }
-        let (ensemble_id, claim) = (notification.ensemble_id, ReceivedVote::from(notification));
-        self.voters.entry(from).report.foreign = notification.is_serving.then_some(ForeignVote {
-            ensemble_id,
-            received: claim,
-        });
-        let role_of = |sid: ServerId| {
-            let vote = self.voters[sid].report.foreign?;
-            let agrees = vote.ensemble_id == ensemble_id && vote.received.agrees(&claim);
-            agrees.then_some(vote.received.state)
+        let leading = |(sid, voter): (ServerId, &Voter)| {
+            let vote = voter.report.foreign?;
+            let leads = vote.received.state == Role::Leading && vote.received.vote.leader == sid;
+            leads.then_some(vote)
         };
+        let leaders = self.voters.iter().filter_map(leading);
         // Rule `follow-quorum`: without these voters, the member's own ensemble has no quorum.
-        let is_led = role_of(claim.vote.leader) == Some(Role::Leading)
-            && self.is_quorum(|sid| role_of(sid).is_some());
-        // A history of a later epoch may be a restore that the others have missed.
-        let is_behind =
-            i64::from(self.candidacy.last_zxid.max(Zxid(0)).epoch()) <= claim.vote.epoch;
-        if !is_led || !is_behind || now < self.next_join_at {
-            return None;
-        }
+        let is_followed = |leader: &ForeignVote| self.is_quorum(|sid| self.follows(sid, leader));
+        let leader = leaders
+            .filter(is_followed)
+            .find(|leader| self.may_leave_for(leader))?;
         // The voters may have called this member at a stale address. Its own address for their leader
         // then leads elsewhere, and its own ensemble needs time for an election.
         self.next_join_at = now + self.settings.sync_limit;
-        Some(claim.vote)
+        Some((leader.received.vote, leader.ensemble_id))
     }
 
-    /// Returns the configuration in a foreign vote, if the member is to adopt it.
+    /// Returns whether a voter is this foreign leader, or follows it.
+    fn follows(&self, sid: ServerId, leader: &ForeignVote) -> bool {
+        let report = &self.voters[sid].report;
+        let vote = match report.foreign {
+            Some(foreign) if foreign.ensemble_id == leader.ensemble_id => Some(foreign.received),
+            // Rule `follower-without-id`: Apache ZooKeeper is in the ensemble of its leader.
+            None if report.ensemble_id == EnsembleId::NONE => report
+                .established
+                .filter(|vote| vote.state == Role::Following),
+            Some(_) | None => None,
+        };
+        vote.is_some_and(|vote| vote.agrees(&leader.received))
+    }
+
+    /// Returns whether the member may give up its history for that of a foreign leader.
+    fn may_leave_for(&self, leader: &ForeignVote) -> bool {
+        let own = self.candidacy;
+        // A log cannot hold transactions of a later epoch than the one that the member follows.
+        if i64::from(own.last_zxid.max(Zxid(0)).epoch()) > leader.received.vote.epoch {
+            return false;
+        }
+        if own.client_data == ClientData::Never {
+            return true;
+        }
+        let has_missed_restore =
+            leader.ensemble_id.joined().restore_epoch > own.ensemble_id.restore_epoch;
+        let was_tried_out_alone = own.ensemble_id == EnsembleId::SINGLE_SERVER;
+        // Rule `last-copy`: any other quorum may consist of servers that have lost the member's data.
+        leader.client_data != ClientData::Never
+            && (has_missed_restore || was_tried_out_alone || own.has_left)
+    }
+
+    /// Returns the configuration in a vote from another ensemble, if the member is to adopt it.
     pub(super) fn forgotten_config(
         &self,
         from: ServerId,
@@ -61,7 +94,11 @@ impl View {
     ) -> Option<Membership> {
         // Rule `unused-ensemble`: members that have lost a reconfiguration with their disks may have
         // founded this ensemble. Without a transaction, it has nothing to lose.
-        if self.candidacy.last_zxid != Zxid(0) {
+        let own = self.candidacy;
+        let is_unused = own.client_data.is_unused(own.ensemble_id);
+        let is_other_ensemble = own.ensemble_id.is_foreign(vote.ensemble_id)
+            || is_unused && self.is_serving && vote.client_data == ClientData::Committed;
+        if own.last_zxid != Zxid(0) || !is_other_ensemble {
             return None;
         }
         self.other_config(from, &vote.config).filter(|theirs| {

@@ -13,6 +13,7 @@
 
 mod abstention;
 mod change;
+mod encounter;
 mod foreign;
 mod notification;
 mod restart;
@@ -20,6 +21,7 @@ mod rival;
 mod search;
 #[cfg(test)]
 mod tests;
+mod unused;
 mod verdict;
 mod view;
 mod vote;
@@ -30,15 +32,16 @@ pub use notification::{BadNotification, Notification};
 use quorate_proto::Zxid;
 pub use rival::Superseded;
 
-use self::rival::{Encounter, Reaction};
+use self::encounter::Encounter;
+use self::rival::{Reaction, react};
 use self::search::{POLL_INTERVAL, Search};
 use self::view::View;
 use self::vote::Vote;
-use super::{EnsembleId, Membership, Millis, Output, Role, ServerId, Settings};
+use super::{ClientData, EnsembleId, Membership, Millis, Output, Role, ServerId, Settings};
 use crate::logging::event;
 
 /// A server's credentials in an election: how recent its durable history is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Candidacy {
     /// The last transaction in its log; -1 for a missing database.
     pub last_zxid: Zxid,
@@ -46,6 +49,10 @@ pub struct Candidacy {
     pub current_epoch: u32,
     /// The ensemble that the history belongs to.
     pub ensemble_id: EnsembleId,
+    /// Whether clients have written to the history.
+    pub client_data: ClientData,
+    /// Whether the member has left its ensemble, and has not finished joining another one.
+    pub has_left: bool,
     /// The last transaction that this member knows to be committed; 0 if it has not served since
     /// startup. A server that lacks it must not lead.
     pub committed: Zxid,
@@ -85,6 +92,9 @@ pub enum Decision {
     Reconfigured(Membership),
     /// Another ensemble supersedes the member's. Its role must end.
     Superseded,
+    /// The member's history has no client data, and a voter has another history with some. The caller
+    /// must start the election again without that history.
+    Outranked,
 }
 
 /// Elects a leader, and responds to other LOOKING servers.
@@ -92,13 +102,13 @@ pub enum Decision {
 /// Outgoing votes are appended as [`Output::Notify`]. An election ends when a quorum agrees. It
 /// waits for a better vote ([`Settings::finalize_wait`]) only while a reachable voter has not
 /// agreed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct Election {
     view: View,
     state: State,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 enum State {
     /// Between the end of a role and the next election. The member has no vote.
     Idle,
@@ -292,11 +302,11 @@ impl Election {
             return None;
         }
         self.view.voters.record_response(from);
-        if let Some((superseded, basis)) = &self.view.superseded {
+        if let Some((superseded, config)) = &self.view.superseded {
             // Rule `stays-stopped`: the evidence can vanish with the sender's leader or its disk.
             let own = self.view.candidacy.ensemble_id;
             let is_fellow = own == EnsembleId::NONE || own.is_same(notification.ensemble_id);
-            if superseded.by != from || !is_fellow || superseded.basis(notification) == basis {
+            if superseded.by != from || !is_fellow || superseded.persists(config, notification) {
                 return None;
             }
             event!(
@@ -306,8 +316,34 @@ impl Election {
             self.view.superseded = None;
             self.begin(now);
         }
+        if let Some(config) = self.view.forgotten_config(from, notification) {
+            return Some(self.adopt(now, config));
+        }
+        if matches!(self.state, State::Looking(_)) {
+            if self.view.outranks(notification) {
+                return None;
+            }
+            if self.view.is_outranked(from, notification) {
+                self.view.evidence.has_history = true;
+                return Some(Decision::Outranked);
+            }
+        }
+        self.reconcile(now, from, notification, out)
+    }
+
+    /// Handles the configuration in a vote, and counts the vote if the member keeps its own.
+    fn reconcile(
+        &mut self,
+        now: Millis,
+        from: ServerId,
+        notification: &Notification,
+        out: &mut Vec<Output>,
+    ) -> Option<Decision> {
         match self.reaction_to(from, notification) {
-            Reaction::Keep => self.count(now, from, notification, out),
+            Reaction::Keep => {
+                let decision = self.count(now, from, notification, out);
+                decision.or_else(|| self.join_foreign_quorum(now))
+            }
             Reaction::Reply => {
                 self.notify(from, out);
                 None
@@ -316,10 +352,10 @@ impl Election {
                 self.view.evidence.has_history |= !notification.is_founding;
                 Some(self.adopt(now, config))
             }
-            Reaction::Stop(cause) => {
+            Reaction::Stop(cause, config) => {
                 let superseded = Superseded { by: from, cause };
                 event!(ERROR, "server {}: {superseded}", self.view.id);
-                self.view.superseded = Some((superseded, superseded.basis(notification)));
+                self.view.superseded = Some((superseded, config));
                 let had_role = self.leader().is_some();
                 self.begin(now);
                 had_role.then_some(Decision::Superseded)
@@ -348,14 +384,28 @@ impl Election {
             }
             return None;
         }
-        let vote = self.view.count_foreign(now, from, notification)?;
+        self.view.record_foreign(from, notification);
+        self.join_foreign_quorum(now)
+    }
+
+    /// Joins the leader of another ensemble, if a quorum of the member's voters follows it.
+    fn join_foreign_quorum(&mut self, now: Millis) -> Option<Decision> {
+        if !matches!(self.state, State::Looking(_)) {
+            return None;
+        }
+        let (vote, ensemble_id) = self.view.foreign_leader_to_join(now)?;
         self.stop();
         self.view.round = self.view.round.max(vote.round);
         self.state = State::Joining(vote);
         Some(Decision::Joins {
             leader: vote.leader,
-            ensemble_id: notification.ensemble_id,
+            ensemble_id,
         })
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn settings_mut(&mut self) -> &mut Settings {
+        &mut self.view.settings
     }
 
     fn leader(&self) -> Option<ServerId> {
@@ -369,15 +419,13 @@ impl Election {
         let Some(theirs) = self.view.other_config(from, &vote.config) else {
             return Reaction::Keep;
         };
-        let (view, leader) = (&self.view, self.leader());
-        Encounter {
-            view,
-            leader,
+        react(Encounter {
+            view: &self.view,
+            leader: self.leader(),
             from,
             vote,
             theirs,
-        }
-        .reaction()
+        })
     }
 
     fn adopt(&mut self, now: Millis, config: Membership) -> Decision {
@@ -461,7 +509,8 @@ impl Election {
             !abstains || role != Role::Leading,
             "a member without data elects itself while it abstains"
         );
-        // The leader may have a pending reconfiguration in which this member votes.
+        // Rule `empty-non-voter`: the leader may have a pending reconfiguration in which this member
+        // votes.
         let abstained = abstains || view.lacks_history() && !view.is_voter(view.id);
         view.forget_reports();
         view.round = view.round.max(vote.round);

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_proto::Zxid;
 use thiserror::Error;
 
-use crate::{EnsembleId, Features, Role, ServerId};
+use crate::{ClientData, Contents, EnsembleId, Features, Role, ServerId, TreeSize};
 
 /// The format version of outgoing votes.
 const FORMAT: i32 = 2;
@@ -15,9 +15,11 @@ const WITHOUT_FORMAT: usize = 40;
 /// The bits of the sender's state, which share a field with its features.
 const SERVING: u32 = 1 << 31;
 const FOUNDING: u32 = 1 << 30;
+const COMMITTED_DATA: u32 = 1 << 29;
+const NEVER_DATA: u32 = 1 << 28;
 
 /// A vote, as sent to the election port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Notification {
     /// The sender's role.
     pub state: Role,
@@ -47,6 +49,10 @@ pub struct Notification {
     pub awaited: Vec<ServerId>,
     /// The sender's ensemble.
     pub ensemble_id: EnsembleId,
+    /// Whether clients have written to the sender's history.
+    pub client_data: ClientData,
+    /// The extent of the sender's tree, which the driver adds for messages to operators.
+    pub tree: Option<TreeSize>,
 }
 
 /// An invalid election notification.
@@ -67,9 +73,18 @@ pub enum BadNotification {
 }
 
 impl Notification {
+    /// Returns what the vote reports about its sender's data.
+    pub fn contents(&self) -> Contents {
+        Contents {
+            ensemble_id: self.ensemble_id,
+            client_data: self.client_data,
+            tree: self.tree,
+        }
+    }
+
     /// Encodes the vote in the newest format, ignoring `format`.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(65 + self.config.len() + self.proposed.len());
+        let mut bytes = BytesMut::with_capacity(81 + self.config.len() + self.proposed.len());
         bytes.put_i32(match self.state {
             Role::Looking => 0,
             Role::Following => 1,
@@ -83,16 +98,25 @@ impl Notification {
         bytes.put_i32(FORMAT);
         encode_config(&self.config, &mut bytes);
         encode_config(&self.proposed, &mut bytes);
-        let bit = |bit, is_set| if is_set { bit } else { 0 };
-        bytes.put_u32(
-            self.features.0 | bit(SERVING, self.is_serving) | bit(FOUNDING, self.is_founding),
-        );
+        bytes.put_u32(self.features.0 | self.state_bits());
         let awaited = self.awaited.iter().take(usize::from(u8::MAX));
         bytes.put_u8(u8::try_from(awaited.len()).unwrap_or(u8::MAX));
         awaited.for_each(|sid| bytes.put_i64(sid.0));
         bytes.put_u32(self.ensemble_id.restore_epoch);
         bytes.put_u64(self.ensemble_id.number);
+        if let Some(tree) = self.tree {
+            bytes.put_i64(tree.last_zxid.0);
+            bytes.put_u64(tree.znodes);
+        }
         bytes.freeze()
+    }
+
+    fn state_bits(&self) -> u32 {
+        let bit = |bit, is_set| if is_set { bit } else { 0 };
+        bit(SERVING, self.is_serving)
+            | bit(FOUNDING, self.is_founding)
+            | bit(COMMITTED_DATA, self.client_data == ClientData::Committed)
+            | bit(NEVER_DATA, self.client_data == ClientData::Never)
     }
 
     /// Decodes a vote of any format.
@@ -121,34 +145,50 @@ impl Notification {
             WITHOUT_EPOCH | WITHOUT_FORMAT => 0,
             _ => bytes.try_get_i32().map_err(short("format"))?,
         };
-        let (mut config, mut proposed, mut features) = (Bytes::new(), Bytes::new(), 0);
-        let (mut awaited, mut ensemble_id) = (Vec::new(), EnsembleId::NONE);
-        if format >= FORMAT {
-            let missing = "end of configuration";
-            config = decode_config(&mut bytes).ok_or(BadNotification::Short { length, missing })?;
-            if let Some(text) = decode_config(&mut bytes) {
-                proposed = text;
-                features = bytes.try_get_u32().unwrap_or_default();
-                let count = bytes.try_get_u8().unwrap_or_default();
-                awaited.extend((0..count).map_while(|_| bytes.try_get_i64().ok().map(ServerId)));
-                ensemble_id = decode_id(&mut bytes).unwrap_or_default();
-            }
-        }
-        Ok(Notification {
+        let mut vote = Notification {
             state,
             leader,
             zxid,
             round,
             epoch,
             format,
-            config,
-            proposed,
-            features: Features(features & Features::ALL.0),
-            is_serving: features & SERVING != 0,
-            is_founding: features & FOUNDING != 0,
-            awaited,
-            ensemble_id,
-        })
+            config: Bytes::new(),
+            proposed: Bytes::new(),
+            features: Features::default(),
+            is_serving: false,
+            is_founding: false,
+            awaited: Vec::new(),
+            ensemble_id: EnsembleId::NONE,
+            client_data: ClientData::Unknown,
+            tree: None,
+        };
+        if format >= FORMAT {
+            let missing = "end of configuration";
+            vote.config =
+                decode_config(&mut bytes).ok_or(BadNotification::Short { length, missing })?;
+            vote.decode_extensions(bytes);
+        }
+        Ok(vote)
+    }
+
+    /// Reads as many of Quorate's own fields as the sender has appended.
+    fn decode_extensions(&mut self, mut bytes: Bytes) -> Option<()> {
+        self.proposed = decode_config(&mut bytes)?;
+        let bits = bytes.try_get_u32().ok()?;
+        self.features = Features(bits & Features::ALL.0);
+        self.is_serving = bits & SERVING != 0;
+        self.is_founding = bits & FOUNDING != 0;
+        self.client_data = match bits & (COMMITTED_DATA | NEVER_DATA) {
+            COMMITTED_DATA => ClientData::Committed,
+            NEVER_DATA => ClientData::Never,
+            _ => ClientData::Unknown,
+        };
+        for _ in 0..bytes.try_get_u8().ok()? {
+            self.awaited.push(ServerId(bytes.try_get_i64().ok()?));
+        }
+        self.ensemble_id = decode_id(&mut bytes)?;
+        self.tree = decode_tree(&mut bytes);
+        Some(())
     }
 }
 
@@ -160,6 +200,13 @@ fn encode_config(config: &[u8], bytes: &mut BytesMut) {
 fn decode_config(bytes: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(bytes.try_get_i32().ok()?).ok()?;
     (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+fn decode_tree(bytes: &mut Bytes) -> Option<TreeSize> {
+    Some(TreeSize {
+        last_zxid: Zxid(bytes.try_get_i64().ok()?),
+        znodes: bytes.try_get_u64().ok()?,
+    })
 }
 
 fn decode_id(bytes: &mut Bytes) -> Option<EnsembleId> {

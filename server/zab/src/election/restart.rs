@@ -19,7 +19,7 @@ use crate::{Millis, Output, ServerId, Settings};
 const CONNECT_WAIT_IN_FINALIZE_WAITS: Millis = 12;
 
 /// Bounds how long a restarted member waits for the other voters.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct RestartWait {
     /// When the wait began. It spans elections: the other voters start a new one if they time out
     /// on this member, and would otherwise restart the wait forever.
@@ -32,7 +32,7 @@ pub(super) struct RestartWait {
 
 /// The best vote that a voter has cast for itself. The wait for that voter is timed separately and
 /// restarts with each of its reports, so that time spent waiting for others does not shorten it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 struct NewestHistory {
     vote: Vote,
     awaited_since: Option<Millis>,
@@ -71,7 +71,8 @@ impl Search {
         if view.is_voter(view.id) && notification.leader == view.id && claimed > own {
             view.evidence.has_history |= notification.shows_ensemble_history();
             let report = &mut view.voters.entry(from).report;
-            (report.history, report.ballot) = (History::Unknown, None);
+            report.history = History::Unknown;
+            report.ballot = None;
             if notification.round >= view.round {
                 self.start_round_after(view, notification.round, out);
             } else {

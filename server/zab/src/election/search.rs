@@ -16,7 +16,7 @@ pub(super) const POLL_INTERVAL: Millis = 1_000;
 const MAX_NOTIFIED_NONVOTERS: usize = 255;
 
 /// The state of a LOOKING member. A method that returns `Some` vote has found the winner.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct Search {
     /// The initial vote. Its round is ignored.
     pub(super) initial: Vote,
@@ -30,14 +30,14 @@ pub(super) struct Search {
     pub(super) logged: BTreeSet<Obstacle>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 struct Agreement {
     since: Millis,
     /// When the quorum's choice becomes final.
     final_at: Millis,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 struct Resend {
     at: Millis,
     /// The interval, which doubles after each resend.
@@ -47,7 +47,7 @@ struct Resend {
 }
 
 /// A reason for a stalled election, which is logged once.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Obstacle {
     /// A member abstains, and waits for this many voters.
     Abstention(ServerId, usize),
@@ -121,6 +121,7 @@ impl Search {
     ) -> Option<Vote> {
         if notification.state == Role::Looking {
             self.drop_abandoned_config(view, from, notification, out);
+            // Rule `lost-history`.
             if self.reject_lost_history(view, from, notification, out) {
                 return None;
             }
@@ -329,8 +330,8 @@ impl Search {
                 its_last = %vote.zxid,
                 committed = %view.candidacy.committed,
                 "rejected an election candidate that lacks committed transactions; waiting for \
-                 another candidate. If no other server has the data, remove the candidate's \
-                 version-2 directory and restart it"
+                 another candidate. If none appears, compare the servers' data with \
+                 `quorate-server digest`, and see \"Corrupt or missing files\" in the manual"
             );
         }
     }

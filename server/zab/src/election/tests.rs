@@ -1,5 +1,6 @@
 mod data_loss;
 mod exhaustive;
+mod other_ensembles;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,6 +33,8 @@ fn having(last_zxid: i64, current_epoch: u32) -> Candidacy {
         last_zxid: Zxid(last_zxid),
         current_epoch,
         ensemble_id: EnsembleId::NONE,
+        client_data: ClientData::Unknown,
+        has_left: false,
         committed: Zxid(0),
         declared_new: false,
         was_standalone: false,
@@ -204,7 +207,7 @@ impl Net {
     fn leader(&self, sid: i64) -> Option<i64> {
         match self.decided.get(&sid)? {
             Decision::Elected { leader, .. } => Some(leader.0),
-            Decision::Joins { .. } | Decision::Reconfigured(_) | Decision::Superseded => None,
+            _ => None,
         }
     }
 

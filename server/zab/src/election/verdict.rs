@@ -55,8 +55,8 @@ impl Search {
         let is_avoided = vote.leader != view.id
             && view.avoids(vote.leader, now)
             && view.is_quorum(is_alternative);
-        // Some Apache ZooKeeper versions persist a new epoch before its history. If such a server
-        // stops in between, it appears to have the newest history.
+        // Rule `known-commits`: some Apache ZooKeeper versions persist a new epoch before its history.
+        // If such a server stops in between, it appears to have the newest history.
         vote.zxid >= view.candidacy.committed && !is_avoided
     }
 
@@ -71,25 +71,38 @@ impl Search {
         if view.hears_two_ensembles() {
             return false;
         }
-        // The change may be committed, and the member may have acknowledged writes under it.
+        // Rule `pending-change`: the change may be committed, and the member may have acknowledged
+        // writes under it.
         if view.configs.pending().any(Membership::is_change) {
             return false;
         }
-        // The configuration may be outdated, and have no other voter with data.
+        // Rule `missing-change`: the configuration may be outdated, and have no other voter with data.
         let config = &view.configs.committed;
         if view.evidence.has_history && config.is_change() && self.proposal.zxid < config.version {
             return false;
         }
+        // Rules `all-reported` and `every-voter`: even voters that are no quorum now may have been one
+        // before the `server` lines changed.
+        let have_all_reported = self.unreported(view).next().is_none();
+        // Rule `snapshot-begun`: that leader had every write that this member has acknowledged.
         let learned = view.candidacy.leader_committed;
-        let is_newcomer = view.evidence.previous.as_ref().is_some_and(|previous| {
-            let vouches = |sid| previous.users.contains(&sid) && self.has_reported(view, sid);
-            // A later epoch may have relied on this member.
-            self.proposal.epoch <= previous.epoch && previous.config.is_quorum(vouches)
-        });
-        // Even voters that are no quorum now may have been one before the `server` lines changed.
-        self.unreported(view).next().is_none()
-            || learned.is_some_and(|committed| self.proposal.zxid >= committed)
-            || is_newcomer
+        let covers_snapshot = learned.is_some_and(|committed| self.proposal.zxid >= committed);
+        have_all_reported || covers_snapshot || self.is_newcomer(view)
+    }
+
+    /// Returns whether the member has never voted, because the ensemble is only now growing by it
+    /// (rule `newcomer`).
+    fn is_newcomer(&self, view: &View) -> bool {
+        let Some(previous) = &view.evidence.previous else {
+            return false;
+        };
+        // Rule `newcomer-epoch`: a later epoch may have relied on this member.
+        if self.proposal.epoch > previous.epoch {
+            return false;
+        }
+        // Rule `newcomer-quorum`: a single voter may merely have an outdated file.
+        let vouches = |sid| previous.users.contains(&sid) && self.has_reported(view, sid);
+        previous.config.is_quorum(vouches)
     }
 
     /// Returns the other voters that have not reported their histories.
@@ -113,6 +126,7 @@ impl Search {
     /// Returns the voters that may have a newer history than the proposal, if this member's own
     /// history is unconfirmed (section 5.2).
     fn voters_to_wait_for(&self, view: &View, since: Millis) -> Vec<ServerId> {
+        // Rule `restart-wait`: until it has served, the member may have an older copy of its data.
         if view.candidacy.has_served {
             return Vec::new();
         }
@@ -139,8 +153,9 @@ impl Search {
     }
 
     fn is_led_in_this_round(&self, view: &View, claim: ReceivedVote) -> bool {
-        // A LOOKING voter may have lost data, and be waiting for this member's newer history.
-        // Joining its candidate would hide that history, and complete the candidate's quorum.
+        // Rule `show-newer-history`: a LOOKING voter may have lost data, and be waiting for this
+        // member's newer history. Joining its candidate would hide that history, and complete the
+        // candidate's quorum.
         let is_ahead = self.initial.history() > claim.vote.history();
         let counts = |ballot: &ReceivedVote| !is_ahead || ballot.state != Role::Looking;
         claim.vote.round == view.round

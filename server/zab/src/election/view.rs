@@ -14,7 +14,7 @@ use crate::logging::event;
 use crate::membership::PeerType;
 use crate::{Features, Membership, Millis, Output, Role, ServerId, Settings};
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct View {
     pub(super) id: ServerId,
     pub(super) settings: Settings,
@@ -22,8 +22,8 @@ pub(super) struct View {
     pub(super) candidacy: Candidacy,
     pub(super) is_serving: bool,
     pub(super) configs: Configs,
-    /// Why the member has stopped, and the members in the vote that showed it.
-    pub(super) superseded: Option<(Superseded, Bytes)>,
+    /// Why the member has stopped, and the configuration in the vote that showed it.
+    pub(super) superseded: Option<(Superseded, Membership)>,
     pub(super) voters: Voters,
     /// The current round (ZooKeeper's logical clock). It never decreases, and is not persisted.
     pub(super) round: i64,
@@ -38,7 +38,7 @@ pub(super) struct View {
 }
 
 /// The configurations that a member knows.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Configs {
     pub(super) committed: Membership,
     /// The last proposed configuration, if it is newer than the committed one.
@@ -179,6 +179,8 @@ impl View {
             is_founding: self.is_founding(),
             awaited,
             ensemble_id: self.candidacy.ensemble_id,
+            client_data: self.candidacy.client_data,
+            tree: None,
         };
         if self.superseded.is_some() {
             // No other server must adopt the configurations of a superseded one.

@@ -11,7 +11,7 @@ pub(super) const NOBODY: ServerId = ServerId(i64::MIN);
 pub(super) const NO_DATABASE: Zxid = Zxid(-1);
 
 /// A candidate and its credentials.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Vote {
     pub(super) leader: ServerId,
     pub(super) zxid: Zxid,
@@ -20,7 +20,7 @@ pub(super) struct Vote {
 }
 
 /// A received vote and the state of its sender.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct ReceivedVote {
     pub(super) vote: Vote,
     pub(super) state: Role,

@@ -10,13 +10,13 @@ use crate::{EnsembleId, Millis, ServerId};
 
 /// One record per voter, including the member itself, and per connected server. An unknown ID has
 /// an empty record.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Voters {
     records: BTreeMap<ServerId, Voter>,
     unknown: Voter,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Voter {
     /// Whether an election connection is open.
     pub(super) is_connected: bool,
@@ -29,7 +29,7 @@ pub(super) struct Voter {
 }
 
 /// What a voter has sent since the member's election last changed its state.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Report {
     /// Its newest vote in the current round.
     pub(super) ballot: Option<ReceivedVote>,
@@ -48,7 +48,7 @@ pub(super) struct Report {
 }
 
 /// What a voter's newest notification, from any round, reveals about its history.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) enum History {
     /// Nothing: the voter is not known to be LOOKING, so its history may still grow.
     #[default]

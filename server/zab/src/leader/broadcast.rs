@@ -41,6 +41,7 @@ impl Leader {
                 "reconfiguration proposed while another is uncommitted",
             ));
         }
+        self.note_first_write(member, &entries);
         member.append(entries.clone())?;
         self.broadcast(member, entries, newest);
         if newest.counter() >= LAST_COUNTER {
@@ -153,12 +154,19 @@ impl Leader {
             member.activated.push((zxid, leader));
             next_leader = (!stays).then_some(leader);
         }
+        let newly_committed = member.history.applied().0 + 1..=zxid.0;
         member.apply(zxid);
         let status = self.status(member);
         for learner in self.learners.values_mut() {
             learner.committed(member, &status);
         }
         self.answer_syncs(member);
+        if self
+            .first_write
+            .is_some_and(|first| newly_committed.contains(&first.0))
+        {
+            self.agree_on_id(member);
+        }
         if !self.announced.is_empty() {
             self.start_syncs(member);
         }

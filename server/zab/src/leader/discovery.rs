@@ -23,8 +23,9 @@ use super::handover::Resignation;
 use super::learner_progress::{JoinStage, UNSENT};
 use super::{Leader, LeaderPhase};
 use crate::epoch::{EpochFile, LAST_EPOCH};
+use crate::membership::Origin;
 use crate::peer_state::{PeerState, RoleEnded, StepResult};
-use crate::{Features, Link, Membership, Millis, Output, Packet};
+use crate::{Features, Link, Millis, Output, Packet};
 
 /// The logged reason for rejecting a learner that is ahead of the ensemble.
 const LOST: &str = "learner has transactions that this ensemble has lost; see its log";
@@ -260,7 +261,7 @@ impl Leader {
     fn version_initial_config(&self, member: &mut PeerState) {
         let initial = member.newest_config();
         if member.settings.reconfig
-            && initial.version == Zxid(0)
+            && initial.origin() == Origin::Lines
             && initial.members.hidden().next().is_none()
         {
             let mut config = member.committed.clone();
@@ -371,6 +372,7 @@ fn leader_info(member: &PeerState, epoch: u32) -> Packet {
         epoch,
         features: Features::ALL,
         ensemble_id: member.ensemble_id(),
+        is_unused: member.client_data().is_unused(member.ensemble_id()),
     }
 }
 
@@ -379,6 +381,6 @@ fn is_newer_config(member: &PeerState, version: Zxid) -> bool {
     // Rule `relabelled`: a member may forget the version that an earlier leader assigned to the
     // `server` lines, and `recover` assigns a different version on each survivor.
     let is_past = !member.settings.reconfig || version.epoch() <= member.requested_epochs.current;
-    let is_relabelled = is_past && !Membership::is_version_of_change(version);
+    let is_relabelled = is_past && Origin::of(version) != Origin::Reconfig;
     version > member.committed.version && !is_relabelled
 }

@@ -12,15 +12,18 @@
 //! A learner that serves has accepted this epoch, so it stores no proposal of an earlier one. Once
 //! a quorum has stored a proposal, every later leader finds it, and proposes it again. Members can
 //! therefore never take two different ids, which would keep them from electing a leader.
+//!
+//! An id shuts out every server with another one, so the leader starts the agreement only once its
+//! history is worth that protection.
 
 use super::Leader;
 use super::learner_progress::{JoinStage, LearnerProgress};
 use crate::logging::event;
 use crate::peer_state::PeerState;
-use crate::{EnsembleId, IdProposal, Packet};
+use crate::{EnsembleId, Entry, IdProposal, Packet};
 
 /// A learner's part in the agreement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum IdStage {
     /// It knows no ensemble ids.
     Unsupported,
@@ -47,7 +50,8 @@ impl Leader {
         }
     }
 
-    /// Continues the agreement after a learner has joined or responded, or a write has completed.
+    /// Continues the agreement after a learner has joined or responded, a disk write has completed,
+    /// or the first write of a client is committed.
     pub(crate) fn agree_on_id(&mut self, member: &mut PeerState) {
         if self.proposed_id.is_none() && !member.ensemble_id().is_agreed() {
             self.proposed_id = self.propose_id(member);
@@ -91,11 +95,42 @@ impl Leader {
         // is the id of the original.
         let is_reusable = |it: &IdProposal| it.id.is_agreed() && !it.id.is_foreign(own);
         let proposals = reports().chain([member.identity.proposal]);
-        let id = match proposals.filter(is_reusable).max() {
-            Some(newest) => newest.id,
-            None => member.draw_id(own),
-        };
+        let newest = proposals.filter(is_reusable).max();
+        if !self.deserves_id(member, newest.is_some()) {
+            return None;
+        }
+        let id = newest.map_or_else(|| member.draw_id(own), |newest| newest.id);
         member.accept_id(self.epoch, id);
         Some(id)
+    }
+
+    /// Returns whether the ensemble should have an id now. `has_proposal` is whether an earlier leader
+    /// has proposed one.
+    fn deserves_id(&self, member: &PeerState, has_proposal: bool) -> bool {
+        let applied = member.history.applied();
+        if self.first_write.is_some_and(|first| first <= applied) {
+            return true;
+        }
+        let is_serving = |sid| {
+            let mut learners = self.learners.values();
+            sid == member.id() || learners.any(|it| it.sid == sid && it.stage == JoinStage::Serving)
+        };
+        let has_all_voters = member
+            .committed
+            .members
+            .voters()
+            .all(|(sid, _)| is_serving(sid));
+        let is_restored = member.ensemble_id().joined() != EnsembleId::NONE;
+        // Rule `id-after-write`: these members may have lost their disks, or have older copies. Until a
+        // client writes, an absent voter must still be able to bring its history back.
+        self.inherits_client_data && (has_proposal || is_restored || has_all_voters)
+    }
+
+    /// Records the first write of a client among the entries that the leader is about to propose.
+    pub(super) fn note_first_write(&mut self, member: &PeerState, entries: &[Entry]) {
+        if self.first_write.is_none() && !member.ensemble_id().is_agreed() {
+            let first = entries.iter().find(|entry| entry.is_client_write());
+            self.first_write = first.map(|entry| entry.zxid);
+        }
     }
 }

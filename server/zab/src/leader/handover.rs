@@ -18,14 +18,14 @@ use crate::peer_state::{PeerState, RoleEnded, StepResult};
 use crate::{Millis, Output, Packet, ServerId};
 
 /// A leadership transfer that is waiting for all proposals to commit.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct PendingHandover {
     pub(super) to: Option<ServerId>,
     pub(super) until: Millis,
 }
 
 /// Why a leader transfers leadership on its own initiative.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 pub(super) enum Resignation {
     /// It needs a new epoch for this reason, and can succeed itself.
     NewEpoch(&'static str),

@@ -22,7 +22,7 @@ pub(super) const UNSENT: &str = "learner acknowledged a proposal that it was not
 const PACKET_OVERHEAD_BYTES: usize = 32;
 
 /// A leader's view of one learner.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct LearnerProgress {
     pub(super) link: Link,
     pub(super) sid: ServerId,
@@ -52,7 +52,7 @@ pub(super) struct LearnerProgress {
 }
 
 /// The wait for the ACK of a proposal.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 struct AwaitedAck {
     zxid: Zxid,
     since: Millis,
@@ -71,7 +71,7 @@ impl AwaitedAck {
 }
 
 /// A learner's progress from connecting to serving.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum JoinStage {
     /// Has connected.
     Connected,
@@ -94,7 +94,7 @@ pub(super) enum JoinStage {
 }
 
 /// The PINGs sent to a serving learner, which responds to them in order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 struct Pings {
     sent: u64,
     answered: u64,
@@ -103,7 +103,7 @@ struct Pings {
 }
 
 /// The data in flight to a learner.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 struct FlowControl {
     /// Whether new proposals are sent to it immediately.
     live: bool,
@@ -177,7 +177,8 @@ impl LearnerProgress {
 
     /// Starts synchronization. `own` is the leader's digest at the learner's last zxid.
     fn verify_and_sync(&mut self, own: Option<u64>, member: &mut PeerState, status: &LeaderStatus) {
-        let (sid, last_zxid) = (self.sid, self.sent);
+        let sid = self.sid;
+        let last_zxid = self.sent;
         let digests = self.unverified_digest.take().zip(own);
         // A restored history ends at the start of an epoch, whichever backup it came from, and has
         // no log record with a digest.
@@ -234,7 +235,8 @@ impl LearnerProgress {
     fn send_snapshot(&mut self, member: &mut PeerState, status: &LeaderStatus) {
         if self.expects_frequent_pings(member) {
             // Further PINGs are queued behind the snapshot.
-            let (zxid, sessions) = (status.committed, Bytes::new());
+            let zxid = status.committed;
+            let sessions = Bytes::new();
             member.send(self.link, Packet::Ping { zxid, sessions });
         }
         member.apply(status.committed);

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// The state of a LEADING member, active or not.
-#[derive(Debug)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct Leader {
     phase: LeaderPhase,
     /// The new epoch; until it is chosen, the newest known.
@@ -56,10 +56,14 @@ pub(super) struct Leader {
     step_down_at: Option<Millis>,
     /// The ensemble id that it has proposed, until a quorum has stored it.
     proposed_id: Option<EnsembleId>,
+    /// Whether the history had client data before this epoch.
+    inherits_client_data: bool,
+    /// The first write of a client in this epoch, if the ensemble had no id then.
+    first_write: Option<Zxid>,
 }
 
 /// The leader's progress in establishing its epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum LeaderPhase {
     /// Waits for a quorum to report its accepted epochs.
     CollectingEpochs,
@@ -104,6 +108,8 @@ impl Leader {
             round,
             step_down_at: None,
             proposed_id: None,
+            inherits_client_data: member.has_client_data,
+            first_write: None,
         };
         member.activated.clear();
         member.searching.clear();

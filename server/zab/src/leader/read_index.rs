@@ -18,7 +18,7 @@ use crate::peer_state::PeerState;
 use crate::{Link, Output};
 
 /// Rounds of PINGs that confirm the leader, counted from 1.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct HeartbeatRounds {
     started: u64,
     pub(super) completed: u64,
@@ -36,11 +36,11 @@ impl HeartbeatRounds {
 }
 
 /// Pending `sync`s, in order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Hash)]
 pub(super) struct PendingSyncs(VecDeque<PendingSync>);
 
 /// A `sync` that waits until everything up to `zxid` is committed, and for a round.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Hash)]
 struct PendingSync {
     zxid: Zxid,
     round: u64,

@@ -9,12 +9,42 @@ use quorate_proto::Zxid;
 use super::{Ensemble, Members, PeerType, ServerId};
 
 /// A configuration of the ensemble.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct Membership {
     /// The zxid of the transaction that created it, or 0 if it was never committed.
     pub version: Zxid,
     /// The servers.
     pub members: Members,
+}
+
+/// What created a configuration. ZooKeeper's formats have no field for it, so the version encodes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// The `server` lines of one server. The version is 0.
+    Lines,
+    /// `server` lines to which a leader has assigned the start of its epoch as the version.
+    VersionedLines,
+    /// A reconfiguration. The version is its zxid.
+    Reconfig,
+    /// `quorate-server recover`. The version is the end of an epoch.
+    Recovery,
+}
+
+impl Origin {
+    /// Returns the origin of a configuration with this version.
+    pub fn of(version: Zxid) -> Origin {
+        match version.counter() {
+            0 if version == Zxid(0) => Origin::Lines,
+            0 => Origin::VersionedLines,
+            u32::MAX => Origin::Recovery,
+            _ => Origin::Reconfig,
+        }
+    }
+
+    /// Returns whether the members come from `server` lines.
+    pub fn is_lines(self) -> bool {
+        matches!(self, Origin::Lines | Origin::VersionedLines)
+    }
 }
 
 impl Membership {
@@ -36,26 +66,22 @@ impl Membership {
         Zxid::new(epoch, u32::MAX)
     }
 
+    /// Returns what created the configuration.
+    pub fn origin(&self) -> Origin {
+        Origin::of(self.version)
+    }
+
     /// Returns whether a reconfiguration created it.
     pub fn is_change(&self) -> bool {
-        Membership::is_version_of_change(self.version)
-    }
-
-    /// Returns whether `version` is the zxid of a reconfiguration.
-    pub fn is_version_of_change(version: Zxid) -> bool {
-        version.counter() != 0 && version != Membership::recovery_version(version.epoch())
-    }
-
-    /// Returns whether it comes from `server` lines. Its version is then 0 or the start of an epoch.
-    pub fn is_initial(&self) -> bool {
-        self.version.counter() == 0
+        self.origin() == Origin::Reconfig
     }
 
     /// Returns whether the voters for which `acks` is true form a quorum: a majority, or a majority
     /// of the weight in a majority of the groups.
     pub fn is_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
         if !self.members.hierarchical {
-            let (mut voters, mut acking) = (0, 0);
+            let mut voters = 0;
+            let mut acking = 0;
             for (sid, _) in self.members.voters() {
                 voters += 1;
                 acking += usize::from(acks(sid));

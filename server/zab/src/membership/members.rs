@@ -75,7 +75,7 @@ impl Ensemble {
 }
 
 /// Servers by id, with the groups and weights by which their votes are counted.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 #[non_exhaustive]
 pub struct Members {
     /// Every server by its id.
@@ -89,7 +89,7 @@ pub struct Members {
 }
 
 /// A server's entry in the ensemble configuration: its addresses and its role.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Member {
     /// Its peer addresses; at least one.
@@ -115,7 +115,7 @@ impl Member {
 }
 
 /// The host and ports at which a server's peers connect to it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct PeerAddress {
     /// Host name or IP address, without brackets for IPv6. Resolved on each connection.
@@ -138,7 +138,7 @@ impl PeerAddress {
 }
 
 /// A host and one of its ports.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct HostPort {
     /// Host name or IP address, without brackets for IPv6.

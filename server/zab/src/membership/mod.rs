@@ -7,7 +7,7 @@ mod roster;
 mod rules;
 mod server_id;
 
-pub use configuration::Membership;
+pub use configuration::{Membership, Origin};
 pub use link::Link;
 pub use members::{
     Ensemble, HostPort, Member, Members, PeerAddress, PeerType, bracketed, is_own_everywhere,

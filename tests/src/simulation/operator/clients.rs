@@ -23,6 +23,12 @@ impl Operator {
         self.site.discarded.insert(path);
     }
 
+    /// Opens a session, and writes nothing, as a health check does.
+    #[track_caller]
+    pub fn open_session(&mut self, host: usize) {
+        self.retry(host, |operator| operator.connect(host));
+    }
+
     /// Changes the members with `reconfig`.
     #[track_caller]
     pub fn reconfigure(&mut self, host: usize, config: &Membership) {

@@ -94,7 +94,7 @@ fn member_that_missed_a_restore_keeps_a_copy_and_follows() {
 #[test]
 fn snapshot_of_another_ensemble_wins_no_election_after_a_crash() {
     play(STATIC, |op| {
-        op.at_both_sites(|op| op.deploy(THREE));
+        deploy_with_a_copy(op, THREE);
         let theirs = op.at_other_site(|op| {
             op.write(3);
             op.stop(&[1]);
@@ -109,7 +109,7 @@ fn snapshot_of_another_ensemble_wins_no_election_after_a_crash() {
         op.correct_routes();
         op.heal();
         op.start(THREE);
-        op.expect_service(THREE);
+        op.expect_service(&[2, 3]);
     });
 }
 
@@ -119,8 +119,8 @@ fn crash_at_any_step_of_the_agreement_leaves_a_quorum() {
         play(STATIC, |op| {
             op.deploy(THREE);
             op.remove_ensemble_id(THREE);
-            op.start(&[2, 3]);
-            op.wait_until(|op| op.is_serving(3));
+            op.start(THREE);
+            op.wait_until(|op| THREE.iter().all(|host| op.is_serving(*host)));
             let mut left = 0..events;
             op.wait_until(|_| left.next().is_none());
             for pair in [[1, 2], [1, 3]] {
@@ -200,10 +200,14 @@ fn lost_member_without_an_id_keeps_a_copy() {
 
 #[test]
 fn volume_with_a_higher_epoch_but_no_later_write_joins_without_an_election() {
-    play(STATIC, |op| {
-        op.at_both_sites(|op| op.deploy(THREE));
-        op.at_other_site(|op| op.recover(&[1]));
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        op.at_other_site(|op| {
+            op.deploy(&[1]);
+            op.recover(&[1]);
+        });
         op.copy_disk_from_other_site(1);
+        op.regenerate(&[1], &voters(THREE));
         op.start(&[1]);
         op.expect_no_outage(&[2, 3]);
         op.expect_service(THREE);

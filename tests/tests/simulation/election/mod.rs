@@ -7,6 +7,7 @@
 mod abstention;
 mod adoption;
 mod divergence;
+mod emptiness;
 mod identity;
 mod recovery;
 

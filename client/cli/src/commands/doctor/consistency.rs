@@ -155,9 +155,9 @@ pub(super) fn foreign_servers(seen: &[Inspection], findings: &mut Findings) {
             findings.add(
                 Severity::Warning,
                 format!("a server of another ensemble contacts {}, which ignores it", one.name()),
-                "The log has its IP address and both ensemble ids. If that address is wrong, correct the server \
-                 lines or the name service. If one of the two has the wrong data, stop it and move its version-2 \
-                 directories away.",
+                "`quorate-server status` there shows its IP address, and the id, last zxid and number of znodes of \
+                 both sides. The side that serves may be the wrong one, so remove no data before you have followed \
+                 \"Server of another ensemble\" in the manual.",
             );
         }
     }

@@ -184,7 +184,7 @@ impl Drop for ElectionPort {
 
 impl Port {
     fn send(self: &Arc<Self>, to: ServerId, notification: &Notification) {
-        self.foreign.set_own_id(notification.ensemble_id);
+        self.foreign.note_own_vote(notification);
         let mut peers = self.peers.lock();
         if !peers.contains_key(&to) && !self.addresses.read().contains_key(&to) {
             tracing::debug!(server = %to, "dropping a vote for a server without a known address");

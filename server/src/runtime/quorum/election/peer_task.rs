@@ -371,9 +371,8 @@ async fn read(
             match Notification::decode(frame) {
                 Ok(notification) => {
                     port.security.forget_obstacle(sid);
-                    let id = notification.ensemble_id;
-                    has_foreign_vote |=
-                        address.is_some_and(|at| port.foreign.note(sid, at.ip(), id));
+                    has_foreign_vote |= address
+                        .is_some_and(|at| port.foreign.note_vote(sid, at.ip(), &notification));
                     (port.on_event)(Input::Notified {
                         from: sid,
                         notification,

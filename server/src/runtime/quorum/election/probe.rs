@@ -17,7 +17,7 @@ use crate::config::{Config, HostPort};
 use crate::runtime::quorum::security::{MemberSecurity, is_permanent};
 use crate::runtime::stream::{HANDSHAKE, Stream};
 use crate::zab::election::Notification;
-use crate::zab::{EnsembleId, Features, Membership, Role, ServerId};
+use crate::zab::{ClientData, EnsembleId, Features, Membership, Role, ServerId};
 
 /// How long to wait for a newer vote, because a server may first repeat an older one.
 const LATER_VOTE_WAIT: Duration = Duration::from_millis(100);
@@ -203,6 +203,8 @@ async fn exchange(
         is_founding: false,
         awaited: Vec::new(),
         ensemble_id: EnsembleId::NONE,
+        client_data: ClientData::Unknown,
+        tree: None,
     };
     let mut buffer = BytesMut::new();
     let first = async {

@@ -151,6 +151,8 @@ fn vote(round: i64) -> Notification {
         features: Features::ALL,
         awaited: Vec::new(),
         ensemble_id: crate::zab::EnsembleId::NONE,
+        client_data: crate::zab::ClientData::Unknown,
+        tree: None,
     }
 }
 
@@ -533,6 +535,10 @@ async fn server_of_another_ensemble_gets_a_vote_and_is_reported_and_disconnected
             restore_epoch: 0,
             number,
         },
+        tree: Some(crate::zab::TreeSize {
+            last_zxid: Zxid(0x20),
+            znodes: number,
+        }),
         ..vote(1)
     };
     one.current.lock().insert(ServerId(2), vote_in(5));
@@ -548,8 +554,8 @@ async fn server_of_another_ensemble_gets_a_vote_and_is_reported_and_disconnected
     };
     for part in [
         "server 2 at 127.0.0.1",
-        "is 0-0000000000000007",
-        "is 0-0000000000000005",
+        "is 0-0000000000000007, with last zxid 0x20 and 7 znodes",
+        "is 0-0000000000000005, with last zxid 0x20 and 5 znodes",
     ] {
         assert!(report.contains(part), "{report}");
     }

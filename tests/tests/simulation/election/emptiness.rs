@@ -1,0 +1,101 @@
+//! Servers that have lost their data form a quorum without the server that has it.
+
+use quorate_server::zab::{EnsembleId, QuorumPeer};
+
+use super::*;
+
+/// Leaves host 3 with the only copy of the data, which is of this epoch.
+fn lose_two_disks(op: &mut Operator, epoch: u32) {
+    op.deploy(THREE);
+    for _ in 1..epoch {
+        op.stop(THREE);
+        op.start(THREE);
+        op.expect_service(THREE);
+    }
+    op.stop(THREE);
+    op.replace_disks(&[1, 2]);
+}
+
+/// Starts hosts 1 and 2 this often. Health checks open more sessions than host 3 has transactions.
+fn run_without_clients(op: &mut Operator, starts: u32) {
+    for _ in 0..starts {
+        op.stop(&[1, 2]);
+        op.start(&[1, 2]);
+        for _ in 0..10 {
+            op.open_session(1);
+        }
+    }
+}
+
+fn id_of(op: &Operator, host: usize) -> EnsembleId {
+    op.peer(host, QuorumPeer::ensemble_id).unwrap()
+}
+
+#[test]
+fn restart_of_an_empty_ensemble_brings_the_data_back() {
+    for deployment in [STATIC, RECONFIG] {
+        for (epoch, starts) in [(3, 1), (1, 1), (1, 4)] {
+            play(deployment, |op| {
+                lose_two_disks(op, epoch);
+                run_without_clients(op, starts);
+                op.start(&[3]);
+                op.expect_last_copy(3);
+                op.stop(&[1, 2]);
+                op.start(&[1, 2]);
+                op.expect_service(THREE);
+            });
+        }
+    }
+}
+
+#[test]
+fn last_copy_outlasts_an_ensemble_that_clients_have_written_to() {
+    play(STATIC, |op| {
+        lose_two_disks(op, 1);
+        run_without_clients(op, 3);
+        op.write_to_rival(1);
+        op.start(&[3]);
+        op.expect_last_copy(3);
+    });
+}
+
+#[test]
+fn single_server_keeps_its_data_if_its_new_members_start_first() {
+    play(RECONFIG, |op| {
+        op.deploy(&[3]);
+        op.edit_members(THREE, &voters(THREE));
+        run_without_clients(op, 2);
+        op.start(&[3]);
+        op.expect_last_copy(3);
+        op.stop(&[1, 2]);
+        op.start(&[1, 2]);
+        op.expect_service(THREE);
+    });
+}
+
+#[test]
+fn older_copies_get_no_id_before_a_write_while_a_voter_is_absent() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.remove_ensemble_id(THREE);
+        op.boot(&[1, 2]);
+        op.open_session(1);
+        assert_eq!(id_of(op, 1), EnsembleId::NONE);
+        op.write(1);
+        assert!(id_of(op, 1).is_agreed());
+    });
+}
+
+#[test]
+fn member_that_missed_the_first_write_completes_a_quorum() {
+    play(STATIC, |op| {
+        op.edit_members(THREE, &voters(THREE));
+        op.boot(THREE);
+        op.open_session(1);
+        op.stop(&[1]);
+        op.write(2);
+        op.stop(&[3]);
+        op.start(&[1]);
+        op.expect_service_within(10 * SECOND, &[1, 2]);
+    });
+}
