@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::Client;
 pub use crate::subtree::{Subtree, ensure_path, list_subtree};
+pub use crate::value_watch::{ValueChange, ValueWatch};
 
 /// Returns the time that the holder of a lost guard needs to stop. Unlike
 /// [`Client::guard_margin`], it does not depend on how much of that time the deadline includes.

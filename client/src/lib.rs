@@ -185,6 +185,7 @@ mod state;
 mod subtree;
 mod suspension;
 mod transaction;
+mod value_watch;
 mod watch;
 
 pub use auth::Identity;
@@ -214,5 +215,3 @@ pub use tokio_rustls::rustls;
 pub use transaction::{MultiRead, ReadResult, Transaction, TransactionResult};
 pub use watch::event::{EventKind, WatchedEvent};
 pub use watch::handles::{OneshotWatch, PersistentWatch};
-#[doc(hidden)]
-pub use watch::value::{ValueChange, ValueWatch};

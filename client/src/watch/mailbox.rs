@@ -91,11 +91,11 @@ impl Mailbox {
     }
 
     /// Returns whether there is a value that the consumer has not taken.
-    pub(super) fn has_value(&self) -> bool {
+    pub(crate) fn has_value(&self) -> bool {
         self.inner.lock().value.is_some()
     }
 
-    pub(super) fn take_value(&self) -> Option<(Bytes, Stat)> {
+    pub(crate) fn take_value(&self) -> Option<(Bytes, Stat)> {
         self.inner.lock().value.take().map(|value| *value)
     }
 
@@ -129,11 +129,11 @@ impl Mailbox {
     }
 
     /// Records that the reader needs no further events.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.inner.lock().finished = true;
     }
 
-    pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<Option<Result<WatchedEvent, Error>>> {
+    pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<Option<Result<WatchedEvent, Error>>> {
         let mut inner = self.inner.lock();
         if let Some(event) = inner.events.pop_front() {
             return Poll::Ready(Some(Ok(event)));
@@ -193,7 +193,7 @@ impl Subscription {
         &self.mailbox
     }
 
-    pub(super) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         let full = &self.mailbox.path;
         self.mailbox.chroot.strip(full).unwrap_or(full)
     }

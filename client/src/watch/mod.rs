@@ -5,4 +5,3 @@ pub(crate) mod event;
 pub(crate) mod handles;
 pub(crate) mod mailbox;
 pub(crate) mod registry;
-pub(crate) mod value;

@@ -3,9 +3,8 @@
 use async_stream::try_stream;
 use bytes::Bytes;
 use futures::{FutureExt, Stream};
-use quorate_client::{
-    Client, Error as ClientError, OneshotWatch, Stat, State, ValueChange, ValueWatch,
-};
+use quorate_client::__private::{ValueChange, ValueWatch};
+use quorate_client::{Client, Error as ClientError, OneshotWatch, Stat, State};
 use tokio::sync::watch;
 
 use super::watched_read::changed;
