@@ -2,6 +2,9 @@
 //! committed configuration, and `zoo.cfg.dynamic.next` a proposed one
 //! (spec: quorum protocol, section 9). In the data directory, the prefix is `members` instead of
 //! `zoo.cfg`.
+//!
+//! A server starts only with its own `server` line, so `zoo.cfg` never points to a configuration
+//! that omits the server. `zoo.cfg.dynamic.removed` holds such a configuration instead.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,6 +27,8 @@ const REPLACED: [&str; 2] = ["dynamicConfigFile", "peerType"];
 const CLIENT_ADDRESS: [&str; 2] = ["clientPort", "clientPortAddress"];
 /// Keys that a secure client address in that line replaces.
 const SECURE_CLIENT_ADDRESS: [&str; 2] = ["secureClientPort", "secureClientPortAddress"];
+/// The key without which a sole voter starts standalone.
+const STANDALONE_ENABLED: &str = "standaloneEnabled";
 /// The size limit for a dynamic configuration file.
 const MAX_FILE_BYTES: usize = 4 << 20;
 
@@ -39,7 +44,7 @@ pub struct DynamicFiles {
     locations: Vec<Location>,
     /// Whether the configuration file still has the server lines that the operator wrote.
     is_provisional: bool,
-    /// The `server` lines with which the member has started.
+    /// The `server` lines that the member's next start will find in its settings.
     lines: OnceLock<Members>,
 }
 
@@ -126,6 +131,12 @@ impl DynamicFiles {
         if effective.proposed.is_none() {
             self.forget_proposed()?;
         }
+        if effective.removal.is_none()
+            && let Some(beside) = self.beside()
+            && let Err(err) = beside.remove(&beside.removal())
+        {
+            tracing::warn!(%err, "failed to remove a stale configuration");
+        }
         self.lines.get_or_init(|| lines);
         Ok((effective.committed, effective.proposed))
     }
@@ -144,7 +155,15 @@ impl DynamicFiles {
                 kept = kept.into_iter().chain([found]).max_by_key(|c| c.version);
             }
         }
+        let removal = self.removal(&configured)?;
         let mut effective = self.committed(configured, shown.as_ref(), kept.as_ref())?;
+        if let Some((file, committed)) = removal
+            && committed.version > effective.committed.version
+        {
+            effective.committed = committed;
+            effective.file = None;
+            effective.removal = Some(file);
+        }
         let newer = |config: &Membership| config.version > effective.committed.version;
         effective.proposed = kept.filter(newer).and_then(|kept| {
             if kept.is_change() {
@@ -164,6 +183,19 @@ impl DynamicFiles {
         Ok(effective)
     }
 
+    /// Returns the stored configuration that omits this server, and its file. It no longer applies
+    /// once the operator has regenerated the configuration file, whose version is then 0.
+    fn removal(
+        &self,
+        configured: &Membership,
+    ) -> Result<Option<(PathBuf, Membership)>, StorageError> {
+        let Some(beside) = self.beside().filter(|_| configured.version != Zxid(0)) else {
+            return Ok(None);
+        };
+        let file = beside.removal();
+        Ok(beside.read_membership(&file)?.map(|found| (file, found)))
+    }
+
     /// Chooses between the settings and the data directory (spec: server semantics, section 7.3).
     fn committed(
         &self,
@@ -176,6 +208,7 @@ impl DynamicFiles {
                 committed,
                 proposed: None,
                 file,
+                removal: None,
                 stale_before,
             })
         };
@@ -193,8 +226,8 @@ impl DynamicFiles {
         // file that has been regenerated since. The history may also be another ensemble's backup,
         // so it counts only against a joining server's file, or if the configuration file agrees.
         let is_pending = proposed.is_some_and(|proposed| proposed.version > stored.version);
-        let has_config_file = self.locations.iter().any(|location| location.named);
-        let was_joining = !stored.members.servers.contains_key(&data_dir.id);
+        let has_config_file = self.beside().is_some();
+        let was_joining = !data_dir.is_listed_in(&stored);
         let successor = shown
             .filter(|shown| shown.version > stored.version && !is_pending && has_config_file)
             .filter(|shown| {
@@ -210,13 +243,17 @@ impl DynamicFiles {
         choose(Zxid(0), stored, Some(file))
     }
 
+    fn beside(&self) -> Option<&Location> {
+        self.locations.iter().find(|location| location.named)
+    }
+
     fn data_dir(&self) -> Option<&Location> {
         self.locations.iter().find(|location| !location.named)
     }
 
     fn forget_proposed(&self) -> Result<(), StorageError> {
         for location in &self.locations {
-            match location.forget_proposed() {
+            match location.remove(&location.proposed()) {
                 Err(err) if location.named => {
                     tracing::warn!(%err, "failed to remove an abandoned proposed configuration");
                 }
@@ -243,13 +280,13 @@ impl DynamicFiles {
     pub fn await_tree(&mut self, shown: &Membership) -> Result<(), StorageError> {
         let mut committed = Zxid(0);
         for location in &self.locations {
-            committed = committed.max(location.versions()?.pop().unwrap_or_default());
+            committed = committed.max(location.newest_version()?);
         }
         self.write(shown, |location| location.await_tree(shown, committed))
     }
 
-    /// Durably writes a committed configuration, and points the configuration file to it. Does
-    /// nothing for version 0, which is the static configuration.
+    /// Durably writes a committed configuration, and points the configuration file to it if it
+    /// lists this server. Does nothing for version 0, which is the static configuration.
     ///
     /// # Errors
     /// Fails if no location is writable.
@@ -261,12 +298,15 @@ impl DynamicFiles {
         // configuration lists it.
         if let [_, data_dir] = &self.locations[..]
             && self.is_provisional
-            && !config.members.servers.contains_key(&data_dir.id)
+            && !data_dir.is_listed_in(config)
         {
             return data_dir.store(self.lines.get(), config, |it| it.activate(config));
         }
         self.is_provisional = false;
         self.write(config, |location| location.activate(config))?;
+        if self.beside().is_some_and(|it| it.is_listed_in(config)) {
+            self.lines = OnceLock::from(config.members.clone());
+        }
         self.warn_of_ignored_lines(config);
         // Older files would override the configuration file if that is regenerated.
         let mut unused = self.locations.iter().skip(1);
@@ -277,8 +317,8 @@ impl DynamicFiles {
         let differs = self.lines.get().is_some_and(|it| *it != config.members);
         if let [data_dir] = &self.locations[..]
             && differs
-            && config.is_initial()
-            && config.members.servers.contains_key(&data_dir.id)
+            && config.origin().is_lines()
+            && data_dir.is_listed_in(config)
         {
             tracing::warn!(
                 "the server lines differ from the members of the running ensemble, which keeps its \
@@ -343,6 +383,11 @@ impl Location {
         }
     }
 
+    /// Returns true if `config` has a line for this server.
+    fn is_listed_in(&self, config: &Membership) -> bool {
+        config.members.servers.contains_key(&self.id)
+    }
+
     /// Returns true if the `server` lines apply, because no file here records a change.
     fn obeys_lines(&self) -> Result<bool, StorageError> {
         // Releases before 0.5 also stored the version that a leader had assigned to the lines, and
@@ -353,7 +398,7 @@ impl Location {
 
     /// Returns true if `config` is to be stored here.
     fn stores(&self, config: &Membership) -> Result<bool, StorageError> {
-        Ok(!config.is_initial() || !self.obeys_lines()?)
+        Ok(!config.origin().is_lines() || !self.obeys_lines()?)
     }
 
     /// Runs `write` if `config` is to be stored here.
@@ -444,31 +489,47 @@ impl Location {
     }
 
     fn activate(&self, config: &Membership) -> Result<(), StorageError> {
-        let path = self.committed(config.version);
-        self.replace(&path, &config.members.to_string())?;
-        if self.named {
-            self.point_at(&path, &config.members)?;
+        if self.named && !self.is_listed_in(config) {
+            self.store_removal(config)?;
+        } else {
+            let path = self.committed(config.version);
+            self.replace(&path, &config.members.to_string())?;
+            if self.named {
+                self.point_at(&path, &config.members)?;
+                self.remove(&self.removal())?;
+            }
         }
         let kept = self.read_membership(&self.proposed())?;
         if kept.is_some_and(|kept| kept.version > config.version) {
             Ok(())
         } else {
-            self.forget_proposed()
+            self.remove(&self.proposed())
         }
     }
 
-    fn forget_proposed(&self) -> Result<(), StorageError> {
-        let path = self.proposed();
+    /// Stores a configuration that omits this server, and leaves the settings as they are.
+    fn store_removal(&self, config: &Membership) -> Result<(), StorageError> {
+        // This fails for a bind-mounted file, whose directory may not outlive the container.
+        self.replace(&self.base, &self.read_configuration_file()?)?;
+        self.replace(&self.removal(), &config.to_string())
+    }
+
+    /// Removes a file, if it exists.
+    fn remove(&self, path: &Path) -> Result<(), StorageError> {
         // On a read-only file system, removing even a missing file fails.
-        if self.read(&path)?.is_none() {
+        if self.read(path)?.is_none() {
             return Ok(());
         }
-        let removed = self.disk.remove(&path);
-        removed.map_err(|err| StorageError::io("remove", &path, err))
+        let removed = self.disk.remove(path);
+        removed.map_err(|err| StorageError::io("remove", path, err))
     }
 
     fn proposed(&self) -> PathBuf {
         self.with_suffix(".dynamic.next")
+    }
+
+    fn removal(&self) -> PathBuf {
+        self.with_suffix(".dynamic.removed")
     }
 
     fn committed(&self, version: Zxid) -> PathBuf {
@@ -479,6 +540,13 @@ impl Location {
         let mut path = self.base.clone().into_os_string();
         path.push(suffix);
         path.into()
+    }
+
+    /// Returns the version of the newest committed configuration, or 0.
+    fn newest_version(&self) -> Result<Zxid, StorageError> {
+        let listed = self.versions()?.pop();
+        let removal = self.read_membership(&self.removal())?.map(|it| it.version);
+        Ok(listed.max(removal).unwrap_or_default())
     }
 
     /// Returns the versions that have a file, oldest first.
@@ -501,16 +569,16 @@ impl Location {
     /// Rewrites the configuration file to point to a dynamic one. Keeps a `.bak` copy if the file
     /// listed the members itself.
     fn point_at(&self, dynamic: &Path, members: &Members) -> Result<(), StorageError> {
-        let Some(text) = self.read(&self.base)? else {
-            let missing = io::ErrorKind::NotFound.into();
-            return Err(StorageError::io("open", &self.base, missing));
-        };
+        let text = self.read_configuration_file()?;
+        // The leader accepts a sole voter by its own setting, which this server may lack.
+        let has_sole_voter = members.voters().count() == 1;
         let own = members.servers.get(&self.id);
         let has_client = own.is_some_and(|own| own.client.is_some());
         let has_secure_client = own.is_some_and(|own| own.secure_client.is_some());
         let unwanted = |key: &str| {
             REPLACED.contains(&key)
                 || Members::owns(key)
+                || has_sole_voter && key == STANDALONE_ENABLED
                 || has_client && CLIENT_ADDRESS.contains(&key)
                 || has_secure_client && SECURE_CLIENT_ADDRESS.contains(&key)
         };
@@ -528,8 +596,16 @@ impl Location {
         if !rewritten.is_empty() && !rewritten.ends_with('\n') {
             rewritten.push('\n');
         }
+        if has_sole_voter {
+            rewritten += &format!("{STANDALONE_ENABLED}=false\n");
+        }
         rewritten += &format!("dynamicConfigFile={}\n", dynamic.replace('\\', "\\\\"));
         self.replace(&self.base, &rewritten)
+    }
+
+    fn read_configuration_file(&self) -> Result<String, StorageError> {
+        let missing = || StorageError::io("open", &self.base, io::ErrorKind::NotFound.into());
+        self.read(&self.base)?.ok_or_else(missing)
     }
 
     fn read_membership(&self, path: &Path) -> Result<Option<Membership>, StorageError> {

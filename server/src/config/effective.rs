@@ -15,8 +15,10 @@ use crate::storage::{StorageError, disk::directory};
 pub(crate) struct EffectiveMembership {
     pub(crate) committed: Membership,
     pub(crate) proposed: Option<Membership>,
-    /// The file in the data directory that holds `committed`; `None` if the settings do.
+    /// The file in the data directory that holds `committed`, if any.
     pub(crate) file: Option<PathBuf>,
+    /// The file next to the configuration file that holds `committed`, if that omits this server.
+    pub(super) removal: Option<PathBuf>,
     /// The files in the data directory with an older version are stale.
     pub(super) stale_before: Zxid,
 }
@@ -25,7 +27,7 @@ impl EffectiveMembership {
     /// Describes the membership and its source.
     pub(crate) fn describe(&self) -> String {
         let (voters, version) = (voters(&self.committed.members), self.committed.version);
-        let source = match &self.file {
+        let source = match self.file.as_ref().or(self.removal.as_ref()) {
             Some(file) => file.display().to_string(),
             None => "the server lines".to_owned(),
         };

@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_server::ServerId;
-use quorate_server::config::{Config, DynamicFiles, Ensemble};
+use quorate_server::config::{Config, ConfigError, DynamicFiles, Ensemble, Source};
 use quorate_server::zab::Membership;
 
 fn voters(count: u16, version: i64) -> Membership {
@@ -196,4 +196,103 @@ fn unchanged_lines_are_accepted_however_stale() {
     assert_eq!(start(&config, lines, None), learned);
     let copy = DynamicFiles::new(&config).load(at("127.0.0.2", 1, 0), None);
     assert!(copy.is_err(), "{copy:?}");
+}
+
+/// The files of server 1, whose `zoo.cfg` is writable.
+struct Writable(tempfile::TempDir);
+
+impl Writable {
+    /// Returns a server that has been a member of three.
+    fn of_three() -> Self {
+        let server = Writable(tempfile::tempdir().unwrap());
+        fs::write(server.0.path().join("myid"), "1").unwrap();
+        server.configure(&voters(3, 0).members.to_string());
+        server.commit(&voters(3, 1 << 32));
+        server
+    }
+
+    fn configure(&self, members: &str) {
+        let dir = self.0.path().display();
+        let text =
+            format!("dataDir={dir}\ninitLimit=5\nsyncLimit=2\nreconfigEnabled=true\n{members}\n");
+        fs::write(self.0.path().join("zoo.cfg"), text).unwrap();
+    }
+
+    fn settings(&self) -> Result<Config, ConfigError> {
+        Ok(Source::file(self.0.path().join("zoo.cfg")).load()?.config)
+    }
+
+    fn commit(&self, membership: &Membership) {
+        let mut files = DynamicFiles::new(&self.settings().unwrap());
+        files.activate(membership).unwrap();
+    }
+
+    /// Returns the membership after a restart.
+    fn restart(&self) -> Membership {
+        let config = self.settings().unwrap();
+        assert!(config.own_member().is_some(), "the server has no address");
+        start(&config, config.ensemble.as_ref().unwrap().into(), None)
+    }
+}
+
+fn only_third(version: i64) -> Membership {
+    let text = format!("server.3=h3:1:2\nversion={version:x}");
+    text.parse().unwrap()
+}
+
+#[test]
+fn removed_server_keeps_its_settings_and_starts_with_the_new_membership() {
+    let recovered = Membership::recovery_version(50_001).0;
+    for version in [(1 << 32) + 5, 2 << 32, recovered] {
+        let server = Writable::of_three();
+        let zoo_cfg = || fs::read(server.0.path().join("zoo.cfg")).unwrap();
+        let before = zoo_cfg();
+        server.commit(&only_third(version));
+        assert_eq!(zoo_cfg(), before);
+        for _ in 0..2 {
+            assert_eq!(server.restart(), only_third(version));
+        }
+        server.commit(&voters(3, recovered + 2));
+        assert_eq!(server.restart(), voters(3, recovered + 2));
+    }
+}
+
+#[test]
+fn regenerated_settings_discard_a_removal() {
+    let server = Writable::of_three();
+    server.commit(&only_third(9 << 32));
+    server.configure(&voters(3, 0).members.to_string());
+    assert_eq!(server.restart(), voters(3, 0));
+    server.commit(&voters(3, 1 << 32));
+    assert_eq!(server.restart(), voters(3, 1 << 32));
+}
+
+#[test]
+fn last_voter_does_not_become_standalone() {
+    let server = Writable::of_three();
+    let alone = voters(1, (1 << 32) + 5);
+    server.commit(&alone);
+    assert_eq!(server.restart(), alone);
+}
+
+#[test]
+fn sole_line_of_another_server_is_rejected_only_after_a_change() {
+    let server = Writable::of_three();
+    for (version, id, is_standalone) in [
+        ("c351ffffffff", 3, false),
+        ("100000005", 3, false),
+        ("100000005", 1, true),
+        ("100000000", 3, true),
+    ] {
+        let file = server.0.path().join(format!("zoo.cfg.dynamic.{version}"));
+        fs::write(&file, format!("server.{id}=h:1:2")).unwrap();
+        server.configure(&format!("dynamicConfigFile={}", file.display()));
+        match server.settings() {
+            Ok(config) => assert!(is_standalone && config.ensemble.is_none(), "{version}"),
+            Err(error) => {
+                let has_remedy = error.to_string().contains("reconfig -add");
+                assert!(!is_standalone && has_remedy, "{version}: {error}");
+            }
+        }
+    }
 }

@@ -5,6 +5,7 @@
 
 mod hosts;
 mod membership;
+mod removed;
 mod sessions;
 
 use std::fs;
@@ -385,6 +386,9 @@ fn readmission_with_reconfig(procedure: &mut Procedure) {
     let mut example = "server.1=zk1:2888:3888;2181".to_owned();
     for id in [1, 2] {
         hosts.on(&[id], procedure.block(0));
+        hosts.await_output(id, "quorate-server status zoo.cfg", "Mode: follower");
+        hosts.stop(&[id]);
+        hosts.start(&[id]);
         hosts.await_output(id, "quorate-server status zoo.cfg", "Mode: follower");
         procedure.substitute(&example, &hosts.line(id));
         example = hosts.line(id);

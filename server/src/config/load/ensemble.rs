@@ -7,6 +7,7 @@ use super::Reader;
 use crate::config::text::read_bounded;
 use crate::config::{ProblemKind, SettingOrigin, values};
 use crate::membership::{Ensemble, HostPort, Members, Membership, ServerId};
+use crate::storage::epoch::is_across_recovery;
 
 impl Reader {
     /// Reads the members from the file that `dynamicConfigFile` names.
@@ -54,7 +55,10 @@ impl Reader {
             self.take_client_addresses(id);
         }
         let voters = self.members.voters().count();
-        if rules.is_standalone(&self.members) {
+        // Apache ZooKeeper and releases before 0.6 point to a membership that omits the server.
+        let is_omitted = my_id.is_some_and(|id| !self.members.servers.contains_key(&id));
+        let was_removed = is_omitted && voters == 1 && self.has_changed_membership();
+        if rules.is_standalone(&self.members) && !was_removed {
             if voters == 1 && !self.lacks_members() {
                 let text = "only one server is configured, so it runs standalone and its server.N line \
                      has no effect";
@@ -72,6 +76,11 @@ impl Reader {
         self.warn_about_hosts(my_id);
         let members = std::mem::take(&mut self.members);
         self.config.ensemble = Some(Ensemble::new(my_id, members).with_version(self.version));
+    }
+
+    /// Returns true if the version of the dynamic file stems from `reconfig` or `recover`.
+    fn has_changed_membership(&self) -> bool {
+        self.version.counter() != 0 || is_across_recovery(0, self.version.epoch())
     }
 
     /// Returns true if the membership is incomplete because of errors, which makes further findings
@@ -175,13 +184,12 @@ impl Reader {
         self.problem_with("", ProblemKind::MyId, what, advice);
     }
 
-    /// Reports that server `id` is not a member. A version with a non-zero counter comes from a
-    /// reconfiguration, which is the only way a server writes a membership that omits itself.
+    /// Reports that server `id` is not a member.
     fn not_a_member(&mut self, id: ServerId) {
         let mut what = format!("My id {id} not in the peer list");
         let mut advice = "the number in myid must be the N of a server.N line".to_owned();
         if let Some(list) = &self.config.dynamic_config_file
-            && self.version.counter() != 0
+            && self.has_changed_membership()
         {
             what += &format!(
                 ": the reconfiguration with version {:x} removed this server from the ensemble",
@@ -189,7 +197,8 @@ impl Reader {
             );
             advice = format!(
                 "to readmit it, add its server.{id} line to {}, start it, and pass that line to \
-                 `reconfig -add` in quorate-cli. If it was never removed, {advice}",
+                 `reconfig -add` in quorate-cli. To run it standalone, replace dynamicConfigFile with \
+                 clientPort. If it was never removed, {advice}",
                 list.display()
             );
         }

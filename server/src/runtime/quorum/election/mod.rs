@@ -39,7 +39,7 @@ use super::foreign::ForeignServers;
 use super::refusal_log::RefusalLog;
 use super::security::MemberSecurity;
 use super::tcp;
-use crate::config::{Config, HostPort};
+use crate::config::{Config, HostPort, Member};
 use crate::runtime::clients::ConnectionKind;
 use crate::runtime::handshake_limit::HandshakeLimit;
 use crate::runtime::listener::Listener;
@@ -108,6 +108,8 @@ impl ElectionPort {
         faults: Faults,
         on_event: impl Fn(Input) + Send + Sync + 'static,
     ) -> ElectionPort {
+        let own = config.own_member();
+        let own = own.map(|own| (config.server_id(), election_addresses(own).collect()));
         let port = Arc::new(Port {
             id: config.server_id(),
             connect_timeout: config.cnx_timeout,
@@ -117,7 +119,7 @@ impl ElectionPort {
             faults,
             security: Arc::clone(security),
             on_event: Box::new(on_event),
-            addresses: RwLock::default(),
+            addresses: RwLock::new(own.into_iter().collect()),
             peers: Mutex::default(),
             tasks: Mutex::default(),
             runtime: Handle::current(),
@@ -144,13 +146,12 @@ impl ElectionPort {
         for config in members {
             for (sid, member) in &config.members.servers {
                 let known = addresses.entry(*sid).or_default();
-                let addresses = member.addresses.iter();
-                known.extend(addresses.map(|at| HostPort::new(&at.host, at.election_port)));
+                known.extend(election_addresses(member));
             }
         }
         let mut known = self.port.addresses.write();
-        // A server that has not been added yet announces the address from its own configuration
-        // file.
+        // A server that the configurations omit announces its last address, at first the one in its
+        // settings. Servers with larger IDs have no other way to connect to it.
         if let Some(own) = known.remove(&self.port.id) {
             addresses.entry(self.port.id).or_insert(own);
         }
@@ -349,6 +350,11 @@ impl VoteOutbox {
     fn is_empty(&self) -> bool {
         self.waiting.lock().is_none()
     }
+}
+
+fn election_addresses(member: &Member) -> impl Iterator<Item = HostPort> {
+    let addresses = member.addresses.iter();
+    addresses.map(|at| HostPort::new(&at.host, at.election_port))
 }
 
 fn to_frame(notification: &Notification) -> Bytes {
