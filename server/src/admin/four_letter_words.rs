@@ -352,12 +352,13 @@ fn conf_of_member(service: &Service, roster: &Roster, out: &mut String) {
     emit!(
         out,
         "initLimit={}\nsyncLimit={}\nelectionAlg=3\nelectionPort={}\nquorumPort={}\n\
-         peerType={}\nmembership: \n{membership}",
+         peerType={}\nensembleId={}\nmembership: \n{membership}",
         config.init_limit,
         config.sync_limit,
         address.map_or(-1, |address| i32::from(address.election_port)),
         address.map_or(-1, |address| i32::from(address.quorum_port)),
         u8::from(observes),
+        service.quorum.ensemble_id(),
     );
 }
 

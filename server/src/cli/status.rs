@@ -11,6 +11,8 @@ use quorate_proto::Zxid;
 use tokio::{runtime::Runtime, time::timeout};
 
 use crate::cli::{args::Options, moment::parse_zxid, pid_file, processes, server_files};
+use crate::storage::{Storage, StorageError};
+use crate::zab::EnsembleId;
 
 /// The client port on which a server's state is queried.
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +57,12 @@ impl StatePort<'_> {
 ///
 /// Returns true if the server is serving.
 pub(crate) fn print(config: &Config, options: &Options, out: &mut dyn Write) -> io::Result<bool> {
-    let why = match mode_at_port(config, out)? {
+    let mode = mode_at_port(config, out)?;
+    // The mode stays on the last line, where scripts expect it. `check` reports an unreadable id.
+    if let Ok(Some(id)) = ensemble_id(config) {
+        writeln!(out, "Ensemble id: {id}")?;
+    }
+    let why = match mode {
         Ok(mode) => {
             writeln!(out, "Mode: {mode}")?;
             return Ok(true);
@@ -78,6 +85,20 @@ pub(crate) fn print(config: &Config, options: &Options, out: &mut dyn Write) -> 
          Mode: {mode}"
     )?;
     Ok(true)
+}
+
+/// Reads the ensemble id in a member's data directory, so the server need not be running. Returns
+/// `None` if the server is standalone, or has no data directory yet.
+pub(crate) fn ensemble_id(config: &Config) -> Result<Option<EnsembleId>, StorageError> {
+    if config.ensemble.is_none() || !config.snapshot_dir().is_dir() {
+        return Ok(None);
+    }
+    let storage = Storage::new(config.storage_options());
+    // A running server writes the id before the epoch, so this order never shows the id as stale.
+    let epochs = storage.inspect_epochs(Zxid(0));
+    let identity = storage.identity()?;
+    let current_epoch = epochs.map_or(identity.epoch, |epochs| epochs.current);
+    Ok(Some(identity.id_in(current_epoch)))
 }
 
 /// Prints the configured client port, and returns the mode of the server on it, or the reason why

@@ -16,13 +16,14 @@ use crate::{
     },
 };
 
-use crate::cli::processes;
 use crate::cli::report::{CheckReport, Subject};
+use crate::cli::{processes, status};
 
 /// Checks the data directories and their contents. `running` is the server's pid, if it is running.
 pub(super) fn check(config: &Config, running: Option<u32>, report: &mut CheckReport) {
     if directories(config, report) {
         content(config, running, report);
+        ensemble_id(config, report);
     }
     for copy in diverged::copies(&config.data_dir) {
         report.about("data").warning(
@@ -266,6 +267,16 @@ fn content(config: &Config, running: Option<u32>, report: &mut CheckReport) {
             read.last_zxid
         )),
         None => about.ok(format!("no snapshot yet; zxid {:#x}", read.last_zxid)),
+    }
+}
+
+/// Reports the ensemble id. A member does not start if it cannot read the file.
+fn ensemble_id(config: &Config, report: &mut CheckReport) {
+    let mut about = report.about("ensemble id");
+    match status::ensemble_id(config) {
+        Ok(Some(id)) => about.ok(id.to_string()),
+        Ok(None) => {}
+        Err(error) => about.error(error, ""),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_proto::Zxid;
 
-use crate::zab::{Link, Packet, ServerId};
+use crate::zab::{EnsembleId, Link, Packet, ServerId};
 
 /// The service's handle to the quorum module, which drives Zab.
 pub trait QuorumHandle: Debug + Send + Sync {
@@ -25,6 +25,11 @@ pub trait QuorumHandle: Debug + Send + Sync {
     /// Returns the current leader, as far as this server knows. Called with no lock held.
     fn leader(&self) -> Option<ServerId> {
         None
+    }
+
+    /// Returns the id of this member's ensemble. Called with no lock held.
+    fn ensemble_id(&self) -> EnsembleId {
+        EnsembleId::NONE
     }
 
     /// Returns the non-transient problems that keep this member from connecting to others. Called

@@ -65,7 +65,7 @@ use crate::storage::Storage;
 use crate::storage::log::LogRange;
 use crate::storage::recovery::RecoveryReport;
 use crate::zab::election::Notification;
-use crate::zab::{Link, Membership, Millis, NEWER_CONFIG, Packet, Role, ServerId};
+use crate::zab::{EnsembleId, Link, Membership, Millis, NEWER_CONFIG, Packet, Role, ServerId};
 
 /// How often a stopping leader checks whether it can transfer leadership.
 const FOLLOWERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -166,6 +166,11 @@ impl QuorumHandle for MemberIo {
 
     fn leader(&self) -> Option<ServerId> {
         self.quorum()?.member.peer().leader()
+    }
+
+    fn ensemble_id(&self) -> EnsembleId {
+        let quorum = self.quorum();
+        quorum.map_or(EnsembleId::NONE, |it| it.member.peer().ensemble_id())
     }
 
     fn obstacles(&self) -> Vec<String> {

@@ -112,6 +112,15 @@ impl Hosts {
         wait_until(&what, || self.run(id, command).out.contains(text));
     }
 
+    /// Returns the ensemble id that `status` prints.
+    #[track_caller]
+    pub(super) fn ensemble_id(&self, id: u16) -> String {
+        let said = self.run(id, "quorate-server status zoo.cfg");
+        let mut lines = said.out.lines();
+        let found = lines.find_map(|line| line.strip_prefix("Ensemble id: "));
+        found.expect("status prints the id").to_owned()
+    }
+
     /// Waits until a server serves, and connects to it.
     pub(super) fn client(&self, id: u16) -> RawClient {
         let session = Session::new(LONG_SESSION);

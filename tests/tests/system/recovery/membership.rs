@@ -1,5 +1,7 @@
 //! Procedures that change the `server` lines, and memberships that override them.
 
+use quorate_testkit::wait_until;
+
 use super::{Hosts, Procedure};
 
 const CHECK: &str = "quorate-server check zoo.cfg";
@@ -97,6 +99,9 @@ pub(super) fn server_of_another_ensemble(procedure: &mut Procedure) {
     hosts.assert_have(&[2, 3], "/since");
     hosts.await_output(1, procedure.block(0), "belongs to another ensemble");
     hosts.await_output(2, "quorate-cli doctor", "a server of another ensemble");
+    let id = hosts.ensemble_id(1);
+    let only_there = format!("{id} on {}", hosts.address(1));
+    hosts.run(2, "quorate-cli doctor").has(&only_there);
 
     let mut remedy = Procedure::find("recovery", "Corrupt or missing files");
     hosts.on(&[1], remedy.block(1));
@@ -122,4 +127,24 @@ fn empty_replacements_are_readmitted() {
         hosts.on(&[1, 2], procedure.block(1));
         hosts.assert_have(&hosts.ids, "/after");
     }
+}
+
+#[test]
+fn commands_show_the_ensemble_id_and_check_rejects_a_corrupt_one() {
+    let hosts = Hosts::running(3, "");
+    wait_until("the members have agreed on an id", || {
+        let id = hosts.ensemble_id(1);
+        id.starts_with("0-") && id == hosts.ensemble_id(2) && id == hosts.ensemble_id(3)
+    });
+    let id = hosts.ensemble_id(1);
+    hosts.run(1, CHECK).has("ensemble id").has(&id);
+    hosts.await_output(1, "quorate-cli doctor", &format!("Ensemble id: {id}\n"));
+    let last_line = "quorate-server status zoo.cfg | tail -n 1";
+    hosts.await_output(1, last_line, "Mode: ");
+
+    hosts.stop(&[1]);
+    assert_eq!(hosts.ensemble_id(1), id);
+    hosts.on(&[1], ": > /var/lib/quorate/version-2/ensembleId");
+    let said = hosts.run(1, CHECK);
+    said.ends_with(1).has("the ensemble id is corrupt");
 }

@@ -1,10 +1,11 @@
 //! The findings of `doctor`, and the report that lists them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use super::inspect::{Inspection, names};
+use super::inspect::{Inspection, difference, names};
 use crate::output::format::count;
 use crate::output::result::{CommandOutput, Failure};
 
@@ -71,7 +72,7 @@ pub(super) fn report(
     mut findings: Findings,
 ) -> Result<CommandOutput, Failure> {
     findings.0.sort_by_key(|finding| finding.severity);
-    let mut text = String::new();
+    let mut text = describe_ensemble_ids(seen);
     for Finding {
         severity,
         what,
@@ -98,10 +99,12 @@ pub(super) fn report(
             "advice": finding.advice,
         })
     };
+    let ids = seen.iter().map(|one| (one.name(), one.ensemble_id()));
     let output = CommandOutput::new(
         text,
         json!({
             "servers": seen.iter().map(Inspection::name).collect::<Vec<_>>(),
+            "ensemble_ids": ids.collect::<BTreeMap<_, _>>(),
             "findings": findings.0.iter().map(finding).collect::<Vec<Value>>(),
         }),
     );
@@ -109,4 +112,12 @@ pub(super) fn report(
         return Err(output.failing("the ensemble needs attention".into()));
     }
     Ok(output)
+}
+
+/// Returns a line with the ensemble id, or with each server's if they differ. It is empty if no
+/// server reports an id.
+fn describe_ensemble_ids(seen: &[Inspection]) -> String {
+    let common = || seen.iter().find_map(Inspection::ensemble_id);
+    let ids = difference(seen, Inspection::ensemble_id).or_else(common);
+    ids.map_or_else(String::new, |ids| format!("Ensemble id: {ids}\n"))
 }

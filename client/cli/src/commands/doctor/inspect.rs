@@ -44,6 +44,11 @@ impl Inspection {
         settings.get_key_value(&format!("server.{}", settings.get("serverId")?))
     }
 
+    /// Returns the id of its ensemble, if it is a Quorate member and `conf` is allowed.
+    pub(super) fn ensemble_id(&self) -> Option<String> {
+        self.settings.as_ref()?.get("ensembleId").cloned()
+    }
+
     /// Returns its data digests by zxid. A standalone server has none to compare.
     pub(super) fn digests(&self) -> BTreeMap<i64, String> {
         let samples = self.first.iter().chain(self.sample());
