@@ -1,7 +1,5 @@
 //! What clients notice when the leader, its disk or the network stalls, or a server is partitioned.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -11,9 +9,9 @@ use futures::StreamExt;
 use quorate_client::{Client, CreateMode};
 use quorate_recipes::{Guard, Lock};
 use quorate_testkit::cluster::{Cluster, Seat};
-use quorate_testkit::process::{Program, Settings, zxid};
+use quorate_testkit::interpose::{self, Control, Interposed};
+use quorate_testkit::process::zxid;
 use quorate_testkit::soon;
-use quorate_tests::robustness::interpose::{self, Control};
 use quorate_tests::workload::connect_string;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -190,32 +188,6 @@ impl Ensemble {
     fn epoch(&self) -> u32 {
         let leader = self.cluster.address(self.cluster.leader());
         zxid(leader).unwrap().epoch()
-    }
-}
-
-/// A server with the library preloaded that delays its fsyncs.
-struct Interposed {
-    program: Arc<dyn Program>,
-    library: PathBuf,
-    disk: Control,
-}
-
-impl Program for Interposed {
-    fn name(&self) -> String {
-        self.program.name()
-    }
-
-    fn is_property(&self, key: &str) -> bool {
-        self.program.is_property(key)
-    }
-
-    fn command(&self, zoo_cfg: &Path, settings: &Settings) -> Command {
-        let plain = self.program.command(zoo_cfg, settings);
-        let mut command = self
-            .disk
-            .command(&self.library, plain.get_program().as_ref());
-        command.args(plain.get_args());
-        command
     }
 }
 

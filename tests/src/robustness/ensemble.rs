@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_testkit::cluster::Cluster;
+use quorate_testkit::interpose::Control;
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Home, Host, Role, Signal, is_paused, srvr, thread_files};
@@ -19,7 +20,6 @@ use quorate_testkit::program::CommandOutput;
 use quorate_testkit::{files, wait_until};
 
 use super::check::{self, Violation};
-use super::interpose::Control;
 use super::plan::Setup;
 use super::sandbox::{HOSTS, LIBRARY, READ_ONLY_ROOT, ROOT};
 

@@ -8,9 +8,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use fastrand::Rng;
+use quorate_testkit::interpose::{Call, Point};
 
 use super::draw;
-use super::plan::{Call, Cut, Fault, Group, Kind, Plan, Point, Recovery, Role, Setup, Trigger};
+use super::plan::{Cut, Fault, Group, Kind, Plan, Recovery, Role, Setup, Trigger};
 
 impl Plan {
     /// Returns the plan of a seed. Without `voters`, the seed chooses three or five.

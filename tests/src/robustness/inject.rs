@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use quorate_proto::OpCode;
+use quorate_testkit::interpose::{Action, Control};
 use quorate_testkit::{PATIENCE, raw};
 
 use super::clients::Connection;
 use super::ensemble::{Ensemble, Link, note};
-use super::interpose::{Action, Control};
 use super::plan::{Cut, Fault, Group, Kind, Plan, Recovery, Role, Trigger};
 
 /// How long a fault waits for its point. It is injected afterwards in any case.

@@ -23,7 +23,6 @@ mod draw;
 mod ensemble;
 mod generate;
 mod inject;
-pub mod interpose;
 mod operator;
 mod plan;
 mod run;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate_testkit::interpose::Point;
+
 /// One run of the suite.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
@@ -61,25 +63,6 @@ pub(super) enum Trigger {
     KillAt(Point),
     /// This member blocks at the point until the fault has been injected.
     Reaches(Role, Point),
-}
-
-/// The Nth call of one kind, counted from the start of the operation that the previous fault
-/// causes: a restart, a reconfiguration or an election.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Point {
-    pub(super) call: Call,
-    pub(super) nth: u32,
-    /// Whether the call completes first.
-    pub(super) completed: bool,
-}
-
-/// A file system call. The numbers are those of `interpose.c`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Call {
-    Write = 1,
-    Fsync = 2,
-    Rename = 3,
-    Unlink = 4,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -235,13 +218,6 @@ impl fmt::Display for Fault {
             Some(lasts) => write!(f, " for {lasts:?}"),
             None => Ok(()),
         }
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let side = if self.completed { "after" } else { "before" };
-        write!(f, "{side} {:?} #{}", self.call, self.nth)
     }
 }
 

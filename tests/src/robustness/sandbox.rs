@@ -12,9 +12,8 @@ use std::process::{self, Command, ExitCode, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use quorate_testkit::files;
+use quorate_testkit::{files, interpose};
 
-use super::interpose;
 use super::scenario::Scenario;
 
 /// The directory of the members' files, inside the sandbox.

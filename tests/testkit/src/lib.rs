@@ -23,6 +23,7 @@ pub mod cluster;
 pub mod damage;
 pub mod file_limit;
 pub mod files;
+pub mod interpose;
 pub mod manual;
 pub mod network;
 pub mod ours;

@@ -43,10 +43,8 @@ impl Network {
     }
 
     fn build(&self) -> Result<(), String> {
-        let switch = self.name("switch");
-        ip(&["netns", "add", &switch])?;
-        let namespace = File::open(Path::new("/run/netns").join(&switch)).unwrap();
-        enter(&namespace)?;
+        ip(&["netns", "add", &self.name("switch")])?;
+        enter(&self.switch())?;
         ip(&["link", "set", "lo", "up"])?;
         ip(&["link", "add", "switch", "type", "bridge"])?;
         ip(&["address", "add", "10.0.0.254/24", "dev", "switch"])?;
@@ -71,6 +69,15 @@ impl Network {
         }
         // Fail early if packet filtering is unavailable.
         self.try_filter(1, &["-F"])
+    }
+
+    /// Moves the calling thread to the bridge's namespace, like the thread that created it.
+    pub fn enter(&self) {
+        enter(&self.switch()).unwrap();
+    }
+
+    fn switch(&self) -> File {
+        File::open(Path::new("/run/netns").join(self.name("switch"))).unwrap()
     }
 
     fn name(&self, what: &str) -> String {
@@ -122,6 +129,17 @@ impl Network {
                 self.cut(*b, *a);
             }
         }
+    }
+
+    /// Drops all packets to and from `id`, including those of clients.
+    pub fn isolate(&self, id: usize) {
+        self.filter(id, &["-A", "INPUT", "-j", "DROP"]);
+        self.filter(id, &["-A", "OUTPUT", "-j", "DROP"]);
+    }
+
+    /// Removes the filters of `id` alone, which ends its [isolation](Self::isolate) in one step.
+    pub fn rejoin(&self, id: usize) {
+        self.filter(id, &["-F"]);
     }
 
     /// Drops `percent` percent of the packets that `id` receives.
@@ -179,7 +197,7 @@ impl Network {
     /// Removes all partitions, packet loss and delays.
     pub fn heal(&self) {
         for id in 1..=self.servers {
-            self.filter(id, &["-F"]);
+            self.rejoin(id);
             // Fails if there is nothing to remove.
             let _ = run(
                 "tc",

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use quorate_proto::OpCode;
+use quorate_testkit::interpose::Action;
 use quorate_testkit::{PATIENCE, raw};
 
 use super::hosts::{self, Backup};
@@ -13,7 +14,6 @@ use super::voters::Voters;
 use crate::robustness::check::Violation;
 use crate::robustness::clients::{Connection, Writers};
 use crate::robustness::ensemble::{Ensemble, home, note};
-use crate::robustness::interpose::Action;
 
 /// The parent of all writes. An ensemble that empty members found lacks it, and acknowledges none.
 pub(super) const PARENT: &str = "/writes";

@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use quorate_testkit::interpose::{Call, Point};
 
 use super::plan::{OperatorPlan, Procedure, Round, Settings, Step};
 use super::voters::Voters;
 use crate::robustness::draw::pick;
-use crate::robustness::plan::{Call, Point, Setup};
+use crate::robustness::plan::Setup;
 
 impl OperatorPlan {
     /// Returns the plan of a seed. Without `voters`, the seed chooses between one and five.

@@ -3,8 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate_testkit::interpose::Point;
+
 use super::voters::Voters;
-use crate::robustness::plan::{Point, Setup};
+use crate::robustness::plan::Setup;
 
 /// One run of operator actions.
 #[derive(Debug, Clone, PartialEq, Eq)]

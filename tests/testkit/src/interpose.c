@@ -1,5 +1,5 @@
-// Preloaded into the server by the robustness suite. Delays fsync, and kills or blocks the process
-// at the Nth file system call. The suite controls it through a shared file; see interpose.rs.
+// Preloaded into a server. Delays fsync, and kills or blocks the process at the Nth file system
+// call. A test controls it through a shared file; see interpose.rs.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -24,7 +24,7 @@ static struct {
 } *control;
 
 __attribute__((constructor)) static void map_control(void) {
-    const char *path = getenv("ROBUSTNESS_CONTROL");
+    const char *path = getenv("INTERPOSE_CONTROL");
     int fd = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
     control = mmap(NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (control == MAP_FAILED) abort();

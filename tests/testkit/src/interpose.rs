@@ -1,14 +1,16 @@
 //! Builds and controls `interpose.c`, the library that injects disk faults into an unmodified
 //! server binary.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::plan::Point;
+use crate::process::{Program, Settings};
 
 /// Compiles the library and returns its contents.
 ///
@@ -47,9 +49,41 @@ enum Field {
     Call,
 }
 
+/// The Nth call of one kind, counted from [`Control::arm`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Point {
+    /// The kind of call.
+    pub call: Call,
+    /// The position of the call, starting at 1.
+    pub nth: u32,
+    /// Whether the call completes first.
+    pub completed: bool,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let side = if self.completed { "after" } else { "before" };
+        write!(f, "{side} {:?} #{}", self.call, self.nth)
+    }
+}
+
+/// A file system call. The numbers are those of `interpose.c`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Call {
+    /// A write to a regular file.
+    Write = 1,
+    /// `fsync` or `fdatasync`.
+    Fsync = 2,
+    /// `rename`.
+    Rename = 3,
+    /// `unlink` or `unlinkat`.
+    Unlink = 4,
+}
+
 /// What a server does at a [`Point`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
+    /// The process kills itself with SIGKILL.
     Die,
     /// The calling thread blocks until [`Control::disarm`].
     Block,
@@ -74,7 +108,7 @@ impl Control {
     pub fn command(&self, library: &Path, program: &Path) -> Command {
         let mut env = Command::new("env");
         env.arg(format!("LD_PRELOAD={}", library.display()))
-            .arg(format!("ROBUSTNESS_CONTROL={}", self.path.display()))
+            .arg(format!("INTERPOSE_CONTROL={}", self.path.display()))
             .arg(program);
         env
     }
@@ -85,18 +119,20 @@ impl Control {
     }
 
     /// Starts counting calls.
-    pub(super) fn arm(&self, point: Point, action: Action) {
+    pub fn arm(&self, point: Point, action: Action) {
         self.set(Field::Remaining, point.nth);
         self.set(Field::Completed, point.completed.into());
         self.set(Field::Kills, (action == Action::Die).into());
         self.set(Field::Call, point.call as u32);
     }
 
-    pub(super) fn disarm(&self) {
+    /// Stops counting calls, and releases a blocked thread.
+    pub fn disarm(&self) {
         self.set(Field::Call, 0);
     }
 
-    pub(super) fn has_reached_point(&self) -> bool {
+    /// Returns whether the server has reached the point.
+    pub fn has_reached_point(&self) -> bool {
         let mut bytes = [0; 4];
         let offset = 4 * Field::Reached as u64;
         self.file.read_exact_at(&mut bytes, offset).unwrap();
@@ -113,11 +149,39 @@ impl Control {
     }
 }
 
+/// A server that runs with the library preloaded.
+pub struct Interposed {
+    /// The server.
+    pub program: Arc<dyn Program>,
+    /// A file with the result of [`compile`].
+    pub library: PathBuf,
+    /// Controls the faults of the server's disk.
+    pub disk: Control,
+}
+
+impl Program for Interposed {
+    fn name(&self) -> String {
+        self.program.name()
+    }
+
+    fn is_property(&self, key: &str) -> bool {
+        self.program.is_property(key)
+    }
+
+    fn command(&self, zoo_cfg: &Path, settings: &Settings) -> Command {
+        let plain = self.program.command(zoo_cfg, settings);
+        let mut command = self
+            .disk
+            .command(&self.library, plain.get_program().as_ref());
+        command.args(plain.get_args());
+        command
+    }
+}
+
 #[cfg(all(test, target_os = "linux", target_env = "gnu"))]
 mod tests {
     use std::os::unix::process::ExitStatusExt;
 
-    use super::super::plan::Call;
     use super::*;
 
     #[test]
