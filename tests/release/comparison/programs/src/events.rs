@@ -1,0 +1,51 @@
+//! Prints events as lines of the form `@ MICROSECONDS KIND SUBJECT [DETAIL]`.
+
+use std::fmt::Display;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use quorate_recipes::{FencingToken, HoldState};
+use tokio::time::sleep;
+
+/// The time between two `held` events for one resource.
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the microseconds since the Unix epoch, which all processes share.
+pub(crate) fn now() -> u128 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
+}
+
+/// Prints an event that happens now.
+pub(crate) fn report(kind: &str, subject: impl Display) {
+    report_at(now(), kind, subject);
+}
+
+#[expect(clippy::print_stdout, reason = "the events are the program's output")]
+fn report_at(time: u128, kind: &str, subject: impl Display) {
+    println!("@ {time} {kind} {subject}");
+}
+
+/// Reports the duration of a call, and its error if it fails.
+pub(crate) async fn timed<T, E: Display>(call: impl Future<Output = Result<T, E>>) -> Option<T> {
+    let started = Instant::now();
+    let result = call.await;
+    report("called", started.elapsed().as_secs_f64());
+    checked(result)
+}
+
+/// Reports the error of a call whose duration depends on other programs.
+pub(crate) fn checked<T, E: Display>(result: Result<T, E>) -> Option<T> {
+    result.inspect_err(|error| report("failed", error)).ok()
+}
+
+/// Reports regularly that this process holds `resource`, and returns when it has lost it.
+pub(crate) async fn while_held(resource: &str, token: FencingToken, state: impl Fn() -> HoldState) {
+    loop {
+        // The time is read first, so a pause between the two steps cannot feign an overlap.
+        let time = now();
+        if state().is_lost() {
+            return report("lost", resource);
+        }
+        report_at(time, "held", format_args!("{resource} {token}"));
+        sleep(HELD_INTERVAL).await;
+    }
+}

@@ -1,0 +1,102 @@
+//! The programs: which processes each has, and which outcomes are measured.
+//!
+//! The package in `../programs` implements the roles.
+
+use std::fmt;
+
+use clap::ValueEnum;
+
+use crate::outcomes::Outcome;
+
+/// The user whose outcome a row shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Program {
+    /// Lock holders that also read and write, and a waiter for each lock.
+    Lock,
+    /// Elections with two candidates each.
+    Election,
+    /// A producer and two consumers.
+    Queue,
+    /// A watcher that keeps the latest value of a config in memory.
+    FastWatcher,
+    /// A watcher that needs seconds to apply a value.
+    SlowWatcher,
+    /// Three workers, which are also the candidates for master.
+    Workers,
+    /// Clients that connect, read and close.
+    Visitor,
+    /// The operators of the servers, and their stories.
+    Operators,
+}
+
+impl Program {
+    /// Returns the role of each process. The first process starts before the others, so it holds
+    /// the program's resources. Faults of programs strike that process.
+    pub(crate) fn roles(self) -> &'static [&'static str] {
+        match self {
+            Program::Lock => &["holder", "holder"],
+            Program::Election => &["candidate", "candidate"],
+            Program::Queue => &["consumer", "consumer"],
+            Program::FastWatcher => &["fast-watcher"],
+            Program::SlowWatcher => &["slow-watcher"],
+            Program::Workers => &["worker", "worker", "worker"],
+            Program::Visitor => &["visitor"],
+            Program::Operators => &[],
+        }
+    }
+
+    /// Returns the role of the process that feeds the program. Programs may share one.
+    pub(crate) fn source(self) -> Option<&'static str> {
+        match self {
+            Program::Queue => Some("producer"),
+            Program::FastWatcher | Program::SlowWatcher => Some("publisher"),
+            _ => None,
+        }
+    }
+
+    /// Returns a kind of event, and the number of subjects for which a working program reports it.
+    pub(crate) fn readiness(self) -> (&'static str, usize) {
+        match self {
+            Program::Lock => ("served", 4),
+            Program::Election => ("held", 2),
+            Program::Workers => ("held", 12),
+            Program::Queue | Program::Visitor => ("served", 1),
+            Program::FastWatcher | Program::SlowWatcher => ("age", 1),
+            Program::Operators => ("started", 0),
+        }
+    }
+
+    pub(crate) fn outcomes(self) -> &'static [Outcome] {
+        use Outcome::*;
+        match self {
+            Program::Lock => &[
+                Exits,
+                FailedCalls,
+                SlowestCall,
+                LostGuards,
+                Overlaps,
+                TimeWithoutService,
+                MissingZnodes,
+            ],
+            Program::Election => &[Exits, FailedCalls, LostGuards, Overlaps, TimeWithoutHolder],
+            Program::Queue => &[
+                Exits,
+                FailedCalls,
+                TimeWithoutService,
+                MissingItems,
+                RepeatedItems,
+            ],
+            Program::FastWatcher => &[Exits, FailedCalls, SlowestCall, Age, Bytes],
+            Program::SlowWatcher => &[Exits, FailedCalls, Age, Bytes],
+            Program::Workers => &[Exits, Overlaps, TimeWithoutHolder, UnservedShare],
+            Program::Visitor => &[Exits, FailedCalls, SlowestCall, TimeWithoutService],
+            Program::Operators => &[IdleServers],
+        }
+    }
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.to_possible_value().unwrap().get_name())
+    }
+}
