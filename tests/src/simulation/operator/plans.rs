@@ -1,7 +1,8 @@
 //! Random sequences of the manual's procedures, among lagging members, crashes and partitions.
 //!
-//! Each procedure may run twice in a row, and so may its command. The ensemble owes full service
-//! after each. In the end, a second ensemble swaps addresses with it.
+//! Each procedure may run twice in a row, and so may its command. Every running server may restart
+//! between any two steps. The ensemble owes full service after each procedure. In the end, a second
+//! ensemble swaps addresses with it.
 
 use super::{Backup, Operator, voters};
 use crate::simulation::checker::index;
@@ -23,12 +24,15 @@ impl Operator {
             }
             let members = self.members();
             for _ in self.once_or_twice() {
+                self.between_steps();
+                self.expect_service(&self.members());
                 match procedure {
                     0..3 => self.lose_quorum(),
                     3..5 => self.restore_any(&backups),
                     5..7 => self.regenerate_some(),
                     _ => self.lose_disk(),
                 }
+                self.between_steps();
                 self.expect_service(&self.members());
             }
             self.readmit(&members);
@@ -111,6 +115,36 @@ impl Operator {
         self.start_among_faults(&members);
     }
 
+    /// In half of the calls, restarts every running server, whether or not it is a member. They
+    /// restart together, or one at a time in random order.
+    fn between_steps(&mut self) {
+        let is_running = |host: &usize| self.peer(*host, |_| ()).is_some();
+        let running: Vec<usize> = ALL.into_iter().filter(is_running).collect();
+        let batch = match self.world.rng.u8(..4) {
+            0 => ALL.len(),
+            1 => 1,
+            _ => return,
+        };
+        self.world.note(|| format!("! restart {running:?}"));
+        for hosts in self.draw(&running, running.len()).chunks(batch) {
+            let death = if self.world.rng.bool() {
+                Death::Power
+            } else {
+                Death::Killed
+            };
+            self.crash(hosts, death);
+            self.start(hosts);
+            self.pass_random_time();
+        }
+    }
+
+    /// Advances the time by up to four seconds, and often by only a few milliseconds.
+    fn pass_random_time(&mut self) {
+        let longest = MILLI << self.world.rng.u32(2..13);
+        let time = self.world.rng.u64(..longest);
+        self.pass(time);
+    }
+
     /// Adds or removes a voter.
     fn resize(&mut self) {
         let old = self.members();
@@ -122,9 +156,12 @@ impl Operator {
             new.extend(&joining);
             self.regenerate(&joining, &voters(&new));
             self.start(&joining);
+            self.between_steps();
             self.expect_service(&new);
         }
+        self.between_steps();
         self.reconfigure(new[0], &voters(&new));
+        self.between_steps();
         self.stop(&without(&old, &new));
         self.expect_service(&new);
     }
@@ -140,8 +177,10 @@ impl Operator {
         if self.world.rng.bool() {
             self.crash(&lost, Death::Power);
         }
+        self.between_steps();
         for _ in self.once_or_twice() {
             self.recover(&survivors);
+            self.between_steps();
         }
         self.maybe_regenerate();
         if lost.len() > survivors.len() && self.world.rng.bool() {
@@ -157,12 +196,15 @@ impl Operator {
         if !self.has_reconfig() && !lost.is_empty() {
             self.edit_members(members, &voters(members));
             self.start(&running);
+            self.between_steps();
         }
         for host in lost {
             running.push(host);
             self.boot(&[host]);
+            self.between_steps();
             if self.has_reconfig() {
                 self.reconfigure(running[0], &voters(&running));
+                self.between_steps();
             }
         }
         self.expect_service(members);
@@ -170,6 +212,7 @@ impl Operator {
 
     fn restore_any(&mut self, backups: &[Backup]) {
         let members = self.let_some_lag();
+        self.between_steps();
         for _ in self.once_or_twice() {
             let backup = &backups[self.world.rng.usize(..backups.len())];
             self.restore(&members, backup);
@@ -183,6 +226,7 @@ impl Operator {
         let count = self.world.rng.usize(1..=members.len());
         let hosts = self.draw(&members, count);
         self.regenerate(&hosts, &voters(&members));
+        self.between_steps();
         self.start_among_faults(&members);
     }
 
@@ -203,6 +247,7 @@ impl Operator {
             self.regenerate(&host, &voters(&members));
         }
         self.remove_data(host[0]);
+        self.between_steps();
         self.start_among_faults(&members);
     }
 
@@ -226,9 +271,7 @@ impl Operator {
     fn start_among_faults(&mut self, hosts: &[usize]) {
         for host in self.draw(hosts, hosts.len()) {
             self.start(&[host]);
-            let longest = MILLI << self.world.rng.u32(2..13);
-            let time = self.world.rng.u64(..longest);
-            self.pass(time);
+            self.pass_random_time();
             let victim = self.draw(hosts, 1);
             match self.world.rng.u8(..6) {
                 0 => self.crash(&victim, Death::Power),
@@ -239,6 +282,7 @@ impl Operator {
             let member = self.draw(&self.members(), 1)[0];
             let acknowledged = self.create(member);
             self.site.kept.extend(acknowledged);
+            self.between_steps();
         }
         self.heal();
         self.start(hosts);
