@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::iter::{once, successors};
 
 use futures::future::join_all;
-use quorate_proto::{Acl, CreateMode, ErrorCode, path};
+use quorate_proto::{Acl, CreateMode, ErrorCode, Perms, path};
 
 use crate::client::Client;
 use crate::create::{CreateOptions, Created, Data};
@@ -27,9 +27,13 @@ impl Client {
     /// Like [`create`](Self::create), but first creates any missing ancestors. They are empty and
     /// persistent, and have the same ACL as the znode. The chroot is not created.
     ///
+    /// If the znode has a read-only or private ACL, first create the ancestors that need another.
+    ///
     /// # Errors
     ///
-    /// The same as [`create`](Self::create). Ancestors that were created by then remain.
+    /// - [`Error::InvalidArgument`] if an ancestor is missing, and the ACL would let no client create
+    ///   children in it. Nothing is created then.
+    /// - The errors of [`create`](Self::create). Ancestors that were created by then remain.
     ///
     /// # Cancel safety
     ///
@@ -58,7 +62,15 @@ impl Client {
             let parent = path::parent(path).filter(|parent| *parent != "/");
             match (self.create(path, data, options).await, parent) {
                 (Err(Error::NoNode { .. }), Some(parent)) => {
-                    ensure_path(self, parent, "".into(), 0, options.acl).await?;
+                    match ensure_path(self, parent, "".into(), 0, options.acl).await {
+                        Err(Error::NoAuth { .. }) if !allows_children(options.acl) => {
+                            let reason = "its missing ancestors would get an ACL without the CREATE \
+                                          permission; create them first, with another ACL";
+                            let path = path.to_owned();
+                            return Err(Error::InvalidArgument { path, reason });
+                        }
+                        ensured => ensured?,
+                    };
                 }
                 (created, _) => return created,
             }
@@ -134,7 +146,8 @@ pub async fn list_subtree(client: &Client, root: &str) -> Result<Subtree, Error>
 }
 
 /// Creates `path` and its ancestors unless they exist, and returns how many it has created. The
-/// last `containers` of them become containers, and the rest are persistent.
+/// last `containers` of them become containers, and the rest are persistent. Creates nothing if
+/// `acl` would let no client create children in them.
 pub async fn ensure_path(
     client: &Client,
     path: &str,
@@ -144,6 +157,9 @@ pub async fn ensure_path(
 ) -> Result<u64, Error> {
     let ancestors = successors(path::parent(path), |path| path::parent(path));
     let lineage = Vec::from_iter(once(path).chain(ancestors.take_while(|path| *path != "/")));
+    if !allows_children(acl) {
+        Box::pin(require_exemption(client, &lineage, acl)).await?;
+    }
     let create = |level| create_level(client, lineage[level], data, level < containers, acl);
     // Usually only the last znodes are missing.
     let mut levels = containers.clamp(1, lineage.len());
@@ -172,6 +188,38 @@ pub async fn ensure_path(
             return Ok(created);
         }
     }
+}
+
+fn allows_children(acl: &[Acl<'_>]) -> bool {
+    acl.iter()
+        .any(|entry| entry.perms.intersects(Perms::CREATE))
+}
+
+/// Fails if a znode of `lineage`, which ascends to the root, is missing and this client could not
+/// create children in it with `acl`. A superuser can, and so can any client of a server that skips
+/// ACLs. Only the server knows that, so this sends a transaction whose last operation always fails.
+async fn require_exemption(
+    client: &Client,
+    lineage: &[&str],
+    acl: &[Acl<'_>],
+) -> Result<(), Error> {
+    let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
+    for top in lineage.iter().rev() {
+        if is_present(client, top).await? {
+            continue;
+        }
+        let trial = client.transaction().create(top, "", options);
+        let trial = trial.create(&path::join(top, "trial"), "", options);
+        match trial.check(top, 1).commit().await {
+            Ok(_) | Err(Error::Transaction { index: 2, .. }) => break,
+            // Another client has just created it.
+            Err(Error::Transaction { source, .. })
+                if matches!(*source, Error::NodeExists { .. }) => {}
+            Err(Error::Transaction { source, .. }) => return Err(*source),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 async fn create_level(

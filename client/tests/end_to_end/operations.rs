@@ -243,6 +243,39 @@ async fn missing_parents_are_created_below_the_chroot_with_the_same_acl() {
 }
 
 #[tokio::test]
+async fn missing_parents_are_not_created_with_an_acl_that_forbids_children() {
+    let server = start_server().await;
+    let client = chrooted(&address(&server)).await;
+    let acl = [Acl::world(Perms::READ)];
+    let options = CreateOptions::new(Persistent).acl(&acl);
+    for path in ["/a/b", "/a/b/c"] {
+        let created = client.create_with_parents(path, "", options).await;
+        assert_matches!(created, Err(Error::InvalidArgument { .. }));
+        assert!(client.exists("/a").await.unwrap().is_none());
+    }
+    client.create("/a", "", Persistent).await.unwrap();
+    client
+        .create_with_parents("/a/b", "", options)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn missing_parents_get_any_acl_on_a_server_that_skips_acls() {
+    let ensemble = quorate_server::Ensemble::builder().voters(1);
+    let ensemble = ensemble.configure(|config| config.skip_acl = true);
+    let ensemble = ensemble.start().await.unwrap();
+    let client = Client::connect(&ensemble.connect_string()).await.unwrap();
+    let acl = [Acl::world(Perms::READ)];
+    let options = CreateOptions::new(Persistent).acl(&acl);
+    client
+        .create_with_parents("/a/b/c", "", options)
+        .await
+        .unwrap();
+    assert_eq!(client.get_children("/a").await.unwrap(), ["b"]);
+}
+
+#[tokio::test]
 async fn recursive_delete_removes_one_subtree_or_reports_why_not() {
     let server = start_server().await;
     let client = chrooted(&address(&server)).await;
