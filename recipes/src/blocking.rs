@@ -98,15 +98,18 @@ impl Client {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # fn main() -> Result<(), quorate_recipes::client::Error> {
+    /// ```
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let runtime = tokio::runtime::Runtime::new()?;
+    /// # let server = runtime.block_on(quorate_server::Server::builder().start())?;
+    /// # let servers = &server.connect_string();
     /// use std::time::Duration;
     /// use quorate_recipes::{Client, blocking};
     ///
     /// let settings = Client::builder().session_timeout(Duration::from_secs(10));
-    /// let client = blocking::Client::connect_with(settings, "zk1:2181,zk2:2181,zk3:2181")?;
-    /// # Ok(())
-    /// # }
+    /// let client = blocking::Client::connect_with(settings, servers)?;
+    /// assert!(client.state().is_connected());
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors

@@ -1,26 +1,29 @@
 //! Watched configuration (spec: recipes, section 3.15).
 
 use std::marker::PhantomData;
-use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_stream::stream;
 use futures::{Stream, StreamExt};
-use quorate_client::{Client, CreateMode, Error as ClientError, State, Transaction};
+use quorate_client::{Client, CreateMode, Error as ClientError, Transaction};
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
+use crate::followed::Followed;
+use crate::guard::Guard;
+use crate::internal::grants::hold::Hold;
+use crate::internal::paths::join;
 use crate::internal::reads::node_values::{watch_node, watch_node_and_connection};
-use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::require_writable;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
-use crate::internal::writes::stored::{self, is_empty_parent};
+use crate::internal::writes::stored::{self, KEEPER, is_empty_parent};
 use crate::payload::{Payload, decode, encode};
 
 /// Backoff bounds for conflicting concurrent updates.
@@ -31,30 +34,23 @@ const MAX_BACKOFF: Duration = Duration::from_millis(100);
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
-/// use futures::StreamExt;
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Config, Json};
 ///
-/// #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+/// #[derive(serde::Serialize, serde::Deserialize)]
 /// struct Limits {
 ///     uploads: u32,
 /// }
 ///
 /// let limits: Config<Json<Limits>> = Config::new(&client, "/config/limits");
-/// limits
-///     .update(|now| {
-///         let mut limits = now.unwrap_or_default();
-///         limits.uploads += 1;
-///         Some(limits)
-///     })
-///     .await?;
-/// let mut versions = limits.watch();
-/// while let Some(version) = versions.next().await {
-///     println!("{:?}", version?);
-/// }
-/// # Ok(())
-/// # }
+/// limits.set(&Json(Limits { uploads: 8 })).await?;
+/// let current = limits.get().await?.ok_or("no limits")?;
+/// assert_eq!(current.value.uploads, 8);
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "a config does nothing until it is used"]
@@ -89,58 +85,6 @@ pub struct Versioned<T> {
     pub zxid: i64,
 }
 
-/// A continuously updated configuration value, returned by [`Config::follow`].
-///
-/// It dereferences to a [`watch::Receiver`], and also reports whether the value is current.
-///
-/// # Examples
-///
-/// ```no_run
-/// # async fn demo(limit: quorate_recipes::Followed<u32>) {
-/// // Check first: a value read afterwards is at least as recent.
-/// let is_current = limit.is_current();
-/// println!("{} ({})", *limit.borrow(), if is_current { "current" } else { "stale" });
-///
-/// let plain: tokio::sync::watch::Receiver<u32> = limit.into();
-/// # }
-/// ```
-#[derive(Debug, Clone)]
-#[doc(alias = "ConfigWatch")]
-pub struct Followed<T> {
-    value: watch::Receiver<T>,
-    /// The connection on which the value was read; `None` if decoding failed.
-    as_of: watch::Receiver<Option<watch::Receiver<State>>>,
-}
-
-impl<T> Followed<T> {
-    /// Returns whether the value is receiving updates. If not, the channel holds the last good
-    /// value: the connection is lost, or the latest data cannot be read or decoded.
-    pub fn is_current(&self) -> bool {
-        let is_running = self.as_of.has_changed().is_ok();
-        is_running && self.as_of.borrow().as_ref().is_some_and(is_unbroken)
-    }
-}
-
-impl<T> Deref for Followed<T> {
-    type Target = watch::Receiver<T>;
-
-    fn deref(&self) -> &watch::Receiver<T> {
-        &self.value
-    }
-}
-
-impl<T> DerefMut for Followed<T> {
-    fn deref_mut(&mut self) -> &mut watch::Receiver<T> {
-        &mut self.value
-    }
-}
-
-impl<T> From<Followed<T>> for watch::Receiver<T> {
-    fn from(followed: Followed<T>) -> Self {
-        followed.value
-    }
-}
-
 impl<T: Payload> Config<T> {
     /// Creates a handle to the value in the znode at `path`.
     pub fn new(client: &Client, path: impl Into<String>) -> Self {
@@ -152,6 +96,40 @@ impl<T: Payload> Config<T> {
     }
 
     setters!(acl);
+
+    /// Returns a handle whose writes succeed only while `guard` is held. The servers check that in
+    /// the transaction of each write, so a former holder cannot overwrite its successor's value.
+    ///
+    /// A rejected write fails with [`Error::Lost`], and has changed nothing. The handle does not
+    /// keep the resource, and its reads do not depend on the guard. Call this method again to
+    /// require several guards, which must all belong to the ensemble of the value.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use quorate_recipes::{Config, Election, Error};
+    ///
+    /// let leadership = Election::new(&client, "/election").campaign().await?;
+    /// let plan = Config::new(&client, "/plan").fenced_by(&leadership);
+    /// plan.set(&1_u32).await?;
+    ///
+    /// leadership.release().await?;
+    /// assert!(matches!(plan.set(&2).await, Err(Error::Lost { .. })));
+    /// # Ok(()) }
+    /// ```
+    pub fn fenced_by(&self, guard: &Guard) -> Self {
+        let mut fenced = self.clone();
+        fenced.receipts.fence(guard);
+        fenced
+    }
+
+    pub(crate) fn fences(&self) -> &[Arc<Hold>] {
+        self.receipts.fences()
+    }
 
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
@@ -199,6 +177,20 @@ impl<T: Payload> Config<T> {
     /// `change` receives the current value, or `None` if the znode does not exist, and returns the
     /// new value, or `None` to leave it unchanged. It is called again if another client writes
     /// first. The update is applied exactly once, even across a connection loss.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let limit = quorate_recipes::Config::<u32>::new(&client, "/config/limit");
+    /// let double = |limit: Option<u32>| Some(limit.unwrap_or(10) * 2);
+    /// assert_eq!(limit.update(double).await?, Some(20));
+    /// assert_eq!(limit.update(double).await?, Some(40));
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -270,6 +262,20 @@ impl<T: Payload> Config<T> {
     /// Versions restart when a znode is deleted and re-created; use [`exchange`](Self::exchange) to
     /// detect that.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let limit = quorate_recipes::Config::<u32>::new(&client, "/config/limit");
+    /// assert!(limit.compare_and_set(None, &10).await?);
+    /// assert!(limit.compare_and_set(0, &20).await?);
+    /// assert!(!limit.compare_and_set(0, &30).await?);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`update`](Self::update).
@@ -301,8 +307,10 @@ impl<T: Payload> Config<T> {
         };
         match self.receipts.write(path, set).await {
             Ok(written) => Ok(stored::keep_written(client, path, written.as_deref(), acl).await?),
-            Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(Error::Client(ClientError::BadVersion { .. } | ClientError::NoNode { .. })) => {
+                Ok(false)
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -316,14 +324,14 @@ impl<T: Payload> Config<T> {
             .create(path, data, CreateMode::Persistent, acl);
         match create.await {
             Ok(()) => Ok(true),
-            Err(ClientError::NodeExists { .. }) => {
+            Err(Error::Client(ClientError::NodeExists { .. })) => {
                 let found = Requests::new(client).stat(path).await?;
                 match found.filter(is_empty_parent) {
                     Some(stat) => self.overwrite(Some(stat.version), data).await,
                     None => Ok(false),
                 }
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 
@@ -340,7 +348,25 @@ impl<T: Payload> Config<T> {
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
-        Ok(stored::delete(client, path).await?)
+        if self.fences().is_empty() {
+            return Ok(stored::delete(client, path).await?);
+        }
+        let deleted = match self.receipts.write(path, |it| it.delete(path, None)).await {
+            // The znode may have been pinned with a child.
+            Err(error @ Error::Client(ClientError::NotEmpty { .. })) => {
+                let keeper = join(path, KEEPER);
+                let both = |it: Transaction| it.delete(&keeper, None).delete(path, None);
+                match self.receipts.write(path, both).await {
+                    Err(Error::Client(ClientError::NoNode { .. })) => Err(error),
+                    deleted => deleted,
+                }
+            }
+            deleted => deleted,
+        };
+        match deleted {
+            Err(Error::Client(ClientError::NoNode { .. })) => Ok(()),
+            deleted => deleted.map(drop),
+        }
     }
 
     /// Returns a stream that yields the current value and then each change, with `None` while the
@@ -349,6 +375,23 @@ impl<T: Payload> Config<T> {
     /// Rapid changes may coalesce, but the latest value is always delivered and values never move
     /// backwards. Undecodable data yields an [`Error::Payload`], and the stream continues. The
     /// stream survives session expiry, and ends after any other error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let limit = quorate_recipes::Config::<u32>::new(&client, "/config/limit");
+    /// use futures::StreamExt;
+    ///
+    /// let mut values = limit.watch();
+    /// assert!(matches!(values.next().await, Some(Ok(None))));
+    /// limit.set(&20).await?;
+    /// assert!(matches!(values.next().await, Some(Ok(Some(new))) if new.value == 20));
+    /// # Ok(()) }
+    /// ```
     pub fn watch(
         &self,
     ) -> impl Stream<Item = Result<Option<Versioned<T>>, Error>> + Send + Unpin + use<T> {
@@ -376,15 +419,22 @@ impl<T: Payload> Config<T> {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// use quorate_recipes::Config;
     ///
-    /// let limit = Config::new(&client, "/config/limit").follow(100_u32).await?;
+    /// let config = Config::new(&client, "/config/limit");
+    /// let mut limit = config.follow(100_u32).await?;
     /// // Reading the value sends no request.
-    /// println!("at most {} at once", *limit.borrow());
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(*limit.borrow(), 100);
+    ///
+    /// config.set(&20).await?;
+    /// limit.changed().await?;
+    /// assert_eq!(*limit.borrow(), 20);
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors

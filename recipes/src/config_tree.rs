@@ -23,15 +23,19 @@ use crate::payload::{Payload, decode};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
-/// use quorate_recipes::ConfigTree;
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+/// use quorate_recipes::{Config, ConfigTree};
 ///
-/// let tree: ConfigTree<String> = ConfigTree::new(&client, "/config");
+/// Config::new(&client, "/config/database/port").set(&5432_u16).await?;
+///
+/// let tree: ConfigTree<u16> = ConfigTree::new(&client, "/config");
 /// tree.ready().await?;
-/// println!("{:?}", tree.get("database/url")?);
-/// # Ok(())
-/// # }
+/// assert_eq!(tree.get("database/port")?, Some(5432));
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "the cache stops when it is dropped"]
@@ -99,6 +103,22 @@ impl<T: Payload> ConfigTree<T> {
     /// Returns a stream of keys with their new values, or `None` for a deleted key, in the order of
     /// [`Cache::events`]. It starts with all current values. Undecodable data yields an
     /// [`Error::Payload`], and the stream continues. The stream keeps the cache running.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use futures::StreamExt;
+    /// use quorate_recipes::{Config, ConfigTree};
+    ///
+    /// let mut changes = ConfigTree::<u16>::new(&client, "/config").changes();
+    /// Config::new(&client, "/config/port").set(&5432_u16).await?;
+    /// assert_eq!(changes.next().await.transpose()?, Some(("port".to_owned(), Some(5432))));
+    /// # Ok(()) }
+    /// ```
     pub fn changes(
         &self,
     ) -> impl Stream<Item = Result<(String, Option<T>), Error>> + Send + Unpin + use<T> {

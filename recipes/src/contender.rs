@@ -45,8 +45,11 @@ impl Contender {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// use quorate_recipes::{Election, Json};
     ///
     /// #[derive(serde::Serialize, serde::Deserialize)]
@@ -56,13 +59,12 @@ impl Contender {
     ///
     /// let host = Host { address: "10.0.0.7:8080".into() };
     /// let election = Election::new(&client, "/election").payload(&Json(host))?;
-    /// let _candidacy = election.stand();
-    /// if let Some(leader) = election.leader().await? {
-    ///     let Json(host): Json<Host> = leader.payload()?;
-    ///     println!("the leader is at {}", host.address);
-    /// }
-    /// # Ok(())
-    /// # }
+    /// let _leadership = election.campaign().await?;
+    ///
+    /// let leader = election.leader().await?.ok_or("no leader")?;
+    /// let Json(host): Json<Host> = leader.payload()?;
+    /// assert_eq!(host.address, "10.0.0.7:8080");
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors

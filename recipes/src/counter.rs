@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 
 use crate::config::{Config, Versioned};
 use crate::error::Error;
+use crate::guard::Guard;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::batches::{Batch, Batches, Call};
 use crate::payload::{Payload, excerpt};
@@ -22,14 +23,17 @@ use crate::payload::{Payload, excerpt};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Counter;
 ///
 /// let visits = Counter::new(&client, "/counters/visits");
-/// println!("visitor number {}", visits.add(1).await?);
-/// # Ok(())
-/// # }
+/// assert_eq!(visits.get().await?, 0);
+/// assert_eq!(visits.add(1).await?, 1);
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a counter does nothing until it is used"]
@@ -48,6 +52,8 @@ struct BatchKey {
     path: String,
     acl: Vec<Acl<'static>>,
     encoding: Encoding,
+    /// The znode and the token of each guard that fences the write.
+    fences: Vec<(String, i64)>,
 }
 
 /// How a number is stored in a znode.
@@ -116,6 +122,14 @@ impl Counter {
         self
     }
 
+    /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].
+    pub fn fenced_by(&self, guard: &Guard) -> Self {
+        Counter {
+            config: self.config.fenced_by(guard),
+            encoding: self.encoding,
+        }
+    }
+
     /// Returns the path.
     pub fn path(&self) -> &str {
         self.config.path()
@@ -144,6 +158,19 @@ impl Counter {
     /// Additions are not fair: of competing clients the fastest wins, so one that adds continuously
     /// can starve a more distant one. If that matters, add under a [`Lock`](crate::Lock), or reserve
     /// blocks with an [`IdGenerator`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let stock = quorate_recipes::Counter::new(&client, "/counters/stock");
+    /// assert_eq!(stock.add(5).await?, 5);
+    /// assert_eq!(stock.add(-2).await?, 3);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -177,7 +204,9 @@ impl Counter {
 
     fn batch_key(&self) -> BatchKey {
         let settings = self.config.settings();
+        let fences = self.config.fences().iter();
         BatchKey {
+            fences: fences.map(|hold| (hold.node.clone(), hold.token)).collect(),
             handle: settings.client.handle_key(),
             path: settings.path.clone(),
             acl: settings.acl.clone(),
@@ -236,6 +265,20 @@ impl Counter {
     /// Sets the value to `to` if it equals `from`, and returns whether it did. The result is
     /// accurate even across a connection loss.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let stock = quorate_recipes::Counter::new(&client, "/counters/stock");
+    /// stock.set(5).await?;
+    /// assert!(stock.compare_and_set(5, 4).await?);
+    /// assert!(!stock.compare_and_set(5, 4).await?);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`add`](Self::add).
@@ -286,17 +329,18 @@ impl Counter {
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::SharedValue;
 ///
 /// let colour = SharedValue::new(&client, "/values/colour", "red".to_owned());
-/// let now = colour.get().await?;
-/// if colour.compare_and_set(&now, &"blue".to_owned()).await? {
-///     println!("it was {} before", now.value);
-/// }
-/// # Ok(())
-/// # }
+/// let red = colour.get().await?;
+/// assert!(colour.compare_and_set(&red, &"blue".to_owned()).await?);
+/// assert!(!colour.compare_and_set(&red, &"green".to_owned()).await?);
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a shared value does nothing until it is used"]
@@ -313,6 +357,15 @@ impl<T: Payload + Clone> SharedValue<T> {
         SharedValue {
             config: Config::new(client, path),
             seed,
+        }
+    }
+
+    /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].
+    /// That includes the write with which [`get`](Self::get) creates a missing value.
+    pub fn fenced_by(&self, guard: &Guard) -> Self {
+        SharedValue {
+            config: self.config.fenced_by(guard),
+            seed: self.seed.clone(),
         }
     }
 
@@ -365,14 +418,20 @@ impl<T: Payload + Clone> SharedValue<T> {
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Counter, IdGenerator};
 ///
-/// let orders = IdGenerator::new(Counter::new(&client, "/ids/orders"), 100);
-/// println!("order {}", orders.next().await?);
-/// # Ok(())
-/// # }
+/// let counter = Counter::new(&client, "/ids/orders");
+/// let here = IdGenerator::new(counter.clone(), 100);
+/// let elsewhere = IdGenerator::new(counter, 100);
+/// assert_eq!(here.next().await?, 1);
+/// assert_eq!(elsewhere.next().await?, 101);
+/// assert_eq!(here.next().await?, 2);
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a generator does nothing until it is used"]

@@ -45,19 +45,19 @@ use crate::payload::{Announcement, encode};
 ///
 /// # Examples
 ///
-/// ```no_run
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// # async fn govern() {}
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
 /// use quorate_recipes::Election;
 ///
 /// let election = Election::new(&client, "/election").data("host-7");
 /// let leadership = election.campaign().await?;
-/// tokio::select! {
-///     () = govern() => leadership.release().await?,
-///     reason = leadership.lost() => eprintln!("no longer the leader: {reason}"),
-/// }
-/// # Ok(())
-/// # }
+/// leadership.run(async |_| govern().await).await?;
+/// assert!(election.leader().await?.is_none());
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "an election does nothing until it is used"]
@@ -133,30 +133,33 @@ impl Election {
     }
 
     /// Waits until this candidate is the leader, runs `work`, and resigns. Cancels `work` as soon
-    /// as leadership is lost.
+    /// as leadership is lost. This is [`campaign`](Self::campaign) followed by [`Leadership::run`].
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(election: quorate_recipes::Election) -> Result<(), quorate_recipes::Error> {
-    /// election
-    ///     .lead(async |leadership| println!("leading as {}", leadership.fencing_token()))
-    ///     .await?;
-    /// # Ok(())
-    /// # }
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let election = quorate_recipes::Election::new(&client, "/election").data("host-7");
+    /// let leader = election.lead(async |_| election.leader().await).await??;
+    /// assert!(leader.is_some_and(|leader| leader.data == "host-7"));
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if leadership was lost before `work` finished; otherwise the same as
-    /// [`campaign`](Self::campaign).
+    /// [`Error::Lost`] if leadership was lost before `work` finished, in which case any part of the
+    /// work may have been done. After an error of [`campaign`](Self::campaign), it has not started.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future cancels `work` and resigns.
+    /// Dropping the future cancels `work` and resigns. That does not stop a thread, a spawned task
+    /// or a child process, so give each a
+    /// [clone of the leadership](Guard#threads-tasks-and-child-processes), which keeps it.
     pub async fn lead<T>(&self, work: impl AsyncFnOnce(&Leadership) -> T) -> Result<T, Error> {
-        let leadership = self.campaign().await?;
-        leadership.supervise(work(&leadership)).await
+        self.campaign().await?.run(work).await
     }
 
     /// Spawns a background candidate that campaigns again whenever it loses leadership, including
@@ -221,6 +224,23 @@ impl Election {
     /// A short-lived leader may be skipped. Observers are not woken when other candidates join or
     /// leave, and list the candidates again only after those that they know are gone. The stream
     /// survives session expiry, and ends after any other error. Dropping it removes its watches.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let election = quorate_recipes::Election::new(&client, "/election").data("host-7");
+    /// use futures::StreamExt;
+    ///
+    /// let mut leaders = election.observe();
+    /// assert!(matches!(leaders.next().await, Some(Ok(None))));
+    /// let _leadership = election.campaign().await?;
+    /// assert!(matches!(leaders.next().await, Some(Ok(Some(_)))));
+    /// # Ok(()) }
+    /// ```
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Contender>, Error>> + Send + use<> {
         let election = self.clone();
         Box::pin(try_stream! {
@@ -306,17 +326,42 @@ async fn stand(election: &Election, state: &watch::Sender<CandidateState>) -> Er
     }
 }
 
-/// The [`Guard`] of an elected leader. Dropping it resigns.
-#[derive(Debug)]
+/// The [`Guard`] of an elected leader. Dropping the last [clone](Guard#clones) resigns.
+#[derive(Debug, Clone)]
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
     guard: Guard,
 }
 
 impl Leadership {
+    /// Runs `work` while this candidate leads, and then resigns; see [`Guard::run`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Guard::run`].
+    pub async fn run<T>(self, work: impl AsyncFnOnce(&Leadership) -> T) -> Result<T, Error> {
+        let done = self.supervise(|| work(&self)).await?;
+        self.guard.release_after_work().await;
+        Ok(done)
+    }
+
     /// Replaces the leader's [payload](Election::payload), which observers read with
     /// [`Contender::payload`]. Accepts a reference to any [`Payload`](crate::Payload), text or
     /// bytes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let election = quorate_recipes::Election::new(&client, "/election").data("host-7");
+    /// let leadership = election.campaign().await?;
+    /// leadership.proclaim("10.0.0.7:8080").await?;
+    /// assert_eq!(election.candidates().await?[0].data, "10.0.0.7:8080");
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -364,13 +409,19 @@ impl Deref for Leadership {
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(election: quorate_recipes::Election) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+/// # let election = quorate_recipes::Election::new(&client, "/election").data("host-7");
 /// let mut candidacy = election.stand();
 /// let leadership = candidacy.leading().await?;
-/// println!("leading since {}", leadership.fencing_token());
-/// # Ok(())
-/// # }
+/// assert!(candidacy.is_leader());
+///
+/// candidacy.resign().await?;
+/// assert!(leadership.state().is_lost());
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "dropping it ends the candidacy"]

@@ -34,7 +34,8 @@ pub enum Error {
     #[error(transparent)]
     Client(#[from] client::Error),
 
-    /// The timeout elapsed. Nothing is held, and the waiter has left the queue.
+    /// The timeout elapsed. A method that waits for a resource then holds nothing, and has left the
+    /// queue.
     #[error(
         "timed out waiting for {path:?} after {within:?}{}",
         if *connected { "" } else { ": no server could be reached" }
@@ -142,10 +143,23 @@ pub enum Error {
 impl Error {
     /// Returns whether the failed operation may have taken effect; see
     /// [`client::Error::outcome`](quorate_client::Error::outcome).
+    ///
+    /// The outcome of [`Lost`](Error::Lost) and [`TimedOut`](Error::TimedOut) is unknown, because
+    /// both can interrupt work or a write. A method may promise more: for example,
+    /// [`FencedTransaction::commit`](crate::FencedTransaction::commit) has changed nothing if it
+    /// fails with `Lost`. A method that consumes a guard gives it up, whatever the outcome.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Client(error) => error.outcome(),
-            _ => Outcome::DidNotHappen,
+            Error::Lost { .. } | Error::TimedOut { .. } => Outcome::Unknown,
+            Error::Payload { reason, .. } if reason.is::<UnreadableResult>() => Outcome::Happened,
+            Error::ForeignChild { .. }
+            | Error::TooMany { .. }
+            | Error::Payload { .. }
+            | Error::Overflow { .. }
+            | Error::Mismatch { .. }
+            | Error::KeptTwice { .. }
+            | Error::NotFound { .. } => Outcome::DidNotHappen,
         }
     }
 
@@ -155,20 +169,20 @@ impl Error {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(
-    /// #     client: quorate_recipes::Client,
-    /// #     group: quorate_recipes::Group<String>,
-    /// # ) -> Result<(), quorate_recipes::Error> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let group = quorate_recipes::Group::<String>::new(&client, "/cluster");
     /// let members = loop {
     ///     match group.members().await {
     ///         Err(error) if error.is_survived_by(&client) => {}
     ///         members => break members?,
     ///     }
     /// };
-    /// # drop(members);
-    /// # Ok(())
-    /// # }
+    /// assert!(members.is_empty());
+    /// # Ok(()) }
     /// ```
     #[doc(alias = "is_session_renewed")]
     pub fn is_survived_by(&self, client: &client::Client) -> bool {
@@ -192,6 +206,11 @@ impl Error {
         }
     }
 }
+
+/// The cause of an [`Error::Payload`] for the result of an operation that has taken effect.
+#[derive(Debug, Error)]
+#[error("{0}")]
+pub(crate) struct UnreadableResult(pub(crate) String);
 
 /// Why a guard was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -16,15 +16,17 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::fencing::FencedTransaction;
+use crate::fencing::{Fence, FencedTransaction};
+use crate::guard::Guard;
+use crate::internal::grants::hold::Hold;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
 use crate::internal::session::require_writable;
-use crate::internal::writes::deletion::InDoubt;
-use crate::internal::writes::if_version::ANY_VERSION;
+use crate::internal::writes::if_version::{ANY_VERSION, IfVersion};
+use crate::internal::writes::in_doubt::InDoubt;
 use crate::internal::writes::path_creation::{CreatePath, create_parents};
 use crate::internal::writes::protect::{DetachedNode, NodeSpec, Protected};
 use crate::layout::Layout;
@@ -46,23 +48,28 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(
-/// #     client: quorate_recipes::Client,
-/// #     guard: quorate_recipes::Guard,
-/// # ) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+/// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+/// # let guard = lock.acquire().await?;
+/// # client.create_with_parents("/stock/chairs", "12", CreateMode::Persistent).await?;
+/// # client.create("/orders", "", CreateMode::Persistent).await?;
 /// use quorate_recipes::{CreateMode, ExactlyOnce};
 ///
 /// let writes = ExactlyOnce::new(&client);
 /// let order = client
 ///     .transaction()
-///     .set_data("/stock/chairs", "11", 4)
+///     .set_data("/stock/chairs", "11", 0)
 ///     .create("/orders/n-", "a chair", CreateMode::PersistentSequential);
 /// writes.commit(order).await?;
+/// assert_eq!(client.get_children("/orders").await?, ["n-0000000000"]);
+///
 /// // The servers reject this transaction if the guard is lost.
-/// writes.commit(guard.transaction().delete("/orders/n-0000000007", None)).await?;
-/// # Ok(())
-/// # }
+/// writes.commit(guard.transaction().delete("/orders/n-0000000000", None)).await?;
+/// # Ok(()) }
 /// ```
 ///
 /// Each transaction also writes to a [receipt znode](crate#exactly-once-writes). All handles of a
@@ -72,6 +79,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct ExactlyOnce {
     client: Client,
     receipts: Arc<Receipts>,
+    /// The grants that fence [`create`](Self::create) and [`write`](Self::write).
+    fences: Vec<Arc<Hold>>,
 }
 
 /// A client's pool of receipts.
@@ -113,7 +122,17 @@ impl ExactlyOnce {
         ExactlyOnce {
             client: client.clone(),
             receipts: client.attachment(),
+            fences: Vec::new(),
         }
+    }
+
+    /// Makes [`create`](Self::create) and [`write`](Self::write) fail once `guard` is lost.
+    pub(crate) fn fence(&mut self, guard: &Guard) {
+        self.fences.push(Arc::clone(&guard.hold));
+    }
+
+    pub(crate) fn fences(&self) -> &[Arc<Hold>] {
+        &self.fences
     }
 
     /// Commits a client's or a [guard's](crate::Guard::transaction) transaction exactly once.
@@ -137,7 +156,17 @@ impl ExactlyOnce {
     ) -> Result<Option<Vec<TransactionResult>>, Error> {
         let (writes, fence) = transaction.into().split()?;
         let path = writes.paths().last().unwrap_or("/").to_owned();
-        match self.execute(&path, &writes).await {
+        self.execute_fenced(&path, &writes, &fence).await
+    }
+
+    /// Like [`execute`](Self::execute), for writes that start with the checks of `fence`.
+    async fn execute_fenced(
+        &self,
+        path: &str,
+        writes: &Transaction,
+        fence: &Fence,
+    ) -> Result<Option<Vec<TransactionResult>>, Error> {
+        match self.execute(path, writes).await {
             Ok(results) => Ok(results.map(|all| all.into_iter().skip(fence.len()).collect())),
             Err(error) => Err(fence.explain(error)),
         }
@@ -152,7 +181,7 @@ impl ExactlyOnce {
         data: &[u8],
         mode: CreateMode,
         acl: &[Acl<'_>],
-    ) -> Result<(), ClientError> {
+    ) -> Result<(), Error> {
         let options = CreateOptions::new(mode).acl(acl);
         let create = |transaction: Transaction| transaction.create(path, data, options);
         // The path of a sequential create is only a prefix, so use its parent.
@@ -162,7 +191,7 @@ impl ExactlyOnce {
         loop {
             match (self.write(near, create).await, path::parent(path)) {
                 (Ok(_), _) => return Ok(()),
-                (Err(ClientError::NoNode { .. }), Some(parent)) if parent != "/" => {
+                (Err(Error::Client(ClientError::NoNode { .. })), Some(parent)) if parent != "/" => {
                     create_parents(&self.client, parent, 0, acl).await?;
                     backoff.wait().await;
                 }
@@ -179,11 +208,12 @@ impl ExactlyOnce {
         &self,
         path: &str,
         write: impl FnOnce(Transaction) -> Transaction,
-    ) -> Result<Option<Vec<TransactionResult>>, ClientError> {
-        let writes = write(self.client.transaction());
-        let written = self.execute(path, &writes).await;
+    ) -> Result<Option<Vec<TransactionResult>>, Error> {
+        let fenced = FencedTransaction::new(self.fences.clone(), &self.client);
+        let (writes, fence) = fenced.map_operations(write).split()?;
+        let written = self.execute_fenced(path, &writes, &fence).await;
         written.map_err(|error| match error {
-            ClientError::Transaction { source, .. } => *source,
+            Error::Client(ClientError::Transaction { source, .. }) => Error::Client(*source),
             error => error,
         })
     }

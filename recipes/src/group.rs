@@ -41,20 +41,20 @@ const PARTY: &str = "__party__";
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
-/// use futures::StreamExt;
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Group;
 ///
 /// let group: Group<String> = Group::new(&client, "/cluster");
 /// let membership = group.join("host-7", &"10.0.0.7:8080".to_owned()).await?;
-/// let mut members = group.watch();
-/// while let Some(members) = members.next().await {
-///     println!("{:?}", members?);
-/// }
+/// assert_eq!(group.members().await?["host-7"], "10.0.0.7:8080");
+///
 /// membership.leave().await?;
-/// # Ok(())
-/// # }
+/// assert!(group.ids().await?.is_empty());
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "a group does nothing until it is used"]
@@ -251,6 +251,23 @@ impl<T: Payload> Group<T> {
     ///
     /// Rapid changes may coalesce. The stream survives session expiry, and ends after any other
     /// error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let group = quorate_recipes::Group::<u16>::new(&client, "/cluster");
+    /// use futures::StreamExt;
+    ///
+    /// let _membership = group.join("host-7", &8080).await?;
+    /// let mut states = group.watch();
+    /// let members = states.next().await.ok_or("the stream has ended")??;
+    /// assert_eq!(members["host-7"], 8080);
+    /// # Ok(()) }
+    /// ```
     pub fn watch(
         &self,
     ) -> impl Stream<Item = Result<BTreeMap<String, T>, Error>> + Send + Unpin + use<T>

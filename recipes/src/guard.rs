@@ -1,12 +1,14 @@
 //! RAII guards for locks, permits, leaderships and claims.
 
 use std::future::pending;
-use std::sync::Arc;
+use std::mem::take;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use futures::future::select_all;
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, State};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use crate::error::{Error, LostReason};
 use crate::fencing::{FencedTransaction, FencingToken};
@@ -16,36 +18,54 @@ use crate::internal::grants::hold::{
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
 use crate::internal::requests::Requests;
+use crate::internal::runtime::timeout::finishing;
+use crate::internal::writes::in_doubt::InDoubt;
 use crate::internal::writes::protect::Protected;
+
+/// How long finished work waits for the reply to its release.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An RAII guard for a distributed resource, such as a [`Lock`](crate::Lock).
 ///
-/// Dropping the guard releases the resource in the background. Call [`release`](Guard::release) to
-/// wait until the next contender can acquire it.
+/// [`run`](Guard::run) runs work while the guard is held, and then releases it. Dropping the guard
+/// releases the resource in the background, and [`release`](Guard::release) waits until the next
+/// contender can acquire it.
+///
+/// # Clones
+///
+/// Clones share one grant. The resource passes on when the last of them is dropped or released, or
+/// when the guard is lost. Give a clone to every thread or task that uses the resource.
 ///
 /// # Fencing
 ///
 /// A process can stall for longer than its session timeout between checking the guard and acting on
 /// it. Protect critical writes with [`transaction`](Guard::transaction), which the servers reject
 /// once the guard is lost, or pass the [`fencing_token`](Guard::fencing_token) to a store that
-/// rejects stale tokens. Stop all other work when [`lost`](Guard::lost) resolves:
+/// rejects stale tokens. Work that [`run`](Guard::run) does not cancel must stop when
+/// [`lost`](Guard::lost) resolves:
 ///
-/// ```no_run
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// # async fn work() {}
-/// # async fn demo(lock: quorate_recipes::Lock) -> Result<(), quorate_recipes::Error> {
+/// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
 /// let guard = lock.acquire().await?;
 /// tokio::select! {
 ///     biased;
 ///     reason = guard.lost() => eprintln!("stopped: {reason}"),
 ///     () = work() => guard.release().await?,
 /// }
-/// # Ok(())
-/// # }
+/// assert!(lock.contenders().await?.is_empty());
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "dropping a guard releases the resource"]
 pub struct Guard {
     pub(crate) hold: Arc<Hold>,
+    /// Whether this is one of the guards that keep the resource.
+    is_counted: bool,
 }
 
 impl Guard {
@@ -64,11 +84,150 @@ impl Guard {
 
     pub(crate) fn new(role: Option<Role>, path: &str, node: Protected, found: Confirmed) -> Self {
         let hold = Hold::new(role, path, node, found);
-        Guard { hold }
+        let is_counted = true;
+        Guard { hold, is_counted }
+    }
+
+    /// Returns another guard of `hold`, unless its last guard is gone.
+    pub(crate) fn upgrade(hold: &Weak<Hold>) -> Option<Self> {
+        let hold = hold.upgrade()?;
+        let is_counted = hold.add_guard();
+        is_counted.then(|| Guard { hold, is_counted })
+    }
+
+    /// Returns a guard that does not keep the resource. Its clones do.
+    pub(crate) fn uncounted(&self) -> Self {
+        Guard {
+            hold: Arc::clone(&self.hold),
+            is_counted: false,
+        }
+    }
+
+    /// Runs `work` while the guard is held, and then releases the guard. Cancels `work` as soon as
+    /// the guard is lost.
+    ///
+    /// Work that finishes while the guard is held returns its value, whatever becomes of the
+    /// release. This method waits for the release for at most a second, and not at all while the
+    /// client is disconnected. The release then continues in the background, and a failure is
+    /// logged.
+    ///
+    /// # Examples
+    ///
+    /// Skip the work if the lock is held:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # async fn migrate(_: quorate_recipes::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// use quorate_recipes::Lock;
+    ///
+    /// let lock = Lock::new(&client, "/locks/migration");
+    /// if let Some(guard) = lock.try_acquire().await? {
+    ///     guard.run(async |guard| migrate(guard.fencing_token()).await).await??;
+    /// }
+    /// assert!(lock.contenders().await?.is_empty());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Threads, tasks and child processes
+    ///
+    /// Cancelling `work` only drops its future. **That does not stop a thread, a `spawn_blocking`
+    /// closure, a spawned task, a child process, or a request that another service has already
+    /// received.** Move a clone of the guard into such work. The resource then passes on only after
+    /// the clone is dropped, even if this method has returned or was cancelled. No clone can prevent
+    /// a loss, so the work must also check for that:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # fn write_page(_: u32, _: quorate_recipes::FencingToken) {}
+    /// # let guard = quorate_recipes::Lock::new(&client, "/locks/report").acquire().await?;
+    /// let report = guard.run(async |guard| {
+    ///     let guard = guard.clone();
+    ///     tokio::task::spawn_blocking(move || {
+    ///         for page in 0..10 {
+    ///             if guard.state().is_lost() {
+    ///                 return false;
+    ///             }
+    ///             write_page(page, guard.fencing_token());
+    ///         }
+    ///         true
+    ///     })
+    ///     .await
+    /// });
+    /// let is_complete = report.await??;
+    /// assert!(is_complete);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A child process needs a task that keeps the clone until the child has exited, and kills the
+    /// child if the guard is lost:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let guard = quorate_recipes::Lock::new(&client, "/locks/backup").acquire().await?;
+    /// use std::io;
+    /// use std::process::ExitStatus;
+    ///
+    /// use quorate_recipes::Guard;
+    /// use tokio::process::Command;
+    ///
+    /// async fn back_up(guard: Guard) -> io::Result<ExitStatus> {
+    ///     let mut child = Command::new("echo")
+    ///         .arg(format!("backup {}", guard.fencing_token()))
+    ///         .kill_on_drop(true)
+    ///         .spawn()?;
+    ///     tokio::select! {
+    ///         status = child.wait() => return status,
+    ///         _ = guard.lost() => child.start_kill()?,
+    ///     }
+    ///     child.wait().await
+    /// }
+    ///
+    /// let backup = guard.run(async |guard| tokio::spawn(back_up(guard.clone())).await);
+    /// assert!(backup.await???.success());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Lost`] if the guard was lost before `work` finished. Any part of the work may have
+    /// been done, so the [outcome](Error::outcome) is unknown.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels `work` at its current await point, and then drops this guard.
+    /// It does not undo the work, or stop [what the work has started](#threads-tasks-and-child-processes).
+    #[doc(alias("with_lock", "hold"))]
+    pub async fn run<T>(self, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
+        let done = self.supervise(|| work(&self)).await?;
+        self.release_after_work().await;
+        Ok(done)
     }
 
     /// Returns the fencing token, which increases with every grant for as long as the ensemble
     /// keeps its data.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let first = lock.acquire().await?.fencing_token();
+    /// let second = lock.acquire().await?.fencing_token();
+    /// assert!(second > first);
+    /// # Ok(()) }
+    /// ```
     pub fn fencing_token(&self) -> FencingToken {
         FencingToken(self.hold.token)
     }
@@ -105,7 +264,8 @@ impl Guard {
         self.hold.state()
     }
 
-    /// Returns the znode without deleting it. Fails if the guard is lost.
+    /// Ends the guard and all its clones, and returns the znode without deleting it. Fails if the
+    /// guard is lost.
     pub(crate) fn into_node(self) -> Result<Protected, Error> {
         self.take_node()
     }
@@ -131,14 +291,12 @@ impl Guard {
         with_watchdog(self.client(), on_stall, Box::pin(future)).await
     }
 
-    /// Runs `work`, and then releases the guard. Cancels `work` as soon as the guard is lost.
-    pub(crate) async fn supervise<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
-        let done = tokio::select! {
-            biased;
-            reason = self.lost() => return Err(self.lost_as(reason)),
-            done = work => done,
-        };
-        self.end().await.map(|()| done)
+    /// Runs the work that `start` returns, and fails unless it finishes while the guard is held.
+    pub(crate) async fn supervise<F: Future>(
+        &self,
+        start: impl FnOnce() -> F,
+    ) -> Result<F::Output, Error> {
+        supervise(|| self.check(), self.lost(), start).await
     }
 
     /// Returns the error for a guard that was lost for `reason`.
@@ -158,13 +316,14 @@ impl Guard {
     }
 
     /// Creates or overwrites a znode that only the holder of the guard writes. Retries after a lost
-    /// reply.
+    /// reply, which it records in `in_doubt`.
     pub(crate) async fn write(
         &self,
         path: &str,
         data: &[u8],
         exists: bool,
         acl: &[Acl<'_>],
+        in_doubt: &InDoubt,
     ) -> Result<(), Error> {
         let transaction = if exists {
             self.transaction().set_data(path, data, None)
@@ -172,12 +331,13 @@ impl Guard {
             let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
             self.transaction().create(path, data, options)
         };
-        let commit = || async {
+        let attempt = || async {
             match transaction.clone().commit().await {
                 Err(Error::Client(error)) => Err(error),
                 outcome => Ok(outcome),
             }
         };
+        let commit = || in_doubt.note(attempt());
         match Requests::new(self.client()).retry_idempotent(commit).await {
             Ok(outcome) => outcome.map(drop),
             // Only the holder creates it, so an earlier attempt succeeded.
@@ -226,6 +386,23 @@ impl Guard {
     /// The future does not borrow the guard. It resolves on time on any Tokio runtime, even if the
     /// client's runtime is blocked or shut down.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// use quorate_recipes::LostReason;
+    ///
+    /// let guard = lock.acquire().await?;
+    /// // An operator deletes the holder's znode.
+    /// client.delete(guard.node(), None).await?;
+    /// assert_eq!(guard.lost().await, LostReason::NodeDeleted);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. It can be called any number of times.
@@ -233,9 +410,9 @@ impl Guard {
         self.hold.until_lost()
     }
 
-    /// Waits until another client requests a release, with [`Lock::revoke`](crate::Lock::revoke) or
-    /// Curator's `Revoker`. The holder may ignore the request. The future does not borrow the
-    /// guard.
+    /// Waits until another client requests a release, with a method such as
+    /// [`Lock::revoke`](crate::Lock::revoke) or with Curator's `Revoker`. The holder may ignore the
+    /// request. The future does not borrow the guard.
     ///
     /// # Cancel safety
     ///
@@ -254,21 +431,45 @@ impl Guard {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(guard: quorate_recipes::Guard) -> Result<(), quorate_recipes::Error> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// # client.create_with_parents("/billing/cursor", "", quorate_recipes::CreateMode::Persistent).await?;
+    /// let guard = lock.acquire().await?;
     /// guard.transaction().set_data("/billing/cursor", "4711", None).commit().await?;
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(client.get_data("/billing/cursor").await?.0, "4711");
+    /// # Ok(()) }
     /// ```
     pub fn transaction(&self) -> FencedTransaction {
         FencedTransaction::new(vec![Arc::clone(&self.hold)], &self.hold.client)
     }
 
-    /// Releases the guard, and waits until the next contender can acquire the resource.
+    /// Releases the guard, and waits until the next contender can acquire the resource. If the
+    /// guard has other [clones](#clones), they keep the resource, and this returns immediately.
     ///
     /// Retries until a server responds. After two thirds of the session timeout without a response,
     /// the release continues in the background, which leaves an exiting program time to close its
     /// session.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let guard = lock.acquire().await?;
+    /// let clone = guard.clone();
+    /// guard.release().await?;
+    /// assert!(lock.try_acquire().await?.is_none());
+    /// clone.release().await?;
+    /// assert!(lock.try_acquire().await?.is_some());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -281,13 +482,50 @@ impl Guard {
     ///
     /// This method is cancel safe. If the future is dropped, the release continues in the
     /// background.
-    pub async fn release(self) -> Result<(), Error> {
-        self.end().await
+    pub async fn release(mut self) -> Result<(), Error> {
+        if !self.stop_counting() {
+            return self.check();
+        }
+        let node = self.take_node();
+        self.hold.release_session();
+        self.delete(node?).await
     }
 
-    /// Like [`release`](Guard::release), but for a guard that may still be shared.
+    /// Releases the guard after its work has finished, and waits only briefly for the reply.
+    pub(crate) async fn release_after_work(self) {
+        // An enclosing timeout would discard the value of the work.
+        let _finishing = finishing();
+        let hold = Arc::clone(&self.hold);
+        let mut connection = hold.client.watch_state();
+        let disconnected = async { drop(connection.wait_for(|it| *it != State::Connected).await) };
+        let path = &hold.path;
+        // Dropping the release continues it in the background.
+        tokio::select! {
+            biased;
+            released = self.release() => if let Err(error) = released {
+                warn!(path, %error, "release failed after the work had finished");
+            },
+            () = disconnected => {
+                warn!(path, "release continues in the background: the client is disconnected");
+            }
+            () = sleep(RELEASE_TIMEOUT) => {
+                warn!(path, "release continues in the background: the server has not responded");
+            }
+        }
+    }
+
+    /// Stops keeping the resource, and returns whether this was the last guard that did.
+    fn stop_counting(&mut self) -> bool {
+        take(&mut self.is_counted) && self.hold.remove_guard()
+    }
+
+    /// Like [`release`](Guard::release), but also ends all clones.
     pub(crate) async fn end(&self) -> Result<(), Error> {
-        let node = self.take_node()?;
+        self.delete(self.take_node()?).await
+    }
+
+    /// Deletes the znode of a guard that has ended.
+    async fn delete(&self, node: Protected) -> Result<(), Error> {
         let deleted = tokio::select! {
             biased;
             deleted = node.delete() => deleted,
@@ -307,85 +545,40 @@ impl Guard {
     }
 }
 
+impl Clone for Guard {
+    fn clone(&self) -> Self {
+        Guard {
+            hold: Arc::clone(&self.hold),
+            is_counted: self.hold.add_guard(),
+        }
+    }
+}
+
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.hold.lose(LostReason::Released);
-        self.hold.release_session();
+        if self.stop_counting() {
+            self.hold.lose(LostReason::Released);
+            self.hold.release_session();
+        }
     }
 }
 
-/// A guard for several resources, such as the permits of a [`Semaphore`](crate::Semaphore) or the
-/// locks of a [`MultiLock`](crate::MultiLock). It is lost as soon as any of them is.
-///
-/// Dropping it releases all of them in the background.
-#[derive(Debug)]
-#[must_use = "dropping a guard releases the resource"]
-pub struct MultiGuard {
-    guards: Vec<Guard>,
-}
-
-impl MultiGuard {
-    pub(crate) fn new(guards: Vec<Guard>) -> Self {
-        MultiGuard { guards }
-    }
-
-    /// Returns the guards in the order in which they were acquired.
-    pub fn guards(&self) -> &[Guard] {
-        &self.guards
-    }
-
-    /// Returns the worst state of all guards.
-    pub fn state(&self) -> HoldState {
-        let states = self.guards.iter().map(Guard::state);
-        let badness = |state: &HoldState| match state {
-            HoldState::Held => 0,
-            HoldState::Suspect { .. } => 1,
-            HoldState::Lost(_) => 2,
-        };
-        states.max_by_key(badness).unwrap_or(HoldState::Held)
-    }
-
-    /// Waits until one of the guards is lost; see [`Guard::lost`].
-    pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
-        let losses: Vec<_> = self
-            .guards
-            .iter()
-            .map(|guard| Box::pin(guard.lost()))
-            .collect();
-        async move {
-            if losses.is_empty() {
-                pending().await
-            } else {
-                select_all(losses).await.0
-            }
-        }
-    }
-
-    /// Starts a transaction that the servers reject if any guard is lost; see
-    /// [`Guard::transaction`]. Returns `None` if there are no guards. Paths are relative to the
-    /// chroot of the first guard's client.
-    pub fn transaction(&self) -> Option<FencedTransaction> {
-        let client = &self.guards.first()?.hold.client;
-        let holds = self.guards.iter().map(|guard| Arc::clone(&guard.hold));
-        Some(FencedTransaction::new(holds.collect(), client))
-    }
-
-    /// Releases all guards in reverse order, and waits until other clients can acquire the
-    /// resources.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first error of [`Guard::release`]. Nothing is held afterwards in any case.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. If the future is dropped, the release continues in the
-    /// background.
-    pub async fn release(self) -> Result<(), Error> {
-        let mut outcome = Ok(());
-        for guard in self.guards.into_iter().rev() {
-            outcome = outcome.and(guard.release().await);
-        }
-        outcome
+/// Runs the work that `start` returns, and cancels it when `lost` resolves. `check` fails from then
+/// on.
+pub(crate) async fn supervise<F: Future>(
+    check: impl Fn() -> Result<(), Error>,
+    lost: impl Future<Output = LostReason>,
+    start: impl FnOnce() -> F,
+) -> Result<F::Output, Error> {
+    check()?;
+    let loss = async {
+        lost.await;
+        check()
+    };
+    tokio::select! {
+        biased;
+        Err(error) = loss => Err(error),
+        // Work that blocks its thread can outlast the guard within one poll.
+        done = start() => check().map(|()| done),
     }
 }

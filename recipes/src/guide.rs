@@ -6,6 +6,8 @@
 //!
 #![doc = include_str!("guide/choosing.md")]
 //!
+#![doc = include_str!("guide/tasks.md")]
+//!
 #![doc = include_str!("guide/guarantees.md")]
 //!
 #![doc = include_str!("guide/service.md")]

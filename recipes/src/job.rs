@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt;
 use jiff::Timestamp;
-use quorate_client::{Client, Error as ClientError};
+use quorate_client::{Client, Error as ClientError, Outcome};
 use quorate_proto::recipes::names;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -22,6 +22,7 @@ use crate::internal::runtime::background::{RetryLoop, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
+use crate::internal::writes::in_doubt::InDoubt;
 use crate::layout::Layout;
 use crate::lock::Lock;
 use crate::payload::excerpt;
@@ -95,20 +96,17 @@ pub struct Job {
 }
 
 /// One run of a [`Job`]. It dereferences to the [`Guard`] that this host holds until the run is
-/// complete or cancelled. Clones do not extend that time: they then report the guard as lost.
+/// complete or cancelled. Clones of the run do not extend that time: they then report the guard as
+/// lost.
+///
+/// To keep the next run from starting while a
+/// [thread, task or child process](Guard#threads-tasks-and-child-processes) is still working, give
+/// it a clone of the guard: `Guard::clone(&run)`.
 #[derive(Debug, Clone)]
 pub struct JobRun {
+    /// Does not keep the lock.
     guard: Arc<Guard>,
     moment: SystemTime,
-}
-
-/// Releases the lock of a run when dropped, even if the work has kept a clone of the run.
-struct ReleaseOnDrop<'a>(&'a JobRun);
-
-impl Drop for ReleaseOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.hold.lose(LostReason::Released);
-    }
 }
 
 /// The moments from which a host chooses its next run.
@@ -126,8 +124,8 @@ enum Schedule {
 
 /// The result of trying to claim a run.
 enum Claim {
-    /// This host has claimed the run.
-    Own(JobRun),
+    /// This host has claimed the run, and has this guard of the job's lock.
+    Own(JobRun, Guard),
     /// Another host has claimed or completed the run, or has made this choice of a moment outdated.
     Taken,
     /// The ensemble's clock, which shows this time, has not reached the moment yet.
@@ -175,9 +173,31 @@ impl Job {
     ///
     /// For an async closure that owns or mutates a capture, use [`every_mut`](Self::every_mut).
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use std::time::Duration;
+    ///
+    /// use quorate_recipes::{Job, JobRun};
+    ///
+    /// let job = Job::new(&client, "/jobs/cleanup");
+    /// let (sender, mut moments) = tokio::sync::mpsc::unbounded_channel();
+    /// tokio::spawn(async move {
+    ///     let report = async |run: JobRun| sender.send(run.moment()).unwrap_or(());
+    ///     job.every(Duration::from_millis(50), report).await
+    /// });
+    /// assert!(moments.recv().await < moments.recv().await);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future cancels `work` and releases the job's lock.
+    /// Dropping the future cancels `work` and releases the job's lock, unless a
+    /// [clone of the guard](JobRun) keeps it.
     pub async fn every<F>(&self, interval: Duration, mut work: impl FnMut(JobRun) -> F) -> Error
     where
         F: Future<Output = ()>,
@@ -227,40 +247,65 @@ impl Job {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(client: quorate_recipes::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// use std::time::{Duration, UNIX_EPOCH};
+    ///
     /// use quorate_recipes::Job;
     ///
-    /// let release = UNIX_EPOCH + Duration::from_secs(1_893_456_000);
+    /// let release = UNIX_EPOCH + Duration::from_secs(1_700_000_000);
     /// let job = Job::new(&client, "/jobs/release");
-    /// let done = job.run_at(release, async |run| println!("as run {}", run.fencing_token())).await?;
-    /// println!("{}", if done.is_some() { "done" } else { "done by another host" });
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(job.run_at(release, async |_| "published").await?, Some("published"));
+    /// // Every later call, on any host, finds the run complete.
+    /// assert_eq!(job.run_at(release, async |_| "published").await?, None);
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     ///
-    /// - [`Error::Lost`] if this host lost the job before `work` finished, unless it runs [at least
-    ///   once](Job::at_least_once).
+    /// - [`Error::Lost`] if `work` has started, but the run is not complete. A job that runs [at
+    ///   least once](Job::at_least_once) fails like this only if the client is closed or the run
+    ///   cannot be recorded, and logs the cause. Another host may then repeat the run.
     /// - [`Error::Mismatch`] if the `last_run` znode does not hold a timestamp.
-    /// - [`Error::Client`] if the client is closed or a server rejects a request. If the job runs
-    ///   at least once, `work` may have finished without being recorded, and may be repeated.
+    /// - [`Error::Client`] if the client is closed or a server rejects a request before `work`
+    ///   has started.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future cancels `work` and releases the job's lock.
+    /// Dropping the future cancels `work` and releases the job's lock, unless a
+    /// [clone of the guard](JobRun) keeps it.
     #[instrument(name = "Job::run_at", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn run_at<T, F>(
         &self,
         moment: SystemTime,
-        work: impl FnMut(JobRun) -> F,
+        mut work: impl FnMut(JobRun) -> F,
     ) -> Result<Option<T>, Error>
     where
         F: Future<Output = T>,
     {
-        self.run_next(Schedule::At(moment), work).await
+        let mut has_started = false;
+        let start = |run| {
+            has_started = true;
+            work(run)
+        };
+        match self.run_next(Schedule::At(moment), start).await {
+            // This error would deny the work.
+            Err(error) if has_started && error.outcome() == Outcome::DidNotHappen => {
+                warn!(path = self.path(), %error, "job run cannot be completed");
+                let reason = match &error {
+                    Error::Client(error) => LostReason::of(error),
+                    _ => None,
+                };
+                Err(Error::Lost {
+                    path: self.path().to_owned(),
+                    reason: reason.unwrap_or(LostReason::Released),
+                })
+            }
+            outcome => outcome,
+        }
     }
 
     /// Like [`run_at`](Job::run_at), for the next moment of `schedule`.
@@ -282,8 +327,8 @@ impl Job {
                 // A clock that was ahead may have been corrected.
                 moment = moment.min(next(env::now(client)));
             }
-            let run = match self.claim(schedule, moment).await {
-                Ok(Claim::Own(run)) => run,
+            let (run, guard) = match self.claim(schedule, moment).await {
+                Ok(Claim::Own(run, guard)) => (run, guard),
                 Ok(Claim::Taken) => return Ok(None),
                 Ok(Claim::Early(now)) => {
                     // A local clock that is several intervals ahead skips the moment that is really
@@ -310,12 +355,10 @@ impl Job {
                 Err(error) if error.is_survived_by(client) => continue,
                 Err(error) => return Err(error),
             };
-            let _release = ReleaseOnDrop(&run);
             match self.finish(&run, work(run.clone())).await {
                 Ok(done) => {
-                    // The work is done, even if the guard has been lost since. A rejected
-                    // release is logged and retried in the background.
-                    drop(run.end().await);
+                    // The work is done, even if the guard has been lost since.
+                    guard.release_after_work().await;
                     return Ok(Some(done));
                 }
                 Err(error @ Error::Lost { .. }) if self.at_least_once => {
@@ -401,13 +444,15 @@ impl Job {
         if time_until(moment, there).is_some() {
             return Ok(Claim::Early(there));
         }
-        let guard = Arc::new(guard);
-        let run = JobRun { guard, moment };
+        let run = JobRun {
+            guard: Arc::new(guard.uncounted()),
+            moment,
+        };
         if !self.at_least_once {
             self.record_run(&run, exists).await?;
         }
         info!(path = self.path(), moment = %format_time(moment), "job run started");
-        Ok(Claim::Own(run))
+        Ok(Claim::Own(run, guard))
     }
 
     /// Runs the work, and cancels it if the guard is lost.
@@ -441,7 +486,11 @@ impl Job {
     async fn record_run(&self, run: &JobRun, exists: bool) -> Result<(), Error> {
         let (path, acl) = (self.record_path(), &self.settings.acl);
         let data = format_time(run.moment);
-        run.write(&path, data.as_bytes(), exists, acl).await
+        let in_doubt = InDoubt::default();
+        let written = run
+            .write(&path, data.as_bytes(), exists, acl, &in_doubt)
+            .await;
+        written.map_err(|error| in_doubt.or(error))
     }
 
     fn read(&self, found: Found) -> Result<Option<SystemTime>, Error> {

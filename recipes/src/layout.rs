@@ -17,13 +17,19 @@ use crate::internal::paths::join;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # fn demo(client: quorate_recipes::Client) {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Layout, Lock};
 ///
 /// let shared_with_java = Lock::new(&client, "/locks/billing");
+/// assert!(shared_with_java.acquire().await?.node().contains("-lock-"));
+///
 /// let shared_with_python = Lock::new(&client, "/locks/reports").layout(Layout::Kazoo);
-/// # }
+/// assert!(shared_with_python.acquire().await?.node().contains("__lock__"));
+/// # Ok(()) }
 /// ```
 ///
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

@@ -34,8 +34,8 @@
 //! A recipe is a cheap, cloneable handle that consists of a [`Client`], a path and some settings.
 //! Acquiring a resource returns a guard, usually a [`Guard`]. A guard provides a [fencing
 //! token](Guard::fencing_token), a future that [resolves when the guard is lost](Guard::lost), and
-//! [transactions](Guard::transaction) that the servers reject from then on. Dropping it releases
-//! the resource.
+//! [transactions](Guard::transaction) that the servers reject from then on. It [runs work](Guard::run)
+//! that is cancelled on a loss. Dropping its last [clone](Guard#clones) releases the resource.
 //!
 //! [`Layout`] selects Curator's or kazoo's znode names; only [`Job`], [`Partitioner`] and
 //! [`coordination`] have their own layout. [`comparison`] shows ten tasks in Rust, Java and Python.
@@ -160,6 +160,7 @@ mod election;
 mod error;
 mod exactly_once;
 mod fencing;
+mod followed;
 mod group;
 mod guard;
 pub mod guide;
@@ -167,6 +168,7 @@ mod internal;
 mod job;
 mod layout;
 mod lock;
+mod multi_guard;
 mod name_service;
 mod partitioner;
 mod payload;
@@ -176,7 +178,7 @@ pub mod toolkit;
 
 pub use barrier::{Barrier, Departures, DoubleBarrier, Inside};
 pub use cache::{Cache, CacheEvent, CachedNode};
-pub use config::{Config, Followed, Versioned};
+pub use config::{Config, Versioned};
 pub use config_tree::ConfigTree;
 pub use contender::Contender;
 pub use counter::{Counter, Encoding, IdGenerator, SharedValue};
@@ -184,8 +186,9 @@ pub use election::{Candidacy, Election, Leadership};
 pub use error::{Error, LostReason, Result};
 pub use exactly_once::ExactlyOnce;
 pub use fencing::{FencedTransaction, FencingToken};
+pub use followed::Followed;
 pub use group::{Group, GroupEvent, Membership};
-pub use guard::{Guard, MultiGuard};
+pub use guard::Guard;
 pub use internal::grants::hold::HoldState;
 pub use job::{Job, JobRun};
 pub use layout::Layout;
@@ -193,6 +196,7 @@ pub use lock::{
     Access, Lease, LeaseTerm, Lock, MultiLock, ReentrantGuard, ReentrantLock, RwLock, Semaphore,
     SimpleLock, WriteGuard,
 };
+pub use multi_guard::MultiGuard;
 pub use name_service::{
     Instance, InstancePayload, NameService, Pick, Resolver, ServiceType, UriPart, UriSpec,
 };

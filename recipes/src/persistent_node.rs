@@ -38,15 +38,18 @@ use crate::internal::writes::path_creation::create_parents;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::PersistentNode;
 ///
 /// let node = PersistentNode::new(&client, "/up/host-7", "starting");
 /// node.present().await?;
+/// assert_eq!(client.get_data("/up/host-7").await?.0, "starting");
 /// node.set("running");
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "the znode is deleted when this is dropped"]

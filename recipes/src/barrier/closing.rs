@@ -246,7 +246,7 @@ async fn delete_records(
 /// Deletes uniquely named znodes, unless they are gone.
 pub(super) async fn delete_all(znodes: &Znodes, paths: &[String]) -> Result<(), ClientError> {
     for paths in paths.chunks(MAX_DELETES_IN_FLIGHT) {
-        let deletes = paths.iter().map(|path| znodes.requests().delete(path));
+        let deletes = paths.iter().map(|path| znodes.requests().delete_any(path));
         try_join_all(deletes).await?;
     }
     Ok(())

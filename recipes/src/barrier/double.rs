@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, Error as ClientError};
+use quorate_client::Client;
 use tokio::sync::oneshot;
 use tracing::instrument;
 
@@ -84,20 +84,24 @@ use crate::internal::writes::cleanup::Cleanup;
 ///
 /// # Examples
 ///
-/// ```no_run
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// # async fn compute() {}
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
 /// use quorate_recipes::DoubleBarrier;
 ///
-/// let barrier = DoubleBarrier::new(&client, "/barriers/step", 5).data("host-7");
-/// let inside = barrier.enter().await?;
-/// compute().await;
-/// let step = inside.leave().await?;
-/// if !step.lost.is_empty() {
-///     println!("{} did not finish", step.lost.join(", "));
-/// }
-/// # Ok(())
-/// # }
+/// let step = async |host: &str| {
+///     let barrier = DoubleBarrier::new(&client, "/barriers/step", 2).data(host);
+///     let inside = barrier.enter().await?;
+///     compute().await;
+///     inside.leave().await
+/// };
+/// let (report, _) = tokio::try_join!(step("host-7"), step("host-8"))?;
+/// assert_eq!(report.finished, ["host-7", "host-8"]);
+/// assert!(report.lost.is_empty());
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a barrier does nothing until it is used"]
@@ -185,13 +189,14 @@ pub struct Inside {
 
 impl Inside {
     /// Leaves the barrier, and waits until every member of the round has left or crashed. Returns
-    /// which members finished and which did not.
+    /// which members finished and which did not. Clones of the [`Guard`] are lost.
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if this member's znode was already lost, or if no server responds for two
-    /// thirds of the session timeout. [`Error::ForeignChild`] if the path has an unexpected child.
-    /// [`Error::Client`] if the session ends or a server rejects the request. [`Error::Payload`] if the
+    /// [`Error::Lost`] if this member's znode was already lost, if the session ends, or if no server
+    /// responds for two thirds of the session timeout. The member may still count as finished.
+    /// [`Error::ForeignChild`] if the path has an unexpected child.
+    /// [`Error::Client`] if a server rejects the request. [`Error::Payload`] if the
     /// round has ended, but its report was deleted, or exceeded a quota or the size limit of a znode.
     ///
     /// # Cancel safety
@@ -230,11 +235,14 @@ impl Inside {
         client.spawn(Box::pin(departure.run(|left| drop(sender.send(left)))));
         // Once the finish is recorded, a timeout may expire at any point.
         let report = unless_unreachable(&client, report);
-        let reason = LostReason::Unconfirmed;
-        match Requests::new(&client).wait(report).await {
-            Some(result) => result.unwrap_or_else(|_| Err(ClientError::Closed.into())),
-            None => Err(Error::Lost { path, reason }),
-        }
+        let reason = match Requests::new(&client).wait(report).await {
+            None => LostReason::Unconfirmed,
+            Some(Err(_)) => LostReason::Closed,
+            // The client's error for the end of the session would deny a recorded finish.
+            Some(Ok(Err(Error::Client(error)))) => LostReason::of(&error).ok_or(error)?,
+            Some(Ok(result)) => return result,
+        };
+        Err(Error::Lost { path, reason })
     }
 
     /// Like [`leave`](Self::leave), but stops waiting for the others after `time`. The member

@@ -1,13 +1,14 @@
 //! The members of a double barrier's round, and the report of which ones finished.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::recipes::names::OWN_PREFIX;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
-use crate::payload::{Json, decode, encode};
+use crate::error::{Error, UnreadableResult};
+use crate::payload::{Json, Payload, decode, encode};
 
 /// The outcome of a [`DoubleBarrier`](crate::DoubleBarrier) round, returned by
 /// [`Inside::leave`](crate::Inside::leave).
@@ -58,16 +59,18 @@ impl Labels {
 impl Departures {
     /// Decodes the report at `path`, which is missing if it was not stored or was deleted.
     pub(super) fn decode(path: &str, data: Option<Bytes>) -> Result<Self, Error> {
+        let unreadable = |reason: String| Error::Payload {
+            path: path.to_owned(),
+            reason: Arc::new(UnreadableResult(reason)),
+        };
         let Some(data) = data else {
             let reason = "the round has ended without a report: either its records were deleted, \
                           or the report exceeded a quota or the size limit of a znode, which \
                           `leave_without_report` tolerates";
-            return Err(Error::Payload {
-                path: path.to_owned(),
-                reason: Box::<dyn std::error::Error + Send + Sync>::from(reason).into(),
-            });
+            return Err(unreadable(reason.to_owned()));
         };
-        let Json(Stored { finished, lost }) = decode(path, &data)?;
+        let stored = Json::<Stored>::decode(&data).map_err(|reason| unreadable(reason.to_string()));
+        let Json(Stored { finished, lost }) = stored?;
         Ok(Departures {
             finished: finished.into_sorted(),
             lost: lost.into_sorted(),

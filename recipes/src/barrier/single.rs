@@ -27,16 +27,22 @@ use crate::lock::SimpleLock;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Barrier;
 ///
 /// let migration = Barrier::new(&client, "/barriers/migration");
 /// migration.close().await?;
-/// // Elsewhere: migration.wait().await?;
+/// assert!(migration.is_closed().await?);
+///
+/// let elsewhere = migration.clone();
+/// let waiter = tokio::spawn(async move { elsewhere.wait().await });
 /// migration.open().await?;
-/// # Ok(())
-/// # }
+/// waiter.await??;
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a barrier does nothing until it is used"]
@@ -88,14 +94,14 @@ impl Barrier {
                 .create(path, data, CreateMode::Persistent, acl);
             match create.await {
                 Ok(()) => return Ok(()),
-                Err(ClientError::NodeExists { .. }) => {
+                Err(Error::Client(ClientError::NodeExists { .. })) => {
                     let found = Requests::new(client).stat(path).await?;
                     let is_parent = found.is_some_and(|stat| is_empty_parent(&stat));
                     if !is_parent || stored::keep(client, path, acl).await? {
                         return Ok(());
                     }
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
             // The znode was an empty container, and the servers have just deleted it.
             backoff.wait().await;
@@ -104,6 +110,20 @@ impl Barrier {
 
     /// Closes the barrier for the lifetime of the returned guard, so that it opens automatically if
     /// this process crashes. Returns `None` if the barrier is already closed.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let migration = quorate_recipes::Barrier::new(&client, "/barriers/migration");
+    /// let guard = migration.close_while_held().await?.ok_or("already closed")?;
+    /// assert!(guard.run(async |_| migration.is_closed().await).await??);
+    /// assert!(!migration.is_closed().await?);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -137,10 +157,10 @@ impl Barrier {
         // A receipt makes the delete safe to retry without a synced read before it.
         if self.receipts.has_idle_receipt() {
             match self.receipts.write(path, |it| it.delete(path, None)).await {
-                Ok(_) | Err(ClientError::NoNode { .. }) => return Ok(()),
+                Ok(_) | Err(Error::Client(ClientError::NoNode { .. })) => return Ok(()),
                 // The znode may have been pinned with a child.
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
         Ok(stored::delete(client, path).await?)

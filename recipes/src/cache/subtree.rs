@@ -66,21 +66,20 @@ use crate::internal::runtime::background::wait_for_outcome;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
-/// use futures::StreamExt;
-/// use quorate_recipes::{Cache, CacheEvent};
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+/// use quorate_recipes::{Cache, CreateMode};
+///
+/// client.create_with_parents("/services/mail", "10.0.0.7", CreateMode::Persistent).await?;
 ///
 /// let cache = Cache::new(&client, "/services");
-/// let mut events = cache.events();
-/// while let Some(event) = events.next().await {
-///     match event? {
-///         CacheEvent::Initialized => println!("{} znodes", cache.snapshot().len()),
-///         event => println!("{event:?}"),
-///     }
-/// }
-/// # Ok(())
-/// # }
+/// cache.ready().await?;
+/// assert_eq!(cache.children("/services"), ["mail"]);
+/// assert!(cache.get("/services/mail").is_some_and(|znode| znode.data == "10.0.0.7"));
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "the cache stops when it is dropped"]
@@ -216,6 +215,25 @@ impl Cache {
     ///
     /// If a server rejects the initial read of the root, the stream yields that error first and
     /// continues. If the cache stops, the stream yields the cause and ends.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use futures::StreamExt;
+    /// use quorate_recipes::{Cache, CacheEvent, CreateMode};
+    ///
+    /// let cache = Cache::new(&client, "/services");
+    /// let mut events = cache.events();
+    /// assert!(matches!(events.next().await, Some(Ok(CacheEvent::Initialized))));
+    ///
+    /// client.create("/services", "", CreateMode::Persistent).await?;
+    /// assert!(matches!(events.next().await, Some(Ok(CacheEvent::Added { .. }))));
+    /// # Ok(()) }
+    /// ```
     pub fn events(&self) -> impl Stream<Item = Result<CacheEvent, Error>> + Send + Unpin + use<> {
         let mut updates = self.updates();
         Box::pin(stream! {

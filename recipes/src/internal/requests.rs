@@ -6,6 +6,12 @@ use quorate_client::{Client, Error as ClientError, OneshotWatch, RetryPolicy, St
 use crate::error::Error;
 use crate::internal::runtime::timeout::blocked;
 use crate::internal::writes::cleanup::after_cleanups;
+use crate::internal::writes::in_doubt::InDoubt;
+
+tokio::task_local! {
+    /// Set while an attempt of [`Requests::in_any_session`] runs.
+    pub(crate) static IN_ANY_SESSION: ();
+}
 
 /// The data and stat of a znode; `None` if it does not exist.
 pub(crate) type Found = Option<(Bytes, Stat)>;
@@ -24,7 +30,8 @@ pub(crate) type Response<T> = Result<T, ClientError>;
 ///
 /// Every method fails with [`Error::Client`] if the client is closed or a server rejects a request.
 /// The waits survive session expiry. The other requests fail then, unless they run
-/// [in any session](Self::in_any_session).
+/// [in any session](Self::in_any_session). A failed write may have taken effect only if
+/// [`Error::outcome`] is unknown.
 ///
 /// # Cancel safety
 ///
@@ -57,8 +64,19 @@ impl<'a> Requests<'a> {
     /// After a lost reply the write is repeated, and may then overwrite a later one. If several
     /// clients write the znode, use [`Config`](crate::Config) or [`ExactlyOnce`](crate::ExactlyOnce).
     pub async fn set(self, path: &str, data: impl AsRef<[u8]>) -> Result<bool, Error> {
-        let set = || self.client.set_data(path, data.as_ref(), None);
-        Ok(optional(self.retry_idempotent(set).await)?.is_some())
+        let in_doubt = InDoubt::default();
+        let set = || in_doubt.note(self.client.set_data(path, data.as_ref(), None));
+        let written = optional(self.retry_idempotent(set).await);
+        match written.map_err(Error::from) {
+            Ok(stat) => Ok(stat.is_some()),
+            // The next session repeats the write, which settles the doubt.
+            Err(error @ Error::Client(ClientError::SessionExpired { .. }))
+                if IN_ANY_SESSION.try_with(|()| ()).is_ok() =>
+            {
+                Err(error)
+            }
+            Err(error) => Err(in_doubt.or(error)),
+        }
     }
 
     /// Runs `request`, and repeats it after a connection loss if it has had no effect.
@@ -110,7 +128,7 @@ impl<'a> Requests<'a> {
     }
 
     /// Deletes a znode of any version, unless it is gone. A retry may delete a later one.
-    pub(crate) async fn delete(self, path: &str) -> Response<()> {
+    pub(crate) async fn delete_any(self, path: &str) -> Response<()> {
         let delete = || self.client.delete(path, None);
         optional(self.retry_idempotent(delete).await).map(drop)
     }

@@ -17,6 +17,7 @@ use crate::internal::paths::join;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
+use crate::internal::writes::in_doubt::InDoubt;
 use crate::layout::Layout;
 use crate::payload::{Json, decode, encode};
 
@@ -35,17 +36,20 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S";
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use std::time::Duration;
+///
 /// use quorate_recipes::Lease;
 ///
-/// let lease = Lease::new(&client, "/leases/report", "host-7");
-/// if lease.obtain(Duration::from_secs(3600)).await? {
-///     println!("the report is mine for an hour");
-/// }
-/// # Ok(())
-/// # }
+/// const HOUR: Duration = Duration::from_secs(3600);
+///
+/// assert!(Lease::new(&client, "/leases/report", "host-7").obtain(HOUR).await?);
+/// assert!(!Lease::new(&client, "/leases/report", "host-8").obtain(HOUR).await?);
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a lease does nothing until it is obtained"]
@@ -113,6 +117,20 @@ impl Lease {
 
     /// Ends the lease immediately. Returns `false` unless this holder was the last to obtain it.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lease = quorate_recipes::Lease::new(&client, "/leases/report", "host-7");
+    /// lease.obtain(std::time::Duration::from_secs(3600)).await?;
+    /// assert!(lease.end().await?);
+    /// assert_eq!(lease.term().await?, None);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`obtain`](Self::obtain).
@@ -175,11 +193,21 @@ impl Lease {
         &self,
         change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
     ) -> Result<bool, Error> {
+        let in_doubt = InDoubt::default();
+        let written = self.retry_write(change, &in_doubt).await;
+        written.map_err(|error| in_doubt.or(error))
+    }
+
+    async fn retry_write(
+        &self,
+        change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
+        in_doubt: &InDoubt,
+    ) -> Result<bool, Error> {
         let mut backoff = Backoff::default();
         loop {
             let lock = Lock::with_settings(self.settings.clone());
             let guard = lock.acquire().await?;
-            let written = self.write_locked(&guard, &change).await;
+            let written = self.write_locked(&guard, &change, in_doubt).await;
             match written {
                 // The lock was lost. Either nothing was written, or the retry writes the same.
                 Err(Error::Lost { .. }) => backoff.wait().await,
@@ -192,6 +220,7 @@ impl Lease {
         &self,
         guard: &Guard,
         change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
+        in_doubt: &InDoubt,
     ) -> Result<bool, Error> {
         let found = self.read().await?;
         let exists = found.is_some();
@@ -206,7 +235,7 @@ impl Lease {
         };
         let data = encode(&path, &Json(record))?;
         let acl = &self.settings.acl;
-        guard.write(&path, &data, exists, acl).await?;
+        guard.write(&path, &data, exists, acl, in_doubt).await?;
         Ok(true)
     }
 }

@@ -2,7 +2,9 @@
 
 mod lease;
 mod mutex;
+mod permit_holders;
 mod reentrant;
+mod revocation;
 mod rwlock;
 mod semaphore;
 mod simple;

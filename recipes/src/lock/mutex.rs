@@ -5,16 +5,17 @@ use std::time::Duration;
 use quorate_client::Client;
 use tracing::instrument;
 
+use super::revocation::revoke;
 use crate::contender::Contender;
 use crate::error::Error;
-use crate::guard::{Guard, MultiGuard};
-use crate::internal::grants::hold::REVOKE_DATA;
+use crate::guard::Guard;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::paths::server_path;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
+use crate::multi_guard::MultiGuard;
 
 /// A fair, distributed mutual exclusion lock, shared by all processes that use the same path.
 ///
@@ -29,18 +30,19 @@ use crate::internal::settings::{Settings, setters};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo() -> Result<(), Box<dyn std::error::Error>> {
-/// use quorate_recipes::{Client, Lock};
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+/// use quorate_recipes::Lock;
 ///
-/// let client = Client::connect("zk1:2181,zk2:2181,zk3:2181").await?;
 /// let lock = Lock::new(&client, "/locks/billing").data("host-7");
 ///
 /// let guard = lock.acquire().await?;
-/// println!("acquired with fencing token {}", guard.fencing_token());
+/// assert_eq!(lock.contenders().await?[0].data, "host-7");
 /// guard.release().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 ///
 /// # Connection loss and session expiry
@@ -90,6 +92,22 @@ impl Lock {
     /// The waiter keeps its position across reconnects. After session expiry it rejoins at the back
     /// of the queue, unless the client is bound to [one session](Client::this_session).
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let guard = lock.acquire().await?;
+    /// let waiter = tokio::spawn(async move { lock.acquire().await });
+    /// let token = guard.fencing_token();
+    /// drop(guard);
+    /// assert!(waiter.await??.fencing_token() > token);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`Error::ForeignChild`] if the path has an unexpected child. [`Error::Client`] if the client
@@ -107,6 +125,24 @@ impl Lock {
     /// Like [`acquire`](Self::acquire), but times out after `time`. Even a timeout of zero acquires a
     /// free lock; see [timeouts](crate#timeouts).
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// use std::time::Duration;
+    ///
+    /// use quorate_recipes::Error;
+    ///
+    /// let _guard = lock.acquire().await?;
+    /// let second = lock.acquire_timeout(Duration::from_millis(10)).await;
+    /// assert!(matches!(second, Err(Error::TimedOut { .. })));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
@@ -123,6 +159,20 @@ impl Lock {
     /// for the servers, but not for other contenders. It does not join an occupied queue, so callers
     /// that retry cannot keep a free lock from each other.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let guard = lock.try_acquire().await?;
+    /// assert!(guard.is_some());
+    /// assert!(lock.try_acquire().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`acquire`](Self::acquire).
@@ -138,28 +188,37 @@ impl Lock {
     /// Acquires the lock, runs `work`, and releases the lock. Cancels `work` as soon as the lock is
     /// lost.
     ///
+    /// This is [`acquire`](Self::acquire) followed by [`Guard::run`]. To skip a held lock or to
+    /// limit the wait, call that method on the guard from [`try_acquire`](Self::try_acquire) or
+    /// [`acquire_timeout`](Self::acquire_timeout).
+    ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn write_report(token: quorate_recipes::FencingToken) -> std::io::Result<()> { Ok(()) }
-    /// # async fn demo(lock: quorate_recipes::Lock) -> Result<(), Box<dyn std::error::Error>> {
-    /// lock.run(async |guard| write_report(guard.fencing_token()).await).await??;
-    /// # Ok(())
-    /// # }
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # async fn write_report(_: quorate_recipes::FencingToken) -> std::io::Result<u32> { Ok(3) }
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let pages = lock.run(async |guard| write_report(guard.fencing_token()).await).await??;
+    /// assert_eq!(pages, 3);
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if the lock was lost before `work` finished; otherwise the same as
-    /// [`acquire`](Self::acquire) and [`Guard::release`].
+    /// [`Error::Lost`] if the lock was lost before `work` finished, in which case any part of the
+    /// work may have been done. After an error of [`acquire`](Self::acquire), it has not started.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future cancels `work`, and then releases the lock.
+    /// Dropping the future cancels `work`, and then releases the lock. That does not stop a thread,
+    /// a spawned task or a child process, so give each a
+    /// [clone of the guard](Guard#threads-tasks-and-child-processes), which keeps the lock.
     #[doc(alias("with_lock", "hold"))]
     pub async fn run<T>(&self, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
-        let guard = self.acquire().await?;
-        guard.supervise(work(&guard)).await
+        self.acquire().await?.run(work).await
     }
 
     /// Returns the holder followed by all waiters, in order. Syncs with the leader before reading.
@@ -177,17 +236,32 @@ impl Lock {
     /// The holder is notified through [`Guard::revoked`], or the listener of Curator's revocable
     /// lock, and may ignore the request.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::Lock::new(&client, "/locks/billing");
+    /// let guard = lock.acquire().await?;
+    /// assert!(lock.revoke().await?);
+    /// guard.revoked().await;
+    /// guard.release().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`contenders`](Self::contenders). The request takes effect even if its reply is
     /// lost.
     pub async fn revoke(&self) -> Result<bool, Error> {
         let contenders = self.contenders().await?;
-        let Some(holder) = contenders.first() else {
-            return Ok(false);
-        };
-        let requests = self.settings.requests();
-        requests.set(&holder.node, REVOKE_DATA).await
+        revoke(
+            &self.settings.client,
+            contenders.get(..1).unwrap_or_default(),
+        )
+        .await
     }
 
     pub(crate) fn wait_queue(&self) -> WaitQueue<'_> {
@@ -205,8 +279,11 @@ impl Lock {
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Lock, MultiLock};
 ///
 /// let both = MultiLock::new([
@@ -214,9 +291,8 @@ impl Lock {
 ///     Lock::new(&client, "/locks/to"),
 /// ]);
 /// let guard = both.acquire().await?;
-/// guard.release().await?;
-/// # Ok(())
-/// # }
+/// assert_eq!(guard.run(async |held| held.guards().len()).await?, 2);
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a lock does nothing until it is acquired"]

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::mutex::Lock;
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::grants::hold::Hold;
 
 /// A [`Lock`] that its owner can acquire again while holding it.
 ///
@@ -19,16 +20,18 @@ use crate::guard::Guard;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Lock, ReentrantLock};
 ///
 /// let lock = ReentrantLock::new(Lock::new(&client, "/locks/ledger"));
 /// let outer = lock.acquire("request 17").await?;
 /// let inner = lock.acquire("request 17").await?;
 /// assert_eq!(outer.fencing_token(), inner.fencing_token());
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a lock does nothing until it is acquired"]
@@ -39,7 +42,7 @@ pub struct ReentrantLock {
 }
 
 /// The guard of one owner. The mutex serializes acquisitions by that owner's tasks.
-type Slot = Arc<tokio::sync::Mutex<Weak<Guard>>>;
+type Slot = Arc<tokio::sync::Mutex<Weak<Hold>>>;
 
 impl ReentrantLock {
     /// Makes `lock` reentrant.
@@ -72,13 +75,13 @@ impl ReentrantLock {
             Arc::clone(owners.entry(owner.to_owned()).or_default())
         };
         let mut held = slot.lock().await;
-        if let Some(guard) = held.upgrade() {
+        if let Some(guard) = Guard::upgrade(&held) {
             guard.check()?;
-            return Ok(ReentrantGuard(guard));
+            return Ok(ReentrantGuard { guard });
         }
-        let guard = Arc::new(self.lock.acquire().await?);
-        *held = Arc::downgrade(&guard);
-        Ok(ReentrantGuard(guard))
+        let guard = self.lock.acquire().await?;
+        *held = Arc::downgrade(&guard.hold);
+        Ok(ReentrantGuard { guard })
     }
 }
 
@@ -89,9 +92,22 @@ fn is_held(slot: &Slot) -> bool {
 /// A guard of a [`ReentrantLock`]. The lock is released when the owner's last guard is dropped.
 #[derive(Debug, Clone)]
 #[must_use = "dropping the last guard releases the lock"]
-pub struct ReentrantGuard(Arc<Guard>);
+pub struct ReentrantGuard {
+    guard: Guard,
+}
 
 impl ReentrantGuard {
+    /// Runs `work` while the lock is held, and then releases this guard; see [`Guard::run`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Guard::run`].
+    pub async fn run<T>(self, work: impl AsyncFnOnce(&ReentrantGuard) -> T) -> Result<T, Error> {
+        let done = self.supervise(|| work(&self)).await?;
+        self.guard.release_after_work().await;
+        Ok(done)
+    }
+
     /// Drops this guard. If it is the owner's last one, waits until other clients can acquire the
     /// lock.
     ///
@@ -99,12 +115,7 @@ impl ReentrantGuard {
     ///
     /// Same as [`Guard::release`].
     pub async fn release(self) -> Result<(), Error> {
-        self.check()?;
-        // Of several concurrent releases, exactly one gets the guard.
-        match Arc::into_inner(self.0) {
-            Some(guard) => guard.release().await,
-            None => Ok(()),
-        }
+        self.guard.release().await
     }
 }
 
@@ -112,6 +123,6 @@ impl Deref for ReentrantGuard {
     type Target = Guard;
 
     fn deref(&self) -> &Guard {
-        &self.0
+        &self.guard
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_client::{Client, CreateMode};
 use tracing::instrument;
 
+use super::revocation::revoke;
 use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
@@ -34,17 +35,20 @@ use crate::layout::Child;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::RwLock;
 ///
 /// let lock = RwLock::new(&client, "/locks/catalogue");
 /// let writing = lock.write().await?;
 /// // No other writer can acquire the lock in between.
 /// let reading = writing.downgrade().await?;
+/// assert!(lock.try_write().await?.is_none());
 /// reading.release().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a lock does nothing until it is acquired"]
@@ -76,6 +80,20 @@ impl RwLock {
 
     /// Acquires shared read access, waiting for all earlier writers.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::RwLock::new(&client, "/locks/catalogue");
+    /// let _first = lock.read().await?;
+    /// let _second = lock.read().await?;
+    /// assert!(lock.try_write().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`Lock::acquire`](crate::Lock::acquire).
@@ -89,6 +107,20 @@ impl RwLock {
     }
 
     /// Acquires exclusive write access, waiting for all earlier contenders.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let lock = quorate_recipes::RwLock::new(&client, "/locks/catalogue");
+    /// let writing = lock.write().await?;
+    /// let reader = writing.run(async |_| lock.try_read().await).await??;
+    /// assert!(reader.is_none());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -165,6 +197,23 @@ impl RwLock {
         Ok(accessed.collect())
     }
 
+    /// Requests that the writer, or all readers that hold the lock, release it; see
+    /// [`Lock::revoke`](crate::Lock::revoke). Returns `false` if the lock is not held.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Lock::revoke`](crate::Lock::revoke). If only some readers can be notified, the
+    /// error is logged instead.
+    pub async fn revoke(&self) -> Result<bool, Error> {
+        let contenders = self.contenders().await?;
+        let readers = contenders
+            .iter()
+            .take_while(|(access, _)| *access == Access::Read);
+        let number = readers.count().max(1);
+        let holders: Vec<_> = contenders.into_iter().take(number).map(|it| it.1).collect();
+        revoke(&self.settings.client, &holders).await
+    }
+
     fn wait_queue(&self, access: Access) -> WaitQueue<'_> {
         let layout = self.settings.layout;
         let (naming, role) = match access {
@@ -184,7 +233,7 @@ impl RwLock {
 }
 
 /// The [`Guard`] for write access to an [`RwLock`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 #[must_use = "dropping a guard releases the resource"]
 pub struct WriteGuard {
     guard: Guard,
@@ -192,8 +241,20 @@ pub struct WriteGuard {
 }
 
 impl WriteGuard {
+    /// Runs `work` while the lock is held, and then releases the lock; see [`Guard::run`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Guard::run`].
+    pub async fn run<T>(self, work: impl AsyncFnOnce(&WriteGuard) -> T) -> Result<T, Error> {
+        let done = self.supervise(|| work(&self)).await?;
+        self.guard.release_after_work().await;
+        Ok(done)
+    }
+
     /// Atomically downgrades the write lock to a read lock, so that no other writer can intervene.
-    /// The guard keeps its fencing token.
+    /// The guard keeps its fencing token. Other [clones](Guard#clones) keep their write access, so
+    /// waiting readers are admitted only after those are dropped.
     ///
     /// # Errors
     ///

@@ -14,9 +14,8 @@ use tokio::time::{Instant, sleep};
 use tracing::instrument;
 
 use super::turn::{Turn, create_in_turn, turn_queue};
-use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
-use crate::guard::{Guard, MultiGuard};
+use crate::guard::Guard;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
@@ -31,6 +30,7 @@ use crate::internal::writes::if_version::set_data_if;
 use crate::internal::writes::path_creation::CreatePath;
 use crate::internal::writes::protect::NodeSpec;
 use crate::layout::{Layout, is_unique, reject_foreign};
+use crate::multi_guard::MultiGuard;
 use crate::payload::excerpt;
 
 /// How long [`Semaphore::try_acquire`] waits for contenders that arrived earlier.
@@ -47,17 +47,20 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Semaphore;
 ///
 /// let downloads = Semaphore::new(&client, "/limits/downloads", 10);
 /// let one = downloads.acquire().await?;
 /// let three = downloads.acquire_many(3).await?;
+/// assert_eq!(downloads.holders().await?.len(), 4);
 /// three.release().await?;
 /// one.release().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a semaphore does nothing until it is acquired"]
@@ -101,6 +104,20 @@ impl Semaphore {
     }
 
     /// Acquires a permit, waiting until one is free.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// let downloads = quorate_recipes::Semaphore::new(&client, "/limits/downloads", 10);
+    /// let permit = downloads.acquire().await?;
+    /// let holders = permit.run(async |_| downloads.holders().await).await??;
+    /// assert_eq!(holders.len(), 1);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -149,6 +166,19 @@ impl Semaphore {
     /// contender, which may need more permits than are free, this returns `None` after one second
     /// in which no permit is taken or released.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// let downloads = quorate_recipes::Semaphore::new(&client, "/limits/downloads", 2);
+    /// let _both = downloads.acquire_many(2).await?;
+    /// assert!(downloads.try_acquire().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`acquire`](Self::acquire).
@@ -181,27 +211,6 @@ impl Semaphore {
         }
     }
 
-    /// Returns the holders, with one entry per permit.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Lock::contenders`](crate::Lock::contenders).
-    pub async fn holders(&self) -> Result<Vec<Contender>, Error> {
-        let (client, path) = (&self.settings.client, self.permits().path);
-        let names = Requests::new(client).children(&path).await?;
-        let paths = names.iter().map(|name| join(&path, name)).collect();
-        read_contenders(client, paths).await
-    }
-
-    /// Returns the contenders that are waiting for permits, in order.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Lock::contenders`](crate::Lock::contenders).
-    pub async fn waiters(&self) -> Result<Vec<Contender>, Error> {
-        turn_queue(&self.turns()).contenders().await
-    }
-
     fn in_this_session(&self) -> Self {
         Semaphore {
             settings: self.settings.in_this_session(),
@@ -211,7 +220,7 @@ impl Semaphore {
     }
 
     /// Returns the settings for the [queue of waiters](turn_queue).
-    fn turns(&self) -> Settings {
+    pub(super) fn turns(&self) -> Settings {
         let Settings { path, layout, .. } = &self.settings;
         let path = match layout {
             Layout::Curator => join(path, names::LOCKS),
@@ -221,7 +230,7 @@ impl Semaphore {
     }
 
     /// Returns the settings for the znodes of acquired permits.
-    fn permits(&self) -> Settings {
+    pub(super) fn permits(&self) -> Settings {
         let Settings { path, layout, .. } = &self.settings;
         let path = match layout {
             Layout::Curator => join(path, names::LEASES),

@@ -26,14 +26,17 @@ use crate::toolkit::{Ephemeral, EphemeralBuilder, Requests, record_grant};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::SimpleLock;
 ///
 /// let guard = SimpleLock::new(&client, "/maintenance").acquire().await?;
+/// assert_eq!(guard.node(), "/maintenance");
 /// guard.release().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a lock does nothing until it is acquired"]

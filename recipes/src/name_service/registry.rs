@@ -24,22 +24,22 @@ use crate::persistent_node::{NodeOptions, PersistentNode};
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::{Instance, NameService, Pick};
 ///
 /// let names = NameService::new(&client, "/services");
 /// let me = Instance::named("mail").address("10.0.0.7").port(2525);
 /// let registration = names.register(&me).await?;
 ///
-/// let mail = names.resolver::<String>("mail", Pick::RoundRobin);
+/// let mail = names.resolver::<()>("mail", Pick::RoundRobin);
 /// mail.ready().await?;
-/// if let Some(instance) = mail.pick() {
-///     println!("{:?}:{:?}", instance.address, instance.port);
-/// }
+/// assert_eq!(mail.pick().and_then(|instance| instance.port), Some(2525));
 /// registration.close().await?;
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a name service does nothing until it is used"]
@@ -100,6 +100,23 @@ impl NameService {
 
     /// Registers an instance permanently, until it is [withdrawn](NameService::withdraw). Use this
     /// for services that cannot register themselves. Replaces any instance with the same id.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let names = quorate_recipes::NameService::new(&client, "/services");
+    /// let database = quorate_recipes::Instance::named("database").address("10.0.0.9");
+    /// names.publish(&database).await?;
+    /// assert_eq!(names.resolve::<()>("database").await?.len(), 1);
+    ///
+    /// names.withdraw(&database).await?;
+    /// assert!(names.resolve::<()>("database").await?.is_empty());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

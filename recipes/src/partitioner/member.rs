@@ -42,17 +42,22 @@ use crate::lock::Lock;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Partitioner;
 ///
 /// let partitioner = Partitioner::new(&client, "/work", ["a", "b", "c"]);
 /// let mut share = partitioner.join("host-7").await?;
-/// loop {
-///     println!("mine: {:?}", share.guards().keys());
+/// // The only member receives every item.
+/// while share.guards().len() < 3 {
 ///     share.changed().await?;
 /// }
-/// # }
+/// assert!(share.guards().keys().eq(["a", "b", "c"]));
+/// share.leave().await?;
+/// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 #[must_use = "a partitioner does nothing until it is joined"]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use quorate_client::Error as ClientError;
+use quorate_proto::recipes::names::CLAIMS;
 use tracing::warn;
 
 use super::backlog::Snapshot;
@@ -19,6 +20,7 @@ use super::reading::read_with;
 use super::view::View;
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::paths::join;
 use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
@@ -45,6 +47,14 @@ pub(super) enum Search<T> {
     Outdated,
 }
 
+/// When a search verifies that the claim on the first item is a consumer's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scrutiny {
+    Always,
+    /// After many searches have skipped that item. Other consumers' claims then cost few requests.
+    IfStuck,
+}
+
 /// The outcome of claiming an item.
 enum Claim<T> {
     Item(Item<T>),
@@ -56,7 +66,10 @@ enum Claim<T> {
 
 impl<T: Payload> Items<T> {
     /// Claims an available item, if there is one.
-    pub(super) async fn claim_available(&self) -> Result<Option<Item<T>>, Error> {
+    pub(super) async fn claim_available(
+        &self,
+        scrutiny: Scrutiny,
+    ) -> Result<Option<Item<T>>, Error> {
         let claims = self.znodes.claims_path();
         let mut backoff = Backoff::between(Duration::ZERO, MAX_PAUSE);
         loop {
@@ -66,11 +79,40 @@ impl<T: Payload> Items<T> {
             let claimed = Requests::new(self.client()).names(&claims);
             let (claimed, mut snapshot) = tokio::try_join!(claimed, snapshot)?;
             let mut skipped = HashSet::from_iter(claimed);
+            if let Some(name) = self.claimed_head(&snapshot.view, &skipped)
+                && (self.history.is_stuck_at(&name) || scrutiny == Scrutiny::Always)
+            {
+                self.verify_claim(&name).await?;
+            }
             match self.search(&mut snapshot, &mut skipped).await? {
                 Search::Claimed(item) => return Ok(Some(item)),
                 Search::Exhausted => return Ok(None),
                 Search::Outdated => backoff.wait().await,
             }
+        }
+    }
+
+    /// Returns the name of the first readable item, if it is `claimed`.
+    pub(super) fn claimed_head(&self, view: &View, claimed: &HashSet<String>) -> Option<String> {
+        if claimed.is_empty() {
+            return None;
+        }
+        let listing = view.listing();
+        let unreadable = self.history.unreadable();
+        let mut names = listing.iter_from(None).map(|entry| &entry.name);
+        let head = names.find(|name| !unreadable.contains_key(*name))?;
+        claimed.contains(head).then(|| head.clone())
+    }
+
+    /// Fails if the claim on an item is persistent. No consumer creates such a znode, but a queue
+    /// whose path is the parent of the claims names its items alike.
+    pub(super) async fn verify_claim(&self, name: &str) -> Result<(), Error> {
+        let path = join(&self.znodes.claims_path(), name);
+        match Requests::new(self.client()).stat(&path).await {
+            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(Error::ForeignChild { path }),
+            // Another consumer's ACL may hide its claims.
+            Ok(_) | Err(ClientError::NoAuth { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -148,6 +190,10 @@ impl<T: Payload> Items<T> {
                 let mut queued = Some(read);
                 let read = || queued.take().unwrap_or_else(|| client.get_data(&path));
                 match Requests::new(client).retry(read).await {
+                    // Completing it would delete another queue's claim.
+                    Ok((_, stat)) if stat.ephemeral_owner != 0 && self.path().ends_with(CLAIMS) => {
+                        return Err(Error::ForeignChild { path });
+                    }
                     Ok((data, _)) if self.read(&path, &data).is_err() => {}
                     // Without permission, the raw data cannot be read either.
                     Ok(_) | Err(ClientError::NoNode { .. } | ClientError::NoAuth { .. }) => {

@@ -12,6 +12,8 @@ use super::backlog::Backlog;
 
 /// The maximum number of items at the head of the queue over which competing consumers spread.
 const MAX_SPREAD: usize = 64;
+/// The number of searches that must skip the same claimed item for it to count as stuck.
+const STUCK_AFTER: usize = 8;
 /// How long an unreadable item is skipped before it is retried, in case it has been fixed.
 const UNREADABLE_FOR: Duration = Duration::from_secs(60);
 
@@ -23,6 +25,8 @@ pub(super) struct ClaimHistory {
     /// The maximum number of items to skip when claiming. It grows under contention, and shrinks to
     /// 0 for a sole consumer.
     spread: AtomicUsize,
+    /// The claimed item that the latest searches have found at the head, and their number.
+    head: Mutex<(String, usize)>,
 }
 
 impl ClaimHistory {
@@ -37,6 +41,18 @@ impl ClaimHistory {
         self.unreadable
             .lock()
             .insert(name, Instant::now() + UNREADABLE_FOR);
+    }
+
+    /// Records that a search has found this claimed item at the head. Returns `true` once in every
+    /// [`STUCK_AFTER`] consecutive times.
+    pub(super) fn is_stuck_at(&self, name: &str) -> bool {
+        let (head, searches) = &mut *self.head.lock();
+        if head != name {
+            name.clone_into(head);
+            *searches = 0;
+        }
+        *searches = (*searches + 1) % STUCK_AFTER;
+        *searches == 0
     }
 
     /// Returns whether another consumer has recently been first to claim an item.

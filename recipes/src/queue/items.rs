@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_client::{Acl, Client, CreateMode, Stat};
 use tracing::instrument;
 
+use super::claiming::Scrutiny;
 use super::completion::Fate;
 use super::framing::frame;
 use super::history::ClaimHistory;
@@ -82,9 +83,25 @@ impl<T: Payload> Items<T> {
     /// An available item is claimed immediately, even if other consumers that have not noticed it
     /// yet are waiting.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let queue = quorate_recipes::Queue::<String>::new(&client, "/queues/mail");
+    /// queue.put_str("hello").await?;
+    /// // An item that is dropped before it is done is delivered again.
+    /// drop(queue.take().await?);
+    /// assert_eq!(queue.take().await?.payload(), "hello");
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
-    /// Same as [`Lock::acquire`](crate::Lock::acquire).
+    /// Same as [`Lock::acquire`](crate::Lock::acquire), and [`Error::ForeignChild`] if
+    /// [another queue](crate::Queue#znodes-and-permissions) withholds an item.
     ///
     /// # Cancel safety
     ///
@@ -111,6 +128,21 @@ impl<T: Payload> Items<T> {
     /// Claims the first available, decodable item, or returns `None` if there is none. Syncs with
     /// the leader before it returns `None`.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let queue = quorate_recipes::Queue::<String>::new(&client, "/queues/mail");
+    /// queue.put_str("hello").await?;
+    /// let item = queue.try_take().await?;
+    /// assert!(item.is_some());
+    /// assert!(queue.try_take().await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`take`](Self::take).
@@ -121,11 +153,11 @@ impl<T: Payload> Items<T> {
     #[instrument(name = "Items::try_take", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_take(&self) -> Result<Option<Item<T>>, Error> {
         let items = self.in_this_session();
-        if let Some(item) = items.claim_available().await? {
+        if let Some(item) = items.claim_available(Scrutiny::IfStuck).await? {
             return Ok(Some(item));
         }
         Requests::new(items.client()).sync(self.path()).await?;
-        items.claim_available().await
+        items.claim_available(Scrutiny::Always).await
     }
 
     /// Claims the first item that [`take`](Items::take) skips because it is not a valid `T`, and
@@ -135,18 +167,22 @@ impl<T: Payload> Items<T> {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// use bytes::Bytes;
     /// use quorate_recipes::{Json, Queue};
     ///
+    /// # Queue::new(&client, "/queues/numbers").put_str("seven").await?;
     /// let numbers: Queue<Json<u64>> = Queue::new(&client, "/queues/numbers");
     /// let odd: Queue<Bytes> = Queue::new(&client, "/queues/odd");
     /// while let Some(item) = numbers.try_take_unreadable().await? {
     ///     item.move_to(&odd).await?;
     /// }
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(odd.pop().await?, "seven");
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
@@ -274,7 +310,7 @@ impl<T: Payload> Items<T> {
         let put = self
             .receipts
             .create(&path, &data, mode, &self.znodes.settings.acl);
-        Ok(put.await?)
+        put.await
     }
 
     pub(super) fn client(&self) -> &Client {

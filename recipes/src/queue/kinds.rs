@@ -38,6 +38,11 @@ use crate::payload::Payload;
 /// create and delete their children. If they may not create the siblings, create those in advance.
 /// kazoo's layout keeps its claims below the path.
 ///
+/// Those siblings must not be the paths of other queues, whose items would look like claims.
+/// Consumers then fail with [`Error::ForeignChild`]: as soon as they find no other item, and
+/// otherwise within eight calls. With one queue per key, give each key a level of its own, as in
+/// `/queues/KEY/items`.
+///
 /// # Backlog
 ///
 /// A consumer lists the items once and keeps their names in memory, so **reuse the handle** or its
@@ -61,18 +66,21 @@ use crate::payload::Payload;
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = quorate_server::Server::builder().start().await?;
+/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use quorate_recipes::Queue;
 ///
 /// let queue: Queue<String> = Queue::new(&client, "/queues/mail");
 /// queue.put_str("hello").await?;
 ///
 /// let item = queue.take().await?;
-/// println!("{}", item.payload());
+/// assert_eq!(item.payload(), "hello");
 /// item.done().await?;
-/// # Ok(())
-/// # }
+/// assert!(queue.is_empty().await?);
+/// # Ok(()) }
 /// ```
 #[derive(Debug)]
 #[must_use = "a queue does nothing until it is used"]
@@ -202,6 +210,22 @@ impl<T: Payload> PriorityQueue<T> {
 
     /// Enqueues an item, exactly once, behind all items with the same or a lower priority number.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use quorate_recipes::PriorityQueue;
+    ///
+    /// let tickets = PriorityQueue::<u32>::new(&client, "/queues/tickets");
+    /// tickets.put(&17, 5).await?;
+    /// tickets.put(&18, 1).await?;
+    /// assert_eq!(tickets.pop().await?, 18);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`Queue::put`], and [`Error::Overflow`] if the layout is kazoo's and the priority is
@@ -235,6 +259,25 @@ impl<T: Payload> DelayQueue<T> {
     }
 
     /// Enqueues an item that becomes available after `delay`, exactly once.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use std::time::Duration;
+    ///
+    /// use quorate_recipes::DelayQueue;
+    ///
+    /// let reminders = DelayQueue::<u32>::new(&client, "/queues/reminders");
+    /// reminders.put_after(&17, Duration::from_secs(3600)).await?;
+    /// reminders.put_after(&18, Duration::from_millis(10)).await?;
+    /// assert_eq!(reminders.pop().await?, 18);
+    /// assert!(reminders.try_take().await?.is_none());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

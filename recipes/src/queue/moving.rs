@@ -19,6 +19,21 @@ impl<T> Item<T> {
     /// urgent items; use [`move_to`](Self::move_to) if it keeps failing. The new znode has the
     /// [ACL](Queue::acl) of the handle that took the item.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # let queue = quorate_recipes::Queue::<String>::new(&client, "/queues/mail");
+    /// queue.put_str("first").await?;
+    /// queue.put_str("second").await?;
+    /// queue.take().await?.requeue().await?;
+    /// assert_eq!(queue.pop().await?, "second");
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Same as [`done`](Self::done), and [`Error::Client`] if the item was already deleted or a
@@ -47,23 +62,28 @@ impl<T> Item<T> {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn demo(client: quorate_recipes::Client) -> Result<(), quorate_recipes::Error> {
-    /// # async fn send(_: &str) -> std::io::Result<()> { Ok(()) }
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// # async fn send(_: &str) -> std::io::Result<()> { Err(ErrorKind::InvalidData.into()) }
     /// use std::io::ErrorKind;
     ///
     /// use quorate_recipes::Queue;
     ///
     /// let mail: Queue<String> = Queue::new(&client, "/queues/mail");
     /// let failed: Queue<String> = Queue::new(&client, "/queues/failed");
+    /// mail.put_str("undeliverable").await?;
+    ///
     /// let item = mail.take().await?;
     /// match send(item.payload()).await {
     ///     Ok(()) => item.done().await?,
     ///     Err(error) if error.kind() == ErrorKind::TimedOut => item.requeue().await?,
     ///     Err(_) => item.move_to(&failed).await?,
     /// }
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(failed.pop().await?, "undeliverable");
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::future::pending;
 use std::time::Duration;
 
-use futures::future::try_join;
+use futures::future::{OptionFuture, try_join};
 use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::claiming::Search;
+use super::claiming::{Scrutiny, Search};
 use super::item::Item;
 use super::items::Items;
 use super::listing::Listing;
@@ -32,7 +32,7 @@ impl<T: Payload> Items<T> {
         let mut left_to_others = HashSet::new();
         let mut backoff = Backoff::default();
         loop {
-            if let Some(item) = self.claim_available().await? {
+            if let Some(item) = self.claim_available(Scrutiny::IfStuck).await? {
                 return Ok(item);
             }
             let lock = self.turn_lock();
@@ -88,8 +88,11 @@ impl<T: Payload> Items<T> {
             if !is_known {
                 return Ok(None);
             }
+            let head = self.claimed_head(&snapshot.view, &claimed);
+            let verified = OptionFuture::from(head.as_deref().map(|name| self.verify_claim(name)));
             tokio::select! {
                 biased;
+                Some(Err(error)) = verified => return Err(error),
                 changed = claim_gone => drop(changed?),
                 changed = item_put => changed?,
                 () = self.until_due(outlook.due) => {}

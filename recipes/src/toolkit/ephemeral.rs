@@ -70,6 +70,23 @@ impl Ephemeral {
     /// expired. Its fencing token is the zxid that created the znode, and releasing it deletes the
     /// znode. Call this once the znode has won whatever it contends for.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use quorate_recipes::toolkit::Ephemeral;
+    ///
+    /// let builder = Ephemeral::builder(&client);
+    /// let znode = builder.try_create("/owner").await?.ok_or("taken")?;
+    /// let guard = znode.into_guard().await?;
+    /// let rival = guard.run(async |_| builder.try_create("/owner").await).await??;
+    /// assert!(rival.is_none());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`Error::Client`] if the session has ended or the client has detached. [`Error::Lost`] if

@@ -4,11 +4,13 @@
 //! | Hazard | Part |
 //! |---|---|
 //! | A connection is lost, a server lags, or a change falls between a read and its watch | [`Requests`] |
-//! | The reply to a create is lost, or its future is dropped | [`Ephemeral`] |
+//! | The reply to the create or delete of a persistent znode is lost | [`Requests::create`], [`Requests::delete`] |
+//! | The reply to the create of an ephemeral znode is lost, or its future is dropped | [`Ephemeral`] |
 //! | The session expires while its owner keeps working | [`Ephemeral::into_guard`] |
 //! | A test must control the wall clock | [`now`] |
 
 mod ephemeral;
+mod persistent;
 mod waiting;
 
 pub use crate::internal::requests::Requests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::{EventKind, Stat};
 
 use crate::error::Error;
-use crate::internal::requests::{Requests, optional};
+use crate::internal::requests::{IN_ANY_SESSION, Requests, optional};
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::timeout::within;
 use crate::internal::writes::cleanup::after_cleanups;
@@ -16,6 +16,23 @@ impl Requests<'_> {
     ///
     /// The condition sees the current state first, and then later ones. It may see a state twice or
     /// skip a brief one, but never misses the latest.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use quorate_recipes::client::OPEN_ACL;
+    /// use quorate_recipes::toolkit::Requests;
+    ///
+    /// let requests = Requests::new(&client);
+    /// let decision = requests.wait_until("/decision", |znode| znode.map(|(data, _)| data.to_vec()));
+    /// let (decision, _) = tokio::try_join!(decision, requests.create("/decision", "commit", OPEN_ACL))?;
+    /// assert_eq!(decision, b"commit");
+    /// # Ok(()) }
+    /// ```
     pub async fn wait_until<T>(
         self,
         path: &str,
@@ -78,16 +95,42 @@ impl Requests<'_> {
         self,
         attempt: impl FnMut() -> F,
     ) -> Result<T, Error> {
-        in_any_session(self.client, attempt).await
+        let attempts = in_any_session(self.client, attempt);
+        IN_ANY_SESSION.scope((), attempts).await
     }
 
     /// Runs `attempt` with a [timeout](crate#timeouts) that limits its waits for other clients: those
     /// of this type and of the recipes. Even a timeout of zero lets it obtain a free resource.
     /// It also limits the waits inside an inner timeout.
     ///
+    /// An attempt that is still running after both `time` and one second is cancelled, even during
+    /// a write or the work of [`Lock::run`](crate::Lock::run). To limit only the wait for a lock,
+    /// put the acquisition in `attempt`, and [run](crate::Guard::run) the work on its guard.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = quorate_server::Server::builder().start().await?;
+    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
+    /// use std::time::Duration;
+    ///
+    /// use quorate_recipes::toolkit::Requests;
+    /// use quorate_recipes::{Error, Semaphore};
+    ///
+    /// let permits = Semaphore::new(&client, "/permits", 2);
+    /// let _one = permits.acquire().await?;
+    /// let time = Duration::from_millis(10);
+    /// let both = Requests::new(&client).timeout("/permits", time, permits.acquire_many(2)).await;
+    /// assert!(matches!(both, Err(Error::TimedOut { .. })));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
-    /// [`Error::TimedOut`], which names `path`, if `time` elapses; otherwise those of `attempt`.
+    /// [`Error::TimedOut`], which names `path`, if `time` elapses; otherwise those of `attempt`. The
+    /// writes of an attempt that has timed out may have taken effect, or may still do so.
     pub async fn timeout<T>(
         self,
         path: &str,

@@ -4,6 +4,7 @@
 use std::future::{Future, pending, poll_fn};
 use std::mem::discriminant;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -76,6 +77,8 @@ pub(crate) struct Hold {
     czxid: i64,
     /// The fencing token.
     pub(crate) token: i64,
+    /// The number of guards that keep the resource. Zero is final.
+    guards: AtomicUsize,
     state: watch::Sender<HoldState>,
     /// When the hold was lost, or its deadline if that was earlier.
     ended: OnceLock<Instant>,
@@ -255,6 +258,7 @@ impl Hold {
             node: node.path().to_owned(),
             czxid: confirmed.czxid,
             token,
+            guards: AtomicUsize::new(1),
             state: watch::Sender::new(HoldState::Held),
             ended: OnceLock::new(),
             revoked: watch::Sender::new(false),
@@ -270,6 +274,21 @@ impl Hold {
         let check = confirmed.is_modified.then(|| hold.check());
         client.spawn(Arc::clone(&hold).monitor(confirmed.connection, check));
         hold
+    }
+
+    /// Counts another guard. Returns `false` if the last one is already gone.
+    pub(crate) fn add_guard(&self) -> bool {
+        let add = |guards| (guards > 0).then(|| guards + 1);
+        let added = self
+            .guards
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        added.is_ok()
+    }
+
+    /// Stops counting a guard, and returns whether it was the last.
+    pub(crate) fn remove_guard(&self) -> bool {
+        // The work under every guard must precede the release.
+        self.guards.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     /// Includes the hold in the metrics, unless it is already included.

@@ -3,38 +3,17 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use quorate_client::{Client, Error, Outcome, Transaction};
+use quorate_client::{Client, Error, Transaction};
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::in_doubt::InDoubt;
 
 /// How long a rejected delete of an unused znode is retried.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The error of an attempt whose reply was lost, and which may have taken effect.
-#[derive(Debug, Default)]
-pub(crate) struct InDoubt(pub(crate) Mutex<Option<Error>>);
-
-impl InDoubt {
-    pub(crate) async fn note<T>(
-        &self,
-        attempt: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        attempt.await.inspect_err(|error| {
-            if error.outcome() != Outcome::DidNotHappen {
-                *self.0.lock() = Some(error.clone());
-            }
-        })
-    }
-
-    pub(in crate::internal) fn any(&self) -> bool {
-        self.0.lock().is_some()
-    }
-}
 
 /// Runs a cleanup in the background, with [retries](retry_delete).
 pub(in crate::internal) fn clean_up<F>(

@@ -3,6 +3,7 @@
 pub(crate) mod cleanup;
 pub(crate) mod deletion;
 pub(crate) mod if_version;
+pub(crate) mod in_doubt;
 pub(crate) mod path_creation;
 pub(crate) mod protect;
 pub(crate) mod stored;

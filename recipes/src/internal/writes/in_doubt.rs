@@ -1,0 +1,35 @@
+//! Writes whose reply was lost.
+
+use parking_lot::Mutex;
+use quorate_client::{Error as ClientError, Outcome};
+
+use crate::error::Error;
+
+/// The error of an attempt whose reply was lost, and which may have taken effect.
+#[derive(Debug, Default)]
+pub(crate) struct InDoubt(pub(crate) Mutex<Option<ClientError>>);
+
+impl InDoubt {
+    pub(crate) async fn note<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        attempt.await.inspect_err(|error| {
+            if error.outcome() != Outcome::DidNotHappen {
+                *self.0.lock() = Some(error.clone());
+            }
+        })
+    }
+
+    /// Returns the error of the attempt in doubt, if there was one and `error` would deny it.
+    pub(crate) fn or(self, error: Error) -> Error {
+        match self.0.into_inner() {
+            Some(unknown) if error.outcome() == Outcome::DidNotHappen => unknown.into(),
+            _ => error,
+        }
+    }
+
+    pub(in crate::internal) fn any(&self) -> bool {
+        self.0.lock().is_some()
+    }
+}

@@ -1,0 +1,256 @@
+//! Running work on a guard, and keeping the resource with a clone.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_recipes::toolkit::Ephemeral;
+use quorate_recipes::{
+    Acl, Client, Election, Error, Guard, Job, Lock, MultiLock, Outcome, Perms, ReentrantLock,
+    RwLock, Semaphore, SimpleLock,
+};
+use quorate_testkit::{assert_matches, soon, spawn};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::support::{
+    LONG, PATH, assert_node_deleted, lock, nothing_left, one_client, relayed, set_acl, two_clients,
+};
+
+/// Calls `$check!` with a future that acquires each kind of guard.
+macro_rules! for_each_guard {
+    ($client:ident, $check:ident) => {
+        $check!(Lock::new(&$client, "/lock").acquire());
+        $check!(SimpleLock::new(&$client, "/simple").acquire());
+        $check!(RwLock::new(&$client, "/rw").read());
+        $check!(RwLock::new(&$client, "/rw").write());
+        $check!(Semaphore::new(&$client, "/permits", 2).acquire());
+        $check!(Semaphore::new(&$client, "/permits", 2).acquire_many(2));
+        $check!(MultiLock::new(["/a", "/b"].map(|path| Lock::new(&$client, path))).acquire());
+        $check!(ReentrantLock::new(Lock::new(&$client, "/lock")).acquire("me"));
+        $check!(Election::new(&$client, "/election").campaign());
+        $check!(toolkit_guard(&$client));
+    };
+}
+
+async fn toolkit_guard(client: &Client) -> Result<Guard, Error> {
+    let znode = Ephemeral::builder(client).create_in("/own").await?;
+    znode.into_guard().await
+}
+
+async fn ephemerals(client: &Client) -> Vec<String> {
+    client.get_ephemerals("/").await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_returns_the_value_and_releases_every_kind_of_guard() {
+    let (_server, client) = one_client().await;
+    macro_rules! check {
+        ($acquire:expr) => {
+            let guard = Box::pin($acquire).await.unwrap();
+            let held = guard.run(async |_| ephemerals(&client).await).await;
+            assert!(!held.unwrap().is_empty());
+            assert_eq!(ephemerals(&client).await, [""; 0]);
+        };
+    }
+    for_each_guard!(client, check);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_keeps_every_kind_of_resource_after_run_is_cancelled() {
+    let (_server, client) = one_client().await;
+    macro_rules! check {
+        ($acquire:expr) => {
+            let guard = Box::pin($acquire).await.unwrap();
+            let (sender, kept) = oneshot::channel();
+            let run = guard.run(async |guard| {
+                sender.send(guard.clone()).unwrap();
+                pending::<()>().await;
+            });
+            let kept = tokio::select! {
+                ended = run => panic!("{ended:?}"),
+                kept = kept => kept.unwrap(),
+            };
+            assert!(!ephemerals(&client).await.is_empty());
+            assert!(!kept.state().is_lost());
+            drop(kept);
+            nothing_left(&client).await;
+        };
+    }
+    for_each_guard!(client, check);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loss_cancels_the_work_of_every_kind_of_guard_with_an_unknown_outcome() {
+    let (_server, client) = one_client().await;
+    macro_rules! check {
+        ($acquire:expr) => {
+            let guard = Box::pin($acquire).await.unwrap();
+            let clone = guard.clone();
+            let run = guard.run(async |_| {
+                let znodes = ephemerals(&client).await;
+                client.delete(&znodes[0], None).await.unwrap();
+                pending::<()>().await;
+            });
+            let cancelled = soon("the loss", run).await;
+            assert_node_deleted(&cancelled);
+            assert_eq!(cancelled.unwrap_err().outcome(), Outcome::Unknown);
+            assert_node_deleted(&clone.run(async |_| panic!("it has started")).await);
+            nothing_left(&client).await;
+        };
+    }
+    for_each_guard!(client, check);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_work_returns_its_value_without_a_server() {
+    let (_server, relay, client) = relayed().await;
+    for is_silent in [false, true] {
+        let fail = || {
+            if is_silent {
+                relay.freeze()
+            } else {
+                relay.cut()
+            }
+        };
+        let guard = lock(&client).acquire().await.unwrap();
+        let started = Instant::now();
+        guard.run(async |_| fail()).await.unwrap();
+        // The client would give up the connection only after a third of the timeout.
+        assert!(started.elapsed() < LONG / 4);
+        relay.heal();
+        nothing_left(&client).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_work_returns_its_value_if_the_release_is_rejected() {
+    let (_server, client) = one_client().await;
+    let acl = [Acl::world(Perms::READ | Perms::ADMIN)];
+    let lock = lock(&client);
+    let forbid = lock.run(async |_| set_acl(&client, PATH, &acl).await);
+    forbid.await.unwrap();
+    set_acl(&client, PATH, &[Acl::world(Perms::ALL)]).await;
+    nothing_left(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_of_a_write_guard_excludes_readers_after_a_downgrade() {
+    let (_server, client) = one_client().await;
+    let lock = RwLock::new(&client, PATH);
+    let writing = lock.write().await.unwrap();
+    let _reading = writing.clone().downgrade().await.unwrap();
+    assert!(lock.try_read().await.unwrap().is_none());
+    writing.release().await.unwrap();
+    assert!(lock.try_read().await.unwrap().is_some());
+    assert!(lock.try_write().await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_reenters_a_lock_that_only_a_plain_clone_keeps() {
+    let (_server, client) = one_client().await;
+    let lock = ReentrantLock::new(lock(&client));
+    let kept = Guard::clone(&lock.acquire("me").await.unwrap());
+    let again = soon("the lock", lock.acquire("me")).await.unwrap();
+    assert_eq!(again.fencing_token(), kept.fencing_token());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clone_of_its_guard_keeps_a_job_after_the_run() {
+    let (_server, client) = one_client().await;
+    let job = Job::new(&client, PATH);
+    let kept = job.run_at(UNIX_EPOCH, async |run| Guard::clone(&run)).await;
+    let kept = kept.unwrap().unwrap();
+    assert_eq!(job.hosts().await.unwrap().len(), 1);
+    kept.release().await.unwrap();
+    assert!(job.hosts().await.unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_that_cannot_record_its_run_does_not_deny_the_work() {
+    let (_server, client) = one_client().await;
+    let job = Job::new(&client, PATH).at_least_once();
+    let acl = [Acl::world(Perms::READ | Perms::DELETE)];
+    let run = job.run_at(UNIX_EPOCH, |_| set_acl(&client, PATH, &acl));
+    assert_eq!(run.await.unwrap_err().outcome(), Outcome::Unknown);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_reaches_all_readers_and_all_permits() {
+    let (_server, client, other) = two_clients().await;
+    let shared = RwLock::new(&client, "/rw");
+    let semaphore = Semaphore::new(&client, "/permits", 2);
+    assert!(!shared.revoke().await.unwrap());
+    assert!(!semaphore.revoke().await.unwrap());
+    let readers = [shared.read().await.unwrap(), shared.read().await.unwrap()];
+    let permits = semaphore.acquire_many(2).await.unwrap();
+    assert!(RwLock::new(&other, "/rw").revoke().await.unwrap());
+    assert!(semaphore.revoke().await.unwrap());
+    for guard in readers.iter().chain(permits.guards()) {
+        soon("the request", guard.revoked()).await;
+    }
+    drop(readers);
+    let writer = shared.write().await.unwrap();
+    assert!(shared.revoke().await.unwrap());
+    soon("the request", writer.revoked()).await;
+    assert_matches!(permits.release().await, Ok(()));
+}
+
+/// `run` must be `Send` wherever a borrowed value crosses it.
+#[allow(dead_code, reason = "it only has to compile")]
+fn run_is_send(client: &Client) {
+    /// The bounds of axum's `Handler`.
+    fn route<F: Future + Send>(_: impl FnOnce(Client) -> F + Clone + Send + Sync + 'static) {}
+
+    trait Service {
+        fn call(&self, name: &str) -> impl Future<Output = Result<usize, Error>> + Send;
+
+        /// What the `async-trait` crate generates.
+        fn boxed<'a>(&'a self, name: &'a str) -> Boxed<'a>;
+    }
+    type Boxed<'a> = Pin<Box<dyn Future<Output = Result<usize, Error>> + Send + 'a>>;
+
+    async fn work<G: Sync>(_guard: &G, name: &str) -> usize {
+        name.len()
+    }
+
+    async fn handler(client: Client) -> Result<usize, Error> {
+        client.call(&String::from("borrowed")).await
+    }
+
+    impl Service for Client {
+        async fn call(&self, name: &str) -> Result<usize, Error> {
+            let client = self.clone();
+            macro_rules! check {
+                ($acquire:expr) => {
+                    let guard = Box::pin($acquire).await?;
+                    guard.run(async |guard| work(guard, name).await).await?;
+                };
+            }
+            for_each_guard!(client, check);
+            lock(self)
+                .run(async |guard| work(guard, name).await)
+                .await?;
+            let election = Election::new(self, name);
+            election.lead(async |guard| work(guard, name).await).await
+        }
+
+        fn boxed<'a>(&'a self, name: &'a str) -> Boxed<'a> {
+            Box::pin(self.call(name))
+        }
+    }
+
+    route(handler);
+    drop(spawn(handler(client.clone())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timeout_does_not_deny_the_work_that_it_cancels() {
+    let (_server, client) = one_client().await;
+    let lock = lock(&client);
+    let run = Box::pin(lock.run(async |_| pending::<()>().await));
+    let requests = quorate_recipes::toolkit::Requests::new(&client);
+    let error = requests.timeout(PATH, Duration::from_millis(1), run).await;
+    assert_matches!(&error, Err(Error::TimedOut { .. }));
+    assert_eq!(error.unwrap_err().outcome(), Outcome::Unknown);
+}
