@@ -1,0 +1,214 @@
+//! Searches of the real election, and of the ensemble ids.
+
+use zab::EnsembleId;
+
+use crate::disk::{Disk, History};
+use crate::properties::Milestone::{
+    Abstention, AgreedId, ChangeOfEnsemble, Commit, EmptyEnsemble, ForeignVote, ReturnOfData,
+    SecondLeader, Snapshot,
+};
+use crate::scenario::{Budget, Delays, Elections, Scenario, Start, Timing, Voting, scaled};
+use crate::search::verify;
+
+/// Few orders of the votes, and a fault between any two steps.
+const FAULTS_ANYTIME: Voting = Voting {
+    last_round: 2,
+    votes_in_flight: 1,
+    delays: Delays::Budgeted,
+    disturbances: Timing::Anytime,
+};
+
+/// Every order of the votes, and faults only between elections.
+const ANY_ORDER: Voting = Voting {
+    delays: Delays::All,
+    disturbances: Timing::WhenQuiet,
+    ..FAULTS_ANYTIME
+};
+
+/// Few orders of the votes, and faults only between elections, which leaves room for longer stories.
+const FAULTS_WHEN_QUIET: Voting = Voting {
+    disturbances: Timing::WhenQuiet,
+    ..FAULTS_ANYTIME
+};
+
+const RESTORE_EPOCH: u32 = 500_000;
+
+#[test]
+fn empty_member_elects_no_lagging_one() {
+    let newest = member().and_write();
+    let voting = Voting {
+        last_round: 1,
+        votes_in_flight: 2,
+        ..scaled(FAULTS_ANYTIME, ANY_ORDER)
+    };
+    verify(&Scenario {
+        committed: newest.log.clone(),
+        disks: [newest, member(), Disk::empty()],
+        milestones: &[Abstention, Snapshot],
+        ..ensemble(voting)
+    });
+}
+
+#[test]
+fn failover_keeps_a_write_whatever_the_order_of_votes() {
+    verify(&Scenario {
+        start: Start::Serving,
+        budget: Budget {
+            writes: 1,
+            faults: 1,
+            lost_disks: 1,
+            ..Budget::default()
+        },
+        milestones: &[Commit, SecondLeader, Abstention, Snapshot],
+        ..ensemble(scaled(FAULTS_WHEN_QUIET, ANY_ORDER))
+    });
+}
+
+#[test]
+fn failover_keeps_a_write_whenever_faults_strike() {
+    verify(&Scenario {
+        start: Start::Serving,
+        budget: Budget {
+            writes: 1,
+            faults: scaled(1, 2),
+            lost_disks: scaled(0, 1),
+            ..Budget::default()
+        },
+        milestones: &[Commit, SecondLeader],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+#[test]
+fn new_ensemble_agrees_on_one_id() {
+    verify(&Scenario {
+        committed: History::new(),
+        disks: [Disk::empty(), Disk::empty(), Disk::empty()],
+        budget: Budget {
+            writes: 1,
+            faults: scaled(0, 1),
+            lost_disks: 1,
+            ..Budget::default()
+        },
+        milestones: &[Commit, AgreedId],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+#[test]
+fn upgraded_ensemble_agrees_on_one_id() {
+    let disk = Disk::with_write("old", 1, EnsembleId::NONE);
+    verify(&Scenario {
+        disks: [disk.clone(), disk.clone(), disk],
+        budget: Budget {
+            faults: scaled(0, 1),
+            lost_disks: 1,
+            ..Budget::default()
+        },
+        milestones: &[AgreedId],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+#[test]
+fn last_copy_outranks_an_empty_ensemble_whatever_the_order_of_votes() {
+    verify(&Scenario {
+        disks: [member(), Disk::empty(), Disk::empty()],
+        start: Start::FirstIsLate,
+        milestones: &[EmptyEnsemble, Snapshot],
+        ..ensemble(scaled(FAULTS_ANYTIME, ANY_ORDER))
+    });
+}
+
+#[test]
+fn last_copy_outranks_an_empty_ensemble_whenever_a_fault_strikes() {
+    verify(&Scenario {
+        disks: [member(), Disk::empty(), Disk::empty()],
+        start: Start::FirstIsLate,
+        budget: Budget {
+            writes: 1,
+            faults: scaled(0, 1),
+            ..Budget::default()
+        },
+        milestones: &[EmptyEnsemble, ForeignVote],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+#[test]
+fn last_copy_returns_when_an_empty_ensemble_restarts() {
+    let voting = Voting {
+        last_round: scaled(2, 3),
+        ..FAULTS_WHEN_QUIET
+    };
+    verify(&Scenario {
+        disks: [member(), Disk::empty(), Disk::empty()],
+        start: Start::FirstIsLate,
+        budget: Budget {
+            sessions: scaled(0, 1),
+            faults: 1,
+            ..Budget::default()
+        },
+        milestones: &[EmptyEnsemble, ReturnOfData],
+        ..ensemble(voting)
+    });
+}
+
+#[test]
+fn server_of_another_ensemble_changes_nothing() {
+    let id = EnsembleId {
+        restore_epoch: 0,
+        number: 0xb,
+    };
+    verify(&Scenario {
+        disks: [member(), member(), Disk::with_write("other", 2, id)],
+        budget: Budget {
+            writes: 1,
+            faults: scaled(0, 1),
+            lost_disks: 1,
+            delays: 1,
+            ..Budget::default()
+        },
+        milestones: &[Commit, ForeignVote],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+#[test]
+fn member_that_missed_a_restore_joins_the_restored_servers() {
+    let id = EnsembleId::restored_in(RESTORE_EPOCH);
+    let restored = Disk::with_write("backup", RESTORE_EPOCH, id);
+    verify(&Scenario {
+        committed: restored.log.clone(),
+        disks: [member(), restored.clone(), restored],
+        budget: Budget {
+            faults: scaled(0, 1),
+            lost_disks: 1,
+            delays: 1,
+            ..Budget::default()
+        },
+        milestones: &[ForeignVote, AgreedId, ChangeOfEnsemble, Snapshot],
+        ..ensemble(FAULTS_ANYTIME)
+    });
+}
+
+/// Returns the disk of a member that has an id, and one committed write of epoch 1.
+fn member() -> Disk {
+    let id = EnsembleId {
+        restore_epoch: 0,
+        number: 0xa,
+    };
+    Disk::with_write("old", 1, id)
+}
+
+/// Returns three such members that start together.
+fn ensemble(voting: Voting) -> Scenario {
+    Scenario {
+        committed: member().log,
+        disks: [member(), member(), member()],
+        start: Start::Together,
+        elections: Elections::Real(voting),
+        budget: Budget::default(),
+        milestones: &[],
+    }
+}
