@@ -175,7 +175,7 @@ impl Model {
 
     /// Records the error of a call that was to delete an item.
     pub(super) fn delete_failed(&mut self, error: &Error) {
-        self.open_deletes -= usize::from(error.outcome() == Outcome::DidNotHappen);
+        self.open_deletes -= usize::from(outcome_of(error) == Outcome::DidNotHappen);
     }
 
     /// Checks that the queue has had a length since `begun` that `fits` what a call reported.
@@ -218,7 +218,15 @@ pub(super) fn payload(data: &[u8]) -> String {
 fn outcome(result: &Result<(), Error>) -> Outcome {
     result
         .as_ref()
-        .map_or_else(Error::outcome, |()| Outcome::Happened)
+        .map_or_else(outcome_of, |()| Outcome::Happened)
+}
+
+/// Returns the outcome that a queue documents for an error: a lost claim has changed nothing.
+pub(super) fn outcome_of(error: &Error) -> Outcome {
+    match error {
+        Error::Lost { .. } | Error::TimedOut { .. } => Outcome::DidNotHappen,
+        error => error.outcome(),
+    }
 }
 
 /// Returns the znodes that an operation deletes.

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::calls::{Period, cancel, maybe_cancel};
 use super::grants::Grants;
-use super::item_model::{DEAD_LETTERS, Fate, Model, Moment, PATH, payload};
+use super::item_model::{DEAD_LETTERS, Fate, Model, Moment, PATH, outcome_of, payload};
 use super::{Bypass, Fail, LOOK, Main, Recipe, Round, Scenario, check_open, participants, rounds};
 
 const BYPASSES: &[&str] = &["takes-unclaimed"];
@@ -440,7 +440,7 @@ fn is_passed(name: &str, time: u64, taken: Option<&str>) -> bool {
 
 /// Accepts the unknown outcome that a completion reports when no server responds.
 fn unless_unreachable(period: &Period<'_>, error: Error) -> Round {
-    if error.outcome() == Outcome::Unknown && !period.is_calm() {
+    if outcome_of(&error) == Outcome::Unknown && !period.is_calm() {
         return Ok(());
     }
     Err(error.into())

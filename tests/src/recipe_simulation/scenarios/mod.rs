@@ -25,6 +25,7 @@ mod outages;
 mod outcomes;
 mod permit_order;
 mod presence;
+mod runs;
 mod setups;
 mod shares;
 mod slow;
@@ -71,6 +72,7 @@ pub const RECIPES: &[Recipe] = &[
     locks::RW_LOCK,
     locks::SEMAPHORE,
     locks::ELECTION,
+    runs::GUARD_RUN,
     elections::LEADERSHIP,
     handovers::HAND_OVER,
     handovers::RW_HAND_OVER,
