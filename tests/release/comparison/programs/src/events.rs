@@ -1,13 +1,14 @@
 //! Prints events as lines of the form `@ MICROSECONDS KIND SUBJECT [DETAIL]`.
 
 use std::fmt::Display;
+use std::pin::pin;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_recipes::{FencingToken, HoldState};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-/// The time between two `held` events for one resource.
-const HELD_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between two events for one held resource or one call.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the microseconds since the Unix epoch, which all processes share.
 pub(crate) fn now() -> u128 {
@@ -24,12 +25,18 @@ fn report_at(time: u128, kind: &str, subject: impl Display) {
     println!("@ {time} {kind} {subject}");
 }
 
-/// Reports the duration of a call, and its error if it fails.
+/// Reports the duration of a call, and its error if it fails. A slow call also reports its duration
+/// so far, or one that hangs would go unnoticed.
 pub(crate) async fn timed<T, E: Display>(call: impl Future<Output = Result<T, E>>) -> Option<T> {
     let started = Instant::now();
-    let result = call.await;
-    report("called", started.elapsed().as_secs_f64());
-    checked(result)
+    let mut call = pin!(call);
+    loop {
+        let result = timeout(REPORT_INTERVAL, &mut call).await;
+        report("called", started.elapsed().as_secs_f64());
+        if let Ok(result) = result {
+            return checked(result);
+        }
+    }
 }
 
 /// Reports the error of a call whose duration depends on other programs.
@@ -46,6 +53,6 @@ pub(crate) async fn while_held(resource: &str, token: FencingToken, state: impl 
             return report("lost", resource);
         }
         report_at(time, "held", format_args!("{resource} {token}"));
-        sleep(HELD_INTERVAL).await;
+        sleep(REPORT_INTERVAL).await;
     }
 }
