@@ -38,9 +38,10 @@ fn sync_returns_every_write_that_a_client_has_seen() {
         writes: 1,
         syncs: 1,
         faults: scaled(0, 2),
+        lost_disks: 1,
         ..Budget::default()
     };
-    let milestones: &[_] = scaled(&[Commit, Sync], &[Commit, Sync, SecondLeader]);
+    let milestones: &[_] = scaled(&[Commit, Sync], &[Commit, Sync, SecondLeader, Snapshot]);
     verify(&serving(budget, 1, milestones));
 }
 
