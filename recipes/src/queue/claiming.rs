@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::backlog::Snapshot;
 use super::framing::unframe;
+use super::history::Scrutiny;
 use super::item::{Item, Source};
 use super::items::Items;
 use super::listing::Entry;
@@ -45,14 +46,6 @@ pub(super) enum Search<T> {
     Exhausted,
     /// The search must start over.
     Outdated,
-}
-
-/// When a search verifies that the claim on the first item is a consumer's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scrutiny {
-    Always,
-    /// After many searches have skipped that item. Other consumers' claims then cost few requests.
-    IfStuck,
 }
 
 /// The outcome of claiming an item.

@@ -77,3 +77,11 @@ impl ClaimHistory {
         self.spread.store(narrower, Ordering::Relaxed);
     }
 }
+
+/// When a search verifies that the claim on the first item is a consumer's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scrutiny {
+    Always,
+    /// After many searches have skipped that item. Other consumers' claims then cost few requests.
+    IfStuck,
+}

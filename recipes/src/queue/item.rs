@@ -22,6 +22,7 @@ use crate::internal::writes::cleanup::Cleanup;
 ///
 /// A [clone of the guard](Guard#clones), from `Guard::clone(&item)`, keeps the claim until the item
 /// is completed or moved. [Run](Guard::run) work on such a clone to cancel it if the claim is lost.
+/// The work may complete the item itself, which does not cancel it.
 ///
 /// The claim's znode is named after the item, not the consumer. If an operator deletes that znode
 /// and another consumer claims the item, [transactions](Guard::transaction) and

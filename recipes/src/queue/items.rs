@@ -8,10 +8,9 @@ use bytes::Bytes;
 use quorate_client::{Acl, Client, CreateMode, Stat};
 use tracing::instrument;
 
-use super::claiming::Scrutiny;
 use super::completion::Fate;
 use super::framing::frame;
-use super::history::ClaimHistory;
+use super::history::{ClaimHistory, Scrutiny};
 use super::item::Item;
 use super::order::Order;
 use super::znodes::Znodes;

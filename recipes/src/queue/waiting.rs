@@ -8,7 +8,8 @@ use futures::future::{OptionFuture, try_join};
 use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::claiming::{Scrutiny, Search};
+use super::claiming::Search;
+use super::history::Scrutiny;
 use super::item::Item;
 use super::items::Items;
 use super::listing::Listing;
