@@ -31,7 +31,7 @@ impl Pool {
         }
     }
 
-    /// Returns servers on which the programs find no znode. The calling thread enters their network.
+    /// Returns servers without the programs' znodes. The calling thread enters their network.
     pub(crate) fn take(&self, topology: Topology, build: &Build) -> Servers {
         let library = self.home.path(LIBRARY);
         if topology != Topology::Apache {
