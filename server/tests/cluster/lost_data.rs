@@ -82,6 +82,7 @@ fn assert_first_server_has_a_copy_with(site: &Site, znode: &str) {
 fn diverged_member_keeps_a_copy_of_its_data() {
     for written_since in [0, 5] {
         let site = Site::running(3);
+        client(&site, 3).create("/shared", b"", 0);
         let (data, old) = (site.server(3).path("data/version-2"), site.path("old"));
         site.cluster("stop").ends_with(0);
         files::copy(&data, &old);
@@ -119,6 +120,8 @@ fn standalone_server_keeps_a_copy_when_it_joins_an_ensemble() {
     fs::remove_dir_all(site.path("zk")).unwrap();
 
     site.start(3).ends_with(0);
+    // The server would not give up its data for an ensemble without any.
+    client(&site, 3).create("/together", b"", 0);
     site.cluster("stop").ends_with(0);
     start_without(&site, 1);
     fs::remove_dir_all(site.path(version)).unwrap();

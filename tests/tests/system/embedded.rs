@@ -189,11 +189,12 @@ async fn full_disk_is_reported_to_the_application() {
 }
 
 #[tokio::test]
-async fn member_with_a_wiped_or_foreign_directory_gets_the_data_of_its_ensemble() {
-    let (service, other) = (Service::new(3), Service::new(3));
-    let foreign_servers = other.start_all().await;
+async fn member_with_a_wiped_or_tried_out_directory_gets_the_data_of_its_ensemble() {
+    let service = Service::new(3);
+    let laptop = Service::new(1);
+    let foreign_servers = laptop.start_all().await;
     for name in ["/foreign", "/longer", "/history"] {
-        create(&foreign_servers[2], name).await;
+        create(&foreign_servers[0], name).await;
     }
     shut_down(foreign_servers).await;
 
@@ -203,7 +204,9 @@ async fn member_with_a_wiped_or_foreign_directory_gets_the_data_of_its_ensemble(
         servers.pop().unwrap().shutdown().await.unwrap();
         fs::remove_dir_all(service.home.path("3")).unwrap();
         if is_foreign {
-            fs::rename(other.home.path("3"), service.home.path("3")).unwrap();
+            fs::create_dir(service.home.path("3")).unwrap();
+            let data = laptop.home.path("1/version-2");
+            fs::rename(data, service.home.path("3/version-2")).unwrap();
         }
         servers.push(service.serving(3).await);
         for server in &servers {

@@ -437,7 +437,7 @@ fn member_with_a_newer_epoch(procedure: &mut Procedure) {
     }
 }
 
-/// A standalone server grows in the wrong order: the new servers have elected a leader without it.
+/// A standalone server grows in the wrong order: the new servers have served clients without it.
 fn replaced_data(procedure: &mut Procedure) {
     let hosts = Hosts::new(3, "unanimousBootstrap=false");
     let ensemble = hosts.run_first_alone();
@@ -446,8 +446,8 @@ fn replaced_data(procedure: &mut Procedure) {
     hosts.on(&[1], "rm /var/lib/quorate/version-2/highWatermarks");
     hosts.home(1).write("zoo.cfg", &ensemble);
     hosts.start(&[2, 3]);
-    // A session would be a transaction, after which the leader sends a snapshot instead of TRUNC.
-    hosts.await_output(2, "quorate-server status zoo.cfg", "Mode: ");
+    // The first server would not give up its data for an ensemble without any.
+    hosts.create(2, "/early");
     hosts.start(&[1]);
     assert!(!hosts.has(1, "/alone"));
     let copy = hosts.assert_copy_has(1, "/alone");

@@ -31,8 +31,9 @@ impl View {
         let own = self.candidacy;
         let own_epoch = i64::from(own.current_epoch);
         let is_not_behind = match vote.state {
+            // The sender may be relaying the member's own vote. Only an abstention has a negative zxid.
             Role::Looking => {
-                vote.zxid > Zxid(0) && (own_epoch, own.last_zxid) >= (vote.epoch, vote.zxid)
+                vote.zxid >= Zxid(0) && (own_epoch, own.last_zxid) >= (vote.epoch, vote.zxid)
             }
             // This vote has the leader's epoch, but the zxid with which that leader was elected.
             Role::Following | Role::Leading => vote.is_serving && own_epoch > vote.epoch,

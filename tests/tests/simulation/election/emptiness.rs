@@ -49,6 +49,21 @@ fn restart_of_an_empty_ensemble_brings_the_data_back() {
 }
 
 #[test]
+fn restart_of_the_leader_brings_the_data_back_to_an_ensemble_without_transactions() {
+    play(STATIC, |op| {
+        lose_two_disks(op, 1);
+        for _ in 0..3 {
+            op.stop(&[1, 2]);
+            op.boot(&[1, 2]);
+        }
+        op.boot(&[3]);
+        op.stop(&[2]);
+        op.boot(&[2]);
+        op.expect_service(THREE);
+    });
+}
+
+#[test]
 fn last_copy_outlasts_an_ensemble_that_clients_have_written_to() {
     play(STATIC, |op| {
         lose_two_disks(op, 1);
