@@ -365,7 +365,7 @@ async fn race_canary(
     expected: Duration,
     params: &HandshakeParams,
 ) -> Result<Handshake, ConnectError> {
-    let Some(canary) = canary else {
+    let Some(mut canary) = canary else {
         return pending().await;
     };
     if params.session.is_none() {

@@ -32,13 +32,16 @@ pub(super) struct Heartbeats {
     pub(super) pings: VecDeque<Instant>,
     /// When the `sync` heartbeat in flight was sent.
     sync_sent: Option<Instant>,
+    /// The offset of the end of that heartbeat in the connection's output.
+    sync_end: u64,
     /// When the first of the consecutive `sync` heartbeats that the server rejected was sent.
     rejected_since: Option<Instant>,
     /// Whether the client is about to give up waiting for a `sync` heartbeat to succeed.
     pub(super) is_late: bool,
     /// Whether failing over could reach another server. If not, the client keeps waiting.
     has_alternative: bool,
-    /// When the last bytes of a reply arrived. Pings and events do not count once complete.
+    /// When the last bytes of a reply arrived, or the last bytes ahead of a `sync` heartbeat were
+    /// sent. Pings and events do not count once complete.
     pub(super) progress: Instant,
     /// When the next `sync` heartbeat is due, if the session is held then.
     next_sync: Instant,
@@ -58,6 +61,7 @@ impl Heartbeats {
             lease: SessionLease::new(timeout, margins, handshake_sent, now),
             pings: VecDeque::new(),
             sync_sent: None,
+            sync_end: 0,
             rejected_since: None,
             is_late: false,
             has_alternative: false,
@@ -127,6 +131,16 @@ impl Heartbeats {
         if self.sync_sent.is_none() && now >= self.next_sync {
             pipeline.sync(Extensions::PATH, Role::Heartbeat);
             self.sync_sent = Some(now);
+            self.sync_end = pipeline.wire.end();
+        }
+    }
+
+    /// Records that the socket has accepted the output up to the offset `sent`.
+    pub(super) fn wrote(&mut self, sent: u64) {
+        self.last_sent = Instant::now();
+        // On a slow link, the heartbeat waits behind a large request that the server is receiving.
+        if sent < self.sync_end {
+            self.progress = self.last_sent;
         }
     }
 

@@ -9,8 +9,8 @@ use quorate_testkit::soon;
 use tokio::time::{Instant, sleep};
 
 use super::heartbeats::report_renewal;
-use super::network::client_builder;
-use super::server::{Peer, Request, SESSION, Server, connect_with, stat};
+use super::network::{BUFFER_BYTES, client_builder};
+use super::server::{Peer, Request, SESSION, Server, connect_with, connected_to_one_of_two, stat};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,6 +29,7 @@ async fn serve_canary(server: &Server) {
     let mut canary = server.accept().await;
     assert_eq!(canary.hello().await.session, 0);
     canary.answer_hello(SESSION + 1, TIMEOUT, false).await;
+    canary.answer(OpCode::Sync, &"/").await;
     canary.answer(OpCode::CloseSession, &Nothing).await;
 }
 
@@ -69,6 +70,31 @@ async fn holder_stays_if_a_waking_server_responds_to_the_canary_first() {
     // The canary's response is no evidence about the next pause either.
     peer.expect(OpCode::Sync).await;
     sleep(TIMEOUT / 2).await;
+    assert_eq!(client.state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_stays_if_the_canary_gets_a_session_but_no_response_from_the_leader() {
+    let server = Server::start();
+    let (client, _hold, _peer, _) = holder(&server).await;
+    let sent = Instant::now();
+    while sent.elapsed() < TIMEOUT / 2 {
+        server.serve(TIMEOUT).await.gone().await;
+    }
+    assert_eq!(client.state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_stays_while_its_heartbeat_waits_behind_a_slow_upload() {
+    let (client, mut peer, _servers) = connected_to_one_of_two(TIMEOUT).await;
+    let data = vec![0; BUFFER_BYTES / 2];
+    let _writes = Vec::from_iter((0..3).map(|_| client.set_data("/a", &data[..], None)));
+    sleep(Duration::from_millis(1)).await;
+    let _hold = client.hold_session();
+    for _ in 0..10 {
+        sleep(TIMEOUT / 20).await;
+        peer.discard(data.len() / 20).await;
+    }
     assert_eq!(client.state(), State::Connected);
 }
 

@@ -260,6 +260,11 @@ impl Peer {
         self.stream.shutdown().await.unwrap();
     }
 
+    /// Receives this many bytes, and ignores them.
+    pub(crate) async fn discard(&mut self, bytes: usize) {
+        self.stream.read_exact(&mut vec![0; bytes]).await.unwrap();
+    }
+
     /// Waits until the client closes the connection, discarding its input.
     pub(crate) async fn gone(mut self) {
         while self.frame().await.is_some() {}

@@ -292,7 +292,7 @@ impl Connection {
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let written = self.pipeline.wire.poll_write(cx);
         if written.is_ready() {
-            self.heartbeats.last_sent = Instant::now();
+            self.heartbeats.wrote(self.pipeline.wire.sent());
         }
         written
     }
