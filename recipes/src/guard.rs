@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::mem::take;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -247,11 +248,11 @@ impl Guard {
     /// The guard becomes lost before the ensemble can expire the session and grant the resource to
     /// another client, even if this client receives nothing. Only heartbeats confirmed by the
     /// leader count, because the connected server may itself be partitioned. Without confirmation,
-    /// the guard is lost after 70 to 80 % of the session timeout, or 30 to 40 % with Apache
+    /// the guard is lost after 70 to 80 % of the session timeout, or 50 to 60 % with Apache
     /// ZooKeeper and Quorate before 0.4; see [`valid_until`](Guard::valid_until) and the
-    /// [timeline](crate::guide#timeline-of-a-guard). The holder then has the
-    /// [guard margin](Client::guard_margin) to stop, by default a fifth of the timeout. Dropping the
-    /// guard ends that time early.
+    /// [timeline](crate::guide#timeline-of-a-guard). The holder then has
+    /// [time to stop](quorate_client::ClientBuilder::guard_margin), by default a fifth of the timeout.
+    /// Dropping the guard ends that time early.
     ///
     /// # Apache ZooKeeper
     ///
@@ -265,9 +266,16 @@ impl Guard {
     }
 
     /// Ends the guard and all its clones, and returns the znode without deleting it. Fails if the
-    /// guard is lost.
+    /// guard is lost. Work that runs on a clone continues, because it may be the caller.
     pub(crate) fn into_node(self) -> Result<Protected, Error> {
+        self.check()?;
+        self.hold.is_completed.store(true, SeqCst);
         self.take_node()
+            .inspect_err(|_| self.hold.is_completed.store(false, SeqCst))
+    }
+
+    fn is_completed(&self) -> bool {
+        self.hold.is_completed.load(SeqCst)
     }
 
     fn take_node(&self) -> Result<Protected, Error> {
@@ -296,7 +304,13 @@ impl Guard {
         &self,
         start: impl FnOnce() -> F,
     ) -> Result<F::Output, Error> {
-        supervise(|| self.check(), self.lost(), start).await
+        self.check()?;
+        // The state changes after the flag, so it must be read first.
+        let check = || match self.check() {
+            Err(_) if self.is_completed() => Ok(()),
+            checked => checked,
+        };
+        supervise(check, self.lost(), start).await
     }
 
     /// Returns the error for a guard that was lost for `reason`.
@@ -493,6 +507,9 @@ impl Guard {
 
     /// Releases the guard after its work has finished, and waits only briefly for the reply.
     pub(crate) async fn release_after_work(self) {
+        if self.is_completed() {
+            return;
+        }
         // An enclosing timeout would discard the value of the work.
         let _finishing = finishing();
         let hold = Arc::clone(&self.hold);

@@ -84,7 +84,8 @@ impl MultiGuard {
     ///
     /// # Errors
     ///
-    /// Returns the first error of [`Guard::release`]. Nothing is held afterwards in any case.
+    /// Returns the first error of [`Guard::release`]. In any case, only other clones can
+    /// still keep a resource afterwards.
     ///
     /// # Cancel safety
     ///

@@ -19,6 +19,7 @@ use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::in_doubt::InDoubt;
 use crate::internal::writes::path_creation::create_parents;
 use crate::payload::{Json, decode};
 
@@ -184,13 +185,15 @@ impl Cluster {
     ) -> Result<bool, Error> {
         let path = child(&self.folder(folder), name)?;
         let options = CreateOptions::new(CreateMode::Persistent).acl(self.acls());
-        let create = || self.client().create(&path, data, options);
+        let in_doubt = InDoubt::default();
+        let create = || in_doubt.note(self.client().create(&path, data, options));
         let mut backoff = Backoff::default();
         loop {
             match Requests::new(self.client()).retry_idempotent(create).await {
                 Err(ClientError::NodeExists { .. }) => return Ok(false),
                 Err(ClientError::NoNode { .. }) => self.create_folder(folder).await?,
-                created => return Ok(created.map(|_| true)?),
+                Err(error) => return Err(in_doubt.or(error.into())),
+                Ok(_) => return Ok(true),
             }
             backoff.wait().await;
         }

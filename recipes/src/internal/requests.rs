@@ -1,5 +1,7 @@
 //! The one way in which recipes make requests.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_client::{Client, Error as ClientError, OneshotWatch, RetryPolicy, Stat};
 
@@ -9,8 +11,8 @@ use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::in_doubt::InDoubt;
 
 tokio::task_local! {
-    /// Set while an attempt of [`Requests::in_any_session`] runs.
-    pub(crate) static IN_ANY_SESSION: ();
+    /// The writes that attempts of [`Requests::in_any_session`] have left in doubt.
+    pub(crate) static IN_ANY_SESSION: Arc<InDoubt>;
 }
 
 /// The data and stat of a znode; `None` if it does not exist.
@@ -69,9 +71,11 @@ impl<'a> Requests<'a> {
         let written = optional(self.retry_idempotent(set).await);
         match written.map_err(Error::from) {
             Ok(stat) => Ok(stat.is_some()),
-            // The next session repeats the write, which settles the doubt.
+            // The expiry must reach the enclosing loop, which then repeats the write.
             Err(error @ Error::Client(ClientError::SessionExpired { .. }))
-                if IN_ANY_SESSION.try_with(|()| ()).is_ok() =>
+                if IN_ANY_SESSION
+                    .try_with(|all| all.include(&in_doubt))
+                    .is_ok() =>
             {
                 Err(error)
             }

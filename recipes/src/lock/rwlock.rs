@@ -259,11 +259,11 @@ impl WriteGuard {
     /// # Errors
     ///
     /// [`Error::Lost`] if the lock was lost, or [`Error::Client`] if a server rejects the request.
-    /// The lock is not held after an error.
+    /// After an error, only other clones can still keep the lock.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the lock.
+    /// This method is cancel safe. Dropping the future drops this guard.
     pub async fn downgrade(self) -> Result<Guard, Error> {
         let WriteGuard { guard, settings } = self;
         guard.check()?;

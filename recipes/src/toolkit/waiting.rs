@@ -1,5 +1,6 @@
 //! Waiting for other clients, across sessions and within a timeout.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::{EventKind, Stat};
@@ -9,6 +10,7 @@ use crate::internal::requests::{IN_ANY_SESSION, Requests, optional};
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::timeout::within;
 use crate::internal::writes::cleanup::after_cleanups;
+use crate::internal::writes::in_doubt::InDoubt;
 
 impl Requests<'_> {
     /// Waits until `condition` returns a value for the data and stat of a znode, which are `None`
@@ -96,7 +98,9 @@ impl Requests<'_> {
         attempt: impl FnMut() -> F,
     ) -> Result<T, Error> {
         let attempts = in_any_session(self.client, attempt);
-        IN_ANY_SESSION.scope((), attempts).await
+        let in_doubt = Arc::new(InDoubt::default());
+        let result = IN_ANY_SESSION.scope(Arc::clone(&in_doubt), attempts).await;
+        result.map_err(|error| in_doubt.or(error))
     }
 
     /// Runs `attempt` with a [timeout](crate#timeouts) that limits its waits for other clients: those

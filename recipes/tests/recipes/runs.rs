@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_recipes::toolkit::Ephemeral;
 use quorate_recipes::{
-    Acl, Client, Election, Error, Guard, Job, Lock, MultiLock, Outcome, Perms, ReentrantLock,
-    RwLock, Semaphore, SimpleLock,
+    Acl, Client, Election, Error, Guard, Job, Lock, MultiLock, Outcome, Perms, Queue,
+    ReentrantLock, RwLock, Semaphore, SimpleLock,
 };
 use quorate_testkit::{assert_matches, soon, spawn};
 use tokio::sync::oneshot;
@@ -108,9 +108,9 @@ async fn finished_work_returns_its_value_without_a_server() {
     for is_silent in [false, true] {
         let fail = || {
             if is_silent {
-                relay.freeze()
+                relay.freeze();
             } else {
-                relay.cut()
+                relay.cut();
             }
         };
         let guard = lock(&client).acquire().await.unwrap();
@@ -253,4 +253,15 @@ async fn timeout_does_not_deny_the_work_that_it_cancels() {
     let error = requests.timeout(PATH, Duration::from_millis(1), run).await;
     assert_matches!(&error, Err(Error::TimedOut { .. }));
     assert_eq!(error.unwrap_err().outcome(), Outcome::Unknown);
+}
+
+#[tokio::test]
+async fn work_can_complete_the_queue_item_that_it_runs_on() {
+    let (_server, client) = one_client().await;
+    let queue = Queue::<String>::new(&client, PATH);
+    queue.put(&"payment".to_owned()).await.unwrap();
+    let item = queue.take().await.unwrap();
+    let done = Guard::clone(&item).run(async move |_| item.done().await);
+    soon("the work", done).await.unwrap().unwrap();
+    assert!(queue.try_take().await.unwrap().is_none());
 }

@@ -4,7 +4,7 @@
 use std::future::{Future, pending, poll_fn};
 use std::mem::discriminant;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -82,6 +82,8 @@ pub(crate) struct Hold {
     state: watch::Sender<HoldState>,
     /// When the hold was lost, or its deadline if that was earlier.
     ended: OnceLock<Instant>,
+    /// Whether the holder has ended the hold by completing its purpose, such as a queue item.
+    pub(crate) is_completed: AtomicBool,
     revoked: watch::Sender<bool>,
     /// `None` once the hold is lost.
     held: Mutex<Option<HeldNode>>,
@@ -261,6 +263,7 @@ impl Hold {
             guards: AtomicUsize::new(1),
             state: watch::Sender::new(HoldState::Held),
             ended: OnceLock::new(),
+            is_completed: AtomicBool::new(false),
             revoked: watch::Sender::new(false),
             held: Mutex::new(Some(HeldNode {
                 watch: confirmed.watch,

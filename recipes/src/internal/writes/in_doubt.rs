@@ -21,9 +21,18 @@ impl InDoubt {
         })
     }
 
+    /// Takes over the doubt of `other`, if it has any.
+    pub(crate) fn include(&self, other: &InDoubt) {
+        let error = other.0.lock().take();
+        if error.is_some() {
+            *self.0.lock() = error;
+        }
+    }
+
     /// Returns the error of the attempt in doubt, if there was one and `error` would deny it.
-    pub(crate) fn or(self, error: Error) -> Error {
-        match self.0.into_inner() {
+    pub(crate) fn or(&self, error: Error) -> Error {
+        let in_doubt = self.0.lock().take();
+        match in_doubt {
             Some(unknown) if error.outcome() == Outcome::DidNotHappen => unknown.into(),
             _ => error,
         }
