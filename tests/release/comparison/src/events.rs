@@ -58,6 +58,18 @@ impl Events {
         subjects.map(|number| number.parse().unwrap()).collect()
     }
 
+    /// Returns the durations of the calls in the window. A failed call lasts until the program's next
+    /// successful one, or a build that gives up early would look faster than one that waits.
+    pub(crate) fn call_durations(&self, window: &Window) -> Vec<f64> {
+        let mut durations = self.numbers("called", window);
+        for failure in self.of("unanswered").filter(|it| window.contains(&it.time)) {
+            let next = self.of("answered").find(|it| it.time > failure.time);
+            let end = next.map_or(window.end, |it| it.time.min(window.end));
+            durations.push(failure.subject.parse::<f64>().unwrap() + end - failure.time);
+        }
+        durations
+    }
+
     /// Returns the longest time without an event of a kind, as the mean over its subjects.
     pub(crate) fn longest_gap(&self, kind: &str, window: &Window) -> f64 {
         let longest = |subject| max(&self.gaps(kind, subject, window));
@@ -154,6 +166,14 @@ mod tests {
         let events = Events::parse(&[holder(1, &[0.5, 1.0, 1.5, 2.0])]);
         assert_eq!(events.longest_gap("held", &(1.0..5.0)), 3.0);
         assert_eq!(events.unheld_share(&(1.0..5.0)), 75.0);
+    }
+
+    #[test]
+    fn failed_call_lasts_until_the_next_successful_one() {
+        let log = "@ 3000000 called 2\n@ 3000000 unanswered 2\n@ 7000000 answered 0.1\n";
+        let events = Events::parse(&[log.to_owned()]);
+        assert_eq!(max(&events.call_durations(&(0.0..9.0))), 6.0);
+        assert_eq!(max(&events.call_durations(&(0.0..5.0))), 4.0);
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Aftermath {
         let value = |outcome| match outcome {
             Outcome::Exits => exits as f64,
             Outcome::FailedCalls => events.within("failed", window).len() as f64,
-            Outcome::SlowestCall => match &events.numbers("called", window)[..] {
+            Outcome::SlowestCall => match &events.call_durations(window)[..] {
                 [] => length,
                 durations => max(durations),
             },

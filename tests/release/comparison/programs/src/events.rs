@@ -32,8 +32,17 @@ pub(crate) async fn timed<T, E: Display>(call: impl Future<Output = Result<T, E>
     let mut call = pin!(call);
     loop {
         let result = timeout(REPORT_INTERVAL, &mut call).await;
-        report("called", started.elapsed().as_secs_f64());
+        let seconds = started.elapsed().as_secs_f64();
+        report("called", seconds);
         if let Ok(result) = result {
+            report(
+                if result.is_ok() {
+                    "answered"
+                } else {
+                    "unanswered"
+                },
+                seconds,
+            );
             return checked(result);
         }
     }
