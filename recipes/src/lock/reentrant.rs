@@ -77,11 +77,11 @@ impl ReentrantLock {
         let mut held = slot.lock().await;
         if let Some(guard) = Guard::upgrade(&held) {
             guard.check()?;
-            return Ok(ReentrantGuard { guard });
+            return Ok(ReentrantGuard(guard));
         }
         let guard = self.lock.acquire().await?;
         *held = Arc::downgrade(&guard.hold);
-        Ok(ReentrantGuard { guard })
+        Ok(ReentrantGuard(guard))
     }
 }
 
@@ -92,9 +92,7 @@ fn is_held(slot: &Slot) -> bool {
 /// A guard of a [`ReentrantLock`]. The lock is released when the owner's last guard is dropped.
 #[derive(Debug, Clone)]
 #[must_use = "dropping the last guard releases the lock"]
-pub struct ReentrantGuard {
-    guard: Guard,
-}
+pub struct ReentrantGuard(Guard);
 
 impl ReentrantGuard {
     /// Runs `work` while the lock is held, and then releases this guard; see [`Guard::run`].
@@ -104,7 +102,7 @@ impl ReentrantGuard {
     /// Same as [`Guard::run`].
     pub async fn run<T>(self, work: impl AsyncFnOnce(&ReentrantGuard) -> T) -> Result<T, Error> {
         let done = self.supervise(|| work(&self)).await?;
-        self.guard.release_after_work().await;
+        self.0.release_after_work().await;
         Ok(done)
     }
 
@@ -115,7 +113,7 @@ impl ReentrantGuard {
     ///
     /// Same as [`Guard::release`].
     pub async fn release(self) -> Result<(), Error> {
-        self.guard.release().await
+        self.0.release().await
     }
 }
 
@@ -123,6 +121,6 @@ impl Deref for ReentrantGuard {
     type Target = Guard;
 
     fn deref(&self) -> &Guard {
-        &self.guard
+        &self.0
     }
 }
