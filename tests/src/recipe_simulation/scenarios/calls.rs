@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_recipes::client::Error as ClientError;
+use quorate_proto::ErrorCode;
+use quorate_recipes::client::{Error as ClientError, Outcome};
 use quorate_recipes::{Client, Error, State};
 use quorate_simulation::executor::lock;
 use quorate_simulation::world::Host;
@@ -50,9 +51,14 @@ impl<'a> Period<'a> {
             Error::Client(ClientError::ReadOnly { .. }) => self.host.world.read_only,
             Error::Client(error) => {
                 let is_provoked = |code| lock(&self.host.world.ensemble).has_provoked(code);
+                // A write whose reply was lost stays in doubt if a server rejects its retry.
+                let is_in_doubt = matches!(error, ClientError::ConnectionLoss { .. })
+                    && error.outcome() == Outcome::Unknown
+                    && (is_provoked(ErrorCode::NO_AUTH) || is_provoked(ErrorCode::QUOTA_EXCEEDED));
                 error.is_session_over()
                     || (error.is_transient() && self.client.state().is_over())
                     || error.code().is_some_and(is_provoked)
+                    || is_in_doubt
             }
             _ => false,
         }
