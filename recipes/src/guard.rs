@@ -18,6 +18,7 @@ use crate::internal::grants::hold::{
 };
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
+use crate::internal::grants::supervision::supervise;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::timeout::finishing;
 use crate::internal::writes::in_doubt::InDoubt;
@@ -577,25 +578,5 @@ impl Drop for Guard {
             self.hold.lose(LostReason::Released);
             self.hold.release_session();
         }
-    }
-}
-
-/// Runs the work that `start` returns, and cancels it when `lost` resolves. `check` fails from then
-/// on.
-pub(crate) async fn supervise<F: Future>(
-    check: impl Fn() -> Result<(), Error>,
-    lost: impl Future<Output = LostReason>,
-    start: impl FnOnce() -> F,
-) -> Result<F::Output, Error> {
-    check()?;
-    let loss = async {
-        lost.await;
-        check()
-    };
-    tokio::select! {
-        biased;
-        Err(error) = loss => Err(error),
-        // Work that blocks its thread can outlast the guard within one poll.
-        done = start() => check().map(|()| done),
     }
 }

@@ -7,8 +7,9 @@ use futures::future::{join_all, select_all};
 
 use crate::error::{Error, LostReason};
 use crate::fencing::FencedTransaction;
-use crate::guard::{Guard, supervise};
+use crate::guard::Guard;
 use crate::internal::grants::hold::HoldState;
+use crate::internal::grants::supervision::supervise;
 
 /// A guard for several resources, such as the permits of a [`Semaphore`](crate::Semaphore) or the
 /// locks of a [`MultiLock`](crate::MultiLock). It is lost as soon as any of them is.

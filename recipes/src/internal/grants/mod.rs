@@ -5,4 +5,5 @@ pub(crate) mod hold;
 pub(crate) mod poll_watchdog;
 pub(crate) mod role;
 pub(crate) mod succession;
+pub(crate) mod supervision;
 pub(crate) mod wait_queue;
