@@ -143,7 +143,11 @@ impl Encounter<'_> {
         }
         let are_ours_newer_lines =
             self.ours().origin().is_lines() && self.ours().version > self.theirs.version;
-        if are_ours_newer_lines && self.serves_separately() {
+        // Rule `recovered-lines`: lines that the survivors of a recovery use are meant to replace the
+        // lost members. A member may adopt them before it has the epoch of the recovery.
+        let are_ours_recovered =
+            is_across_recovery(self.their_epoch(), self.ours().version.epoch());
+        if are_ours_newer_lines && !are_ours_recovered && self.serves_separately() {
             return Conflict::OurLinesReplacedTheirs;
         }
         if !self.view.is_newer(&self.theirs) || !self.is_our_leader_contested() {

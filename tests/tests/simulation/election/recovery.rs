@@ -123,6 +123,31 @@ fn lost_member_relays_the_recovery() {
     });
 }
 
+/// Server 1 has adopted the survivor's configuration, but not yet its epoch, when it receives the
+/// votes of the other lost members, which still serve.
+#[test]
+fn lost_member_keeps_following_a_regenerated_survivor() {
+    play(RECONFIG, |op| {
+        deploy_and_grow(op);
+        op.partition(FOUR, &[5]);
+        op.recover(&[5]);
+        op.regenerate(&[5], &voters(&[5]));
+        op.start(&[5]);
+        op.write(5);
+        op.heal();
+        op.partition(&[2, 3, 4], &[5]);
+        op.wait_until(|op| stored(op, 1) == stored(op, 5));
+        op.partition(&[1], &[5]);
+        op.pass(100 * MILLI);
+        op.stop(&[1]);
+        op.start(&[1]);
+        op.pass(SECOND);
+        op.stop(&[2, 3, 4]);
+        op.heal();
+        op.expect_service(&[1, 5]);
+    });
+}
+
 #[test]
 fn lost_member_does_not_stop_an_empty_survivor() {
     play(RECONFIG, |op| {
