@@ -98,7 +98,8 @@
 //! A session with a live [`SessionHold`], such as that of a lock guard in `spawn_blocking`,
 //! outlives the runtime. The client reports [`State::Closed`] and accepts no requests, but a thread
 //! keeps sending heartbeats on the current connection, and dropping the last hold closes the
-//! session. If that connection fails, or if the hold is never dropped, the session expires.
+//! session. That drop waits up to a second for the server. If the connection fails, or if the hold is
+//! never dropped, the session expires.
 //!
 //! # TLS and SASL
 //!
