@@ -58,6 +58,17 @@ impl PeerState {
         self.write_identity(id, epoch, proposal);
     }
 
+    /// Makes the member's id hold in `epoch` too, if its leader is of the same ensemble.
+    pub(super) fn extend_id(&mut self, epoch: u32, leaders: EnsembleId) {
+        let own = self.ensemble_id();
+        let is_same_ensemble = leaders != EnsembleId::NONE
+            && leaders.restore_epoch == own.restore_epoch
+            && !leaders.is_foreign(own);
+        if is_same_ensemble && !self.has_left() {
+            self.take_id(epoch, own);
+        }
+    }
+
     /// Stores the id that the leader of `epoch` has proposed.
     pub(super) fn accept_id(&mut self, epoch: u32, id: EnsembleId) {
         // Rule `agreement`: another leader may still choose another number.

@@ -458,6 +458,9 @@ impl Learner {
         }
         self.epoch = epoch;
         self.features = features;
+        // Rule `id-before-history`: after a crash, a logged transaction of this epoch makes it the
+        // current one, and an id that ended with the previous epoch would expire.
+        member.extend_id(epoch, self.ensemble_id);
         let is_new = epoch > member.requested_epochs.accepted;
         if is_new {
             member.write_epoch(EpochFile::Accepted, epoch);

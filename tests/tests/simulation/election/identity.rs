@@ -144,6 +144,26 @@ fn stale_id_after_a_rollback_keeps_no_member_from_a_quorum() {
     });
 }
 
+/// A server that restarts with transactions of a newer epoch raises its current epoch to theirs.
+#[test]
+fn id_survives_a_crash_during_synchronization() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        let id = op.peer(1, QuorumPeer::ensemble_id);
+        for delay in 0..10 {
+            op.stop(THREE);
+            op.start(&[2, 3]);
+            op.expect_service(&[2, 3]);
+            let epoch = op.peer(2, QuorumPeer::epoch);
+            op.start(&[1]);
+            op.wait_until(|op| op.peer(1, |it| it.last_zxid().epoch()) == epoch);
+            op.pass(delay * MILLI / 4);
+            restart(op, &[1]);
+            assert_eq!(op.peer(1, QuorumPeer::ensemble_id), id);
+        }
+    });
+}
+
 #[test]
 fn servers_that_were_each_tried_out_alone_form_an_ensemble() {
     play(RECONFIG, |op| {
