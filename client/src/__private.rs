@@ -2,9 +2,13 @@
 //!
 //! They are functions, because a hidden method would shadow an application's extension trait.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::builder::ClientBuilder;
 use crate::client::Client;
+use crate::error::Error;
+pub use crate::session_file::reaper::{Reaped, Reaper};
 pub use crate::subtree::{Subtree, ensure_path, list_subtree};
 pub use crate::value_watch::{ValueChange, ValueWatch};
 
@@ -12,4 +16,13 @@ pub use crate::value_watch::{ValueChange, ValueWatch};
 /// [`Client::guard_margin`], it does not depend on how much of that time the deadline includes.
 pub fn time_to_stop(client: &Client) -> Duration {
     client.shared().status.margins().time_to_stop()
+}
+
+/// Returns a reaper for a session file, with the TLS settings and credentials of `builder`.
+///
+/// # Errors
+///
+/// [`Error::TlsFile`] if a certificate or key cannot be loaded.
+pub fn reaper(mut builder: ClientBuilder, file: PathBuf) -> Result<Reaper, Error> {
+    Ok(Reaper::new(file, builder.take_access()?))
 }

@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Write};
+use std::mem::take;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,9 +29,14 @@ use crate::session::driver::Driver;
 use crate::session::renewal::{Scope, SessionRenewer};
 use crate::session::shared::{Common, Settings};
 use crate::session::status::{Session, Status};
+use crate::session_file::Access;
+use crate::session_file::owner::{Claim, SessionFile};
 
 /// The longest session timeout that the protocol can express: 31 bits of milliseconds.
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
+
+/// The longest time for which a client delays its own session to close its predecessor's.
+const MAX_PREDECESSOR_WAIT: Duration = Duration::from_secs(2);
 
 /// Configures a [`Client`]. The defaults suit most applications.
 ///
@@ -57,6 +64,7 @@ pub struct ClientBuilder {
     connect_timeout: Option<Duration>,
     fail_fast: bool,
     session: Option<Session>,
+    session_file: Option<PathBuf>,
     credentials: Vec<Credential>,
     chroot: Option<String>,
     read_only: bool,
@@ -103,6 +111,7 @@ impl Default for ClientBuilder {
             connect_timeout: None,
             fail_fast: false,
             session: None,
+            session_file: None,
             credentials: Vec::new(),
             chroot: None,
             read_only: false,
@@ -184,6 +193,27 @@ impl ClientBuilder {
     /// stay blocked until the session ends.
     pub fn session(mut self, session: Session) -> Self {
         self.session = Some(session);
+        self
+    }
+
+    /// Records the client's session in a file, so that its locks pass on in milliseconds if the process
+    /// is killed, and not after the session timeout.
+    ///
+    /// The client holds an exclusive lock on the file until it ends. Whoever obtains that lock next
+    /// knows that the client is gone, and closes its session. That is either the next client with the
+    /// same file, before it connects, or `quorate-cli reap`. A paused process keeps its session. If the
+    /// owner is still running, [`connect`](Self::connect) waits for it until the connect timeout.
+    ///
+    /// Child processes and requests to other systems can outlive a killed process, and they no longer
+    /// have the session timeout in which to end. Protect those systems with fencing tokens.
+    ///
+    /// Give each client its own file, in an existing directory on a local disk. It holds the session's
+    /// password, so only its owner can read it. [`detach`](Client::detach) deletes it.
+    ///
+    /// The client logs a warning and leaves the session to expire if the file is a copy, dates from
+    /// before a reboot, or cannot be written. It does the same on platforms other than Linux.
+    pub fn session_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.session_file = Some(path.into());
         self
     }
 
@@ -373,7 +403,8 @@ impl ClientBuilder {
     /// - [`Error::InvalidConnectString`] or [`Error::InvalidPath`] if the connect string or the
     ///   chroot is invalid.
     /// - [`Error::TlsFile`] if a certificate or key cannot be loaded.
-    /// - [`Error::Connect`] if no server responds within the connect timeout.
+    /// - [`Error::Connect`] if no server responds within the connect timeout, or if the
+    ///   [session file](Self::session_file) stays locked for that long.
     /// - [`Error::SessionExpired`] if the session has already expired, and it was either resumed or
     ///   is not [renewed](Self::renew_session).
     /// - [`Error::AuthFailed`] or [`Error::SaslFailed`] if the servers reject a credential.
@@ -436,6 +467,21 @@ impl ClientBuilder {
         self.start(servers).map(|(client, _)| client)
     }
 
+    /// Checks the TLS files, and takes all that authenticates the client.
+    pub(crate) fn take_access(&mut self) -> Result<Access, Error> {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.security.tls {
+            tls.check()?;
+        }
+        let mut security = take(&mut self.security);
+        security.kerberos = self.kerberos.take().map(Kerberos::new).map(Arc::new);
+        let credentials = take(&mut self.credentials);
+        Ok(Access {
+            security,
+            credentials,
+        })
+    }
+
     fn start(mut self, servers: &str) -> Result<(Client, Arc<Status>), Error> {
         let ConnectString {
             mut servers,
@@ -445,17 +491,24 @@ impl ClientBuilder {
             path::validate(inner)?;
             chroot = chroot.enter(inner);
         }
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.security.tls {
-            tls.check()?;
-        }
-        self.security.kerberos = self.kerberos.map(Kerberos::new).map(Arc::new);
+        let access = self.take_access()?;
         if self.shuffle {
             fastrand::shuffle(&mut servers);
         }
         let host = self
             .host
             .unwrap_or_else(|| Host::Runtime(Handle::current()));
+        let session_file = self.session_file.map(|path| {
+            let connect_timeout = self.connect_timeout.unwrap_or(self.session_timeout);
+            let claim = Claim {
+                host: host.clone(),
+                access: access.clone(),
+                servers: servers.clone(),
+                resumed: self.session.as_ref().map(Session::id),
+                patience: MAX_PREDECESSOR_WAIT.min(connect_timeout / 4),
+            };
+            SessionFile::new(path, claim)
+        });
         let settings = Settings {
             servers,
             timeout: self.session_timeout,
@@ -464,12 +517,12 @@ impl ClientBuilder {
                 .connect_timeout
                 .filter(|limit| *limit < self.session_timeout),
             read_only: self.read_only,
-            credentials: self.credentials,
+            credentials: access.credentials,
             saved: self.session,
             max_in_flight: self.max_queued,
             max_reply: self.max_reply,
             recover_lost_replies: self.recover_lost_replies,
-            security: self.security,
+            security: access.security,
         };
         let common = Common {
             host,
@@ -482,6 +535,7 @@ impl ClientBuilder {
                 .then_some(|shared, secure| Box::pin(membership::follow(shared, secure))),
             attachments: Default::default(),
             detaching: Default::default(),
+            session_file,
         };
         let (shared, mut driver) = Driver::new(Arc::new(common), settings);
         let status = Arc::clone(&shared.status);

@@ -95,6 +95,9 @@
 //! crash, an unhandled signal or [`std::process::exit`].
 //! [`detach`](Client::detach) leaves a session open so that it can be resumed.
 //!
+//! With a [session file](ClientBuilder::session_file), the next process closes the session of one that
+//! has crashed, so nothing waits for the expiry.
+//!
 //! A session with a live [`SessionHold`], such as that of a lock guard in `spawn_blocking`,
 //! outlives the runtime. The client reports [`State::Closed`] and accepts no requests, but a thread
 //! keeps sending heartbeats on the current connection, and dropping the last hold closes the
@@ -179,6 +182,7 @@ mod platform;
 mod reply;
 mod retry;
 mod session;
+mod session_file;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;

@@ -303,6 +303,9 @@ impl Client {
         let (reply, detached) = oneshot::channel();
         let shared = self.shared();
         let common = Arc::clone(&shared.common);
+        if let Some(file) = &common.session_file {
+            file.detach();
+        }
         shared.status.commit_last_transactions();
         common.detaching.send_replace(true);
         if common.detaching.receiver_count() == 0 {

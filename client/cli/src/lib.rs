@@ -6,6 +6,7 @@ mod connect;
 mod lock;
 mod output;
 mod platform;
+mod reap;
 mod repl;
 mod shell;
 mod syntax;
@@ -32,6 +33,7 @@ use crate::connect::wait::Settings;
 use crate::lock::{Contest, LockArgs};
 use crate::output::console::{BackgroundLog, Console, OutputFormat, note};
 use crate::platform::SupervisorArgs;
+use crate::reap::ReapArgs;
 use crate::repl::{interactive, script};
 use crate::shell::Shell;
 use crate::syntax::{duration, tokenize};
@@ -106,6 +108,9 @@ enum Command {
     /// Runs a command while holding leadership in an election.
     #[command(after_help = lock::HELP)]
     Elect(LockArgs),
+    /// Waits until the owner of a session file has ended, and closes its session.
+    #[command(after_help = reap::HELP)]
+    Reap(ReapArgs),
     /// Prints a completion script for a shell such as bash.
     Completions {
         #[arg(value_name = "SHELL")]
@@ -145,6 +150,7 @@ Examples:
   quorate-cli top                               live server activity
   quorate-cli doctor                            health check
   quorate-cli lock /locks/report -- ./report.sh run under a lock; see lock --help
+  quorate-cli reap --follow /run/app/session    pass on the locks of a process that dies
   quorate-cli bench --reads 90                  load test; see bench --help
 
 Exit codes: 0 success, 1 the command failed or is invalid, 127 unknown command.
@@ -181,6 +187,10 @@ pub fn main() -> ExitCode {
         }),
         Some(Command::Elect(args)) => with_shell(&options, |shell, runtime| {
             Ok(runtime.block_on(lock::run(shell, "elect", args, Contest::election))?)
+        }),
+        Some(Command::Reap(args)) => with_shell(&options, |shell, runtime| {
+            let limit = shell.settings.connect_timeout;
+            runtime.block_on(reap::run(args, shell.builder(), limit, &shell.console))
         }),
         Some(Command::Supervise(args)) => platform::supervise(args)
             .map(|()| ExitCode::SUCCESS)

@@ -69,6 +69,15 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
+    /// Returns a limit that the addresses share equally.
+    pub(crate) fn of(within: Duration) -> Self {
+        Limit {
+            within,
+            least: Duration::ZERO,
+            most: within,
+        }
+    }
+
     /// Returns the time limit for the next address, given the time `elapsed` and the number of
     /// addresses `left`. All addresses of the name belong to this many `hosts`.
     pub(crate) fn share(&self, elapsed: Duration, left: usize, hosts: usize) -> Duration {

@@ -19,6 +19,7 @@ use crate::net::transport::Security;
 use crate::retry::RetryPolicy;
 use crate::session::command::{Command, Control, Credential};
 use crate::session::status::{Session, Status};
+use crate::session_file::owner::SessionFile;
 use crate::watch::mailbox::OnDrop;
 
 /// The settings and state that all sessions of a client share.
@@ -34,6 +35,8 @@ pub(crate) struct Common {
     /// Whether the client is about to be detached; see
     /// [`watch_detach`](crate::Client::watch_detach).
     pub(crate) detaching: watch::Sender<bool>,
+    /// Every handle and hold keeps this alive, and with it the lock that protects the session.
+    pub(crate) session_file: Option<Arc<SessionFile>>,
 }
 
 /// The settings of the session task.

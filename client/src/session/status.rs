@@ -344,6 +344,10 @@ impl Status {
         self.live.lock().last_failure = Some(Arc::new(error));
     }
 
+    pub(crate) fn clear_failure(&self) {
+        self.live.lock().last_failure = None;
+    }
+
     /// Records that a server has rejected the client's credentials.
     pub(crate) fn denied(&self, error: Error) {
         self.live.lock().auth_failure = Some(error);

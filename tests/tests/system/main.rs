@@ -22,6 +22,7 @@ mod reconnects;
 mod recovery;
 mod releases;
 mod security;
+mod session_file;
 mod suspension;
 mod targets;
 mod unauthenticated_peers;

@@ -32,7 +32,7 @@ pub(crate) use self::types::{Outcome, ProcessUsage, SIGNALLED, SupervisorArgs};
 pub(crate) use self::windows::{
     HOME, Keys, Signals, Supervised, check_available, clone_stdin, create_private,
     die_of_interrupt, enable_escape_sequences, has_unread_input, host_name, own_cpu, process_usage,
-    read_password, supervise,
+    read_password, supervise, terminated,
 };
 #[cfg(unix)]
 pub(crate) use self::{
@@ -41,5 +41,6 @@ pub(crate) use self::{
     terminal::{Keys, enable_escape_sequences, read_password},
     unix::{
         HOME, check_available, clone_stdin, create_private, has_unread_input, host_name, own_cpu,
+        terminated,
     },
 };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustix::process::Pid;
 use rustix::system::uname;
 use rustix::time::{ClockId, clock_gettime};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The environment variable that names the home directory.
 pub(crate) const HOME: &str = "HOME";
@@ -50,4 +51,12 @@ pub(crate) fn host_name() -> String {
 /// Returns the CPU time of this process.
 pub(crate) fn own_cpu() -> io::Result<Duration> {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).map_err(io::Error::other)
+}
+
+/// Handles SIGTERM from now on, and returns a future that completes when it arrives.
+pub(crate) fn terminated() -> io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        terminate.recv().await;
+    })
 }

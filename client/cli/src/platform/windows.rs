@@ -42,6 +42,11 @@ pub(crate) fn has_unread_input() -> bool {
     false
 }
 
+/// Windows has no SIGTERM, so the future never completes.
+pub(crate) fn terminated() -> io::Result<impl Future<Output = ()>> {
+    Ok(std::future::pending())
+}
+
 pub(crate) fn host_name() -> String {
     env::var("COMPUTERNAME").unwrap_or_default()
 }

@@ -1,5 +1,6 @@
 //! The session task: connects, sends requests, receives replies, and reconnects.
 
+mod recording;
 mod serving;
 
 use std::future::poll_fn;
@@ -27,6 +28,7 @@ use crate::session::request::Failure;
 use crate::session::shared::{Common, Settings, Shared};
 use crate::session::status::Status;
 use crate::session::unanswered::UnansweredOperations;
+use crate::session_file::owner::SessionFile;
 use crate::state::State;
 use crate::watch::registry::{Registry, Removal};
 
@@ -63,6 +65,8 @@ pub(crate) struct Driver {
     renewed: Option<Instant>,
     /// When a server first accepted the session.
     established: Option<Instant>,
+    /// The task may still send queued requests after the last handle is gone, so it keeps the file too.
+    file: Option<Arc<SessionFile>>,
 }
 
 impl Driver {
@@ -72,6 +76,7 @@ impl Driver {
         let (commands, command_receiver) = mpsc::channel(common.max_queued);
         let (control, control_receiver) = mpsc::unbounded_channel();
         let status = Arc::new(Status::new(settings.saved.clone(), settings.guard_margin));
+        let file = common.session_file.clone();
         let shared = Shared::new(common, commands, control, Arc::clone(&status));
         let (servers, credentials) = (take(&mut settings.servers), take(&mut settings.credentials));
         let driver = Driver {
@@ -92,6 +97,7 @@ impl Driver {
             renewer: Weak::new(),
             renewed: None,
             established: None,
+            file,
             settings,
         };
         (shared, driver)
@@ -113,13 +119,15 @@ impl Driver {
     }
 
     /// Starts the client's next session, unless the client is closed or only handles bound to this
-    /// session are left.
-    fn renew(&mut self) {
-        if let Some(renewer) = self.renewer.upgrade()
-            && let Some((shared, next)) = renewer.renew(|common| self.successor(common))
-        {
-            next.start(&shared);
-        }
+    /// session are left. Returns whether it did.
+    fn renew(&mut self) -> bool {
+        let renewer = self.renewer.upgrade();
+        let renewed = renewer.and_then(|renewer| renewer.renew(|common| self.successor(common)));
+        let Some((shared, next)) = renewed else {
+            return false;
+        };
+        next.start(&shared);
+        true
     }
 
     /// Creates the next session, with the same settings, persistent watches and in-doubt writes.
@@ -155,6 +163,9 @@ impl Driver {
 
     /// Runs until the session ends.
     async fn run(mut self) {
+        if let Err(end) = self.claim_file().await {
+            return self.finish(end);
+        }
         let end = loop {
             let mut connection = match self.connect().await {
                 Ok(connection) => connection,
@@ -323,6 +334,7 @@ impl Driver {
         self.established.get_or_insert_with(Instant::now);
         self.negotiated = handshake.timeout;
         self.connector.connected(&handshake);
+        self.record_session();
         if self.queue.credentials().len() == 0 {
             self.connector.auth_succeeded();
         }
@@ -379,9 +391,11 @@ impl Driver {
                 list,
                 current_index,
                 keep_current,
-            } => self
-                .connector
-                .replace_servers(list, current_index, keep_current),
+            } => {
+                self.connector
+                    .replace_servers(list, current_index, keep_current);
+                self.record_session();
+            }
         }
         None
     }
@@ -429,8 +443,9 @@ impl Driver {
     /// Completes all pending requests, watches and callers after the session has ended.
     fn finish(mut self, end: SessionEnd) {
         // Renew first, so that a caller that sees the expiry finds the next session.
-        if matches!(end, SessionEnd::Expired) {
-            self.renew();
+        let is_renewed = matches!(end, SessionEnd::Expired) && self.renew();
+        if !is_renewed {
+            self.release_file(&end);
         }
         self.status.set_state(end.state());
         self.status.set_server(None);

@@ -1,12 +1,12 @@
-//! Everything that differs between operating systems: two clocks whose difference is the time that
-//! [`Instant`](std::time::Instant) has missed while the machine was suspended.
+//! Two clocks whose difference is the time that [`Instant`](std::time::Instant) has missed while the
+//! machine was suspended.
 
-pub(crate) use clocks::{time_awake, time_since_boot};
+pub(crate) use system::{time_awake, time_since_boot};
 
 /// `Instant` reads `CLOCK_MONOTONIC`. Only `CLOCK_BOOTTIME` includes suspensions
 /// (`clock_gettime(2)`).
 #[cfg(target_os = "linux")]
-mod clocks {
+mod system {
     use std::time::Duration;
 
     use rustix::time::{ClockId, clock_gettime};
@@ -24,7 +24,7 @@ mod clocks {
 /// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`, which runs at the same rate and does not
 /// (`gen/clock_gettime.c` in Apple's Libc).
 #[cfg(target_vendor = "apple")]
-mod clocks {
+mod system {
     use std::time::Duration;
 
     pub(crate) fn time_awake() -> Duration {
@@ -53,7 +53,7 @@ mod clocks {
 /// and hibernation (Microsoft, "Acquiring high-resolution time stamps"). On other systems,
 /// suspensions are not measured.
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-mod clocks {
+mod system {
     use std::time::Duration;
 
     pub(crate) fn time_awake() -> Duration {

@@ -1,0 +1,87 @@
+//! `reap`: closes the session of a process that has died, through its session file.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::__private::{Reaped, Reaper, reaper};
+use quorate_client::ClientBuilder;
+use serde_json::json;
+
+use crate::output::console::{Console, note};
+use crate::output::result::CommandOutput;
+use crate::platform::terminated;
+
+pub(crate) const HELP: &str = "\
+The owner is a program that has set `ClientBuilder::session_file`. Its lock on the file ends when the
+process does, which proves that its session can be closed. Run this on the same host, as the same user.
+It contacts the servers that the file names, with the TLS and SASL options that you give it.
+
+Without --follow, it tries to reach those servers for --timeout.
+
+Exit codes: 0 nothing is left to close, or the program was told to stop; 1 the file is missing or proves
+nothing, or no server closed the session.
+";
+
+/// The arguments of `reap`.
+#[derive(Debug, Args)]
+pub(crate) struct ReapArgs {
+    /// Does the same for each later owner, and waits for a file that does not exist yet.
+    #[arg(long)]
+    follow: bool,
+    /// The session file.
+    file: PathBuf,
+}
+
+/// Runs the command until it is done, or receives a request to terminate.
+pub(crate) async fn run(
+    args: &ReapArgs,
+    client: ClientBuilder,
+    limit: Duration,
+    console: &Console,
+) -> Result<(), Box<dyn std::error::Error>> {
+    let mut reaper = reaper(client, args.file.clone())?;
+    // As the first process of a container, it would otherwise ignore SIGTERM.
+    let terminated = terminated()?;
+    let reaping = async {
+        if args.follow {
+            follow(args, &mut reaper, console).await
+        } else {
+            console.print(&describe(&reaper.reap(limit).await?))
+        }
+    };
+    tokio::select! {
+        () = terminated => Ok(()),
+        reaped = reaping => reaped.map_err(|error| explain(args, &error).into()),
+    }
+}
+
+async fn follow(args: &ReapArgs, reaper: &mut Reaper, console: &Console) -> io::Result<()> {
+    loop {
+        reaper.next_owner().await?;
+        match reaper.reap(Duration::MAX).await {
+            Ok(reaped) => console.print(&describe(&reaped))?,
+            // The next owner rewrites the file.
+            Err(error) => note(format_args!("quorate-cli: {}", explain(args, &error))),
+        }
+    }
+}
+
+fn describe(reaped: &Reaped) -> CommandOutput {
+    let text = match reaped {
+        Reaped::Closed(sessions) if !sessions.is_empty() => {
+            let closed = Vec::from_iter(sessions.iter().map(ToString::to_string));
+            let text = format!("Closed {}\n", closed.join(", "));
+            return CommandOutput::new(text, json!({ "closed": closed }));
+        }
+        Reaped::Closed(_) => "The owner has left no open session\n",
+        Reaped::TakenOver => "The next owner has taken over the file\n",
+        Reaped::Deleted => "The file was deleted\n",
+    };
+    CommandOutput::new(text, json!({ "closed": [] }))
+}
+
+fn explain(args: &ReapArgs, error: &io::Error) -> String {
+    format!("session file {}: {error}", args.file.display())
+}

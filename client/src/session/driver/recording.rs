@@ -1,0 +1,50 @@
+//! The session task's use of the [session file](crate::session_file), if the client has one.
+
+use std::sync::Arc;
+
+use super::Driver;
+use crate::session::closing::SessionEnd;
+use crate::session_file::Record;
+
+impl Driver {
+    /// Waits until the client owns its file. Fails if the client is closed in the meantime.
+    pub(super) async fn claim_file(&mut self) -> Result<(), SessionEnd> {
+        let Some(file) = self.file.clone() else {
+            return Ok(());
+        };
+        // No server has been tried yet, so a new list of servers does not interrupt this.
+        let claim = Box::pin(file.claim(Arc::clone(&self.status)));
+        self.run_attempt(claim).await.map(drop)
+    }
+
+    /// Records the session and its servers, unless it is local to a read-only server.
+    pub(super) fn record_session(&self) {
+        let (Some(file), Some((id, password))) = (&self.file, self.session) else {
+            return;
+        };
+        // The rotation ends with the current server.
+        let mut servers = self.connector.rotation();
+        servers.rotate_right(1);
+        file.record(Record {
+            id,
+            password,
+            timeout: self.negotiated,
+            servers,
+        });
+    }
+
+    /// Hands the file to the next client when this one ends, although its handles may live on.
+    pub(super) fn release_file(&self, end: &SessionEnd) {
+        let Some(file) = &self.file else {
+            return;
+        };
+        match end {
+            // The application has not given up the session, and its guards need time to stop.
+            SessionEnd::AuthFailed => return,
+            SessionEnd::Expired | SessionEnd::Left(Ok(())) => file.forget(self.status.session_id()),
+            // No server has confirmed the close, so the next owner repeats it.
+            SessionEnd::Left(Err(_)) => {}
+        }
+        file.release();
+    }
+}
