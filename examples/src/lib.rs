@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_recipes::Client;
+use quorate_recipes::client::ClientBuilder;
 use quorate_server::Ensemble;
 
 /// An error that aborts a demo.
@@ -64,14 +65,23 @@ impl Servers {
         })
     }
 
+    /// Returns the connect string.
+    pub fn addresses(&self) -> &str {
+        &self.addresses
+    }
+
+    /// Returns the settings of the demo's clients.
+    pub fn builder(&self) -> ClientBuilder {
+        Client::builder().session_timeout(self.session)
+    }
+
     /// Opens a session.
     ///
     /// # Errors
     ///
     /// Fails if no server is reachable.
     pub async fn client(&self) -> Result<Client, Failure> {
-        let client = Client::builder().session_timeout(self.session);
-        Ok(client.connect(&self.addresses).await?)
+        Ok(self.builder().connect(&self.addresses).await?)
     }
 
     /// Opens a session for a client whose crash the demo will simulate.
@@ -80,8 +90,7 @@ impl Servers {
     ///
     /// Fails if no server is reachable.
     pub async fn mortal_client(&self) -> Result<(Client, Life), Failure> {
-        let builder = Client::builder().session_timeout(self.session);
-        Life::connect(builder, &self.addresses).await
+        Life::connect(self.builder(), &self.addresses).await
     }
 }
 
@@ -95,10 +104,7 @@ impl Life {
     /// # Errors
     ///
     /// Fails if no server is reachable.
-    pub async fn connect(
-        builder: quorate_recipes::client::ClientBuilder,
-        servers: &str,
-    ) -> Result<(Client, Life), Failure> {
+    pub async fn connect(builder: ClientBuilder, servers: &str) -> Result<(Client, Life), Failure> {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build()?;
         let servers = servers.to_owned();

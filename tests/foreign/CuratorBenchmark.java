@@ -27,8 +27,9 @@ import org.apache.curator.retry.RetryForever;
  * Runs the workloads of {@code tests/bench/src/recipes/workload.rs} with Curator: {@code
  * CuratorBenchmark HOST:PORT,... PATH}.
  *
- * <p>The line {@code connect} on standard input opens one more session. Each of the other lines is
- * answered with a line of samples in nanoseconds:
+ * <p>The line {@code connect} on standard input opens one more session. The lines {@code lead} and
+ * {@code succeed} stand for election, as the process that is killed and as its standby, and are answered
+ * with {@code leading}. Each of the other lines is answered with a line of samples in nanoseconds:
  *
  * <pre>
  * rate OPERATION SESSIONS TASKS NANOS
@@ -42,6 +43,7 @@ import org.apache.curator.retry.RetryForever;
  */
 public final class CuratorBenchmark {
     private static final int SESSION_MILLIS = 60_000;
+    private static final int VICTIM_SESSION_MILLIS = 30_000;
     private static final int SETTLE_MILLIS = 50;
     private static final int VALUE_BYTES = 100;
 
@@ -62,6 +64,14 @@ public final class CuratorBenchmark {
             if (line.equals("connect")) {
                 clients.add(connect(clients.size()));
                 System.out.println("connected");
+            } else if (line.equals("lead")) {
+                campaign(connect(0, VICTIM_SESSION_MILLIS)).get();
+                System.out.println("leading");
+            } else if (line.equals("succeed")) {
+                try (CuratorFramework standby = connect(1)) {
+                    campaign(standby).get();
+                    System.out.println("leading");
+                }
             } else {
                 List<Long> samples = run(line.split(" "));
                 System.out.println(samples.stream().map(Object::toString).collect(Collectors.joining(" ")));
@@ -85,11 +95,15 @@ public final class CuratorBenchmark {
         }
     }
 
-    /** Without the ensemble tracker, a client stays on the server that it is given. */
     private static CuratorFramework connect(int n) throws Exception {
+        return connect(n, SESSION_MILLIS);
+    }
+
+    /** Without the ensemble tracker, a client stays on the server that it is given. */
+    private static CuratorFramework connect(int n, int sessionMillis) throws Exception {
         CuratorFramework client = CuratorFrameworkFactory.builder()
                 .connectString(servers[n % servers.length])
-                .sessionTimeoutMs(SESSION_MILLIS)
+                .sessionTimeoutMs(sessionMillis)
                 .retryPolicy(new RetryForever(100))
                 .ensembleTracker(false)
                 .build();

@@ -73,6 +73,10 @@ enum Instead {
     #[cfg(feature = "experiments")]
     #[command(subcommand)]
     Experiment(experiments::Experiment),
+    /// The leader that the scenario `recipes` kills.
+    #[cfg(feature = "experiments")]
+    #[command(hide = true)]
+    Victim(recipes::Victim),
 }
 
 /// The size and duration of the benchmark.
@@ -124,6 +128,11 @@ trait Contender {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    #[cfg(feature = "experiments")]
+    if let Some(Instead::Victim(victim)) = cli.instead {
+        victim.lead();
+        return ExitCode::SUCCESS;
+    }
     if matches!(cli.instead, Some(Instead::Growth { plot: Some(_) })) && !cfg!(feature = "plot") {
         eprintln!("--plot is not built in; add `--features plot` to the cargo command");
         return ExitCode::from(2);
@@ -165,6 +174,8 @@ fn main() -> ExitCode {
         }
         #[cfg(feature = "experiments")]
         Some(Instead::Experiment(experiment)) => experiment.run(&programs),
+        #[cfg(feature = "experiments")]
+        Some(Instead::Victim(_)) => unreachable!("it needs no servers, so it has already run"),
     }
     ExitCode::SUCCESS
 }

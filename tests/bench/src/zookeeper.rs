@@ -36,7 +36,7 @@ pub(crate) struct ZooKeeper {
     pub(crate) program: Arc<dyn Program>,
     is_java: bool,
     /// `quorate-cli`.
-    cli: PathBuf,
+    pub(crate) cli: PathBuf,
     pub(crate) effort: Effort,
 }
 

@@ -21,6 +21,18 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Connects with a lease of this many seconds, which it never renews.
+    pub(super) async fn with_lease(server: SocketAddr, seconds: u64) -> Self {
+        let session = Session {
+            connection: connect(server.port()).await.unwrap(),
+            lease: fastrand::u64(1..1 << 63),
+        };
+        let grant = [number(1, seconds), number(2, session.lease)];
+        let method = "http://etcd/etcdserverpb.Lease/LeaseGrant";
+        session.call(method, &grant).await;
+        session
+    }
+
     async fn call(&self, method: &'static str, fields: &[Vec<u8>]) {
         let connection = self.connection.clone();
         call(connection, method, &fields.concat()).await.unwrap();
@@ -45,14 +57,7 @@ impl Recipes for Session {
     }
 
     async fn connect(server: SocketAddr) -> Self {
-        let session = Session {
-            connection: connect(server.port()).await.unwrap(),
-            lease: fastrand::u64(1..1 << 63),
-        };
-        let grant = [number(1, LEASE_SECONDS), number(2, session.lease)];
-        let method = "http://etcd/etcdserverpb.Lease/LeaseGrant";
-        session.call(method, &grant).await;
-        session
+        Session::with_lease(server, LEASE_SECONDS).await
     }
 
     fn prepare(&self, operation: Operation, task: usize) -> impl AsyncFn() {

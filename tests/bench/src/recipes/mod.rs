@@ -1,10 +1,12 @@
 //! Compares our recipes on Quorate with Curator's on Apache ZooKeeper and with etcd's.
 
 mod etcd;
+mod kill;
 mod ours;
 mod workload;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_testkit::cluster::Cluster;
@@ -16,6 +18,7 @@ use crate::etcd::{Etcd, Servers};
 use crate::table::{Figure, Table, thousands};
 use crate::zookeeper::{JAVA_WARM_UP_SECONDS, ZooKeeper};
 use crate::{Contender, Effort};
+pub(crate) use kill::Victim;
 use workload::{Load, Operation, Sessions, Workload};
 
 /// Failovers and config changes per second of `--seconds`.
@@ -43,12 +46,14 @@ const LOADS: [(Operation, usize, usize); 12] = [
 enum Library {
     Ours {
         sessions: Sessions<ours::Session>,
+        /// `quorate-cli`.
+        cli: PathBuf,
         _servers: Cluster,
     },
     Curator {
         process: Box<Foreigner>,
-        _classes: Curator,
-        _servers: Cluster,
+        classes: Curator,
+        servers: Cluster,
     },
     Etcd {
         sessions: Sessions<etcd::Session>,
@@ -76,7 +81,8 @@ pub(crate) async fn compare(
     if let Some((name, servers)) = etcd {
         libraries.push((name, Library::etcd(servers, effort).await));
     }
-    libraries.insert(0, (ours.name(), Library::ours(our_servers, effort).await));
+    let library = Library::ours(our_servers, ours.cli.clone(), effort).await;
+    libraries.insert(0, (ours.name(), library));
 
     let workloads = workloads(effort);
     for (_, library) in &mut libraries {
@@ -94,6 +100,13 @@ pub(crate) async fn compare(
                     table.add(column, figure);
                 }
             }
+        }
+        for &column in &order {
+            let (name, library) = &mut libraries[column];
+            let millis = library.kill_leader().await.as_secs_f64() * 1e3;
+            let figure = Figure::new("Failover after `kill -9` (ms)", millis);
+            eprintln!("round {round}, {name}: {figure}");
+            table.add(column, figure);
         }
         order.reverse();
     }
@@ -161,9 +174,10 @@ fn describe(load: Load) -> String {
 }
 
 impl Library {
-    async fn ours(servers: Cluster, effort: Effort) -> Self {
+    async fn ours(servers: Cluster, cli: PathBuf, effort: Effort) -> Self {
         Library::Ours {
             sessions: Sessions::open(followers_first(&servers), effort.clients.into()).await,
+            cli,
             _servers: servers,
         }
     }
@@ -196,8 +210,8 @@ impl Library {
         ask(&mut process, Workload::Rate { load, time }).await;
         Library::Curator {
             process: Box::new(process),
-            _classes: classes,
-            _servers: servers,
+            classes,
+            servers,
         }
     }
 
@@ -207,6 +221,19 @@ impl Library {
             if !matches!(workload, Workload::Rate { load, .. } if load.tasks > 50) {
                 self.run(workload).await;
             }
+        }
+    }
+
+    /// Returns the failover time after a leader's process is killed.
+    async fn kill_leader(&mut self) -> Duration {
+        match self {
+            Library::Ours { sessions, cli, .. } => kill::ours(sessions.servers(), cli).await,
+            Library::Etcd { sessions, .. } => kill::etcd(sessions.servers()).await,
+            Library::Curator {
+                process,
+                classes,
+                servers,
+            } => kill::curator(classes, &followers_first(servers)[0].to_string(), process).await,
         }
     }
 

@@ -16,7 +16,7 @@ pub(super) const CONFIG: &str = "/recipes/config";
 /// The size of a config, a written value and a queue item.
 pub(super) const VALUE_BYTES: usize = 100;
 /// The time that a standby gets to join the election, and the pause between config changes.
-const SETTLE: Duration = Duration::from_millis(50);
+pub(super) const SETTLE: Duration = Duration::from_millis(50);
 
 /// A measurement that yields a list of durations.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +94,10 @@ impl<S: Recipes> Sessions<S> {
             all.push(S::connect(*server).await);
         }
         Sessions { servers, all }
+    }
+
+    pub(super) fn servers(&self) -> &[SocketAddr] {
+        &self.servers
     }
 
     /// Returns no samples if the library does not support the workload.

@@ -3,8 +3,12 @@
 //!     cargo run -p quorate-examples --example election
 //!
 //! One leader resigns, one is killed, and one has its znode deleted by an operator. An observer
-//! watches the leader changes without taking part in the election.
+//! watches the leader changes without taking part in the election. The demo then kills a leader's
+//! process, with and without a session file, and prints both failover times.
 
+mod kill;
+
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,9 +29,16 @@ struct Args {
     /// Number of candidates
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(4..))]
     candidates: u16,
+    /// Runs as the process that the demo kills
+    #[arg(long, hide = true)]
+    lead: bool,
+    /// The session file of that process
+    #[arg(long, hide = true)]
+    session_file: Option<PathBuf>,
 }
 
 const PATH: &str = "/quorate/demo/election";
+const SESSION: Duration = Duration::from_secs(2);
 const TERM: Duration = Duration::from_millis(600);
 
 /// The start, end and fencing token of each term, as recorded by its leader.
@@ -36,16 +47,43 @@ type Terms = Arc<Mutex<Vec<(Instant, Instant, i64)>>>;
 #[tokio::main]
 async fn main() -> ExitCode {
     let output = Output::default();
-    let outcome = run(Args::parse(), &output).await;
-    output.finish(outcome)
+    let args = Args::parse();
+    let servers = match Servers::new(args.connect, SESSION, &output).await {
+        Ok(servers) => servers,
+        Err(failure) => return output.finish(Err(failure)),
+    };
+    if args.lead {
+        let led = kill::lead(&servers, args.session_file).await;
+        return output.finish(led.map(|()| Ok("led until the end".to_owned())));
+    }
+    output.finish(run(&servers, args.candidates, &output).await)
 }
 
-async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Failure> {
-    let servers = Servers::new(args.connect, Duration::from_secs(2), output).await?;
+async fn run(
+    servers: &Servers,
+    candidates: u16,
+    output: &Output,
+) -> Result<Result<String, String>, Failure> {
+    let verdict = elect(servers, candidates, output).await?;
+    let (without, with) = kill::compare(servers).await?;
+    output.log(format_args!(
+        "failover after kill -9 and a restart: {} ms without a session file, {} ms with one",
+        without.as_millis(),
+        with.as_millis()
+    ));
+    Ok(verdict)
+}
+
+/// Lets each of `count` candidates lead once, and checks their terms.
+async fn elect(
+    servers: &Servers,
+    count: u16,
+    output: &Output,
+) -> Result<Result<String, String>, Failure> {
     let observer = servers.client().await?;
     let (terms, turn) = (Terms::default(), Arc::new(AtomicUsize::new(0)));
     let mut candidates: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for n in 1..=args.candidates {
+    for n in 1..=count {
         let ((client, life), operator) = (servers.mortal_client().await?, observer.clone());
         let (output, terms, turn) = (output.clone(), Arc::clone(&terms), Arc::clone(&turn));
         let name = format!("candidate {n}");
@@ -96,7 +134,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let seen = observing.await??;
     output.log(format_args!("the observer saw {}", seen.join(", ")));
     let terms = terms.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(verdict(&terms, &seen, usize::from(args.candidates)))
+    Ok(verdict(&terms, &seen, usize::from(count)))
 }
 
 /// Returns the sequence of leaders observed until no candidate is left.
