@@ -2,6 +2,7 @@
 //!
 //! `--seed S --recipe R` replays one run, and prints the end of its trace if it fails. `--bypasses`
 //! disables each safeguard in turn, and reports how many seeds it took to detect that.
+//! `--sweep-workers` measures the policy of `coordination` instead.
 
 mod seeds;
 
@@ -12,6 +13,7 @@ use std::time::Instant;
 use clap::Parser;
 use quorate_tests::recipe_simulation::run;
 use quorate_tests::recipe_simulation::scenarios::{Bypass, RECIPES, Recipe};
+use quorate_tests::recipe_simulation::worker_sweep::{Cell, measure};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -36,6 +38,10 @@ struct Options {
     /// Disable each safeguard in turn, and report how many seeds it took to detect that.
     #[arg(long)]
     bypasses: bool,
+    /// Print a table of how workers fare under each combination of faults whose name contains all
+    /// these words.
+    #[arg(long, num_args = 0.., value_name = "WORD")]
+    sweep_workers: Option<Vec<String>>,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -65,6 +71,10 @@ fn main() -> io::Result<ExitCode> {
     // Panics are reported like any other violation.
     std::panic::set_hook(Box::new(|_| {}));
     let options = Options::parse();
+    if let Some(words) = &options.sweep_workers {
+        sweep_workers(words, options.seed.unwrap_or(0))?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let wanted = |recipe: &&Recipe| {
         let name = options.recipe.as_deref();
         name.is_none_or(|name| name == recipe.name)
@@ -171,4 +181,30 @@ fn all_bypasses(options: &Options, recipe: &Recipe) -> io::Result<bool> {
         writeln!(out, "{:<16} {bypass:<24} {seeds:>5}  {what}", recipe.name)?;
     }
     Ok(all_noticed)
+}
+
+fn sweep_workers(words: &[String], seed: u64) -> io::Result<()> {
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "cell\tserved %\tmoves\thighest load\toverloaded s\tbalanced after s"
+    )?;
+    for cell in Cell::all() {
+        let name = cell.to_string();
+        if !words.iter().all(|word| name.contains(word)) {
+            continue;
+        }
+        let figures = measure(cell, seed)
+            .map_err(|violation| io::Error::other(format!("{name}: {violation}")))?;
+        writeln!(
+            out,
+            "{name}\t{:.1}\t{}\t{}\t{}\t{}",
+            figures.served,
+            figures.moves,
+            figures.highest_load,
+            figures.overloaded.as_secs(),
+            figures.balanced_after.as_secs(),
+        )?;
+    }
+    Ok(())
 }

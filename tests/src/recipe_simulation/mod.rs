@@ -6,6 +6,7 @@
 mod longer_timeouts;
 mod replay_bug;
 pub mod scenarios;
+pub mod worker_sweep;
 
 use quorate_simulation::faults::Plan;
 use quorate_simulation::{FaultKind, Outcome, run_plan};

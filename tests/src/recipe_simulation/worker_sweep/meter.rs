@@ -1,0 +1,98 @@
+//! Samples which handlers are serving.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use quorate_simulation::executor::lock;
+use tokio::time::{Instant, sleep};
+
+use super::cell::WORKERS;
+
+/// The time between two samples. It divides no period of a fault.
+const INTERVAL: Duration = Duration::from_millis(230);
+
+/// What the users of a cluster see.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Figures {
+    /// The share of task time that was served, in percent.
+    pub served: f64,
+    /// How often a worker started to load a task.
+    pub moves: usize,
+    /// The most tasks that one worker served concurrently.
+    pub highest_load: usize,
+    /// The total time for which a worker served more than twice its share.
+    pub overloaded: Duration,
+    /// The time from the first fault until each worker served exactly its share for good.
+    pub balanced_after: Duration,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Meter(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The slot that has opened each task last. It expires with the handler.
+    owners: BTreeMap<String, Weak<usize>>,
+    moves: usize,
+}
+
+impl Meter {
+    pub(super) fn count_move(&self) {
+        lock(&self.0).moves += 1;
+    }
+
+    /// Counts a task as served until the result is dropped.
+    pub(super) fn serve(&self, task: &str, slot: usize) -> Arc<usize> {
+        let owner = Arc::new(slot);
+        lock(&self.0)
+            .owners
+            .insert(task.to_owned(), Arc::downgrade(&owner));
+        owner
+    }
+
+    /// Waits until a task is served, and returns the slot of its worker.
+    pub(super) async fn owner(&self, task: &str) -> usize {
+        loop {
+            let owner = lock(&self.0).owners.get(task).and_then(Weak::upgrade);
+            if let Some(slot) = owner {
+                return *slot;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn measure(&self, tasks: usize, duration: Duration) -> Figures {
+        let start = Instant::now();
+        let share = tasks / WORKERS;
+        let mut figures = Figures::default();
+        let mut served = 0;
+        let mut samples = 0;
+        lock(&self.0).moves = 0;
+        while start.elapsed() < duration {
+            sleep(INTERVAL).await;
+            let loads = self.loads();
+            samples += 1;
+            served += loads.iter().sum::<usize>();
+            figures.highest_load = loads.into_iter().fold(figures.highest_load, usize::max);
+            if loads.iter().any(|load| *load > 2 * share) {
+                figures.overloaded += INTERVAL;
+            }
+            if loads != [share; WORKERS] {
+                figures.balanced_after = start.elapsed();
+            }
+        }
+        figures.served = 100.0 * served as f64 / (samples * tasks) as f64;
+        figures.moves = lock(&self.0).moves;
+        figures
+    }
+
+    fn loads(&self) -> [usize; WORKERS] {
+        let state = lock(&self.0);
+        let mut loads = [0; WORKERS];
+        for slot in state.owners.values().filter_map(Weak::upgrade) {
+            loads[*slot] += 1;
+        }
+        loads
+    }
+}
