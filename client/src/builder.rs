@@ -191,6 +191,9 @@ impl ClientBuilder {
     /// Locks and other recipe state held through the session cannot be taken over.
     /// [`detach`](Client::detach) releases them. If the previous client did not detach, waiters
     /// stay blocked until the session ends.
+    ///
+    /// If the previous client had a [session file](Self::session_file) and did not detach, use the
+    /// same file. Otherwise the next process that obtains that file closes the session.
     pub fn session(mut self, session: Session) -> Self {
         self.session = Some(session);
         self
@@ -199,8 +202,8 @@ impl ClientBuilder {
     /// Records the client's session in a file, so that its locks pass on in milliseconds if the process
     /// is killed, and not after the session timeout.
     ///
-    /// The client holds an exclusive lock on the file until it ends. Whoever obtains that lock next
-    /// knows that the client is gone, and closes its session. That is either the next client with the
+    /// The client holds an exclusive lock on the file until it is closed or dropped. The next holder
+    /// of that lock knows that the client is gone, and closes its session. That is a new client with the
     /// same file, before it connects, or `quorate-cli reap`. A paused process keeps its session. If the
     /// owner is still running, [`connect`](Self::connect) waits for it until the connect timeout.
     ///
@@ -208,10 +211,12 @@ impl ClientBuilder {
     /// have the session timeout in which to end. Protect those systems with fencing tokens.
     ///
     /// Give each client its own file, in an existing directory on a local disk. It holds the session's
-    /// password, so only its owner can read it. [`detach`](Client::detach) deletes it.
+    /// password, so only its owner can read it. [`detach`](Client::detach) deletes it. To pass
+    /// the session to a client that has another file or none, you must detach.
     ///
     /// The client logs a warning and leaves the session to expire if the file is a copy, dates from
-    /// before a reboot, or cannot be written. It does the same on platforms other than Linux.
+    /// before a reboot, belongs to another user, or cannot be written. It does the same on platforms
+    /// other than Linux.
     pub fn session_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.session_file = Some(path.into());
         self

@@ -256,6 +256,15 @@ impl Client {
         let shared = self.scope.leave();
         let sent = shared.control.send(Control::Close(Some(reply)));
         shared.status.parking.close();
+        // After a failed authentication, the session's task has ended without releasing the file.
+        if let Some(file) = shared
+            .common
+            .session_file
+            .as_ref()
+            .filter(|_| sent.is_err() && self.state() == State::AuthFailed)
+        {
+            file.release();
+        }
         async move {
             match sent {
                 Ok(()) => closed.await.unwrap_or(Ok(())),

@@ -1,12 +1,13 @@
 //! `reap`: closes the session of a process that has died, through its session file.
 
+use std::cell::Cell;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_client::__private::{Reaped, Reaper, reaper};
-use quorate_client::ClientBuilder;
+use quorate_client::{ClientBuilder, SessionId};
 use serde_json::json;
 
 use crate::output::console::{Console, note};
@@ -20,8 +21,8 @@ It contacts the servers that the file names, with the TLS and SASL options that 
 
 Without --follow, it tries to reach those servers for --timeout.
 
-Exit codes: 0 nothing is left to close, or the program was told to stop; 1 the file is missing or proves
-nothing, or no server closed the session.
+Exit codes: 0 nothing is left to close, or the program was told to stop; 1 the file is missing, is a copy
+or is half written, or no server closed the session.
 ";
 
 /// The arguments of `reap`.
@@ -48,7 +49,7 @@ pub(crate) async fn run(
         if args.follow {
             follow(args, &mut reaper, console).await
         } else {
-            console.print(&describe(&reaper.reap(limit).await?))
+            reap_owner(&mut reaper, limit, console).await
         }
     };
     tokio::select! {
@@ -60,26 +61,28 @@ pub(crate) async fn run(
 async fn follow(args: &ReapArgs, reaper: &mut Reaper, console: &Console) -> io::Result<()> {
     loop {
         reaper.next_owner().await?;
-        match reaper.reap(Duration::MAX).await {
-            Ok(reaped) => console.print(&describe(&reaped))?,
-            // The next owner rewrites the file.
-            Err(error) => note(format_args!("quorate-cli: {}", explain(args, &error))),
+        // After an error, the next owner rewrites the file.
+        if let Err(error) = reap_owner(reaper, Duration::MAX, console).await {
+            note(format_args!("quorate-cli: {}", explain(args, &error)));
         }
     }
 }
 
-fn describe(reaped: &Reaped) -> CommandOutput {
-    let text = match reaped {
-        Reaped::Closed(sessions) if !sessions.is_empty() => {
-            let closed = Vec::from_iter(sessions.iter().map(ToString::to_string));
-            let text = format!("Closed {}\n", closed.join(", "));
-            return CommandOutput::new(text, json!({ "closed": closed }));
-        }
-        Reaped::Closed(_) => "The owner has left no open session\n",
+/// Closes the sessions of one owner. Prints each of them, or else why there was none.
+async fn reap_owner(reaper: &mut Reaper, limit: Duration, console: &Console) -> io::Result<()> {
+    let has_closed = Cell::new(false);
+    let report = |session: SessionId| {
+        has_closed.set(true);
+        let json = json!({ "closed": [session.to_string()] });
+        console.print(&CommandOutput::new(format!("Closed {session}\n"), json))
+    };
+    let text = match reaper.reap(limit, report).await? {
+        _ if has_closed.get() => return Ok(()),
+        Reaped::Ended => "The file lists no open session\n",
         Reaped::TakenOver => "The next owner has taken over the file\n",
         Reaped::Deleted => "The file was deleted\n",
     };
-    CommandOutput::new(text, json!({ "closed": [] }))
+    console.print(&CommandOutput::new(text, json!({ "closed": [] })))
 }
 
 fn explain(args: &ReapArgs, error: &io::Error) -> String {

@@ -10,14 +10,21 @@ mod system {
     use std::path::Path;
 
     use rustix::fs::{AtFlags, StatxFlags, statx};
+    use rustix::process::geteuid;
 
     /// A random id that the kernel draws when it starts.
     const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
     const PRIVATE: u32 = 0o600;
 
-    /// Opens a file with these options. If that creates it, only its owner has access.
+    /// Opens a file with these options. If that creates it, only its owner has access. Fails if the
+    /// file belongs to another user, who could read the password or name any server.
     pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-        options.mode(PRIVATE).open(path)
+        let file = options.mode(PRIVATE).open(path)?;
+        if file.metadata()?.uid() != geteuid().as_raw() {
+            let reason = "it belongs to another user; run as that user, or choose another path";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        }
+        Ok(file)
     }
 
     /// Restricts a file to its owner.

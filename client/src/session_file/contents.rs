@@ -20,6 +20,10 @@ pub(crate) struct Record {
     pub(crate) timeout: Duration,
     /// The server to which the session was last connected comes first.
     pub(crate) servers: Vec<Server>,
+    /// Whether a process has decided to close the session, so that no client may resume it.
+    pub(crate) is_condemned: bool,
+    /// The number of attempts to close the session that are known to have restarted its timeout.
+    pub(crate) renewals: u32,
 }
 
 /// What a session file holds.
@@ -56,6 +60,12 @@ impl Contents {
         })
     }
 
+    pub(super) fn condemn_all(&mut self) {
+        for session in &mut self.sessions {
+            session.is_condemned = true;
+        }
+    }
+
     /// Returns the text, which includes the passwords.
     pub(super) fn encode(&self) -> String {
         let mut text = format!("{HEADER}file {}\nowner {:016x}\n", self.file, self.owner);
@@ -63,10 +73,16 @@ impl Contents {
             // Writing to a string cannot fail.
             let _ = writeln!(
                 text,
-                "session {} {:032x} {} {}",
+                "{} {} {:032x} {} {} {}",
+                if session.is_condemned {
+                    "closing"
+                } else {
+                    "session"
+                },
                 session.id,
                 u128::from_be_bytes(session.password),
                 session.timeout.as_millis(),
+                session.renewals,
                 session.connect_string(),
             );
         }
@@ -77,7 +93,15 @@ impl Contents {
 impl Record {
     fn parse(line: &str) -> Option<Self> {
         let words = Vec::from_iter(line.split(' '));
-        let ["session", id, password, millis, servers] = words[..] else {
+        let [
+            kind @ ("session" | "closing"),
+            id,
+            password,
+            millis,
+            renewals,
+            servers,
+        ] = words[..]
+        else {
             return None;
         };
         Some(Record {
@@ -86,6 +110,8 @@ impl Record {
             password: u128::from_str_radix(password, 16).ok()?.to_be_bytes(),
             timeout: Duration::from_millis(millis.parse::<u32>().ok()?.into()),
             servers: servers.parse::<ConnectString>().ok()?.servers,
+            is_condemned: kind == "closing",
+            renewals: renewals.parse().ok()?,
         })
     }
 
@@ -103,8 +129,8 @@ mod tests {
     const STORED: &str = "quorate session file 1\n\
         file 5f0c 254:0 77 1700000000.000000001\n\
         owner 00000000000000ff\n\
-        session 0x100000000000001 000102030405060708090a0b0c0d0e0f 30000 zk1:2181,[::1]:2182\n\
-        session 0xff00000000000002 ff0102030405060708090a0b0c0d0e0f 4000 zk2:2181\n\
+        closing 0x100000000000001 000102030405060708090a0b0c0d0e0f 30000 2 zk1:2181,[::1]:2182\n\
+        session 0xff00000000000002 ff0102030405060708090a0b0c0d0e0f 4000 0 zk2:2181\n\
         end\n";
 
     #[test]
@@ -126,7 +152,7 @@ mod tests {
 
     #[test]
     fn remains_of_a_longer_text_are_ignored() {
-        let text = format!("{STORED}0e0f 4000 zk2:2181\nend\n");
+        let text = format!("{STORED}0e0f 4000 0 zk2:2181\nend\n");
         assert_eq!(Contents::parse(text.as_bytes()).unwrap().encode(), STORED);
     }
 

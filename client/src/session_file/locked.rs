@@ -64,7 +64,7 @@ impl LockedFile {
     /// Reads the file. Fails if it is not a session file, so that nothing overwrites it.
     pub(super) fn read(&self) -> io::Result<Found> {
         let bytes = read(&self.file)?;
-        if !is_session_file(&bytes) {
+        if bytes.len() as u64 == MAX_BYTES || !is_session_file(&bytes) {
             let reason = "it has other contents; choose another path, or delete the file";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
@@ -105,6 +105,9 @@ impl LockedFile {
         let at_path = open(&self.path, Missing::Fail).and_then(|it| platform::file_identity(&it));
         if at_path.is_ok_and(|identity| identity == self.identity) {
             fs::remove_file(&self.path)?;
+        }
+        if !platform::is_unlinked(&self.file)? {
+            return Err(io::Error::other("it was renamed, or has a hard link"));
         }
         emptied
     }

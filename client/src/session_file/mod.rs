@@ -6,8 +6,9 @@
 //!
 //! # Why no live process loses its session
 //!
-//! A process closes a session only while it holds the lock on a file, and only if that file lists
-//! the session next to the file's own identity. The argument has four steps.
+//! A process closes a session only after it has marked the session as *condemned* in the file. It
+//! does that only while it holds the lock, and only if the file lists the session next to the file's
+//! own identity. The argument has five steps.
 //!
 //! 1. **The record was written under this same lock.** The identity consists of the kernel's boot
 //!    id, and the file's device, inode and creation time. A copy, a replacement, an image, or a
@@ -27,14 +28,16 @@
 //! 4. **The close affects no other session.** It is sent only to the servers that were recorded with
 //!    the session, and they check its password. A record that was half written has no valid pair of
 //!    id and password, or else describes a session that the same owner had.
-//!
-//! A client that resumes an orphan owns the file while it does so, and removes the orphan from it.
+//! 5. **No later owner uses the session.** A `closeSession` can arrive long after the lock has passed
+//!    on, so a client never resumes a condemned session. It may resume another orphan, which then
+//!    becomes its own session before any other process can condemn it.
 //!
 //! Whenever a step is in doubt, the client logs the reason and leaves the session to expire. Nothing
 //! is synced to disk, because only this running kernel ever trusts the file.
 //!
-//! The argument assumes that a session passes to another client only through `detach`. If a detach
-//! cannot delete the file, it also assumes that nobody writes a backup into that file afterwards.
+//! The argument assumes that a session passes to another client only through `detach`, or through
+//! the same file. It also assumes that no backup is written over the mark of a session that a client
+//! then resumes, or into a file that a detach could not delete, for example because of a hard link.
 
 mod contents;
 mod locked;

@@ -21,16 +21,14 @@ use crate::net::transport::{Security, Transport};
 use crate::net::wire::{Wire, invalid, write_request};
 use crate::session::command::Credential;
 
-/// The time limit for a server in the first round. It doubles with each round, up to the last.
+/// The bounds of the time limit for a handshake, and for the reply to `closeSession`.
 const FIRST_LIMIT: Duration = Duration::from_secs(1);
 const MAX_LIMIT: Duration = Duration::from_secs(16);
 /// The shortest pause between two rounds.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// How often to resume a session without closing it. Each time restarts its timeout, so endless
 /// attempts with a wrong password would keep it alive for ever.
-const MAX_RENEWALS: usize = 5;
-/// How long to wait for the reply to `closeSession`. Without one, the next attempt learns the outcome.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RENEWALS: u32 = 5;
 /// The xid of `closeSession`.
 const CLOSE_XID: i32 = 1;
 
@@ -50,19 +48,19 @@ pub(super) struct Orphan {
     access: Access,
     names: ServerNames,
     attempts: usize,
-    /// The number of attempts that are known to have restarted the session's timeout.
-    renewals: usize,
+    /// Whether a `closeSession` may have reached a server.
+    has_sent_close: bool,
     begun: Instant,
     last_failure: Option<String>,
 }
 
 /// A connection on which an orphan has been resumed.
-pub(super) struct Resumed(Wire<Transport>);
+struct Resumed(Wire<Transport>);
 
-/// The result of an attempt to resume an orphan.
+/// The result of an attempt to close an orphan.
 pub(super) enum Attempt {
-    Resumed(Box<Resumed>),
-    /// The session has already ended.
+    Closed,
+    /// The session had already ended.
     Ended,
     Failed,
     /// Servers have resumed the session several times, but have not closed it. It is left to expire.
@@ -71,12 +69,13 @@ pub(super) enum Attempt {
 
 impl Orphan {
     pub(super) fn new(record: Record, access: Access) -> Self {
+        debug_assert!(record.is_condemned);
         Orphan {
             names: access.security.prepare_for(&record.servers),
             record,
             access,
             attempts: 0,
-            renewals: 0,
+            has_sent_close: false,
             begun: Instant::now(),
             last_failure: None,
         }
@@ -96,17 +95,16 @@ impl Orphan {
         self.last_failure.as_deref().unwrap_or("no response")
     }
 
-    /// Resumes the session on the next server. That alone ends no session, so it needs no lock.
-    pub(super) async fn resume(&mut self) -> Attempt {
-        if self.renewals == MAX_RENEWALS {
+    /// Resumes the session on the next server, and closes it.
+    pub(super) async fn try_close(&mut self) -> Attempt {
+        if self.record.renewals >= MAX_RENEWALS {
             return Attempt::Refused;
         }
         let index = self.attempts % self.record.servers.len();
         if index == 0 && self.attempts > 0 {
             sleep(self.pause()).await;
         }
-        let doublings = self.rounds().min(8) as u32;
-        let limit = Limit::of(MAX_LIMIT.min(FIRST_LIMIT * 2u32.pow(doublings)));
+        let limit = Limit::of(time_limit(self.rounds()));
         self.attempts += 1;
         let params = HandshakeParams {
             session: Some((self.record.id, self.record.password)),
@@ -117,13 +115,14 @@ impl Orphan {
         let server = &self.record.servers[index];
         let security = &self.access.security;
         let reason = match dial(server, &self.names, security, &params, limit, &[]).await {
-            Ok(handshake) => {
-                self.renewals += 1;
-                return Attempt::Resumed(Box::new(Resumed(handshake.wire)));
-            }
+            Ok(handshake) => match self.close(Resumed(handshake.wire)).await {
+                Ok(()) => return Attempt::Closed,
+                Err(error) => error.to_string(),
+            },
+            Err(ConnectError::Expired) if self.has_sent_close => return Attempt::Closed,
             Err(ConnectError::Expired) => return Attempt::Ended,
             Err(ConnectError::Denied(error)) => {
-                self.renewals += 1;
+                self.record.renewals += 1;
                 error.to_string()
             }
             Err(ConnectError::Unreachable(error)) => error.to_string(),
@@ -133,16 +132,11 @@ impl Orphan {
         Attempt::Failed
     }
 
-    /// Closes the session, and returns whether the server confirmed it. The caller must hold the lock
-    /// of the file that lists the session.
-    pub(super) async fn close(&mut self, resumed: Resumed) -> bool {
-        let closing = resumed.close(&self.access.credentials);
-        let closed = timeout(REPLY_TIMEOUT, closing).await;
-        let closed = closed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        if let Err(error) = &closed {
-            self.failed(&error.to_string());
-        }
-        closed.is_ok()
+    async fn close(&mut self, resumed: Resumed) -> io::Result<()> {
+        let limit = time_limit(self.record.renewals as usize);
+        self.record.renewals += 1;
+        self.has_sent_close = true;
+        timeout(limit, resumed.close(&self.access.credentials)).await?
     }
 
     /// Returns the pause before the next round. It ends up longer than the session timeout, in case the
@@ -166,6 +160,11 @@ impl Orphan {
     fn last_server(&self) -> &Server {
         &self.record.servers[(self.attempts - 1) % self.record.servers.len()]
     }
+}
+
+/// Returns a time limit that doubles with each earlier failure.
+fn time_limit(failures: usize) -> Duration {
+    MAX_LIMIT.min(FIRST_LIMIT * (1 << failures.min(8)))
 }
 
 impl Resumed {

@@ -30,7 +30,7 @@ pub(crate) struct SessionFile {
 enum State {
     /// The client has yet to obtain the lock.
     Wanted(Box<Claim>),
-    Owned(Owned),
+    Owned(Box<Owned>),
     /// The file is unusable, or the client has given it up.
     Unused,
 }
@@ -52,6 +52,8 @@ struct Owned {
     /// The contents, without the client's own session.
     orphans: Contents,
     own: Option<Record>,
+    /// The session of the last owner, unless another process had already tried to close it.
+    predecessor: Option<SessionId>,
     /// Dropping these stops the tasks that close the orphans.
     closers: Vec<oneshot::Sender<()>>,
 }
@@ -61,6 +63,8 @@ enum Progress {
     /// Another client holds the lock.
     Busy,
     Done,
+    /// The client owns the file, but the session that it wants to resume is being closed.
+    Condemned,
     /// The client owns the file. The channel closes when the predecessor's session has ended, or each
     /// of its servers has been tried.
     Closing(oneshot::Receiver<()>, Duration),
@@ -76,7 +80,9 @@ impl SessionFile {
 
     /// Waits until the client owns the file or has to do without it, and starts to close the orphans.
     /// While another client holds the lock, `status` reports that as the last failure.
-    pub(crate) async fn claim(self: Arc<Self>, status: Arc<Status>) {
+    ///
+    /// Returns `false` if the client wants to resume a session that is condemned.
+    pub(crate) async fn claim(self: Arc<Self>, status: Arc<Status>) -> bool {
         let mut progress = self.try_claim();
         if matches!(progress, Progress::Busy) {
             info!(file = %self.path.display(), "waiting for the owner of the session file to end");
@@ -87,10 +93,12 @@ impl SessionFile {
             }
             status.clear_failure();
         }
+        let may_connect = !matches!(progress, Progress::Condemned);
         if let Progress::Closing(tried, patience) = progress {
             // The close continues in the background if it takes longer.
             let _ = timeout(patience, tried).await;
         }
+        may_connect
     }
 
     fn try_claim(self: &Arc<Self>) -> Progress {
@@ -110,9 +118,10 @@ impl SessionFile {
                 return Progress::Done;
             }
         };
-        owned.store(&self.path);
+        // No session may be closed before the file says that it is condemned.
+        let is_stored = owned.store(&self.path);
         let mut progress = Progress::Done;
-        for record in &owned.orphans.sessions {
+        for record in owned.orphans.sessions.iter().filter(|_| is_stored) {
             let (stop, stopped) = oneshot::channel();
             let (first_round, tried) = oneshot::channel();
             let orphan = Orphan::new(record.clone(), claim.access_to(record));
@@ -125,10 +134,19 @@ impl SessionFile {
                 }
             });
             owned.closers.push(stop);
-            // The last record is the predecessor's. Earlier owners have already tried the others.
-            progress = Progress::Closing(tried, claim.patience);
+            if owned.predecessor == Some(record.id) {
+                progress = Progress::Closing(tried, claim.patience);
+            }
         }
-        *state = State::Owned(owned);
+        if owned
+            .orphans
+            .sessions
+            .iter()
+            .any(|it| Some(it.id) == claim.resumed)
+        {
+            progress = Progress::Condemned;
+        }
+        *state = State::Owned(Box::new(owned));
         progress
     }
 
@@ -142,10 +160,32 @@ impl SessionFile {
         }
     }
 
-    /// Removes a session that has ended, or that no further attempt must renew.
-    pub(crate) fn forget(&self, session: SessionId) {
+    /// Stores the renewals of an orphan, or a program that restarts in a loop would keep it alive.
+    fn count_renewals(&self, orphan: &Record) {
+        if let State::Owned(owned) = &mut *self.state.lock()
+            && let Some(stored) = owned
+                .orphans
+                .sessions
+                .iter_mut()
+                .find(|it| it.id == orphan.id)
+            && stored.renewals != orphan.renewals
+        {
+            stored.renewals = orphan.renewals;
+            owned.store(&self.path);
+        }
+    }
+
+    /// Removes the client's own session, which has ended.
+    pub(crate) fn forget_own(&self) {
         if let State::Owned(owned) = &mut *self.state.lock() {
-            owned.own.take_if(|own| own.id == session);
+            owned.own = None;
+            owned.store(&self.path);
+        }
+    }
+
+    /// Removes an orphan that has ended, or that no further attempt must renew.
+    fn forget(&self, session: SessionId) {
+        if let State::Owned(owned) = &mut *self.state.lock() {
             owned.orphans.sessions.retain(|it| it.id != session);
             owned.store(&self.path);
         }
@@ -168,11 +208,14 @@ impl SessionFile {
         }
         let orphans = std::mem::take(&mut owned.orphans.sessions);
         *state = State::Unused;
-        if !orphans.is_empty()
-            && let Ok(Some(mut replacement)) = Owned::try_new(&self.path, None)
-        {
+        if orphans.is_empty() {
+            return;
+        }
+        if let Ok(Some(mut replacement)) = Owned::try_new(&self.path, None) {
             replacement.orphans.sessions = orphans;
             replacement.store(&self.path);
+        } else {
+            warn!(file = %self.path.display(), "cannot pass on the sessions of earlier owners; leaving them to expire");
         }
     }
 }
@@ -206,29 +249,39 @@ impl Owned {
                 Vec::new()
             }
         };
-        let own = sessions.iter().position(|it| Some(it.id) == resumed);
+        let own = sessions
+            .iter()
+            .position(|it| Some(it.id) == resumed && !it.is_condemned);
         let own = own.map(|index| sessions.remove(index));
         sessions.drain(..sessions.len().saturating_sub(MAX_ORPHANS));
+        let predecessor = sessions
+            .last()
+            .filter(|it| !it.is_condemned)
+            .map(|it| it.id);
+        let mut orphans = file.new_contents()?;
+        orphans.sessions = sessions;
+        orphans.condemn_all();
         Ok(Some(Owned {
-            orphans: Contents {
-                sessions,
-                ..file.new_contents()?
-            },
+            orphans,
+            predecessor,
             file,
             own,
             closers: Vec::new(),
         }))
     }
 
-    fn store(&self, path: &Path) {
+    /// Writes the file, and returns whether that has succeeded.
+    fn store(&self, path: &Path) -> bool {
         let mut contents = self.orphans.clone();
         contents.sessions.extend(self.own.clone());
-        if let Err(error) = self.file.write(&contents) {
+        let written = self.file.write(&contents);
+        if let Err(error) = &written {
             warn!(
                 file = %path.display(), %error,
                 "cannot write the session file; after a crash, the session will last until it expires"
             );
         }
+        written.is_ok()
     }
 }
 
@@ -241,16 +294,17 @@ async fn close_orphan(
     let session = orphan.record().id;
     let mut first_round = Some(first_round);
     loop {
-        match orphan.resume().await {
+        match orphan.try_close().await {
             Attempt::Ended => break,
-            Attempt::Resumed(resumed) => {
-                if orphan.close(*resumed).await {
-                    info!(%session, "closed the previous owner's session");
-                    break;
+            Attempt::Closed => {
+                info!(%session, "closed the previous owner's session");
+                break;
+            }
+            Attempt::Failed => {
+                if let Some(file) = file.upgrade() {
+                    file.count_renewals(orphan.record());
                 }
             }
-            Attempt::Failed => {}
-            // It is forgotten too, or a program that restarts in a loop would keep renewing it.
             Attempt::Refused => {
                 let error = orphan.last_failure();
                 warn!(%session, error, "cannot close the previous owner's session; leaving it to expire");

@@ -14,8 +14,7 @@ use super::orphan::{Access, Attempt, Orphan};
 
 /// Watches a session file without owning it.
 ///
-/// It holds the lock only to read the file, and while a `closeSession` is in flight, so that an
-/// unreachable server does not delay the next owner.
+/// It holds the lock only to read and write the file, so no server can make it delay the next owner.
 pub struct Reaper {
     path: PathBuf,
     access: Access,
@@ -26,8 +25,8 @@ pub struct Reaper {
 /// How the watch over one owner ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reaped {
-    /// The owner has ended, and so have all sessions in the file. The reaper closed these.
-    Closed(Vec<SessionId>),
+    /// The owner has ended, and so have all sessions in the file.
+    Ended,
     /// The next owner has taken over the file, and with it the sessions.
     TakenOver,
     /// The file was deleted, as it is when its owner detaches.
@@ -61,71 +60,78 @@ impl Reaper {
         }
     }
 
-    /// Waits until the owner has ended, and then closes its sessions, for at most `limit`.
+    /// Waits until the owner has ended, and then closes its sessions, for at most `limit`. Calls
+    /// `on_close` for each of them as soon as it is closed.
     ///
     /// # Errors
     ///
     /// The file cannot be opened, does not prove that its owner has ended, or lists a session that no
     /// server closes within `limit`.
-    pub async fn reap(&mut self, limit: Duration) -> io::Result<Reaped> {
+    pub async fn reap(
+        &mut self,
+        limit: Duration,
+        on_close: impl Fn(SessionId) -> io::Result<()>,
+    ) -> io::Result<Reaped> {
         if self.owner.is_none() {
             self.owner = peek_owner(&self.path)?;
         }
         let reaped = tokio::select! {
             biased;
             replaced = replacement(&self.path, self.owner) => replaced.map(|()| Reaped::TakenOver),
-            closed = self.close_all(limit) => closed.map(Reaped::Closed),
+            closed = self.close_all(limit, &on_close) => closed.map(|()| Reaped::Ended),
         };
         match reaped {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Reaped::Deleted),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                // The file may only have been moved away, and may return with the same owner.
+                self.owner = None;
+                Ok(Reaped::Deleted)
+            }
             reaped => reaped,
         }
     }
 
-    async fn close_all(&self, limit: Duration) -> io::Result<Vec<SessionId>> {
-        let Some((file, contents)) = lock_with_proof(&self.path).await? else {
-            return Ok(Vec::new());
+    async fn close_all(
+        &self,
+        limit: Duration,
+        on_close: &impl Fn(SessionId) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some((file, mut contents)) = lock_with_proof(&self.path).await? else {
+            return Ok(());
         };
+        contents.condemn_all();
+        file.write(&contents)?;
         drop(file);
-        let orphans = contents.sessions.into_iter();
-        let orphans = orphans.map(|record| Orphan::new(record, self.access.clone()));
-        let closings = orphans.map(async |mut orphan| {
-            let closed = timeout(limit, self.close(&mut orphan)).await;
+        let closings = contents.sessions.into_iter().map(async |record| {
+            let mut orphan = Orphan::new(record, self.access.clone());
+            let closed = timeout(limit, self.close(&mut orphan, on_close)).await;
             closed.unwrap_or_else(|_| Err(not_closed(&orphan)))
         });
         // A failure must not cancel the others.
-        let results = join_all(closings).await;
-        results.into_iter().filter_map(Result::transpose).collect()
+        join_all(closings).await.into_iter().collect()
     }
 
-    /// Closes an orphan, and removes it from the file. Returns `None` if it had already ended.
-    async fn close(&self, orphan: &mut Orphan) -> io::Result<Option<SessionId>> {
+    /// Closes an orphan, and removes it from the file.
+    async fn close(
+        &self,
+        orphan: &mut Orphan,
+        on_close: &impl Fn(SessionId) -> io::Result<()>,
+    ) -> io::Result<()> {
         let session = orphan.record().id;
         loop {
-            let resumed = match orphan.resume().await {
-                Attempt::Resumed(resumed) => Some(resumed),
-                Attempt::Ended => None,
-                Attempt::Failed => continue,
+            match orphan.try_close().await {
+                Attempt::Closed => break on_close(session)?,
+                Attempt::Ended => break,
+                Attempt::Failed => {}
+                // The renewals are not stored, because the next owner may have better credentials.
                 Attempt::Refused => return Err(not_closed(orphan)),
-            };
-            // An owner may have come and gone in the meantime, and may have resumed the session.
-            let Some((file, mut contents)) = lock_with_proof(&self.path).await? else {
-                return Ok(None);
-            };
-            if !contents.sessions.iter().any(|it| it.id == session) {
-                return Ok(None);
             }
-            let closed = resumed.is_some().then_some(session);
-            if let Some(resumed) = resumed
-                && !orphan.close(*resumed).await
-            {
-                continue;
-            }
+        }
+        if let Some((file, mut contents)) = lock_with_proof(&self.path).await? {
             contents.sessions.retain(|it| it.id != session);
             // If this fails, the next owner finds that the session has ended.
             let _ = file.write(&contents);
-            return Ok(closed);
         }
+        Ok(())
     }
 }
 

@@ -7,14 +7,18 @@ use crate::session::closing::SessionEnd;
 use crate::session_file::Record;
 
 impl Driver {
-    /// Waits until the client owns its file. Fails if the client is closed in the meantime.
+    /// Waits until the client owns its file. Fails if the client is closed in the meantime, or
+    /// another process has decided to close the session that it resumes.
     pub(super) async fn claim_file(&mut self) -> Result<(), SessionEnd> {
         let Some(file) = self.file.clone() else {
             return Ok(());
         };
         // No server has been tried yet, so a new list of servers does not interrupt this.
         let claim = Box::pin(file.claim(Arc::clone(&self.status)));
-        self.run_attempt(claim).await.map(drop)
+        match self.run_attempt(claim).await? {
+            Some(false) => Err(SessionEnd::Expired),
+            Some(true) | None => Ok(()),
+        }
     }
 
     /// Records the session and its servers, unless it is local to a read-only server.
@@ -30,6 +34,8 @@ impl Driver {
             password,
             timeout: self.negotiated,
             servers,
+            is_condemned: false,
+            renewals: 0,
         });
     }
 
@@ -41,7 +47,7 @@ impl Driver {
         match end {
             // The application has not given up the session, and its guards need time to stop.
             SessionEnd::AuthFailed => return,
-            SessionEnd::Expired | SessionEnd::Left(Ok(())) => file.forget(self.status.session_id()),
+            SessionEnd::Expired | SessionEnd::Left(Ok(())) => file.forget_own(),
             // No server has confirmed the close, so the next owner repeats it.
             SessionEnd::Left(Err(_)) => {}
         }

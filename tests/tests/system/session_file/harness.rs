@@ -225,7 +225,7 @@ impl Bed {
             }
             Ok(owners)
         };
-        let owners = client.retry_idempotent(|| owners()).await.unwrap();
+        let owners = client.retry_idempotent(owners).await.unwrap();
         owners.contains(&session.0)
     }
 

@@ -12,12 +12,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use quorate_client::Session;
+use quorate_recipes::blocking;
 use quorate_testkit::soon;
 
 use self::harness::{Bed, exit_of};
 
 #[tokio::test]
-async fn restart_closes_the_session_before_it_connects() {
+async fn restart_closes_the_session() {
     let bed = Bed::new().await;
     let (first, session) = bed.holder().await;
     let mode = fs::metadata(bed.file()).unwrap().permissions().mode();
@@ -25,8 +26,8 @@ async fn restart_closes_the_session_before_it_connects() {
     first.kill().await;
     let mut second = bed.start(bed.command());
     second.expect("connected").await;
-    assert!(!bed.has_lock_node(session).await);
     second.expect("holding").await;
+    assert!(!bed.has_lock_node(session).await);
 }
 
 #[tokio::test]
@@ -82,6 +83,23 @@ async fn session_that_follows_an_expiry_is_recorded() {
     exit_of(bed.reap(&[]))
         .await
         .has(&format!("Closed {second}\n"));
+}
+
+#[tokio::test]
+async fn blocking_client_closes_the_session() {
+    let bed = Bed::new().await;
+    let (holder, session) = bed.holder().await;
+    holder.kill().await;
+    let builder = bed.builder().session_file(bed.file());
+    let servers = bed.servers().to_owned();
+    let (done, finished) = std::sync::mpsc::channel::<()>();
+    let restart = tokio::task::spawn_blocking(move || {
+        let _client = blocking::Client::connect_with(builder, &servers).unwrap();
+        finished.recv().unwrap_err();
+    });
+    bed.until_closed(session).await;
+    drop(done);
+    restart.await.unwrap();
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! Owners that are alive, and files that prove nothing.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
 
+use quorate_testkit::skip;
 use quorate_testkit::small_disk::SmallDisk;
 
 use super::harness::{Bed, exit_of};
@@ -181,6 +182,21 @@ async fn unusable_path_is_left_alone() {
     }
     let kept = fs::read_to_string(bed.path("zoo.cfg")).unwrap();
     assert_eq!(kept, "tickTime=2000\n");
+}
+
+#[tokio::test]
+async fn file_of_another_user_is_left_alone() {
+    let bed = Bed::new().await;
+    let (holder, session) = bed.holder().await;
+    holder.kill().await;
+    if let Err(error) = chown(bed.file(), Some(65534), None) {
+        return skip("root", error);
+    }
+    let before = fs::read(bed.file()).unwrap();
+    bed.expect_no_proof(&bed.file(), session)
+        .await
+        .has("another user");
+    assert_eq!(fs::read(bed.file()).unwrap(), before);
 }
 
 #[tokio::test]

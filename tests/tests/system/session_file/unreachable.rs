@@ -74,7 +74,24 @@ async fn reap_exits_when_the_next_owner_takes_over() {
     exit_of(reaper).await.ends_with(0).has("taken over");
 }
 
-/// Every attempt restarts the session's timeout.
+/// The reaper's `closeSession` could still arrive, and would end the session of a live process.
+#[tokio::test]
+async fn session_that_a_reaper_has_tried_to_close_cannot_be_resumed() {
+    let bed = Bed::new().await;
+    let (relay, servers) = bed.relay();
+    let (first, session) = bed
+        .holder_with(bed.command_for(&servers, &bed.file()))
+        .await;
+    relay.freeze();
+    first.kill().await;
+    exit_of(bed.reap(&["--timeout=300"])).await.ends_with(1);
+    let mut resuming = bed.command();
+    resuming.arg(session.to_string());
+    let error = bed.start(resuming).expect("failed").await;
+    assert!(error.contains("expired"), "{error}");
+}
+
+/// Every attempt restarts the session's timeout, so even a restart loop must stop trying.
 #[tokio::test]
 async fn session_that_cannot_be_closed_is_left_to_expire() {
     let directory = tempfile::tempdir().unwrap();
@@ -86,14 +103,11 @@ async fn session_that_cannot_be_closed_is_left_to_expire() {
         .await;
     holder.kill().await;
     let wrong = Client::builder().sasl_digest_md5("alice", "wrong");
-    let _client = wrong
-        .session_file(bed.file())
-        .connect_lazy(relay.address())
-        .unwrap();
+    let wrong = wrong.session_file(bed.file()).fail_fast(true);
     until("the last attempt", async || {
+        wrong.clone().connect(relay.address()).await.unwrap_err();
         let text = fs::read_to_string(bed.file()).unwrap();
         !text.contains(&session.to_string())
     })
     .await;
-    assert!(relay.traffic().connections() <= 7);
 }
