@@ -3,13 +3,16 @@
 //! They are functions, because a hidden method would shadow an application's extension trait.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::builder::ClientBuilder;
 use crate::client::Client;
 use crate::error::Error;
+pub use crate::session::status::ClientEnd;
 pub use crate::session_file::reaper::{Reaped, Reaper};
 pub use crate::subtree::{Subtree, ensure_path, list_subtree};
+use crate::transaction::Transaction;
 pub use crate::value_watch::{ValueChange, ValueWatch};
 
 /// Returns the time that the holder of a lost guard needs to stop. Unlike
@@ -25,4 +28,13 @@ pub fn time_to_stop(client: &Client) -> Duration {
 /// [`Error::TlsFile`] if a certificate or key cannot be loaded.
 pub fn reaper(mut builder: ClientBuilder, file: PathBuf) -> Result<Reaper, Error> {
     Ok(Reaper::new(file, builder.take_access()?))
+}
+
+/// Makes the client commit `transaction` before it ends in this way, unless the
+/// transaction has been dropped.
+pub fn commit_before(client: &Client, end: ClientEnd, transaction: &Arc<Transaction>) {
+    let shared = client.shared();
+    let mut last = shared.status.on_close.lock();
+    last.retain(|(_, earlier)| earlier.strong_count() > 0);
+    last.push((end, Arc::<Transaction>::downgrade(transaction)));
 }

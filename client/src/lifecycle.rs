@@ -19,7 +19,7 @@ use crate::host::Host;
 use crate::retry::RetryPolicy;
 use crate::session::command::Control;
 use crate::session::hold::SessionHold;
-use crate::session::status::{LastRequest, Session};
+use crate::session::status::{ClientEnd, LastRequest, Session};
 use crate::state::State;
 use crate::transaction::Transaction;
 
@@ -251,7 +251,9 @@ impl Client {
     ///
     /// The close starts when this method is called. Dropping the future does not cancel it.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.shared().status.commit_last_transactions();
+        self.shared()
+            .status
+            .commit_last_transactions(ClientEnd::Close);
         let (reply, closed) = oneshot::channel();
         let shared = self.scope.leave();
         let sent = shared.control.send(Control::Close(Some(reply)));
@@ -281,16 +283,6 @@ impl Client {
         self.shared().status.extensions.load(Relaxed) & feature != 0
     }
 
-    /// Makes [`close`](Client::close) commit `transaction` first, unless it is dropped or the
-    /// session expires. Other clients cannot otherwise tell a close from an expiry.
-    #[doc(hidden)]
-    pub fn commit_on_close(&self, transaction: &Arc<Transaction>) {
-        let shared = self.shared();
-        let mut last = shared.status.on_close.lock();
-        last.retain(|earlier| earlier.strong_count() > 0);
-        last.push(Arc::<Transaction>::downgrade(transaction));
-    }
-
     /// Ends this client without closing the session. The session and its ephemeral znodes live on
     /// until it expires or is resumed with
     /// [`ClientBuilder::session`](crate::ClientBuilder::session). Requests issued before this call
@@ -315,7 +307,7 @@ impl Client {
         if let Some(file) = &common.session_file {
             file.detach();
         }
-        shared.status.commit_last_transactions();
+        shared.status.commit_last_transactions(ClientEnd::Close);
         common.detaching.send_replace(true);
         if common.detaching.receiver_count() == 0 {
             self.scope.leave_open(reply);

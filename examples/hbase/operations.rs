@@ -40,32 +40,32 @@ pub(crate) async fn rolling_restart(processes: &mut Processes) -> Result<(), Fai
     Ok(())
 }
 
-/// Waits until `is_over` holds. Crashes in quick succession make the master suspect a region that was
+/// Waits until `is_over` holds. Crashes in quick succession make the master blame a region that was
 /// on each of those servers. The demo knows better, and ends that backoff as an operator would.
 pub(crate) async fn await_failover(
     processes: &Processes,
     is_over: impl Fn(&Status) -> bool,
 ) -> Result<(), Failure> {
     loop {
-        let is_due = |now: &Status| is_over(now) || suspect(now).is_some();
+        let is_due = |now: &Status| is_over(now) || backed_off_region(now).is_some();
         processes.until("failover completes", is_due).await?;
         let now = processes.monitor.status().clone();
-        let Some(region) = suspect(&now) else {
+        let Some(region) = backed_off_region(&now) else {
             return Ok(());
         };
         let servers = now.up(Kind::RegionServer).into_iter();
         let server = servers.min_by_key(|name| now.regions_of(name).len());
         let server = server.ok_or("no region server is running")?;
-        let line = format!("the master suspects {region} of the crashes; moving it to {server}");
+        let line = format!("the master blames {region} for the crashes; moving it to {server}");
         processes.monitor.log(line);
         processes.cluster.move_task(region, server).await?;
-        let has_moved = |now: &Status| suspect(now) != Some(region);
+        let has_moved = |now: &Status| backed_off_region(now) != Some(region);
         processes.until("its backoff ends", has_moved).await?;
     }
 }
 
 /// Returns a region without a server whose backoff lasts for more than five more seconds.
-fn suspect(now: &Status) -> Option<&str> {
+fn backed_off_region(now: &Status) -> Option<&str> {
     let soon = SystemTime::now() + Duration::from_secs(5);
     now.overview.tasks.iter().find_map(|(region, task)| {
         let end = UNIX_EPOCH + Duration::from_millis(task.failure.as_ref()?.until_millis);

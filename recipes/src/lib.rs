@@ -121,7 +121,7 @@
 //! | `quorate_recipes_task_moves_total` | counter | `path` | tasks that the master has recalled |
 //! | `quorate_recipes_task_failures_total` | counter | `path` | recorded failures of tasks |
 //! | `quorate_recipes_worker_crashes_total` | counter | `path` | recorded crashes of workers |
-//! | `quorate_recipes_backoff_seconds` | gauge | `path`, `reason`, `name` | the remaining [backoff](guide#backoff) of a worker id that is `crashing` or `failing`, or of a task that is the only `suspect` of a crash |
+//! | `quorate_recipes_backoff_seconds` | gauge | `path`, `reason`, `name` | the remaining [backoff](guide#backoff) of a worker id that is `crashing` or `failing`, or of a poison task, whose reason is `suspect` |
 //!
 //! `recipe` is `lock`, `simple_lock`, `read_lock`, `write_lock`, `semaphore` or `election`. Recipes
 //! that are built on these, such as [`Job`] and [`Partitioner`], are included, and

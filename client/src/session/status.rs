@@ -20,6 +20,15 @@ use crate::session::parked::Parking;
 use crate::state::State;
 use crate::suspension::Suspension;
 
+/// How a client ends. Other clients cannot tell either way from an expiry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientEnd {
+    /// The application calls `close` or `detach`.
+    Close,
+    /// The runtime drops the session's task, for example because `main` has returned.
+    RuntimeShutdown,
+}
+
 /// A request that precedes the end of its session.
 pub(crate) trait LastRequest: Send + Sync {
     fn queue(&self);
@@ -122,8 +131,8 @@ pub(crate) struct Status {
     pub(crate) holds: AtomicUsize,
     /// The [`Extensions`](quorate_proto::Extensions) of the current server, once it has reported them.
     pub(crate) extensions: AtomicI32,
-    /// See [`commit_on_close`](crate::Client::commit_on_close).
-    pub(crate) on_close: Mutex<Vec<Weak<dyn LastRequest>>>,
+    /// See [`commit_before`](crate::__private::commit_before).
+    pub(crate) on_close: Mutex<Vec<(ClientEnd, Weak<dyn LastRequest>)>>,
     /// The connection that outlives the runtime for the sake of those holds.
     pub(crate) parking: Parking,
     /// The hold implied by the latest call to `session_deadline`.
@@ -190,9 +199,10 @@ struct Live {
 
 impl Status {
     /// Queues the transactions that precede the end of the session.
-    pub(crate) fn commit_last_transactions(&self) {
+    pub(crate) fn commit_last_transactions(&self, end: ClientEnd) {
         let last = std::mem::take(&mut *self.on_close.lock());
-        for request in last.iter().filter_map(Weak::upgrade) {
+        let due = last.iter().filter(|(before, _)| *before == end);
+        for request in due.filter_map(|(_, request)| request.upgrade()) {
             request.queue();
         }
     }

@@ -4,9 +4,10 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
-/// A task, whose state is an `S`. The fields that have their default are not stored.
+/// A task, whose state is an `S` and whose failure is an `F`. The fields that have their default
+/// are not stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct TaskRecord<S> {
+pub struct TaskRecord<S, F = FailureRecord> {
     /// The state.
     pub state: S,
     /// The name of the worker's znode.
@@ -21,14 +22,14 @@ pub struct TaskRecord<S> {
     pub pinned: bool,
     /// The last failure.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub failure: Option<FailureRecord>,
+    pub failure: Option<F>,
     /// The token of the assignment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fencing_token: Option<i64>,
 }
 
-/// The last failure of a task.
-#[derive(Debug, Serialize, Deserialize)]
+/// The part of a task's last failure that operators see.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct FailureRecord {
     /// The number of consecutive failures.
     pub attempts: u32,

@@ -1,71 +1,94 @@
 //! Finds the task that crashes its workers (spec: recipes, section 3.14).
 //!
-//! The first crash makes suspects of the tasks that were new on the worker. After the second, they
-//! are retried separately, until a crash has only one.
+//! A crash is blamed on the tasks that were new on the worker. After their second crash, they are
+//! retried at different times and places, until a crash is blamed on only one: the poison task.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::model::{CRASH, Failure, SOLE_CRASH, TaskState, millis};
+use tokio::time::Instant;
+
+use super::backoff::backoff;
+use super::board::Board;
+use super::failure::{Cause, Failure};
+use super::marker::Ending;
+use super::model::TaskState;
 use super::step::{Action, Step};
-use super::task_table::{
-    Entry, MAX_CRASH_BACKOFF, STABLE_AFTER, Suspicion, TaskTable, Timer, fraction,
-};
+use super::task_table::{Blame, Entry, MAX_DELAY, STABLE_AFTER, TaskTable, Timer, fraction};
 
-/// The first backoff of a sole suspect. It quadruples with each crash after the second, and once
-/// more if the task was still opening, which is stronger evidence.
-const MIN_CRASH_BACKOFF: Duration = Duration::from_secs(15);
-/// The bounds of the time over which the retries of several suspects are spread. It also quadruples.
-const MIN_SPREAD: Duration = Duration::from_secs(4);
-const MAX_SPREAD: Duration = Duration::from_secs(30);
+/// An exit is blamed only on tasks that opened this recently. It may be part of a deploy, and it
+/// interrupts the other tasks only briefly, so a backoff would soon do more harm than the exits.
+const STABLE_AFTER_EXIT: Duration = Duration::from_secs(2);
+/// The number of crashes from which a task can be poison. It returns to its worker after the first,
+/// so only the third shows that the cause is not that worker.
+const POISON_CRASHES: u32 = 3;
+/// The longest backoff of a task that is not known to be poison.
+const MAX_SEPARATION: Duration = Duration::from_secs(30);
 
-/// Returns the steps that record the crash of `worker` in its suspects.
-pub(super) fn blame(tasks: &TaskTable, worker: &str, now_millis: u64) -> Vec<Step> {
-    let is_candidate = |Entry { task, stat, .. }: &Entry| match task.state {
-        TaskState::Removing => false,
-        // Without a token, the suspect was assigned to a process that was already dead.
-        _ if task.crash().is_some() => task.fencing_token.is_some(),
-        TaskState::Opening => true,
-        _ => now_millis.saturating_sub(stat.mtime.unsigned_abs()) < millis(STABLE_AFTER),
+/// Returns the steps that record the crash of `worker` in the tasks that may have caused it.
+pub(super) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -> Vec<Step> {
+    let mut blamed = board.tasks.assigned_to(worker);
+    let bystanders = u32::try_from(blamed.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    blamed.retain(|(_, entry)| is_new(entry, ending, now));
+    keep_likeliest(&mut blamed);
+    let may_be_poison = blamed.len() == 1 && bystanders > 0 && has_room(&board.tasks);
+    let separation = match ending {
+        Ending::Vanished => MAX_SEPARATION,
+        Ending::Exited => STABLE_AFTER_EXIT,
     };
-    let mut suspects = tasks.assigned_to(worker);
-    suspects.retain(|(_, it)| is_candidate(it));
-    // A task that has opened while another was still opening is as new as that one.
-    let opening = (suspects.iter()).filter(|(_, it)| it.task.state == TaskState::Opening);
-    let since = opening.map(|(_, it)| it.stat.mzxid).min().unwrap_or(0);
-    let rank = |it: &Entry| (it.stat.mzxid >= since, it.task.crash().is_some());
-    let top = suspects.iter().map(|(_, it)| rank(it)).max();
-    suspects.retain(|(_, it)| Some(rank(it)) == top);
-    let is_sole = suspects.len() == 1 && has_room(tasks);
-    let step = |(name, Entry { task, .. }): (&Arc<str>, &Entry)| {
-        let attempts = task.crash().map_or(1, |it| it.attempts.saturating_add(1));
-        let factor = attempts.checked_sub(2).map_or(0, |n| 4_u32.pow(n.min(3)));
-        let backoff = match task.state {
-            _ if !is_sole => MAX_SPREAD
-                .min(MIN_SPREAD * factor)
-                .mul_f64(fraction((name, attempts))),
-            TaskState::Opening => MIN_CRASH_BACKOFF * factor * 4,
-            _ => MIN_CRASH_BACKOFF * factor,
+    let step = |(name, entry): (&Arc<str>, &Entry)| {
+        let crashes = entry.crashes().saturating_add(1);
+        let (cause, delay) = match crashes {
+            ..=1 => (Cause::Crash, Duration::ZERO),
+            // A retry may interrupt as many tasks again, so the task waits once for each of them.
+            POISON_CRASHES.. if may_be_poison => {
+                (Cause::Poison, MAX_DELAY.min(backoff(crashes) * bystanders))
+            }
+            _ => {
+                let longest = separation.min(backoff(crashes - 1));
+                (Cause::Crash, longest.mul_f64(fraction((name, crashes))))
+            }
         };
-        let crash = Failure {
-            attempts,
-            worker: worker.to_owned(),
-            error: if is_sole { SOLE_CRASH } else { CRASH }.to_owned(),
-            until_millis: now_millis + millis(backoff.min(MAX_CRASH_BACKOFF)),
-        };
+        let crash = Failure::of_crash(cause, crashes, worker, delay, board.wall_millis);
         Step {
             task: Arc::clone(name),
             action: Action::Blame(crash),
         }
     };
-    suspects.into_iter().map(step).collect()
+    blamed.into_iter().map(step).collect()
 }
 
-/// Returns whether another task may get the long backoff. A build that crashes on every worker
-/// would otherwise leave all tasks in it after the rollback.
+/// Returns whether the worker had only recently started a task when it crashed.
+fn is_new(entry: &Entry, ending: Ending, now: Instant) -> bool {
+    // A worker stores the token before it starts a blamed task, so this one was already dead.
+    if entry.crashes() > 0 && entry.task.fencing_token.is_none() {
+        return false;
+    }
+    match (entry.task.state, ending) {
+        (TaskState::Removing, _) => false,
+        (TaskState::Opening, _) => true,
+        (_, Ending::Exited) => entry.is_since_exact && now - entry.since < STABLE_AFTER_EXIT,
+        (_, Ending::Vanished) => entry.crashes() > 0 || now - entry.since < STABLE_AFTER,
+    }
+}
+
+/// Keeps the tasks that were opening, and among those the ones that were blamed before, if any.
+fn keep_likeliest(tasks: &mut Vec<(&Arc<str>, &Entry)>) {
+    // A task that has opened while another was still opening is as new as that one.
+    let opening = tasks
+        .iter()
+        .filter(|(_, it)| it.task.state == TaskState::Opening);
+    let since = opening.map(|(_, it)| it.stat.mzxid).min().unwrap_or(0);
+    let rank = |it: &Entry| (it.stat.mzxid >= since, it.crashes() > 0);
+    let top = tasks.iter().map(|(_, it)| rank(it)).max();
+    tasks.retain(|(_, it)| Some(rank(it)) == top);
+}
+
+/// Returns whether another task may be backed off as poison. A build that crashes on every worker
+/// would otherwise leave all tasks offline after the rollback.
 fn has_room(tasks: &TaskTable) -> bool {
     let waiting = tasks.cohorts().iter().filter(|(cohort, _)| {
-        cohort.suspicion == Some(Suspicion::Sole) && cohort.timer == Some(Timer::Backoff)
+        cohort.blame == Some(Blame::Poison) && cohort.timer == Some(Timer::Backoff)
     });
     waiting.map(|(_, names)| names.len()).sum::<usize>() < (tasks.entries().len() / 10).max(2)
 }

@@ -6,7 +6,8 @@ use std::time::UNIX_EPOCH;
 use quorate_client::{Acl, Client, CreateMode, CreateOptions, Error as ClientError, Stat};
 use quorate_proto::recipes::names;
 
-use super::model::{Folder, STOP, Task, TaskState, WorkerInfo, millis};
+use super::backoff::millis;
+use super::model::{Folder, STOP, Task, TaskState, WorkerInfo};
 use super::outcome::{is_committed, is_missing};
 use crate::cache::values::read_values;
 use crate::election::Election;

@@ -1,5 +1,6 @@
 //! The state that a worker's handles share with its background task.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
@@ -17,10 +18,20 @@ pub(super) struct Controls {
     /// The number of tasks that have missed the deadline while closing.
     pub(super) overdue: AtomicUsize,
     pub(super) leave: Notify,
+    /// How the application has begun to end the worker. The first call decides.
+    pub(super) departure: OnceLock<Departure>,
     /// The number of tasks that the worker has not returned.
     pub(super) assigned: watch::Sender<usize>,
     /// Whether the application has asked for the map of tasks; see [`legacy`](super::legacy).
     pub(super) is_listed: watch::Sender<bool>,
+}
+
+/// How the application has ended a worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    Planned,
+    /// The last clone was dropped, which counts as a crash.
+    Dropped,
 }
 
 impl Controls {

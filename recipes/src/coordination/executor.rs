@@ -7,12 +7,13 @@ use futures::future::join_all;
 use quorate_client::{CreateMode, CreateOptions, Error as ClientError};
 use tracing::debug;
 
-use super::backoffs::Update;
 use super::board::Board;
 use super::cluster::Cluster;
+use super::marker::Ending;
 use super::model::{Folder, STOP, write_task};
 use super::outcome::is_committed;
 use super::step::{Action, Step};
+use super::verdicts::Update;
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::fencing::FencedTransaction;
@@ -27,6 +28,15 @@ pub(super) struct Executor<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) leadership: &'a Leadership,
     pub(super) board: &'a Board,
+}
+
+/// The result of [`Executor::update`].
+pub(super) enum Updated {
+    Record,
+    /// The write has recorded the crash of the worker with this name.
+    Crash(String, Ending),
+    /// The board was out of date, or the reply was lost.
+    InDoubt,
 }
 
 impl Executor<'_> {
@@ -60,16 +70,22 @@ impl Executor<'_> {
         join_all(writes).await
     }
 
-    /// Writes the record of an id, and returns whether that is [committed](is_committed). Deleting
-    /// the marker in the same transaction counts each crash once, whichever master sees it.
-    pub(super) async fn update(&self, id: &str, update: &Update) -> Result<bool, Error> {
-        let (cluster, mut write) = (self.cluster, self.leadership.transaction());
+    /// Writes the record of an id. Deleting the marker in the same transaction counts each crash
+    /// once, whichever master sees it.
+    pub(super) async fn update(&self, id: &str, update: &Update) -> Result<Updated, Error> {
+        let cluster = self.cluster;
+        let mut write = self.leadership.transaction();
+        let mut updated = Updated::Record;
         if let Some(worker) = &update.crashed {
-            let marker = join(&cluster.folder(Folder::Running), worker);
-            let requests = Requests::new(cluster.client());
-            if !self.is_gone(worker).await? || requests.stat(&marker).await?.is_none() {
-                return Ok(false);
+            if !self.is_gone(worker).await? {
+                return Ok(Updated::InDoubt);
             }
+            // The board may lack the worker's last write to its marker.
+            let marker = join(&cluster.folder(Folder::Running), worker);
+            let Some((data, _)) = Requests::new(cluster.client()).get(&marker).await? else {
+                return Ok(Updated::InDoubt);
+            };
+            updated = Updated::Crash(worker.clone(), Ending::of_marker(&data));
             write = write.delete(&marker, None);
         }
         let path = join(&cluster.folder(Folder::Backoff), id);
@@ -84,7 +100,12 @@ impl Executor<'_> {
             (None, true) => write.delete(&path, None),
             (None, false) => write,
         };
-        is_committed(write.commit().await)
+        let is_written = is_committed(write.commit().await)?;
+        Ok(if is_written {
+            updated
+        } else {
+            Updated::InDoubt
+        })
     }
 
     /// Returns the worker from which a step takes its task without a recall.
@@ -109,7 +130,8 @@ impl Executor<'_> {
 
     /// Returns whether the folder of a worker's assignments exists. If not, creates its parent.
     async fn prepare_folder(&self, worker: &str) -> Result<bool, Error> {
-        let (cluster, client) = (self.cluster, self.cluster.client());
+        let cluster = self.cluster;
+        let client = self.cluster.client();
         let path = cluster.assignments_path(worker);
         match Requests::new(client).stat(&path).await {
             Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => Ok(true),
@@ -146,7 +168,8 @@ impl Executor<'_> {
 
     /// Adds the operations of a step to a transaction.
     fn write(&self, mut write: FencedTransaction, step: &Step) -> Result<FencedTransaction, Error> {
-        let (cluster, name) = (self.cluster, &*step.task);
+        let cluster = self.cluster;
+        let name = &*step.task;
         // Only a request to move can name a task that does not exist.
         let found = self.board.tasks.get(name);
         if let Some((task, stat)) = found {

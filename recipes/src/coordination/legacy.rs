@@ -120,7 +120,8 @@ impl Worker {
 fn listing(is_listed: watch::Sender<bool>) -> Handler {
     let opens_at = Instant::now() + HANDLER_WAIT;
     let serve = async move |counted: ServedTask| {
-        let (task, mut listed) = (counted.internal_clone(), is_listed.subscribe());
+        let task = counted.internal_clone();
+        let mut listed = is_listed.subscribe();
         drop(counted);
         let open = async {
             drop(timeout_at(opens_at, listed.wait_for(|is_listed| *is_listed)).await);

@@ -7,21 +7,22 @@ use std::time::Duration;
 
 use quorate_client::CreateMode;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::assignments::Assignments;
+use super::backoff::FORGET_AFTER;
 use super::cluster::Cluster;
-use super::controls::Controls;
+use super::controls::{Controls, Departure};
 use super::handler::Delivery;
 use super::marker::Marker;
-use super::model::{Folder, WorkerInfo, decoded};
+use super::model::{Folder, WorkerInfo, WorkerRecord, decoded, name_of};
 use super::outcome::is_committed;
 use super::served_task::Served;
 use super::tenure::Membership;
 use crate::error::{Error, LostReason};
 use crate::guard::Guard;
-use crate::internal::grants::hold::{HoldState, confirm};
+use crate::internal::grants::hold::confirm;
 use crate::internal::paths::{child, join};
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
@@ -35,6 +36,8 @@ use crate::payload::{Json, encode};
 /// The bounds of the time between two writes of a worker's load.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of former names that a worker lists. More would not change what the master does.
+const MAX_FORMER_NAMES: usize = 8;
 
 /// The task that keeps a worker in its cluster.
 pub(super) struct Member {
@@ -55,9 +58,13 @@ pub(super) struct Joined {
 }
 
 impl Joined {
-    /// Deletes the marker and then the znode, so that the master reassigns this worker's tasks.
-    pub(super) fn leave(&self) {
-        drop(self.marker.delete());
+    /// Updates the marker and then deletes the znode, so that the master reassigns this worker's
+    /// tasks. Without a `departure`, the worker is about to rejoin.
+    pub(super) fn leave(&self, departure: Option<&Departure>) {
+        match departure {
+            Some(Departure::Dropped) => self.marker.exit(),
+            Some(Departure::Planned) | None => drop(self.marker.delete()),
+        }
         self.guard.hold.lose(LostReason::Released);
     }
 }
@@ -78,7 +85,7 @@ impl Member {
     }
 
     fn end_membership(&self, outcome: Result<Served, Error>) {
-        self.joined.borrow().leave();
+        self.joined.borrow().leave(self.controls.departure.get());
         self.controls.assigned.send_replace(0);
         drop(self.served.send_replace(outcome));
     }
@@ -86,15 +93,19 @@ impl Member {
     /// Serves tasks across sessions until a fatal error occurs.
     async fn stay(&mut self) -> Error {
         let mut retries = RetryLoop::new(self.cluster.client(), "worker", self.cluster.path());
+        let mut former_names = Vec::new();
         loop {
             retries.mark_healthy();
+            let joined_at = Instant::now();
             let guard = Arc::clone(&self.joined.borrow().guard);
             let error = self.serve(&guard).await;
-            // A partition that the session barely survives costs the tasks as much as an expiry.
-            if guard.state() == HoldState::Lost(LostReason::Unconfirmed) {
-                self.joined.send_modify(|joined| joined.marker.keep());
-            }
             self.end_membership(Ok(Served::default()));
+            if joined_at.elapsed() >= FORGET_AFTER {
+                former_names.clear();
+            } else if former_names.len() == MAX_FORMER_NAMES {
+                former_names.remove(0);
+            }
+            former_names.push(name_of(guard.node()).to_owned());
             let mut failed = Some(error);
             while let Some(error) = failed.take() {
                 if let Err(error) = retries.back_off(error).await {
@@ -102,7 +113,7 @@ impl Member {
                 }
                 info!(path = self.cluster.path(), "worker is rejoining");
                 let info = self.info.borrow_and_update().clone();
-                match enter(&self.cluster, &info).await {
+                match enter(&self.cluster, &info, &former_names).await {
                     Ok(joined) => drop(self.joined.send_replace(joined)),
                     Err(error) => failed = Some(error),
                 }
@@ -118,6 +129,7 @@ impl Member {
             biased;
             reason = guard.lost() => guard.lost_as(reason),
             Err(error) = self.publish(guard) => error,
+            never = forget_former_names(guard) => match never {},
             Err(error) = Assignments::new(membership).run(&controls.assigned) => error,
         }
     }
@@ -145,7 +157,8 @@ impl Member {
     /// Waits until no tasks are arriving or leaving, because a write to the worker's znode fails the
     /// assignments in flight. A change of the published `capacity` ends the wait.
     async fn pause_reports(&self, capacity: u32) {
-        let (mut info, mut assigned) = (self.info.clone(), self.controls.assigned.subscribe());
+        let mut info = self.info.clone();
+        let mut assigned = self.controls.assigned.subscribe();
         let quiet = async {
             while let Ok(Ok(())) = timeout(MIN_REPORT_INTERVAL, assigned.changed()).await {}
         };
@@ -165,29 +178,73 @@ async fn prove(info: &watch::Sender<WorkerInfo>) -> Infallible {
     pending().await
 }
 
+/// Removes the former names from the znode once it has lasted, or each later master would take the
+/// worker for one that has just rejoined.
+async fn forget_former_names(guard: &Guard) -> Infallible {
+    sleep(FORGET_AFTER).await;
+    let mut backoff = Backoff::default();
+    // A rejected write is no reason to give up the tasks.
+    while let Ok(false) = Box::pin(try_forget_former_names(guard)).await {
+        backoff.wait().await;
+    }
+    pending().await
+}
+
+/// Returns whether the znode is known to list no former names.
+async fn try_forget_former_names(guard: &Guard) -> Result<bool, Error> {
+    let found = Requests::new(guard.client()).get(guard.node()).await?;
+    match decoded::<WorkerRecord>(guard.node(), found) {
+        Some((mut record, stat)) if !record.former_names.is_empty() => {
+            record.former_names.clear();
+            write(guard, record, stat.version).await
+        }
+        _ => Ok(true),
+    }
+}
+
 /// Writes a worker's description, but keeps a capacity that an operator has set in the znode, unless
 /// the worker is draining. Returns whether the write is [committed](is_committed).
 async fn update(guard: &Guard, mut info: WorkerInfo) -> Result<bool, Error> {
     let path = guard.node();
     let found = Requests::new(guard.client()).get(path).await?;
     let version = found.as_ref().ok_or_else(|| guard.deleted())?.1.version;
-    if info.capacity > 0
-        && let Some((stored, _)) = decoded::<WorkerInfo>(path, found)
-    {
-        info.capacity = stored.capacity;
+    let mut former_names = Vec::new();
+    if let Some((stored, _)) = decoded::<WorkerRecord>(path, found) {
+        former_names = stored.former_names;
+        if info.capacity > 0 {
+            info.capacity = stored.info.capacity;
+        }
     }
+    write(guard, WorkerRecord { info, former_names }, version).await
+}
+
+async fn write(guard: &Guard, record: WorkerRecord, version: i32) -> Result<bool, Error> {
+    let path = guard.node();
     let write = guard
         .transaction()
-        .set_data_if(path, &encode(path, &Json(info))?, version);
+        .set_data_if(path, &encode(path, &Json(record))?, version);
     is_committed(write.commit().await)
 }
 
 /// Creates a worker's znode with a unique name, so that a restarted process with the same id counts
 /// as a new worker.
-pub(super) async fn enter(cluster: &Cluster, info: &WorkerInfo) -> Result<Joined, Error> {
+pub(super) async fn enter(
+    cluster: &Cluster,
+    info: &WorkerInfo,
+    former_names: &[String],
+) -> Result<Joined, Error> {
+    if let Some(former) = former_names.last() {
+        // If this fails or comes too late, the master records a crash and then withdraws it.
+        let marker = join(&cluster.folder(Folder::Running), former);
+        drop(cluster.client().delete(&marker, None));
+    }
     let path = cluster.folder(Folder::Workers);
+    let record = WorkerRecord {
+        info: info.clone(),
+        former_names: former_names.to_vec(),
+    };
     let settings = Settings {
-        data: encode(&path, &Json(info.clone()))?,
+        data: encode(&path, &Json(record))?,
         path,
         ..cluster.settings.in_this_session()
     };
@@ -201,8 +258,10 @@ pub(super) async fn enter(cluster: &Cluster, info: &WorkerInfo) -> Result<Joined
     };
     let node = planned.create_at(node_spec).await?.ok_or_else(lost)?;
     let bound = cluster.bound_to(node.client());
-    let (marker, confirmed) = tokio::join!(biased; Marker::create(&bound, &name), confirm(&node));
+    let marker = Marker::create(&bound, &name);
+    let (mut marker, confirmed) = tokio::join!(biased; marker, confirm(&node));
     let guard = Guard::new(None, cluster.path(), node, confirmed?.ok_or_else(lost)?);
+    marker.deletes_on_drop = false;
     Ok(Joined {
         guard: Arc::new(guard),
         capacity: info.capacity,

@@ -150,7 +150,8 @@ impl Mirror {
         self.during(async {}).await;
         self.sources[at].start_reading(&self.client).await?;
         if self.sources[at].reading.is_incomplete {
-            let (client, path) = (self.client.clone(), self.sources[at].path.clone());
+            let client = self.client.clone();
+            let path = self.sources[at].path.clone();
             let listed = self
                 .during(Requests::new(&client).synced_names(&path))
                 .await?;

@@ -23,11 +23,11 @@
 //! | Path | Content | Written by |
 //! |---|---|---|
 //! | `election/` | the master candidates | masters |
-//! | `workers/ID,UNIQUE` | ephemeral: id, address, capacity, load and whether it is starting | the worker |
+//! | `workers/ID,UNIQUE` | ephemeral: id, address, capacity, load, whether it is starting, and its former names | the worker |
 //! | `tasks/TASK` | state, worker, epoch, token, home and last failure | the master; the worker that opens or closes the task |
 //! | `assign/ID,UNIQUE/TASK` | exists while the worker may serve the task; `stop` once it is recalled | the master; the worker, after stopping |
-//! | `running/ID,UNIQUE` | exists until the worker leaves; if it outlasts the worker, that is a crash | the worker; the master deletes it after a crash |
-//! | `backoff/ID` | the id's recent crashes or failures, and the end of its backoff | the master; an operator deletes it |
+//! | `running/ID,UNIQUE` | exists until the worker leaves as planned; if it outlasts the worker, that is a crash | the worker; the master deletes it after a crash |
+//! | `backoff/ID` | the id's recent crashes or failures, and the stage of its backoff | the master; an operator deletes it |
 //! | `drained/ID` | exists while the worker is drained | an operator |
 //! | `moves/TASK` | the id of the requested worker | an operator; the master deletes it |
 //!
@@ -52,7 +52,8 @@
 //!     Ok(())
 //! }
 //!
-//! let (info, deadline) = (WorkerInfo::new("host-7"), Duration::from_secs(60));
+//! let info = WorkerInfo::new("host-7");
+//! let deadline = Duration::from_secs(60);
 //! let worker = Worker::start(&cluster, &info, deadline, serve).await?;
 //! // After SIGTERM:
 //! worker.shutdown(Duration::from_secs(20)).await
@@ -60,12 +61,13 @@
 //! ```
 
 mod assignments;
-mod backoffs;
+mod backoff;
 mod blame;
 mod board;
 mod cluster;
 mod controls;
 mod executor;
+mod failure;
 mod handler;
 mod legacy;
 mod marker;
@@ -79,17 +81,23 @@ mod outcome;
 mod overview;
 mod owners;
 mod plan;
+mod roster;
 mod scheduler;
 mod served_task;
 mod shutdown;
+mod standing;
 mod step;
 mod task_table;
 mod tenure;
+mod verdicts;
+mod waits;
 mod worker;
 
+pub use backoff::{BackoffStage, WorkerBackoff};
 pub use cluster::Cluster;
+pub use failure::{Cause, Failure};
 pub use master::Master;
-pub use model::{Failure, Task, TaskState, WorkerBackoff, WorkerInfo};
+pub use model::{Task, TaskState, WorkerInfo};
 pub use overview::Overview;
 pub use owners::{Owner, Owners};
 pub use served_task::ServedTask;

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use quorate_client::Stat;
 pub(super) use quorate_proto::recipes::names::worker_id as id_of;
-use quorate_proto::recipes::task::{FailureRecord, TaskRecord};
+use quorate_proto::recipes::task::TaskRecord;
 use serde::{Deserialize, Serialize};
 
+use super::backoff::millis;
+use super::failure::Failure;
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
 use crate::fencing::{FencedTransaction, FencingToken};
@@ -15,19 +17,8 @@ use crate::internal::requests::Found;
 use crate::internal::writes::if_version::IfVersion;
 use crate::payload::{Json, Payload, encode};
 
-/// The number of characters of an error that a task stores.
-const MAX_ERROR_CHARS: usize = 256;
-
-/// The bounds of the delay before a task whose handler has failed is assigned again.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
-
 /// The assignment data that recalls a task from its worker.
 pub(super) const STOP: &str = "stop";
-
-/// The errors that a master records for a worker's crash, if it suspects several tasks or just one.
-pub(super) const CRASH: &str = "the worker was lost while or soon after the task opened";
-pub(super) const SOLE_CRASH: &str = "the worker was lost while or soon after only this task opened";
 
 /// A child of the cluster's znode whose children the master follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,53 +72,14 @@ pub struct Task {
     #[serde(default)]
     pub pinned: bool,
     /// The last failure. That of a handler is cleared by a move, or once the task has been open for
-    /// ten minutes. A crash is cleared once the task has been open for two minutes.
+    /// 30 seconds. A crash is cleared once the task has been open for two minutes, or the worker
+    /// has rejoined.
     #[serde(default)]
     pub failure: Option<Failure>,
     /// The [token](super::ServedTask::fencing_token) of the assignment, at the latest once the task
     /// has opened. Workers of releases before 0.4.0 do not publish it.
     #[serde(default)]
     pub fencing_token: Option<FencingToken>,
-}
-
-/// The recent crashes or failures of the workers with one id, from [`Overview`](super::Overview).
-///
-/// The [guide](crate::guide#backoff) describes the effect. The master deletes the record ten
-/// minutes after the end of the backoff.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct WorkerBackoff {
-    /// The reason, for operators.
-    pub reason: String,
-    /// The end of the backoff, in milliseconds since the Unix epoch. A first crash causes no
-    /// backoff, so this is the time at which the master has recorded it.
-    pub until_millis: u64,
-    /// The number of crashes, without those during a backoff that crashes have caused.
-    pub crashes: u32,
-    /// Whether the cause is that the worker's tasks fail, rather than a crash.
-    pub is_failing: bool,
-    /// Whether the only crash came before the end of the worker's
-    /// [`min_ready`](WorkerInfo::min_ready), so that no task waits for this id.
-    #[serde(default)]
-    pub was_unproven: bool,
-    /// The znode name of the worker that has crashed or failed last.
-    pub worker: String,
-}
-
-/// A failure of a task's [handler](super::Worker::start), or a crash that the task may have caused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Failure {
-    /// The number of consecutive attempts that have failed.
-    pub attempts: u32,
-    /// The znode name of the worker that made the last attempt.
-    pub worker: String,
-    /// The first 256 characters of the error or panic message.
-    pub error: String,
-    /// The end of the task's backoff, in milliseconds since the Unix epoch; 0 if a release before
-    /// 0.5.0 has written the task.
-    #[serde(default)]
-    pub until_millis: u64,
 }
 
 impl Task {
@@ -149,12 +101,7 @@ impl Task {
             epoch: self.epoch,
             home: self.home,
             pinned: self.pinned,
-            failure: self.failure.map(|it| FailureRecord {
-                attempts: it.attempts,
-                worker: it.worker,
-                error: it.error,
-                until_millis: it.until_millis,
-            }),
+            failure: self.failure,
             fencing_token: self.fencing_token.map(FencingToken::get),
         };
         encode(path, &Json(stored))
@@ -171,10 +118,9 @@ impl Task {
 
     /// Returns the task without its worker; `None` if it is to be removed.
     pub(super) fn released(self) -> Option<Task> {
-        let (state, worker) = (TaskState::Offline, None);
         (self.state != TaskState::Removing).then_some(Task {
-            state,
-            worker,
+            state: TaskState::Offline,
+            worker: None,
             fencing_token: None,
             ..self
         })
@@ -182,14 +128,9 @@ impl Task {
 
     /// Returns the task after a failed attempt.
     pub(super) fn failed(self, worker: &str, error: &str, now_millis: u64) -> Task {
-        let earlier = self.failure.as_ref().map_or(0, |failure| failure.attempts);
-        let attempts = earlier.saturating_add(1);
-        let failure = Failure {
-            attempts,
-            worker: worker.to_owned(),
-            error: error.chars().take(MAX_ERROR_CHARS).collect(),
-            until_millis: now_millis + millis(backoff(attempts)),
-        };
+        let earlier = self.failure.as_ref().filter(|it| !it.is_crash());
+        let attempts = earlier.map_or(1, |it| it.attempts.saturating_add(1));
+        let failure = Failure::of_handler(attempts, worker, error, now_millis);
         Task {
             state: if self.state.is_stopping() {
                 self.state
@@ -203,9 +144,7 @@ impl Task {
 
     /// Returns the last failure if it is a crash.
     pub(super) fn crash(&self) -> Option<&Failure> {
-        self.failure
-            .as_ref()
-            .filter(|it| [CRASH, SOLE_CRASH].contains(&it.error.as_str()))
+        self.failure.as_ref().filter(|it| it.is_crash())
     }
 
     /// Returns the epoch, raised above those of earlier tasks with this name if necessary.
@@ -240,6 +179,16 @@ pub struct WorkerInfo {
     /// has run for that long.
     #[serde(default)]
     pub min_ready_millis: u64,
+}
+
+/// The data of a worker's znode.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct WorkerRecord {
+    #[serde(flatten)]
+    pub(super) info: WorkerInfo,
+    /// The names that the worker's process has lost recently, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) former_names: Vec<String>,
 }
 
 impl WorkerInfo {
@@ -282,16 +231,6 @@ impl WorkerInfo {
     }
 }
 
-/// Returns the delay after this many consecutive failures of a handler.
-pub(super) fn backoff(attempts: u32) -> Duration {
-    let factor = 2_u32.saturating_pow(attempts.saturating_sub(1));
-    MAX_BACKOFF.min(MIN_BACKOFF * factor)
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    time.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
 /// Returns the last component of a path.
 pub(super) fn name_of(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
@@ -330,12 +269,6 @@ pub(super) fn write_task(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backoff_doubles_up_to_its_limit() {
-        let delays = [0, 1, 2, 3, 10, u32::MAX].map(|attempts| backoff(attempts).as_millis());
-        assert_eq!(delays, [100, 100, 200, 400, 30_000, 30_000]);
-    }
 
     /// Formats without field names cannot decode a value that omits a field.
     #[test]

@@ -7,8 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::backoff::{BackoffStage, WorkerBackoff};
 use super::board::Board;
-use super::model::{SOLE_CRASH, TaskState, WorkerBackoff, id_of};
+use super::failure::Cause;
+use super::marker::Ending;
+use super::model::{TaskState, id_of};
 use super::step::Action;
 use crate::internal::metrics::ClusterMeter;
 
@@ -53,16 +56,28 @@ impl<'a> Monitor<'a> {
         }
     }
 
+    /// Reports a crash that the master has recorded.
+    pub(super) fn report_crash(&self, worker: &str, ending: Ending) {
+        self.meter.count_crash();
+        let cause = match ending {
+            Ending::Vanished => "its session has ended; this does not count if the process rejoins",
+            Ending::Exited => "it was dropped without `shutdown` or `leave`",
+        };
+        warn!(path = self.path, worker, "worker crashed: {cause}");
+    }
+
     /// Reports a record that the master has written.
-    pub(super) fn report_backoff(&self, record: &WorkerBackoff, is_crash: bool, now: u64) {
-        let (path, worker) = (self.path, &record.worker);
-        if is_crash {
-            self.meter.count_crash();
-            warn!(path, worker, "worker crashed");
-        }
-        if record.is_in_force(now) {
-            let (seconds, reason) = ((record.until_millis - now) / 1000, &record.reason);
-            warn!(path, worker, seconds, "worker is backed off: {reason}");
+    pub(super) fn report_backoff(&self, id: &str, record: &WorkerBackoff) {
+        match record.current_stage() {
+            BackoffStage::BackedOff => warn!(
+                path = self.path,
+                worker = record.worker,
+                seconds = record.length().as_secs(),
+                "worker is backed off: {}",
+                record.reason
+            ),
+            BackoffStage::Probation => info!(path = self.path, id, "worker is on probation"),
+            BackoffStage::Recovered => {}
         }
     }
 
@@ -70,13 +85,14 @@ impl<'a> Monitor<'a> {
     pub(super) fn report_step(&self, task: &str, action: &Action) {
         match action {
             Action::Recall(_) => self.meter.count_move(),
-            Action::Blame(crash) => {
-                let (path, worker, crashes) = (self.path, &crash.worker, crash.attempts);
-                warn!(
-                    path,
-                    task, worker, crashes, "task is a suspect: {}", crash.error
-                );
-            }
+            Action::Blame(crash) => warn!(
+                path = self.path,
+                task,
+                worker = crash.worker,
+                crashes = crash.attempts,
+                "task is blamed for a crash: {}",
+                crash.error
+            ),
             _ => {}
         }
     }
@@ -91,16 +107,18 @@ impl<'a> Monitor<'a> {
             }
             is_live
         });
-        for (worker, (info, stat)) in &board.workers {
+        for (worker, (record, stat)) in &board.workers {
             if !self.workers.contains_key(worker) {
                 let session = format!("{:#x}", stat.ephemeral_owner);
-                info!(path, worker, session, "worker joined");
+                let rejoins = record.former_names.len();
+                info!(path, worker, session, rejoins, "worker joined");
                 if self.workers.keys().any(|it| id_of(it) == id_of(worker)) {
                     warn!(path, worker, "worker waits for another with its id to end");
                 }
                 self.workers.insert(worker.clone(), false);
             }
-            let is_draining = info.capacity == 0 || board.drained.contains_key(id_of(worker));
+            let is_draining =
+                record.info.capacity == 0 || board.drained.contains_key(id_of(worker));
             let logged = self.workers.get_mut(worker);
             match (logged.map(|it| mem::replace(it, is_draining)), is_draining) {
                 (Some(false), true) => info!(path, worker, "worker is draining"),
@@ -124,9 +142,8 @@ impl<'a> Monitor<'a> {
             .min_by_key(|(_, it)| it.since);
         let age = oldest.map_or(Duration::ZERO, |(_, it)| now - it.since);
         self.meter.set(&count_by_state(board), age);
-        let now_millis = board.tasks.wall_millis(now);
         self.meter
-            .set_backoffs(backoffs(board, is_at_rest), now_millis);
+            .set_backoffs(backoffs(board, is_at_rest), board.wall_millis);
         if let Some((oldest, entry)) = oldest
             && tasks > 0
             && now >= self.next_warning
@@ -148,13 +165,13 @@ impl<'a> Monitor<'a> {
 
 /// Returns the reason, the id or task, and the end of each long backoff.
 fn backoffs(board: &Board, is_at_rest: bool) -> impl Iterator<Item = (&'static str, &str, u64)> {
-    let workers = board.backoffs.iter().map(|(id, it)| {
+    let workers = board.backoffs.iter().map(|(id, (it, _))| {
         let reason = if it.is_failing { "failing" } else { "crashing" };
         (reason, id.as_str(), it.until_millis)
     });
     let tasks = board.tasks.entries().take_while(move |_| !is_at_rest);
     workers.chain(tasks.filter_map(|(name, it)| {
-        let crash = it.task.crash().filter(|it| it.error == SOLE_CRASH)?;
+        let crash = it.task.crash().filter(|it| it.cause() == Cause::Poison)?;
         Some(("suspect", name, crash.until_millis))
     }))
 }
@@ -187,7 +204,8 @@ mod tests {
             .with_ansi(false)
             .with_writer(log.reopen().unwrap());
         let _installed = tracing::subscriber::set_default(subscriber.finish());
-        let (mut board, start) = (Board::default(), Instant::now());
+        let mut board = Board::default();
+        let start = Instant::now();
         for task in 0..100 {
             board
                 .tasks

@@ -126,7 +126,8 @@ impl Cluster {
     }
 
     fn not_found(&self, kind: &'static str, name: &str) -> Error {
-        let (path, name) = (self.path().to_owned(), name.to_owned());
+        let path = self.path().to_owned();
+        let name = name.to_owned();
         Error::NotFound { path, kind, name }
     }
 

@@ -6,9 +6,10 @@ use async_stream::try_stream;
 use futures::{Stream, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
+use super::backoff::WorkerBackoff;
 use super::cluster::Cluster;
 use super::mirror::{Mirror, Replica};
-use super::model::{Folder, Task, WorkerBackoff, WorkerInfo, decoded, name_of, store};
+use super::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
 use crate::cache::Cache;
 use crate::error::Error;
 use crate::internal::reads::watched_read::changed;
@@ -122,9 +123,11 @@ fn watch_masters(
     cluster: Cluster,
 ) -> impl Stream<Item = Result<Vec<String>, Error>> + Send + Unpin {
     Box::pin(try_stream! {
-        let (client, election) = (cluster.client(), cluster.election());
+        let client = cluster.client();
+        let election = cluster.election();
         let cache = Cache::with_depth(client, election.path(), 1);
-        let (mut updates, mut known) = (cache.updates(), None);
+        let mut updates = cache.updates();
+        let mut known = None;
         let read = || async {
             // The cache may skip a short-lived candidate that this read sees.
             let (_, _, watch) = Requests::new(client).names_watched(election.path()).await?;

@@ -76,7 +76,8 @@ impl Owners {
     /// Returns the owner of a task; `None` unless the task is open on a live worker.
     pub fn get(&self, task: &str) -> Option<Owner> {
         let overview = &self.0.borrow().overview;
-        let (worker, task) = (overview.worker_of(task)?, overview.tasks.get(task)?);
+        let worker = overview.worker_of(task)?;
+        let task = overview.tasks.get(task)?;
         (task.state == TaskState::Open).then(|| Owner {
             id: worker.id.clone(),
             address: worker.address.clone(),
@@ -93,7 +94,8 @@ impl Owners {
         &self,
         task: &str,
     ) -> impl Stream<Item = Result<Option<Owner>, Error>> + Send + Unpin + use<> {
-        let (mut owners, task) = (self.clone(), task.to_owned());
+        let mut owners = self.clone();
+        let task = task.to_owned();
         Box::pin(try_stream! {
             let mut known = None;
             loop {

@@ -11,16 +11,17 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info};
 
 use super::blame::blame;
-use super::board::Board;
+use super::board::{Board, Round};
 use super::cluster::Cluster;
-use super::executor::Executor;
+use super::executor::{Executor, Updated};
 use super::mirror::Mirror;
-use super::model::{Folder, id_of};
+use super::model::Folder;
 use super::monitor::Monitor;
 use super::outcome::{Failures, RETRY_AFTER, is_committed};
 use super::plan::{Roster, plan};
 use super::step::{Action, MAX_STEPS, Step};
 use super::task_table::Timer;
+use super::verdicts::Updates;
 use crate::election::Leadership;
 use crate::error::Error;
 use crate::internal::paths::join;
@@ -30,7 +31,7 @@ use crate::internal::runtime::background::in_any_session;
 
 /// The delay before a task is replanned after a conflict or a lost reply, unless it changes first.
 const REPLAN_AFTER: Duration = Duration::from_millis(100);
-/// The longest time between two rounds, which also end backoffs and update metrics.
+/// The longest time between two rounds, which also update the metrics.
 const TICK: Duration = Duration::from_secs(5);
 /// Each round visits all cohorts, so the master first pauses for a millisecond per this many.
 const COHORTS_PER_MILLISECOND: usize = 500;
@@ -95,10 +96,10 @@ impl<'a> Scheduler<'a> {
         // The previous master has counted them.
         self.board.tasks.failures = 0;
         loop {
-            let (roster, deadline) = self.refresh().await?;
+            let (roster, updates) = self.refresh().await?;
             monitor.report(&mut self.board, Instant::now());
             self.expire_drains(leadership).await?;
-            if self.update_backoffs(leadership, &monitor).await? {
+            if self.update_backoffs(leadership, &updates, &monitor).await? {
                 continue;
             }
             let mut steps = self.requested_moves();
@@ -106,7 +107,11 @@ impl<'a> Scheduler<'a> {
                 steps = plan(&roster, self.board.tasks.cohorts(), self.policy.max_moves);
             }
             if steps.is_empty() {
-                let deadlines = [deadline, self.retry_moves_at, self.retry_backoffs_at];
+                let deadlines = [
+                    self.board.waits.deadline(),
+                    self.retry_moves_at,
+                    self.retry_backoffs_at,
+                ];
                 let deadlines = deadlines.into_iter().flatten();
                 let next = deadlines.fold(Instant::now() + TICK, Instant::min);
                 drop(timeout_at(next, self.mirror.changed()).await);
@@ -117,19 +122,21 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    async fn refresh(&mut self) -> Result<(Roster, Option<Instant>), Error> {
+    async fn refresh(&mut self) -> Result<(Roster, Updates), Error> {
         let millis = self.board.tasks.cohorts().len() / COHORTS_PER_MILLISECOND;
         if millis > 0 {
             self.mirror
                 .during(sleep(Duration::from_millis(millis as u64)))
                 .await;
         }
-        self.board.tasks.clock = Some((Instant::now(), self.cluster.now_millis()));
         self.mirror.refresh(&mut self.board).await?;
+        self.board.wall_millis = self.cluster.now_millis();
         let session = self.cluster.client().session();
-        let timeout = session.map_or(Duration::ZERO, |session| session.timeout());
-        let (now, grace) = (Instant::now(), self.policy.grace);
-        Ok(self.board.advance(now, grace, timeout))
+        Ok(self.board.assess(Round {
+            now: Instant::now(),
+            grace: self.policy.grace,
+            session_timeout: session.map_or(Duration::ZERO, |session| session.timeout()),
+        }))
     }
 
     async fn expire_drains(&mut self, leadership: &Leadership) -> Result<(), Error> {
@@ -147,16 +154,15 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    /// Records crashes and backoffs, and blames the suspects of each crash. Returns whether it has
+    /// Records crashes and backoffs, and blames tasks for each crash. Returns whether it has
     /// attempted a write, which the next plan must see. A failure delays no task.
     async fn update_backoffs(
         &mut self,
         leadership: &Leadership,
+        updates: &Updates,
         monitor: &Monitor<'_>,
     ) -> Result<bool, Error> {
         self.retry_backoffs_at.take_if(|at| *at <= Instant::now());
-        let now_millis = self.board.tasks.wall_millis(Instant::now());
-        let updates = self.board.backoff_updates(now_millis);
         if updates.is_empty() || self.retry_backoffs_at.is_some() {
             return Ok(false);
         }
@@ -169,14 +175,17 @@ impl<'a> Scheduler<'a> {
         let outcomes = self.mirror.during(join_all(writes)).await;
         let mut steps = Vec::new();
         for ((id, update), outcome) in updates.iter().zip(outcomes) {
-            if self.failures.isolate(id, outcome)? != Some(true) {
-                self.retry_backoffs_at = Some(Instant::now() + RETRY_AFTER);
-                // Only a stored backoff expires.
-                self.board.tasks.failing.retain(|it| id_of(it) != id);
-            } else if let Some(record) = &update.record {
-                monitor.report_backoff(record, update.crashed.is_some(), now_millis);
-                let crashed = update.crashed.iter();
-                steps.extend(crashed.flat_map(|it| blame(&self.board.tasks, it, now_millis)));
+            match (self.failures.isolate(id, outcome)?, &update.record) {
+                (None | Some(Updated::InDoubt), _) => {
+                    self.retry_backoffs_at = Some(Instant::now() + RETRY_AFTER);
+                }
+                (Some(Updated::Crash(worker, ending)), Some(record)) => {
+                    monitor.report_crash(&worker, ending);
+                    monitor.report_backoff(id, record);
+                    steps.extend(blame(&self.board, &worker, ending, Instant::now()));
+                }
+                (Some(Updated::Record), Some(record)) => monitor.report_backoff(id, record),
+                (Some(_), None) => {}
             }
         }
         for steps in steps.chunks(MAX_STEPS) {
@@ -235,7 +244,8 @@ impl<'a> Scheduler<'a> {
 
 /// Waits until the first standby is a master with this id.
 async fn next_in_line(cluster: &Cluster, id: &str) -> Result<(), Error> {
-    let (client, election) = (cluster.client(), cluster.election());
+    let client = cluster.client();
+    let election = cluster.election();
     let mut listings = watch_children(client.clone(), election.path().to_owned());
     while let Some(names) = listings.try_next().await? {
         let mut names = Vec::from_iter(names);

@@ -94,7 +94,8 @@ impl ServedTask {
         note = "it also resolves on a recall; use `revoked` in a handler, and `ended` in work that it spawns"
     )]
     pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
-        let (worker, recalled) = (self.grant.worker.lost(), self.revoked());
+        let worker = self.grant.worker.lost();
+        let recalled = self.revoked();
         async move {
             tokio::select! {
                 biased;

@@ -43,7 +43,8 @@ impl Worker {
     /// again, or [`leave`](Self::leave).
     #[instrument(name = "Worker::shutdown", level = "debug", skip_all, fields(path = self.cluster.path()))]
     pub async fn shutdown(&self, drain_timeout: Duration) -> Result<(), Error> {
-        let (guard, path) = (self.guard(), self.cluster.path());
+        let guard = self.guard();
+        let path = self.cluster.path();
         let recorded = self.joined.borrow().marker.delete();
         let overdue = self.controls.overdue.load(Relaxed);
         let delivery = if drain_timeout.is_zero() {
@@ -101,7 +102,8 @@ impl Worker {
 
     /// Returns whether there is a master, and another worker to which it can move tasks.
     async fn has_successor(&self) -> Result<bool, Error> {
-        let (cluster, client) = (&self.cluster, self.cluster.client());
+        let cluster = &self.cluster;
+        let client = self.cluster.client();
         let masters = Requests::new(client)
             .children(cluster.election().path())
             .await?;

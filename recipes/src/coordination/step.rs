@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use quorate_client::Stat;
 
-use super::model::{Failure, Task, TaskState, id_of};
+use super::failure::Failure;
+use super::model::{Task, TaskState, id_of};
 
 /// The maximum length of a plan, which bounds the master's requests in flight.
 pub(super) const MAX_STEPS: usize = 1000;
@@ -24,7 +25,7 @@ pub(super) enum Action {
     Free,
     /// Records a crash that the task may have caused.
     Blame(Failure),
-    /// Forgets the crashes of a task that has stayed open.
+    /// Forgets the crashes or failures of a task that has stayed open.
     Acquit,
     /// Asks the task's worker to stop.
     Recall(Home),
@@ -54,7 +55,11 @@ impl Action {
         next.pinned &= next.home == task.home;
         match self {
             Action::Assign(worker, _) => {
-                (next.state, next.worker) = (TaskState::Opening, Some(worker.clone()));
+                next.state = TaskState::Opening;
+                next.worker = Some(worker.clone());
+                if let Some(failure) = &mut next.failure {
+                    failure.end_backoff();
+                }
                 next.fencing_token = None;
                 next.home = next.effective_home();
                 // Saturate: any client can write any number to the znode.
@@ -70,12 +75,15 @@ impl Action {
             }
             // The task may have crashed this worker too, which only the session's expiry will show.
             Action::Recall(_) => {
-                (next.state, next.failure) = (TaskState::Closing, task.crash().cloned());
+                next.state = TaskState::Closing;
+                next.failure = task.crash().cloned();
             }
             Action::Rehome => next.failure = task.crash().cloned(),
             Action::Acquit => next.failure = None,
             Action::Pin(id) => {
-                (next.home, next.pinned, next.failure) = (Some(id.clone()), true, None);
+                next.home = Some(id.clone());
+                next.pinned = true;
+                next.failure = None;
             }
         }
         Some(next)

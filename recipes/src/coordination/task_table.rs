@@ -8,14 +8,17 @@ use std::time::Duration;
 use quorate_client::Stat;
 use tokio::time::Instant;
 
-use super::model::{Failure, SOLE_CRASH, Task, TaskState, backoff, id_of, millis};
+use super::backoff::HEALTHY_SERVICE;
+use super::failure::Cause;
+use super::model::{Task, TaskState, id_of};
 
-/// The time after which a task's worker becomes its home, if the task has failed or its home is gone.
-pub(super) const SETTLE_AFTER: Duration = Duration::from_secs(600);
-/// A task that has been open for this long is no suspect.
+/// A task that has been open for this long is not blamed for a crash.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(120);
-/// The longest backoff of a suspect.
-pub(super) const MAX_CRASH_BACKOFF: Duration = Duration::from_secs(600);
+/// The longest time for which the master leaves a task offline.
+pub(super) const MAX_DELAY: Duration = Duration::from_secs(600);
+
+/// The load of each worker that has tasks, by name.
+pub(super) type Loads = BTreeMap<String, Load>;
 
 /// The names of the tasks in each cohort. A cluster at rest has one cohort per worker.
 pub(super) type Cohorts = BTreeMap<Cohort, BTreeSet<Arc<str>>>;
@@ -29,10 +32,28 @@ pub(super) struct TaskTable {
     deadlines: BTreeSet<(Instant, Arc<str>)>,
     /// The number of new failures, until the monitor resets it.
     pub(super) failures: u64,
-    /// The workers on which a healthy task has failed, until the master has judged them.
-    pub(super) failing: BTreeSet<String>,
-    /// An instant, and the wall-clock time at that instant in milliseconds.
-    pub(super) clock: Option<(Instant, u64)>,
+    /// The complaints that the master has yet to dismiss or record.
+    pub(super) complaints: Vec<Complaint>,
+    /// The former names of the processes that have rejoined.
+    rejoined: BTreeSet<String>,
+}
+
+/// The first failure of a task, which may be the fault of its worker.
+#[derive(Debug)]
+pub(super) struct Complaint {
+    pub(super) worker: String,
+    /// A zxid at which the task had already failed.
+    pub(super) zxid: i64,
+    /// Whether the task failed early on that worker, and has now opened on another.
+    pub(super) has_opened_elsewhere: bool,
+}
+
+/// A summary of one worker's tasks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Load {
+    pub(super) open: usize,
+    /// Whether the worker is opening a task whose handler has not failed before.
+    pub(super) is_opening: bool,
 }
 
 #[derive(Debug)]
@@ -41,6 +62,11 @@ pub(super) struct Entry {
     pub(super) stat: Stat,
     /// When this master saw the task open, or cease to be open.
     pub(super) since: Instant,
+    /// Whether the master saw that change happen, and did not merely load the task then.
+    pub(super) is_since_exact: bool,
+    /// Whether the last failure came before the task had given healthy service.
+    has_failed_early: bool,
+    blame: Option<Blame>,
     timer: Option<(Timer, Instant)>,
 }
 
@@ -51,7 +77,7 @@ pub(super) struct Cohort {
     pub(super) state: TaskState,
     pub(super) home: Option<String>,
     pub(super) pinned: bool,
-    pub(super) suspicion: Option<Suspicion>,
+    pub(super) blame: Option<Blame>,
     /// The worker whose departure ends the effect of a handler's failure.
     pub(super) failed_on: Option<String>,
     /// The number of failures of a task that is ready for a retry; otherwise 0.
@@ -61,22 +87,14 @@ pub(super) struct Cohort {
 
 /// The evidence that a task crashes its workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suspicion {
+pub(super) enum Blame {
+    /// The worker has rejoined, so it had not crashed.
+    Withdrawn,
     /// One crash, which any task can suffer. The task moves like any other.
     Once,
     Repeated,
-    /// Like `Repeated`, and the task was the only suspect of the last crash.
-    Sole,
-}
-
-impl Suspicion {
-    pub(super) fn of(crash: &Failure) -> Self {
-        match crash.attempts {
-            ..=1 => Suspicion::Once,
-            _ if crash.error == SOLE_CRASH => Suspicion::Sole,
-            _ => Suspicion::Repeated,
-        }
-    }
+    /// Like `Repeated`, and no other task was blamed for the last crash.
+    Poison,
 }
 
 /// The meaning of a task's running timer.
@@ -87,7 +105,7 @@ pub(super) enum Timer {
     /// Like `Backoff`, but a server has rejected the update, and may do so indefinitely.
     Rejected,
     /// The task is open again, but its failure still counts.
-    Probation,
+    Recovery,
 }
 
 impl TaskTable {
@@ -95,9 +113,23 @@ impl TaskTable {
         &self.cohorts
     }
 
-    /// Returns the wall-clock time of `now` in milliseconds.
-    pub(super) fn wall_millis(&self, now: Instant) -> u64 {
-        self.clock.map_or(0, |(at, wall)| wall + millis(now - at))
+    pub(super) fn loads(&self) -> Loads {
+        let mut loads = BTreeMap::<&str, Load>::new();
+        for (cohort, names) in &self.cohorts {
+            let Some(worker) = &cohort.worker else {
+                continue;
+            };
+            let load = loads.entry(worker).or_default();
+            match cohort.state {
+                TaskState::Open => load.open += names.len(),
+                TaskState::Opening => load.is_opening |= cohort.failed_on.is_none(),
+                _ => {}
+            }
+        }
+        loads
+            .into_iter()
+            .map(|(name, load)| (name.to_owned(), load))
+            .collect()
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -131,36 +163,97 @@ impl TaskTable {
             return;
         }
         let before = self.remove(name);
-        let Some((mut task, stat)) = found else {
+        let Some((task, stat)) = found else {
             return;
         };
-        let mut since = now;
-        if let Some(before) = before.filter(|it| it.stat.czxid == stat.czxid) {
-            let open_epoch = |task: &Task| (task.state == TaskState::Open).then_some(task.epoch);
-            if open_epoch(&before.task) == open_epoch(&task) {
-                since = before.since;
-            }
-            if let Some(failure) = &task.failure
-                && task.failure != before.task.failure
-            {
-                self.failures += 1;
-                if failure.attempts == 1 && task.crash().is_none() {
-                    self.failing.insert(failure.worker.clone());
-                }
-            }
-            // A worker of release 0.2.0 erases the destination of a move when it returns the task.
-            if before.task.pinned && task.home.is_none() {
-                (task.home, task.pinned) = (before.task.home, true);
-            }
-        }
-        let timer = failure_timer(&task, self.wall_millis(now));
-        let entry = Entry {
+        let blame = self.blame_of(&task);
+        let timer = failure_timer(&task, blame);
+        let mut entry = Entry {
             task,
             stat,
-            since,
+            since: now,
+            is_since_exact: false,
+            has_failed_early: false,
+            blame,
             timer: timer.map(|(timer, delay)| (timer, now + delay)),
         };
+        if let Some(before) = before.filter(|it| it.stat.czxid == stat.czxid) {
+            self.note_failure(&before, &mut entry, now);
+            entry.inherit(before);
+        } else if blame == Some(Blame::Repeated) {
+            // Masters that crash with their workers would otherwise keep restarting this backoff.
+            entry.timer.take_if(|(timer, _)| *timer == Timer::Backoff);
+        }
         self.insert(name, entry);
+    }
+
+    /// Counts a new failure, and notes what the change says about the worker that had failed.
+    fn note_failure(&mut self, before: &Entry, after: &mut Entry, now: Instant) {
+        let Some(failure) = &after.task.failure else {
+            return;
+        };
+        let earlier = before.task.failure.as_ref();
+        let is_new = earlier.is_none_or(|earlier| !earlier.is_same_as(failure));
+        self.failures += u64::from(is_new);
+        let was_new = before.is_since_exact && now - before.since < HEALTHY_SERVICE;
+        after.has_failed_early = if is_new {
+            was_new || before.task.state == TaskState::Opening
+        } else {
+            before.has_failed_early
+        };
+        let has_opened_elsewhere = after.has_failed_early
+            && before.task.state != TaskState::Open
+            && after.task.state == TaskState::Open
+            && after.task.worker.as_ref() != Some(&failure.worker);
+        if (is_new || has_opened_elsewhere) && failure.attempts == 1 && !failure.is_crash() {
+            let failed = if is_new { &after.stat } else { &before.stat };
+            self.complaints.push(Complaint {
+                worker: failure.worker.clone(),
+                zxid: failed.mzxid,
+                has_opened_elsewhere,
+            });
+        }
+    }
+
+    fn blame_of(&self, task: &Task) -> Option<Blame> {
+        let crash = task.crash()?;
+        Some(if self.has_rejoined(&crash.worker) {
+            Blame::Withdrawn
+        } else if crash.cause() == Cause::Poison {
+            Blame::Poison
+        } else if crash.attempts > 1 {
+            Blame::Repeated
+        } else {
+            Blame::Once
+        })
+    }
+
+    pub(super) fn has_rejoined(&self, worker: &str) -> bool {
+        self.rejoined.contains(worker)
+    }
+
+    /// Sets the former names of the processes that have rejoined, and withdraws the blame for their
+    /// supposed crashes.
+    pub(super) fn set_rejoined(&mut self, names: BTreeSet<String>) {
+        let has_grown = !names.is_subset(&self.rejoined);
+        self.rejoined = names;
+        if !has_grown {
+            return;
+        }
+        let blamed = self
+            .cohorts
+            .iter()
+            .filter(|(it, _)| it.blame >= Some(Blame::Once));
+        let blamed = Vec::from_iter(blamed.flat_map(|(_, names)| names).cloned());
+        for name in blamed {
+            if self.blame_of(&self.entries[&name].task) == Some(Blame::Withdrawn)
+                && let Some(mut entry) = self.remove(&name)
+            {
+                entry.blame = Some(Blame::Withdrawn);
+                entry.timer = None;
+                self.insert(&name, entry);
+            }
+        }
     }
 
     /// Excludes a task from plans until `deadline`, or until it changes.
@@ -212,6 +305,31 @@ impl TaskTable {
 }
 
 impl Entry {
+    /// Returns the number of crashes for which the task is blamed.
+    pub(super) fn crashes(&self) -> u32 {
+        let crash = self
+            .task
+            .crash()
+            .filter(|_| self.blame != Some(Blame::Withdrawn));
+        crash.map_or(0, |crash| crash.attempts)
+    }
+
+    /// Carries over what an update of the task's znode does not change.
+    fn inherit(&mut self, before: Entry) {
+        let open_epoch = |task: &Task| (task.state == TaskState::Open).then_some(task.epoch);
+        if open_epoch(&before.task) == open_epoch(&self.task) {
+            self.since = before.since;
+            self.is_since_exact = before.is_since_exact;
+        } else {
+            self.is_since_exact = true;
+        }
+        // A worker of release 0.2.0 erases the destination of a move when it returns the task.
+        if before.task.pinned && self.task.home.is_none() {
+            self.task.home = before.task.home;
+            self.task.pinned = true;
+        }
+    }
+
     /// Returns the worker of the last failure. Unless that is the home, the current worker stands
     /// in for it, or a mass failure would leave a cohort for every triple of workers.
     fn failed_on(&self) -> Option<&String> {
@@ -225,15 +343,15 @@ impl Entry {
     }
 
     fn cohort(&self) -> Cohort {
-        let (task, suspicion) = (&self.task, self.task.crash().map(Suspicion::of));
-        let is_due = task.worker.is_none() && self.timer.is_none() && suspicion.is_none();
+        let task = &self.task;
+        let is_due = task.worker.is_none() && self.timer.is_none() && self.blame.is_none();
         Cohort {
             worker: task.worker.clone(),
             state: task.state,
             home: task.effective_home(),
             pinned: task.pinned,
-            suspicion,
-            failed_on: self.failed_on().filter(|_| suspicion.is_none()).cloned(),
+            blame: self.blame,
+            failed_on: self.failed_on().filter(|_| self.blame.is_none()).cloned(),
             attempts: task
                 .failure
                 .as_ref()
@@ -245,16 +363,14 @@ impl Entry {
 }
 
 /// Returns the timer of a task that has failed.
-fn failure_timer(task: &Task, now_millis: u64) -> Option<(Timer, Duration)> {
+fn failure_timer(task: &Task, blame: Option<Blame>) -> Option<(Timer, Duration)> {
     let failure = task.failure.as_ref()?;
-    let remaining = Duration::from_millis(failure.until_millis.saturating_sub(now_millis));
-    match (task.state, task.crash()) {
-        (TaskState::Open, None) => Some((Timer::Probation, SETTLE_AFTER)),
-        (TaskState::Open, Some(_)) => Some((Timer::Probation, STABLE_AFTER)),
+    match (task.state, blame) {
+        (_, Some(Blame::Withdrawn)) => None,
+        (TaskState::Open, None) => Some((Timer::Recovery, HEALTHY_SERVICE)),
+        (TaskState::Open, Some(_)) => Some((Timer::Recovery, STABLE_AFTER)),
         _ if task.worker.is_some() => None,
-        // A worker whose clock is behind must not cause a busy loop.
-        (_, None) => Some((Timer::Backoff, backoff(failure.attempts))),
-        (_, Some(_)) => Some((Timer::Backoff, remaining.min(MAX_CRASH_BACKOFF))),
+        _ => Some((Timer::Backoff, failure.delay().min(MAX_DELAY))),
     }
 }
 

@@ -120,8 +120,9 @@ impl<'a> Tenure<'a> {
                 clones: Clones::default(),
             });
             if task.crash().is_some() {
-                // The token tells the master that a crash happened after the suspect had started.
-                let (epoch, fencing_token) = (grant.epoch, Some(grant.token));
+                // The token tells the master that a crash happened after the blamed task had started.
+                let epoch = grant.epoch;
+                let fencing_token = Some(grant.token);
                 let started = Task {
                     epoch,
                     fencing_token,
@@ -151,7 +152,8 @@ impl<'a> Tenure<'a> {
         let Delivery::Handler(handler) = delivery.borrow_and_update().clone() else {
             return Ok(());
         };
-        let (lists_late, mut handler) = (handler.lists_late, handler.spawn(task.clone()));
+        let lists_late = handler.lists_late;
+        let mut handler = handler.spawn(task.clone());
         let mut failure = tokio::select! {
             biased;
             _ = recall => None,
@@ -230,7 +232,8 @@ impl<'a> Tenure<'a> {
             state => state == TaskState::Opening,
         };
         let created = |found: &Found| found.as_ref().map(|(_, stat)| stat.czxid);
-        let (czxid, mut is_ready) = (created(&found), false);
+        let czxid = created(&found);
+        let mut is_ready = false;
         while created(&found) == czxid {
             match self.own(&found).filter(|_| is_ready) {
                 Some((task, stat)) if is_unpublished(&task) => {
@@ -238,7 +241,8 @@ impl<'a> Tenure<'a> {
                         // Clients send requests as soon as they see the write.
                         self.membership.publish(self.name, Some(served));
                     }
-                    let (state, epoch) = (TaskState::Open, served.epoch());
+                    let state = TaskState::Open;
+                    let epoch = served.epoch();
                     let open = Task {
                         state,
                         epoch,
@@ -305,7 +309,7 @@ impl<'a> Tenure<'a> {
         let Some((mut task, stat)) = own.filter(|(task, _)| !is_recorded(task)) else {
             return Ok(Some(()));
         };
-        // The user may have been a single request, so the backoff must not grow.
+        // The user may have been a single request, so the retry delay must not grow.
         task.failure.take_if(|_| error == USER_PANICKED);
         let failed = task.failed(worker, error, self.membership.cluster.now_millis());
         Ok(self.write(failed, &stat).await?.then_some(()))
@@ -314,7 +318,8 @@ impl<'a> Tenure<'a> {
     /// Returns the task, so that the master can assign it again; deletes it if it is to be removed.
     /// A worker that is restarting keeps a task that the master has not recalled.
     async fn try_return(&self) -> Result<Option<()>, Error> {
-        let (guard, own) = (&self.membership.guard, self.read_own().await?);
+        let guard = &self.membership.guard;
+        let own = self.read_own().await?;
         let is_restarting = matches!(
             *self.membership.controls.delivery.borrow(),
             Delivery::Restarting
@@ -353,7 +358,8 @@ impl<'a> Tenure<'a> {
     where
         F: Future<Output = Result<Option<T>, Error>>,
     {
-        let (mut failures, mut backoff) = (Failures::default(), Backoff::default());
+        let mut failures = Failures::default();
+        let mut backoff = Backoff::default();
         loop {
             let permit = self.membership.requests.acquire().await;
             // Boxed, so that the many idle tenures stay small.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use tracing::instrument;
 
 use super::cluster::Cluster;
-use super::controls::Controls;
+use super::controls::{Controls, Departure};
 use super::handler::Handler;
 use super::member::{Joined, Member, enter};
 use super::model::{WorkerInfo, name_of};
@@ -29,8 +29,11 @@ use crate::internal::runtime::Boxed;
 /// The minimum time between two listings of a draining worker's assignments.
 const LISTING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A worker of a [`Cluster`], created by [`start`](Worker::start). Dropping its last clone
-/// [leaves](Worker::leave) the cluster; [`shutdown`](Worker::shutdown) does so gracefully.
+/// A worker of a [`Cluster`], created by [`start`](Worker::start).
+///
+/// End it with [`shutdown`](Worker::shutdown) or [`leave`](Worker::leave). Dropping its last clone
+/// also leaves the cluster, but [counts as a crash](crate::guide#backoff), because a panic or an
+/// error from `main` does the same.
 ///
 /// After session expiry or any other transient error, the worker loses its tasks and rejoins as a
 /// new worker with the same [`WorkerInfo`].
@@ -71,7 +74,7 @@ impl Worker {
     ///
     /// - If the handler fails, panics or returns before the recall, the worker stores the
     ///   [`Failure`](super::Failure), which every client of the cluster can read. The master retries
-    ///   the task with backoff.
+    ///   the task after a delay.
     /// - If the handler is not ready within `deadline`, or the task is still in use that long after
     ///   a recall, the handler is cancelled and the task fails. [`Duration::MAX`] disables this.
     /// - If the worker leaves or may have lost its session, the handler is cancelled: its future is
@@ -106,7 +109,7 @@ impl Worker {
         controls: Controls,
     ) -> Boxed<'a, Result<Self, Error>> {
         Box::pin(async move {
-            let (joined, current_joined) = watch::channel(enter(cluster, info).await?);
+            let (joined, current_joined) = watch::channel(enter(cluster, info, &[]).await?);
             let (info, infos) = watch::channel(info.clone());
             let controls = Arc::new(controls);
             let (served, current) = watch::channel(Ok(Served::default()));
@@ -145,8 +148,13 @@ impl Worker {
     /// Leaves the cluster immediately, even if other clones exist, for example in the handler.
     /// Handlers are cancelled, and tasks that are still in use are lost.
     pub fn leave(&self) {
+        self.depart(Departure::Planned);
+    }
+
+    fn depart(&self, departure: Departure) {
+        let first = self.controls.departure.get_or_init(|| departure);
         self.controls.leave.notify_one();
-        self.joined.borrow().leave();
+        self.joined.borrow().leave(Some(first));
     }
 
     /// Returns the name of the worker's znode, as used in
@@ -197,9 +205,12 @@ impl Worker {
     ///
     /// Draining starts when this method is called. Dropping the future does not stop it.
     pub fn drain(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.controls.departure.get_or_init(|| Departure::Planned);
         self.info.send_modify(|info| info.capacity = 0);
-        let (cluster, mut joined) = (self.cluster.clone(), self.joined.clone());
-        let (current, mut assigned) = (self.current.clone(), self.controls.assigned.subscribe());
+        let cluster = self.cluster.clone();
+        let mut joined = self.joined.clone();
+        let current = self.current.clone();
+        let mut assigned = self.controls.assigned.subscribe();
         async move {
             loop {
                 // Once capacity 0 is published, no master assigns this worker a task.
@@ -248,7 +259,7 @@ impl Worker {
 impl Drop for Worker {
     fn drop(&mut self) {
         if self.clones.take().and_then(Arc::into_inner).is_some() {
-            self.leave();
+            self.depart(Departure::Dropped);
         }
     }
 }

@@ -6,3 +6,4 @@ mod election;
 mod ensemble;
 mod recipes;
 mod transcripts;
+mod workers;

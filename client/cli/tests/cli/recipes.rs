@@ -246,13 +246,15 @@ async fn operator_drains_a_worker_and_moves_a_task() {
 async fn operator_sees_a_backoff_and_ends_it() {
     let cli = Cli::start().await;
     let cluster = start_cluster(&cli).await;
+    // After this many crashes, the next backoff outlasts the test.
+    let earlier = r#"{"reason":"","until_millis":0,"crashes":8,"is_failing":false,"worker":"b,0","stage":"recovered"}"#;
+    cli.ok(&["create", "/store/backoff"]).await;
+    cli.ok(&["create", "/store/backoff/b", earlier]).await;
     // A marker without its worker is a crash.
-    for marker in ["/store/running/b,1", "/store/running/b,2"] {
-        cli.ok(&["create", marker]).await;
-    }
+    cli.ok(&["create", "/store/running/b,1"]).await;
     until("the backoff", async || {
         let overview = cluster.overview().await.unwrap();
-        overview.backoffs.get("b").is_some_and(|it| it.crashes == 2)
+        overview.backoffs.get("b").is_some_and(|it| it.crashes == 9)
     })
     .await;
     let out = cli.ok(&["recipe", "/store"]).await;
@@ -261,7 +263,7 @@ async fn operator_sees_a_backoff_and_ends_it() {
     assert!(row.ends_with(" left: it keeps crashing"), "{out}");
     assert_eq!(
         cli.json(&["recipe", "/store"]).await["backoffs"]["b"]["crashes"],
-        2
+        9
     );
     cli.ok(&["undrain", "/store", "b"]).await;
     assert!(cluster.overview().await.unwrap().backoffs.is_empty());

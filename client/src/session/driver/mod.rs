@@ -26,7 +26,7 @@ use crate::session::queue::CommandQueue;
 use crate::session::renewal::SessionRenewer;
 use crate::session::request::Failure;
 use crate::session::shared::{Common, Settings, Shared};
-use crate::session::status::Status;
+use crate::session::status::{ClientEnd, Status};
 use crate::session::unanswered::UnansweredOperations;
 use crate::session_file::owner::SessionFile;
 use crate::state::State;
@@ -276,7 +276,8 @@ impl Driver {
     /// queued requests and `closeSession`, as far as the socket accepts them without blocking. A
     /// session that is held is closed by its last hold instead.
     fn close_now(&mut self, connection: &mut Connection) {
-        self.status.commit_last_transactions();
+        self.status
+            .commit_last_transactions(ClientEnd::RuntimeShutdown);
         // A holder that sees the state below must not be able to queue the delete of its znode.
         self.queue.close();
         // Set the state first: other clients may acquire this session's locks at any moment.

@@ -4,6 +4,8 @@
 //! its share, strongest first, and the remaining tasks fill the places that are left. The cost
 //! depends on the number of workers, cohorts and steps, but not on the number of tasks.
 
+mod retries;
+mod seat;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -12,50 +14,51 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::shares::shares;
+use self::retries::{retry_target, safest_worker};
+use self::seat::Seat;
+use self::shares::{Demand, shares};
 use super::model::{TaskState, id_of};
+use super::standing::Standing;
 use super::step::{Action, Home, MAX_STEPS, Step};
-use super::task_table::{Cohort, Cohorts, Suspicion, Timer, fraction};
-
-/// The least probability that a retry leaves the worker on which the task has failed.
-const MIN_MOVE_PROBABILITY: f64 = 0.125;
+use super::task_table::{Blame, Cohort, Cohorts, Timer};
 
 /// The workers, as planning sees them.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
-    /// The capacity of each live worker by name; 0 if it may not have tasks.
+    /// The standing of each worker that is live or has tasks, by name.
+    pub(super) standings: BTreeMap<String, Standing>,
+    /// The capacity of each live worker, by name.
     pub(super) capacities: BTreeMap<String, u32>,
-    /// The workers that keep their tasks, and receive no more.
-    pub(super) frozen: BTreeSet<String>,
-    /// The workers for which no task is recalled, because they are starting or failing.
-    pub(super) unproven: BTreeSet<String>,
-    /// The unproven workers that receive only retries.
-    pub(super) failing: BTreeSet<String>,
-    /// The names of missing workers that have crashed.
-    pub(super) crashed: BTreeSet<String>,
-    /// Whether the tasks of a crash avoid the unproven workers, which may be the next processes of a
-    /// crash loop. That needs half of the workers to be proven.
-    pub(super) prefers_proven: bool,
-    /// The names of missing workers whose grace period is running.
-    pub(super) awaited: BTreeSet<String>,
-    /// The ids of workers that are no longer expected to return.
+    /// The homes that are no longer expected to return.
     pub(super) retired: BTreeSet<String>,
-    /// More workers are expected, so tasks only return to those that had them.
-    pub(super) is_starting: bool,
+    /// The cluster has just started, so tasks only return to the workers that had them.
+    pub(super) expects_more_workers: bool,
 }
 
 impl Roster {
-    /// Returns whether tasks may claim a place on `worker`, their home. A claim of a task that is
-    /// on another live worker, or was just recalled from one, would be a recall for the home.
-    ///
-    /// Nor does a task return from an unproven worker: no other task could take its place, so the
-    /// home would be overloaded.
-    fn admits(&self, worker: &str, cohort: &Cohort) -> bool {
-        let is_proven = |name: &str| !self.unproven.contains(name);
-        let is_orphan = |name| !self.capacities.contains_key(name);
-        (is_proven(worker) && cohort.worker.as_deref().is_none_or(is_proven))
-            || cohort.pinned
-            || cohort.worker.as_ref().map_or(self.is_starting, is_orphan)
+    fn standing(&self, worker: &str) -> Standing {
+        self.standings
+            .get(worker)
+            .copied()
+            .unwrap_or(Standing::Gone)
+    }
+
+    /// Returns the standing of the worker to which a cohort is assigned.
+    fn owner(&self, cohort: &Cohort) -> Option<Standing> {
+        cohort.worker.as_deref().map(|name| self.standing(name))
+    }
+
+    /// Returns whether tasks may return to their home, which receives new tasks.
+    fn may_return(&self, cohort: &Cohort, home: Standing) -> bool {
+        match self.owner(cohort) {
+            _ if cohort.pinned => true,
+            Some(Standing::Restarting | Standing::Crashed | Standing::Gone) => true,
+            Some(Standing::Healthy | Standing::Draining) => home == Standing::Healthy,
+            // No task would be recalled to replace them there, so the home would be overloaded.
+            Some(_) => false,
+            // They may just have been recalled, which only a healthy worker may cause.
+            None => home == Standing::Healthy || self.expects_more_workers,
+        }
     }
 }
 
@@ -74,10 +77,12 @@ pub(super) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
     for group in groups.iter().filter(|group| !group.is_owned) {
         planner.place(group);
     }
-    if !roster.is_starting && !planner.workers.is_empty() {
-        groups.retain(|group| group.is_owned && !group.cohort.state.is_stopping());
-        // Drains and requested moves precede rebalancing.
-        groups.sort_by_key(|group| group.host.is_some() && group.rank != Rank::Pinned);
+    groups.retain(|group| group.is_owned && !group.cohort.state.is_stopping());
+    for group in groups.extract_if(.., |group| is_innocent(group.cohort)) {
+        planner.add(group.names.iter(), &Action::Acquit);
+    }
+    if !roster.expects_more_workers && !planner.seats.is_empty() {
+        groups.sort_by_key(|group| planner.urgency(group));
         for group in &groups {
             planner.relocate(group, &mut budget);
         }
@@ -87,14 +92,9 @@ pub(super) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
 
 struct Planner<'a> {
     roster: &'a Roster,
-    /// The sorted names of the workers that may have tasks. Other fields use indices into this.
-    workers: Vec<&'a str>,
+    seats: Vec<Seat<'a>>,
+    /// The workers that receive new tasks, by id.
     by_id: BTreeMap<&'a str, usize>,
-    capacities: Vec<u32>,
-    is_unproven: Vec<bool>,
-    loads: Vec<Load>,
-    /// The number of places that each worker has left.
-    room: Vec<usize>,
     steps: Vec<Step>,
 }
 
@@ -104,7 +104,7 @@ struct Group<'a> {
     names: &'a BTreeSet<Arc<str>>,
     /// Whether the tasks are assigned to a live worker.
     is_owned: bool,
-    /// That worker, if it may have tasks.
+    /// That worker, if it is available.
     host: Option<usize>,
     claim: Option<usize>,
     rank: Rank,
@@ -117,9 +117,12 @@ struct Group<'a> {
 enum Rank {
     /// An operator has chosen the home. The claim is granted even beyond the worker's share.
     Pinned,
+    /// The task has just opened after a failure, and its home is not healthy. It claims its current
+    /// worker, so that the home's trial is another task.
+    Recovering,
     AtHome,
     Returning,
-    /// The task has failed on a live worker, or is a repeated suspect. It keeps its place at home
+    /// The task has failed on a live worker, or is blamed repeatedly. It keeps its place at home
     /// wherever it is retried, so neither a broken task nor a broken worker moves healthy tasks.
     Failed,
     /// The home is unavailable, so the task claims its current worker.
@@ -136,67 +139,43 @@ struct Budget {
 
 impl<'a> Planner<'a> {
     fn new(roster: &'a Roster) -> Self {
-        let available = roster
-            .capacities
-            .iter()
-            .filter(|(name, capacity)| **capacity > 0 && !roster.frozen.contains(*name));
-        let workers: Vec<_> = available.map(|(name, _)| name.as_str()).collect();
+        let mut seats = Vec::new();
+        let mut by_id = BTreeMap::new();
+        for (name, &capacity) in &roster.capacities {
+            let standing = roster.standing(name);
+            if standing.receives_new_tasks() {
+                by_id.insert(id_of(name), seats.len());
+            }
+            if standing.is_available() {
+                seats.push(Seat::new(name, capacity, standing));
+            }
+        }
         Planner {
             roster,
-            by_id: workers.iter().copied().map(id_of).zip(0..).collect(),
-            capacities: Vec::from_iter(workers.iter().map(|it| roster.capacities[*it])),
-            is_unproven: Vec::from_iter(workers.iter().map(|it| roster.unproven.contains(*it))),
-            loads: vec![Load::default(); workers.len()],
-            room: vec![usize::MAX; workers.len()],
-            workers,
+            seats,
+            by_id,
             steps: Vec::new(),
         }
     }
 
-    /// Determines the claim of a cohort; `None` if its worker is frozen or is expected to restart.
+    /// Relates a cohort to the workers; `None` if the plan leaves it with an unavailable one.
     fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
-        if (cohort.worker.as_ref()).is_some_and(|name| self.roster.frozen.contains(name)) {
-            return None;
-        }
-        let is_live = |name: &str| self.roster.capacities.contains_key(name);
+        let owner = self.roster.owner(cohort);
         let worker = cohort
             .worker
             .as_deref()
             .filter(|_| !cohort.state.is_stopping());
-        let host = worker.and_then(|name| self.workers.binary_search(&name).ok());
-        // Several workers may share an id.
-        let with_id = |id: &str| {
-            let own = host.filter(|host| id_of(self.workers[*host]) == id);
-            own.or_else(|| self.by_id.get(id).copied())
-        };
-        let home = cohort.home.as_deref().and_then(with_id);
-        // A task that has recovered keeps no place at a home that may be the cause.
-        let has_moved =
-            cohort.state == TaskState::Open && home.is_none_or(|at| self.is_unproven[at]);
-        let has_failed = cohort.failed_on.as_deref().is_some_and(is_live) && !has_moved;
-        let has_failed = has_failed || is_suspect(cohort);
-        // Tasks that are not admitted remain guests, so they keep their homes and pins.
-        let home = home.filter(|at| {
-            home == host || has_failed || self.roster.admits(self.workers[*at], cohort)
-        });
-        let current = worker.map(id_of).and_then(with_id);
-        let (claim, rank) = match (home, current) {
-            _ if cohort.state == TaskState::Removing => (None, Rank::Unclaimed),
-            (None, None) if worker.is_some_and(|name| self.roster.awaited.contains(name)) => {
-                return None;
-            }
-            _ if has_failed => (home, Rank::Failed),
-            (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
-            (Some(_), _) if home == host => (home, Rank::AtHome),
-            (Some(_), _) => (home, Rank::Returning),
-            (None, Some(_)) => (current, Rank::Guest),
-            (None, None) => (None, Rank::Unclaimed),
-        };
-        let is_owned = cohort.worker.as_deref().is_some_and(is_live);
+        let host = worker.and_then(|name| Seat::find(&self.seats, name));
+        let (claim, rank) = self.claim(cohort, worker, host);
+        let awaits_restart =
+            owner == Some(Standing::Restarting) && worker.is_some() && claim.is_none();
+        if awaits_restart || owner == Some(Standing::Duplicate) {
+            return None;
+        }
         Some(Group {
             cohort,
             names,
-            is_owned,
+            is_owned: owner.is_some_and(Standing::is_live),
             host,
             claim,
             rank,
@@ -204,23 +183,64 @@ impl<'a> Planner<'a> {
         })
     }
 
+    /// Returns the worker on which a cohort claims its places, and the strength of that claim.
+    fn claim(
+        &self,
+        cohort: &Cohort,
+        worker: Option<&str>,
+        host: Option<usize>,
+    ) -> (Option<usize>, Rank) {
+        if cohort.state == TaskState::Removing {
+            return (None, Rank::Unclaimed);
+        }
+        // Several workers may share an id.
+        let with_id = |id: &str| {
+            let own = host.filter(|host| id_of(self.seats[*host].name) == id);
+            own.or_else(|| self.by_id.get(id).copied())
+        };
+        let home = cohort.home.as_deref().and_then(with_id);
+        let current = worker.map(id_of).and_then(with_id);
+        let failed_on = cohort.failed_on.as_deref();
+        let has_failed = failed_on.is_some_and(|name| self.roster.standing(name).is_live());
+        let has_healthy_home = home.is_some_and(|at| self.seats[at].is_healthy());
+        if has_failed && cohort.state == TaskState::Open && !has_healthy_home {
+            return (current, Rank::Recovering);
+        }
+        if has_failed || is_blamed_repeatedly(cohort) {
+            return (home, Rank::Failed);
+        }
+        // Tasks that may not return remain guests, so they keep their homes and pins.
+        let home = home
+            .filter(|at| home == host || self.roster.may_return(cohort, self.seats[*at].standing));
+        match (home, current) {
+            (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
+            (Some(_), _) if home == host => (home, Rank::AtHome),
+            (Some(_), _) => (home, Rank::Returning),
+            (None, Some(_)) => (current, Rank::Guest),
+            (None, None) => (None, Rank::Unclaimed),
+        }
+    }
+
     /// Gives out the places to groups that are sorted by rank.
     fn grant_claims(&mut self, groups: &mut [Group<'_>]) {
-        if !self.roster.is_starting {
-            self.room = self.shares(groups);
+        if !self.roster.expects_more_workers {
+            let shares = self.shares(groups);
+            for (seat, share) in self.seats.iter_mut().zip(shares) {
+                seat.room = share;
+            }
         }
         for group in groups {
             let wanted = group.names.len();
             let granted = self.reserve(group.claim, wanted);
             let is_pinned = group.cohort.pinned && group.rank < Rank::Guest;
-            let is_exempt = is_pinned || !group.needs_place() || is_suspect(group.cohort);
+            let is_exempt = is_pinned || !group.needs_place() || is_blamed_repeatedly(group.cohort);
             group.granted = if is_exempt { wanted } else { granted };
         }
     }
 
     /// Returns the balanced shares that grant the strongest claims, and so move the fewest tasks.
     fn shares(&self, groups: &[Group<'_>]) -> Vec<usize> {
-        let mut claims = vec![Vec::new(); self.workers.len()];
+        let mut claims = vec![Vec::new(); self.seats.len()];
         for group in groups {
             if let Some(worker) = group.claim {
                 claims[worker].push(group);
@@ -234,50 +254,40 @@ impl<'a> Planner<'a> {
             });
             next.map_or(Rank::Unclaimed, |group| group.rank)
         };
-        let total = count(groups, Group::needs_place);
-        let mut capacities = self.capacities.clone();
-        for (name, capacity) in self.workers.iter().zip(&mut capacities) {
-            *capacity *= u32::from(!self.roster.failing.contains(*name));
-        }
-        let balanced = shares(total, &capacities, next_claim);
-        if !self.is_unproven.contains(&true) {
-            return balanced;
-        }
-        let held = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
-        let held = Vec::from_iter(claims.iter().map(held));
-        let mut spare = self.spare_tasks(groups, &held);
-        let mut quotas = vec![0; held.len()];
-        for at in (0..held.len()).filter(|at| self.is_unproven[*at]) {
-            let taken = spare.min(balanced[at].saturating_sub(held[at]));
-            (capacities[at], quotas[at], spare) = (0, held[at] + taken, spare - taken);
-        }
-        let rest = total - quotas.iter().sum::<usize>();
-        let proven = shares(rest, &capacities, next_claim);
-        Vec::from_iter(proven.iter().zip(quotas).map(|(a, b)| a + b))
+        let claimed = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
+        let is_unclaimed = |it: &Group<'_>| it.claim.is_none() && it.needs_place();
+        let has_crashed = |it: &Group<'_>| self.roster.owner(it.cohort) == Some(Standing::Crashed);
+        let demand = Demand {
+            claimed: claims.iter().map(claimed).collect(),
+            unclaimed: count(groups, is_unclaimed),
+            crashed: count(groups, |it| is_unclaimed(it) && has_crashed(it)),
+        };
+        shares(&self.seats, &demand, next_claim)
     }
 
-    /// Returns how many of the tasks without a claim the unproven workers may take.
-    fn spare_tasks(&self, groups: &[Group<'_>], held: &[usize]) -> usize {
-        let proven = (0..held.len()).filter(|at| !self.is_unproven[*at]);
-        let proven = proven.map(|at| (held[at] as f64, f64::from(self.capacities[at])));
-        let level = proven
-            .clone()
-            .fold(0.0, |top, (n, of)| f64::max(top, n / of));
-        // The tasks that level the proven workers may have been recalled for that purpose.
-        let leveling = proven.map(|(n, of)| level * of - n).sum::<f64>().round();
-        let is_loose = |it: &Group<'_>| it.claim.is_none() && it.needs_place();
-        let has_crashed = |name| self.roster.prefers_proven && self.roster.crashed.contains(name);
-        let orphans = count(groups, |it| {
-            is_loose(it) && it.cohort.worker.as_ref().is_some_and(has_crashed)
-        });
-        count(groups, is_loose).saturating_sub(orphans.max(leveling as usize))
+    fn count_loads(&mut self, groups: &[Group<'_>]) {
+        for group in groups {
+            let is_opening = group.cohort.state == TaskState::Opening;
+            if let Some(host) = group.host {
+                self.seats[host].add(
+                    group.names.len(),
+                    is_opening && is_blamed_repeatedly(group.cohort),
+                );
+            }
+        }
+        let tasks = count(groups, |_| true) as u64;
+        let capacity: u64 = self.seats.iter().map(|it| u64::from(it.capacity)).sum();
+        for seat in &mut self.seats {
+            let fair_share = (tasks * u64::from(seat.capacity)).div_ceil(capacity);
+            seat.is_overloaded = seat.tasks as u64 > 2 * fair_share;
+        }
     }
 
     /// Takes up to `wanted` places of a worker, and returns their number.
     fn reserve(&mut self, worker: Option<usize>, wanted: usize) -> usize {
         worker.map_or(0, |worker| {
-            let taken = wanted.min(self.room[worker]);
-            self.room[worker] -= taken;
+            let taken = wanted.min(self.seats[worker].room);
+            self.seats[worker].room -= taken;
             taken
         })
     }
@@ -288,16 +298,18 @@ impl<'a> Planner<'a> {
         for (at, name) in names.enumerate() {
             let (target, home) = match group.rank {
                 _ if group.cohort.state == TaskState::Removing => (None, Home::Keep),
-                _ if is_suspect(group.cohort) => (self.safest_worker(group.cohort), Home::Keep),
-                Rank::Failed => (self.retry_target(name, group.cohort), Home::Keep),
+                _ if is_blamed_repeatedly(group.cohort) => {
+                    (safest_worker(&self.seats, group.cohort), Home::Keep)
+                }
+                Rank::Failed => (retry_target(&self.seats, name, group.cohort), Home::Keep),
                 _ if at < group.granted => (group.claim, Home::Keep),
-                _ if self.roster.is_starting => (None, Home::Keep),
+                _ if self.roster.expects_more_workers => (None, Home::Keep),
                 _ => (self.reserve_anywhere(), group.home_of_surplus()),
             };
             let action = match target {
                 Some(worker) => {
-                    self.loads[worker].add(1, is_suspect(group.cohort));
-                    Action::Assign(self.workers[worker].to_owned(), home)
+                    self.seats[worker].add(1, is_blamed_repeatedly(group.cohort));
+                    Action::Assign(self.seats[worker].name.to_owned(), home)
                 }
                 None if group.cohort.worker.is_some() => Action::Free,
                 None => return,
@@ -311,9 +323,16 @@ impl<'a> Planner<'a> {
 
     /// Takes a place of the worker that has the most left.
     fn reserve_anywhere(&mut self) -> Option<usize> {
-        let worker = (0..self.room.len()).min_by_key(|at| Reverse(self.room[*at]));
+        let worker = (0..self.seats.len()).min_by_key(|at| Reverse(self.seats[*at].room));
         self.reserve(worker, 1);
         worker
+    }
+
+    /// Returns the order of recalls. Drains and requested moves come first. The busiest worker
+    /// follows, so that a limit on moves does not make it gain tasks before it has lost any.
+    fn urgency(&self, group: &Group<'_>) -> Option<Reverse<u64>> {
+        let host = group.host.filter(|_| group.rank != Rank::Pinned)?;
+        Some(Reverse(self.seats[host].load()))
     }
 
     /// Recalls the tasks that belong on another worker, and settles those that stay for good.
@@ -329,10 +348,9 @@ impl<'a> Planner<'a> {
         if is_retried && !is_open {
             return;
         }
-        if is_open && cohort.suspicion.is_some() && cohort.timer.is_none() {
-            return self.add(names.iter(), &Action::Acquit);
-        }
-        let has_recovered = cohort.failed_on.is_some() && cohort.timer.is_none();
+        // A failed task does not count towards its worker's share until it has settled there.
+        let is_overloaded = host.is_some_and(|at| self.seats[at].is_overloaded);
+        let has_recovered = cohort.failed_on.is_some() && (cohort.timer.is_none() || is_overloaded);
         let is_homeless = cohort
             .home
             .as_ref()
@@ -343,6 +361,9 @@ impl<'a> Planner<'a> {
                 names.iter().rev().take(allowed),
                 &Action::Recall(Home::Keep),
             );
+        } else if is_open && has_recovered && cohort.pinned {
+            // The task keeps its pin, and returns once its home has recovered too.
+            self.add(names.iter().rev().take(group.granted), &Action::Acquit);
         } else if is_open && (has_recovered || is_homeless) {
             self.add(names.iter().rev().take(group.granted), &Action::Rehome);
         }
@@ -388,7 +409,7 @@ impl Budget {
     /// Failed and unassignable tasks do not count, or a few broken ones would block all moves.
     fn new(groups: &[Group<'_>], max_moves: usize) -> Self {
         let is_moving = |group: &Group<'_>| match group.cohort.state {
-            _ if group.cohort.failed_on.is_some() || is_suspect(group.cohort) => false,
+            _ if group.cohort.failed_on.is_some() || is_blamed_repeatedly(group.cohort) => false,
             _ if !group.is_owned => group.cohort.timer != Some(Timer::Rejected),
             state => matches!(state, TaskState::Opening | TaskState::Closing),
         };
@@ -413,82 +434,17 @@ impl Budget {
     }
 }
 
-/// Returns whether the tasks are suspected of several crashes.
-fn is_suspect(cohort: &Cohort) -> bool {
-    cohort.suspicion > Some(Suspicion::Once)
+fn is_blamed_repeatedly(cohort: &Cohort) -> bool {
+    cohort.blame >= Some(Blame::Repeated)
+}
+
+/// Returns whether the tasks are blamed for a crash, but have stayed open for long enough.
+fn is_innocent(cohort: &Cohort) -> bool {
+    cohort.blame.is_some() && cohort.state == TaskState::Open && cohort.timer.is_none()
 }
 
 /// Returns the number of tasks in the matching groups.
 fn count<'a>(groups: &[Group<'a>], matches: impl Fn(&Group<'a>) -> bool) -> usize {
     let matching = groups.iter().filter(|group| matches(group));
     matching.map(|group| group.names.len()).sum()
-}
-
-/// The tasks that a worker has, and that its crash would take out of service.
-#[derive(Clone, Copy, Default)]
-struct Load {
-    tasks: usize,
-    is_opening_suspect: bool,
-}
-
-impl Load {
-    fn add(&mut self, tasks: usize, is_opening_suspect: bool) {
-        self.tasks += tasks;
-        self.is_opening_suspect |= is_opening_suspect;
-    }
-}
-
-/// Where a task that has failed, or may have crashed a worker, is retried.
-impl Planner<'_> {
-    fn count_loads(&mut self, groups: &[Group<'_>]) {
-        for group in groups {
-            let is_opening = group.cohort.state == TaskState::Opening;
-            if let Some(host) = group.host {
-                self.loads[host].add(group.names.len(), is_opening && is_suspect(group.cohort));
-            }
-        }
-    }
-
-    /// Returns the worker on which a suspect harms the fewest tasks, and a crash would identify it:
-    /// one that is proven, and is not opening another suspect.
-    fn safest_worker(&self, cohort: &Cohort) -> Option<usize> {
-        // Many suspects must not overload a small worker, but one can go anywhere.
-        let is_sole = cohort.suspicion == Some(Suspicion::Sole);
-        (0..self.loads.len()).min_by_key(|&at| {
-            let (load, weight) = (
-                self.loads[at],
-                if is_sole { 1 } else { self.capacities[at] },
-            );
-            let is_avoided = self.roster.prefers_proven && self.is_unproven[at];
-            let tasks = ((load.tasks as u64) << 32) / u64::from(weight);
-            (is_avoided, load.is_opening_suspect, tasks)
-        })
-    }
-
-    /// Draws a worker for the next attempt at a failed task, in proportion to capacity.
-    ///
-    /// A smaller worker receives only as many retries as it would send back, so the loads remain
-    /// proportional when all tasks fail. The other retries stay where they have failed.
-    fn retry_target(&self, task: &str, cohort: &Cohort) -> Option<usize> {
-        let failed = self
-            .workers
-            .binary_search(&cohort.failed_on.as_deref()?)
-            .ok();
-        let is_doubtful = |at: usize| self.roster.prefers_proven && self.is_unproven[at];
-        // After one failure, which may be transient, an unproven worker is the worse choice.
-        let is_avoided = |at: usize| cohort.attempts <= 1 && is_doubtful(at);
-        let capacity = |at: usize| f64::from(self.capacities[at]);
-        let eligible = (0..self.workers.len()).filter(|at| !is_avoided(*at));
-        let mut targets = eligible.clone().filter(|at| Some(*at) != failed);
-        let total: f64 = eligible.clone().map(capacity).sum();
-        let others: f64 = targets.clone().map(capacity).sum();
-        let may_stay = failed.is_some_and(|at| !is_doubtful(at));
-        let least = if may_stay { MIN_MOVE_PROBABILITY } else { 1.0 };
-        let mut draw = fraction((task, cohort.attempts));
-        let target = targets.find(|&at| {
-            draw -= capacity(at) / others * (others / (total - capacity(at))).clamp(least, 1.0);
-            draw < 0.0
-        });
-        target.or(failed).or_else(|| eligible.clone().next_back())
-    }
 }

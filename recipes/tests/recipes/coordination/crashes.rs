@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_recipes::client::__private::ensure_path;
-use quorate_recipes::coordination::{Cluster, WorkerBackoff, WorkerInfo};
-use quorate_recipes::{Acl, Perms};
+use quorate_recipes::coordination::{BackoffStage, Cluster, WorkerBackoff, WorkerInfo};
+use quorate_recipes::{Acl, Client, Perms};
 use quorate_testkit::{soon, until};
 
 use super::handlers::start;
@@ -13,6 +13,14 @@ use crate::support::{LONG, PATH, Servers, children, connect, expire, next, one_c
 
 async fn backoff(cluster: &Cluster, id: &str) -> Option<WorkerBackoff> {
     cluster.overview().await.unwrap().backoffs.remove(id)
+}
+
+async fn store_record(client: &Client, id: &str, data: &str) {
+    let path = format!("{PATH}/backoff/{id}");
+    let acl = [Acl::new(Perms::ALL, "world", "anyone")];
+    ensure_path(client, &path, data.into(), 0, &acl)
+        .await
+        .unwrap();
 }
 
 /// Starts a worker, and ends its session as if its process had been killed.
@@ -29,13 +37,13 @@ async fn departure_is_no_crash_however_often_it_happens() {
     add_tasks(&observer).await;
     let _master = leading(observer.master("m")).await;
     let stays = join(&observer, "stays").await;
-    for way in ["close", "drop", "restart", "shutdown", "drain"].repeat(2) {
+    for way in ["close", "leave", "restart", "shutdown", "drain"].repeat(2) {
         let own = server.client(LONG).await;
         let worker = join(&cluster(&own), "w").await;
         serves(&worker, TASKS / 2).await;
         match way {
             "close" => own.close().await.unwrap(),
-            "drop" => drop(worker),
+            "leave" => worker.leave(),
             "restart" => worker.shutdown(Duration::ZERO).await.unwrap(),
             "shutdown" => worker.shutdown(Duration::MAX).await.unwrap(),
             _ => {
@@ -54,7 +62,7 @@ async fn departure_is_no_crash_however_often_it_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn return_from_main_is_no_crash() {
+async fn return_from_main_counts_as_a_crash() {
     let (server, client) = one_client().await;
     let address = server.address().to_string();
     let main = move || {
@@ -75,7 +83,53 @@ async fn return_from_main_is_no_crash() {
             .is_empty()
     };
     until("the departure", async || is_empty("workers").await).await;
-    assert!(is_empty("running").await);
+    let markers = children(&client, &format!("{PATH}/running")).await;
+    let (data, _) = client
+        .get_data(&format!("{PATH}/running/{}", markers[0]))
+        .await
+        .unwrap();
+    assert_eq!(data, "exited");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drop_counts_as_a_crash_and_frees_the_tasks() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    add_tasks(&cluster).await;
+    let _master = leading(cluster.master("m")).await;
+    let stays = join(&cluster, "stays").await;
+    let dropped = join(&cluster, "w").await;
+    serves(&dropped, TASKS / 2).await;
+    drop(dropped);
+    serves(&stays, TASKS).await;
+    until("the record", async || {
+        backoff(&cluster, "w")
+            .await
+            .is_some_and(|it| it.crashes == 1)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn process_that_rejoins_has_not_crashed() {
+    let (server, client) = one_client().await;
+    let observer = cluster(&client);
+    add_tasks(&observer).await;
+    let _master = leading(observer.master("m")).await;
+    let own = server.client(LONG).await;
+    let worker = join(&cluster(&own), "w").await;
+    serves(&worker, TASKS).await;
+    for _ in 0..3 {
+        let name = worker.name();
+        expire(&server, own.session().unwrap()).await;
+        until("the rejoin", async || worker.name() != name).await;
+        serves(&worker, TASKS).await;
+    }
+    until("the withdrawal", async || {
+        let overview = observer.overview().await.unwrap();
+        overview.backoffs.is_empty() && overview.tasks.values().all(|it| it.failure.is_none())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,6 +137,9 @@ async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
     let (server, client) = one_client().await;
     let cluster = cluster(&client);
     add_tasks(&cluster).await;
+    // After this many crashes, the next backoff outlasts the test.
+    let earlier = r#"{"reason":"","until_millis":0,"crashes":8,"is_failing":false,"worker":"sick,1","stage":"recovered"}"#;
+    store_record(&client, "sick", earlier).await;
     for _ in 0..2 {
         crash(&server, "sick").await;
     }
@@ -92,7 +149,7 @@ async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
     let recorded = backoff(&cluster, "sick").await.unwrap();
     assert_eq!(
         (recorded.crashes, &*recorded.reason),
-        (2, "it keeps crashing")
+        (9, "it keeps crashing")
     );
     assert_eq!(children(&client, &format!("{PATH}/running")).await.len(), 2);
 
@@ -106,32 +163,27 @@ async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_and_invalid_records_are_deleted() {
+async fn invalid_record_is_deleted_and_a_backoff_ends_whatever_its_stored_time() {
     let (_server, client) = one_client().await;
-    let folder = format!("{PATH}/backoff");
+    let cluster = cluster(&client);
     let fields = r#""reason":"","crashes":2,"is_failing":false,"worker":"w,1""#;
-    let ending = |at: u64| format!(r#"{{{fields},"until_millis":{at}}}"#);
-    for (id, data) in [
-        ("past", ending(1)),
-        ("far", ending(u64::MAX)),
-        ("odd", "?".to_owned()),
-    ] {
-        let path = format!("{folder}/{id}");
-        ensure_path(
+    for (id, end) in [("past", 1), ("far", u64::MAX)] {
+        store_record(
             &client,
-            &path,
-            data.as_str().into(),
-            0,
-            &[Acl::new(Perms::ALL, "world", "anyone")],
+            id,
+            &format!(r#"{{{fields},"until_millis":{end}}}"#),
         )
-        .await
-        .unwrap();
+        .await;
     }
-    let _master = leading(cluster(&client).master("m")).await;
-    until("the deletes", async || {
-        children(&client, &folder).await.is_empty()
-    })
-    .await;
+    store_record(&client, "odd", "?").await;
+    let _master = leading(cluster.master("m")).await;
+    for id in ["past", "far"] {
+        until("the probation", async || {
+            backoff(&cluster, id).await.unwrap().stage == Some(BackoffStage::Probation)
+        })
+        .await;
+    }
+    assert_eq!(children(&client, &format!("{PATH}/backoff")).await.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,7 +216,7 @@ async fn starting_worker_gets_its_share_once_it_has_run_for_min_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failing_worker_is_backed_off_until_a_task_opens_on_it() {
+async fn failing_worker_is_backed_off_and_then_on_probation() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
     let _master = leading(cluster.master("m")).await;
@@ -180,5 +232,8 @@ async fn failing_worker_is_backed_off_until_a_task_opens_on_it() {
             .contains("fail")
     );
     task.ready();
-    until("the end", async || backoff(&cluster, "w").await.is_none()).await;
+    until("the probation", async || {
+        backoff(&cluster, "w").await.unwrap().stage == Some(BackoffStage::Probation)
+    })
+    .await;
 }

@@ -76,6 +76,11 @@ struct Meta {
     session: Option<SessionId>,
 }
 
+enum Backoff {
+    InForce { until: u64, reason: String },
+    Probation,
+}
+
 struct Cluster<'a> {
     service: &'a Service,
     ids: &'a [Id<'static>],
@@ -87,23 +92,28 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     /// Returns the live workers, and the absent ones that are drained or backed off, by name.
     fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<String, Json> {
-        let (drained, backoffs) = (BTreeSet::from_iter(self.names(DRAINED)), self.backoffs());
-        let state = |id: &str, is_starting| match is_starting {
+        let drained = BTreeSet::from_iter(self.names(DRAINED));
+        let backoffs = self.backoffs();
+        let state = |id: &str, is_starting| match backoffs.get(id) {
             _ if drained.contains(id) => "drained",
-            _ if backoffs.contains_key(id) => "backed off",
-            true => "starting",
-            false => "live",
+            Some(Backoff::InForce { .. }) => "backed off",
+            Some(Backoff::Probation) => "on probation",
+            None if is_starting => "starting",
+            None => "live",
         };
-        let backoff = |id: &str| {
-            let (until, reason) = backoffs.get(id)?;
-            Some(object! { "until": *until, "reason": reason.as_str() })
+        let backoff = |id: &str| match backoffs.get(id)? {
+            Backoff::InForce { until, reason } => {
+                Some(object! { "until": *until, "reason": reason.as_str() })
+            }
+            Backoff::Probation => None,
         };
         let absent = |id: &String| {
             let state = format!("{}, absent", state(id, false));
             let row = object! { "id": id.as_str(), "state": state, "backoff": backoff(id) };
             (id.clone(), row)
         };
-        let known = drained.iter().chain(backoffs.keys());
+        let backed_off = backoffs.keys().filter(|id| backoff(id).is_some());
+        let known = drained.iter().chain(backed_off);
         let mut workers: BTreeMap<_, _> = known.map(absent).collect();
         self.for_each(WORKERS, |name, data, meta| {
             let worker: Value = serde_json::from_slice(data).unwrap_or_default();
@@ -124,15 +134,21 @@ impl Cluster<'_> {
         workers
     }
 
-    /// Returns the end and the reason of each backoff in force, by id.
-    fn backoffs(&self) -> BTreeMap<String, (u64, String)> {
+    /// Returns the backoffs that still restrict their workers, by id.
+    fn backoffs(&self) -> BTreeMap<String, Backoff> {
         let mut backoffs = BTreeMap::new();
         self.for_each(BACKOFF, |id, data, _| {
             let record: Value = serde_json::from_slice(data).unwrap_or_default();
-            if let Some(until) = record["until_millis"].as_u64().filter(|at| *at > self.now) {
-                let reason = text(record["reason"].as_str().unwrap_or_default());
-                backoffs.insert(id.to_owned(), (until, reason));
-            }
+            let until = record["until_millis"].as_u64().unwrap_or(0);
+            let reason = text(record["reason"].as_str().unwrap_or_default());
+            let backoff = match record["stage"].as_str() {
+                Some("backed_off") => Backoff::InForce { until, reason },
+                Some("probation") => Backoff::Probation,
+                // Release 0.5.0 stores no stage.
+                None if until > self.now => Backoff::InForce { until, reason },
+                _ => return,
+            };
+            backoffs.insert(id.to_owned(), backoff);
         });
         backoffs
     }

@@ -9,7 +9,7 @@ use quorate_client::{Client, Stat};
 use quorate_proto::recipes::{excerpt, names};
 use quorate_proto::{SessionId, path};
 use quorate_recipes::Error;
-use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState, WorkerInfo};
+use quorate_recipes::coordination::{BackoffStage, Cluster, Overview, Task, TaskState, WorkerInfo};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -143,9 +143,11 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
         );
         Some(format!("{left} left: {reason}"))
     };
+    let stage = |id: &str| overview.backoffs.get(id)?.stage;
     let state = |id: &str, worker: Option<&WorkerInfo>| match worker {
         _ if overview.drained.contains(id) => "drained",
-        _ if backoff(id).is_some() => "backed off",
+        _ if backoff(id).is_some() || stage(id) == Some(BackoffStage::BackedOff) => "backed off",
+        _ if stage(id) == Some(BackoffStage::Probation) => "on probation",
         Some(worker) if worker.min_ready_millis > 0 => "starting",
         _ => "live",
     };

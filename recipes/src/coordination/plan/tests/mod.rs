@@ -10,10 +10,11 @@ use quorate_client::Stat;
 use tokio::time::Instant;
 
 use super::*;
+use crate::coordination::backoff::{FORGET_AFTER, HEALTHY_SERVICE};
 use crate::coordination::blame::blame;
-use crate::coordination::board::Board;
-use crate::coordination::model::{Task, WorkerInfo, store};
-use crate::coordination::task_table::SETTLE_AFTER;
+use crate::coordination::board::{Board, Round, Running};
+use crate::coordination::marker::Ending;
+use crate::coordination::model::{Task, WorkerInfo, WorkerRecord, store};
 
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -26,6 +27,8 @@ struct Model {
     max_moves: usize,
     /// The ids of the workers on which every task fails.
     broken: Vec<usize>,
+    /// How the workers crash.
+    ending: Ending,
     recalls: usize,
 }
 
@@ -39,9 +42,9 @@ impl Model {
             session_timeout: Duration::ZERO,
             max_moves: usize::MAX,
             broken: Vec::new(),
+            ending: Ending::Vanished,
             recalls: 0,
         };
-        model.board.tasks.clock = Some((model.now, 0));
         for (id, capacity) in capacities.iter().enumerate() {
             model.join(id, *capacity);
         }
@@ -59,12 +62,21 @@ impl Model {
             ..Stat::default()
         };
         let name = format!("{id},{:04}", self.zxid);
-        self.board.running.insert(name.clone(), false);
-        self.board.workers.insert(name, (info, stat));
+        self.board.running.insert(name.clone(), Running::default());
+        let record = WorkerRecord {
+            info,
+            former_names: Vec::new(),
+        };
+        self.board.workers.insert(name, (record, stat));
     }
 
-    fn millis(&self) -> u64 {
-        self.board.tasks.wall_millis(self.now)
+    /// Returns the stat of a new write.
+    fn stat(&mut self) -> Stat {
+        self.zxid += 1;
+        Stat {
+            mzxid: self.zxid,
+            ..Stat::default()
+        }
     }
 
     /// Returns the name of the oldest worker with this id.
@@ -87,18 +99,13 @@ impl Model {
     }
 
     fn drain(&mut self, id: usize) {
-        if let Some((info, _)) = self.board.workers.get_mut(&self.name(id)) {
-            info.capacity = 0;
+        if let Some((worker, _)) = self.board.workers.get_mut(&self.name(id)) {
+            worker.info.capacity = 0;
         }
     }
 
     fn write(&mut self, name: &str, task: Option<Task>) {
-        self.zxid += 1;
-        let stat = Stat {
-            mzxid: self.zxid,
-            mtime: self.millis().cast_signed(),
-            ..Stat::default()
-        };
+        let stat = self.stat();
         self.board
             .tasks
             .set(name, task.map(|task| (task, stat)), self.now);
@@ -125,15 +132,17 @@ impl Model {
 
     /// Executes one plan, and returns its length.
     fn plan(&mut self) -> usize {
-        let (roster, _) = self
-            .board
-            .advance(self.now, self.grace, self.session_timeout);
-        let updates = self.board.backoff_updates(self.millis());
+        let (roster, updates) = self.board.assess(Round {
+            now: self.now,
+            grace: self.grace,
+            session_timeout: self.session_timeout,
+        });
         for (id, update) in &updates {
-            store(&mut self.board.backoffs, id, update.record.clone());
+            let record = update.record.clone().map(|it| (it, self.stat()));
+            store(&mut self.board.backoffs, id, record);
             if let Some(worker) = &update.crashed {
                 self.board.running.remove(worker);
-                for step in blame(&self.board.tasks, worker, self.millis()) {
+                for step in blame(&self.board, worker, self.ending, self.now) {
                     self.apply(&step.task, &step.action);
                 }
             }
@@ -193,11 +202,11 @@ impl Model {
     /// Returns the number of tasks and the capacity of each worker.
     fn loads(&self) -> Vec<(usize, usize)> {
         let tasks = self.tasks();
-        let loads = self.board.workers.iter().map(|(name, (info, _))| {
+        let loads = self.board.workers.iter().map(|(name, (worker, _))| {
             let own = tasks
                 .iter()
                 .filter(|(_, task)| task.worker.as_ref() == Some(name));
-            (own.count(), info.capacity as usize)
+            (own.count(), worker.info.capacity as usize)
         });
         loads.collect()
     }
@@ -238,9 +247,12 @@ proptest! {
         }
         model.broken.clear();
         model.join(9, 1);
-        model.wait(SETTLE_AFTER);
+        model.wait(FORGET_AFTER);
         prop_assert_eq!(model.unserved(), 0);
-        model.wait(SETTLE_AFTER);
+        // Each stage of a backoff starts only when the master sees the previous one end.
+        for _ in 0..10 {
+            model.wait(FORGET_AFTER / 10);
+        }
         prop_assert!(is_balanced(&model.loads()), "{:?}", model.loads());
     }
 
@@ -333,16 +345,16 @@ fn grace_period_covers_the_start_and_restarts() {
 }
 
 #[test]
-fn broken_workers_attract_no_healthy_tasks() {
+fn broken_workers_attract_only_one_healthy_task_after_each_backoff() {
     let mut model = Model::new(&[1; 3], 12);
     model.broken = vec![0, 1];
     model.settle();
     assert_eq!(model.unserved(), 8);
-    // Half of the retries reach the other broken worker.
-    for _ in 0..20 {
-        model.wait(GRACE / 3);
+    for _ in 0..30 {
+        model.wait(HEALTHY_SERVICE);
     }
-    assert_eq!((model.wait(GRACE), model.recalls), (vec![Some(2); 12], 0));
+    assert_eq!(model.settle(), [Some(2); 12]);
+    assert!(model.recalls <= 2 * 8, "{}", model.recalls);
 }
 
 #[test]
@@ -352,9 +364,9 @@ fn pinned_tasks_stay_until_their_home_has_retired() {
     for task in ["0", "1", "2"] {
         model.apply(task, &Action::Pin("1".to_owned()));
     }
-    assert_eq!(model.wait(SETTLE_AFTER), [1, 1, 1, 0].map(Some));
+    assert_eq!(model.wait(FORGET_AFTER), [1, 1, 1, 0].map(Some));
     model.leave(1);
-    model.wait(SETTLE_AFTER);
+    model.wait(FORGET_AFTER);
     model.join(1, 1);
     model.settle();
     assert_eq!(model.loads(), [(2, 1); 2]);

@@ -1,7 +1,7 @@
 //! Workers and tasks that keep crashing or failing.
 
 use super::*;
-use crate::coordination::model::SOLE_CRASH;
+use crate::coordination::failure::Cause;
 use crate::coordination::task_table::STABLE_AFTER;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -15,9 +15,20 @@ impl Model {
         self.settle();
     }
 
+    /// Replaces a worker whose session expires, while its process lives on.
+    fn rejoin(&mut self, id: usize) {
+        let mut former_names = self.board.workers[&self.name(id)].0.former_names.clone();
+        former_names.push(self.name(id));
+        self.crash(id);
+        self.settle();
+        self.join(id, 1);
+        let (worker, _) = self.board.workers.get_mut(&self.name(id)).unwrap();
+        worker.former_names = former_names;
+    }
+
     fn set_starting(&mut self, id: usize, is_starting: bool) {
-        let (info, _) = self.board.workers.get_mut(&self.name(id)).unwrap();
-        info.min_ready_millis = is_starting.into();
+        let (worker, _) = self.board.workers.get_mut(&self.name(id)).unwrap();
+        worker.info.min_ready_millis = is_starting.into();
     }
 
     fn join_starting(&mut self, id: usize) {
@@ -56,16 +67,16 @@ fn id_backs_off_from_its_second_crash_and_is_then_forgotten() {
     let before = model.wait(STABLE_AFTER);
     model.restart(1, 1);
     assert_eq!(model.wait(STABLE_AFTER), before);
-    for seconds in [60, 120, 240, 300, 300] {
+    for seconds in [10, 20, 40, 80, 160, 300, 300] {
         model.restart(1, 1);
         // A crash during the backoff renews it.
-        model.wait(30 * SECOND);
+        model.wait(9 * SECOND);
         model.restart(1, 1);
-        let loads = [seconds - 1, 1].map(|s| model.load_after(1, s * SECOND));
-        assert_eq!(loads, [0, 8]);
+        let loads = [seconds - 1, 1, 29, 1].map(|s| model.load_after(1, s * SECOND));
+        assert_eq!(loads, [0, 1, 1, 8]);
         model.wait(STABLE_AFTER);
     }
-    assert_eq!(model.wait(SETTLE_AFTER), before);
+    assert_eq!(model.wait(FORGET_AFTER), before);
     assert!(model.board.backoffs.is_empty());
     assert!(model.tasks().iter().all(|(_, task)| task.failure.is_none()));
 }
@@ -165,19 +176,95 @@ fn rollback_of_a_crashing_build_leaves_few_tasks_backed_off() {
 }
 
 #[test]
-fn nothing_more_is_recalled_for_a_failing_worker() {
-    let mut model = Model::new(&[1], 16);
-    model.max_moves = 2;
-    model.settle();
-    model.broken = vec![1];
-    model.join(1, 1);
-    for _ in 0..9 {
-        assert_eq!((model.load_after(0, GRACE), model.recalls), (16, 2));
+fn failing_worker_gets_one_task_after_each_backoff_and_its_share_once_it_serves() {
+    // A worker that keeps its open tasks, but cannot open more, is failing too.
+    for kept in [0, 4] {
+        let mut model = Model::new(&[1, 1], 2 * kept);
+        model.settle();
+        model.broken = vec![1];
+        for task in 2 * kept..16 {
+            model.write(&task.to_string(), Some(Task::NEW));
+        }
+        let mut trials = Vec::new();
+        for second in 0..1000 {
+            let before = model.recalls;
+            model.wait(SECOND);
+            trials.extend((before..model.recalls).map(|_| second));
+        }
+        let gaps = trials.windows(2).map(|it| it[1] - it[0]);
+        assert_eq!(Vec::from_iter(gaps), [10, 20, 40, 80, 160, 300, 300]);
+        model.broken.clear();
+        assert_eq!(model.load_after(1, 300 * SECOND), kept + 1);
+        assert_eq!(model.load_after(1, HEALTHY_SERVICE), 8);
+        assert!(model.board.backoffs.is_empty());
     }
-    assert!(model.board.backoffs["1"].is_failing);
-    model.broken.clear();
-    assert_eq!(model.load_after(1, SETTLE_AFTER), 8);
-    assert!(model.board.backoffs.is_empty());
+}
+
+#[test]
+fn task_that_fails_on_all_other_workers_reaches_one_that_is_backed_off() {
+    let mut model = Model::new(&[1, 1], 2);
+    for _ in 0..2 {
+        model.wait(STABLE_AFTER);
+        model.restart(1, 1);
+    }
+    model.broken = vec![0];
+    model.write("new", Some(Task::NEW));
+    assert_eq!([SECOND; 2].map(|time| model.load_after(1, time)), [0, 1]);
+}
+
+#[test]
+fn rejoin_withdraws_the_crash_and_its_blame() {
+    for grace in [Duration::ZERO, GRACE] {
+        let mut model = Model::new(&[1], 4);
+        model.settle();
+        model.grace = grace;
+        for _ in 0..10 {
+            model.rejoin(0);
+            assert_eq!(model.counts(), [4]);
+            assert!(model.board.backoffs.is_empty());
+            assert!(model.tasks().iter().all(|(_, task)| task.failure.is_none()));
+        }
+    }
+}
+
+#[test]
+fn flapping_worker_gets_no_task_until_it_has_stayed_connected() {
+    let mut model = Model::new(&[1, 1], 16);
+    model.settle();
+    for _ in 0..3 {
+        model.rejoin(1);
+        assert_eq!(model.counts(), [8, 8]);
+    }
+    for seconds in [40, 80, 160] {
+        model.rejoin(1);
+        let loads = [seconds - 1, 1].map(|s| model.load_after(1, s * SECOND));
+        assert_eq!(loads, [0, 8]);
+    }
+}
+
+#[test]
+fn exit_is_blamed_only_on_a_task_that_has_just_opened() {
+    for (lifetime, is_blamed) in [(SECOND, true), (5 * SECOND, false)] {
+        let mut model = Model::new(&[1], 1);
+        model.ending = Ending::Exited;
+        model.wait(lifetime);
+        model.restart(0, 0);
+        assert_eq!(model.tasks()[0].1.failure.is_some(), is_blamed);
+    }
+}
+
+#[test]
+fn wall_clock_of_the_master_changes_no_backoff() {
+    for (before, after) in [(0, u64::MAX), (u64::MAX, 0)] {
+        let mut model = Model::new(&[1, 1], 16);
+        model.board.wall_millis = before;
+        for _ in 0..2 {
+            model.wait(STABLE_AFTER);
+            model.restart(1, 1);
+        }
+        model.board.wall_millis = after;
+        assert_eq!([9, 1].map(|s| model.load_after(1, s * SECOND)), [0, 1]);
+    }
 }
 
 #[test]
@@ -188,7 +275,7 @@ fn failing_tasks_do_not_erase_the_crashes_of_their_worker() {
     for crashes in 1..=2 {
         model.restart(1, 1);
         model.wait(GRACE);
-        assert_eq!(model.board.backoffs["1"].crashes, crashes);
+        assert_eq!(model.board.backoffs["1"].0.crashes, crashes);
     }
 }
 
@@ -206,7 +293,7 @@ fn orphans_go_to_a_starting_worker_if_the_proven_one_is_backed_off() {
 }
 
 #[test]
-fn task_that_opens_first_is_a_suspect_beside_those_still_opening() {
+fn task_that_opens_first_is_blamed_beside_those_still_opening() {
     let mut model = Model::new(&[1], 0);
     let worker = model.name(0);
     for (name, state) in [
@@ -218,9 +305,9 @@ fn task_that_opens_first_is_a_suspect_beside_those_still_opening() {
         (task.state, task.worker) = (state, Some(worker.clone()));
         model.write(name, Some(task));
     }
-    let steps = blame(&model.board.tasks, &worker, model.millis());
-    let suspects = BTreeSet::from_iter(steps.iter().map(|step| &*step.task));
-    assert_eq!(suspects, BTreeSet::from(["quick", "slow"]));
+    let steps = blame(&model.board, &worker, Ending::Vanished, model.now);
+    let blamed = BTreeSet::from_iter(steps.iter().map(|step| &*step.task));
+    assert_eq!(blamed, BTreeSet::from(["quick", "slow"]));
 }
 
 #[test]
@@ -259,13 +346,13 @@ fn poison_task_crashes_a_worker_every_ten_minutes_whatever_the_ids() {
         let crashes = model.crashes_of_poison(3600, has_new_ids);
         assert!((6..=11).contains(&crashes), "{crashes} in an hour");
         assert_eq!(model.unserved(), 1);
-        assert_eq!(model.tasks()[8].1.crash().unwrap().error, SOLE_CRASH);
+        assert_eq!(model.tasks()[8].1.crash().unwrap().cause(), Cause::Poison);
     }
 }
 
 #[test]
-fn suspect_is_blamed_again_only_if_it_has_started() {
-    for (has_started, crashes, seconds) in [(false, 1, 0), (true, 2, 60)] {
+fn task_is_blamed_again_only_if_it_has_started() {
+    for (has_started, crashes) in [(false, 1), (true, 2)] {
         let mut model = Model::new(&[1], 1);
         model.settle();
         model.crash(0);
@@ -276,18 +363,16 @@ fn suspect_is_blamed_again_only_if_it_has_started() {
         model.write(&name, Some(task));
         model.restart(1, 2);
         let crash = model.tasks().remove(0).1.failure.unwrap();
-        assert_eq!(
-            (crash.attempts, crash.until_millis),
-            (crashes, seconds * 1000)
-        );
+        assert_eq!(crash.attempts, crashes);
     }
 }
 
 #[test]
-fn sole_suspect_is_retried_on_the_worker_with_the_fewest_tasks() {
+fn poison_task_is_retried_on_the_worker_with_the_fewest_tasks() {
     let mut model = Model::new(&[8, 8, 1], 34);
-    assert_eq!(model.crashes_of_poison(10, false), 2);
-    assert_eq!(model.wait(GRACE * 2).pop().unwrap(), Some(2));
+    assert_eq!(model.crashes_of_poison(15, false), 3);
+    model.board.backoffs.clear();
+    assert_eq!(model.wait(FORGET_AFTER).pop().unwrap(), Some(2));
 }
 
 #[test]
@@ -309,6 +394,8 @@ fn operator_moves_a_task_back_to_the_worker_on_which_it_failed() {
     model.broken = vec![0];
     assert_eq!(model.wait(SECOND), [Some(1)]);
     model.broken.clear();
+    // `move_task` also deletes the record of the destination.
+    model.board.backoffs.remove("0");
     model.apply("0", &Action::Pin("0".to_owned()));
     assert_eq!(model.settle(), [Some(0)]);
 }
@@ -342,4 +429,47 @@ fn tasks_do_not_return_from_a_starting_worker_to_overload_their_home() {
     model.join(0, 1);
     model.drain(1);
     assert_eq!(model.counts(), [8, 0, 8]);
+}
+
+#[test]
+fn half_broken_majority_causes_no_endless_recalls() {
+    let mut model = Model::new(&[1; 3], 3);
+    model.settle();
+    model.broken = vec![1, 2];
+    for task in 3..24 {
+        model.write(&task.to_string(), Some(Task::NEW));
+    }
+    let mut recalls = Vec::new();
+    for _ in 0..600 {
+        model.wait(SECOND);
+        recalls.push(model.recalls);
+    }
+    assert!(recalls[599] - recalls[100] <= 8, "{recalls:?}");
+}
+
+#[test]
+fn probation_ends_although_its_trial_is_removed() {
+    let mut model = Model::new(&[1, 1], 2);
+    model.broken = vec![1];
+    model.wait(SECOND);
+    model.broken.clear();
+    assert_eq!(model.load_after(1, 5 * SECOND), 1);
+    model.write("0", None);
+    model.write("1", None);
+    model.wait(HEALTHY_SERVICE);
+    assert!(model.board.backoffs.is_empty());
+}
+
+#[test]
+fn pinned_task_returns_to_its_home_after_a_brief_failure() {
+    let mut model = Model::new(&[1, 1], 8);
+    model.apply("0", &Action::Pin("1".to_owned()));
+    model.broken = vec![1];
+    model.settle();
+    model.broken.clear();
+    for _ in 0..60 {
+        model.wait(SECOND);
+    }
+    assert_eq!(model.settle()[0], Some(1));
+    assert!(model.tasks()[0].1.pinned);
 }

@@ -8,7 +8,7 @@ mod partitions;
 mod sick_workers;
 
 use quorate_recipes::Error;
-use quorate_recipes::coordination::{Cluster, Failure};
+use quorate_recipes::coordination::{Cause, Cluster, Failure};
 
 use clusters::Clusters;
 use handlers::Handlers;
@@ -57,9 +57,10 @@ async fn end_backoffs(cluster: &Cluster) -> Result<(), Error> {
         }
     }
     for (name, task) in &overview.tasks {
-        // A repeated suspect waits, and then stays on its new worker for two minutes.
-        let is_suspect = |it: &Failure| it.attempts > 1 && it.error.contains("worker was lost");
-        if task.failure.as_ref().is_some_and(is_suspect) {
+        // A task that is blamed repeatedly waits, and then stays on its new worker for two minutes.
+        let is_blamed =
+            |it: &Failure| it.attempts > 1 && matches!(it.cause(), Cause::Crash | Cause::Poison);
+        if task.failure.as_ref().is_some_and(is_blamed) {
             cluster.remove_task(name).await?;
         }
     }

@@ -1,0 +1,51 @@
+//! The promises of the workers' policy, on single cells of its sweep.
+
+use std::time::Duration;
+
+use quorate_tests::recipe_simulation::worker_sweep::{
+    Cell, Fault, Figures, Frequency, Victim, measure,
+};
+
+fn guide(fault: Fault, victim: Victim, frequency: Frequency) -> Figures {
+    let cell = Cell {
+        fault,
+        victim,
+        frequency,
+        changes_ids: false,
+        tasks: 24,
+        follows_guide: true,
+    };
+    measure(cell, 0).unwrap_or_else(|violation| panic!("{cell}: {violation}"))
+}
+
+#[test]
+fn cluster_is_balanced_within_a_minute_of_a_single_fault() {
+    for fault in [Fault::Kill, Fault::Panic, Fault::Fail, Fault::Hang] {
+        let figures = guide(fault, Victim::One, Frequency::Once);
+        let limit = fault.downtime() + Duration::from_secs(60);
+        assert!(figures.balanced_after < limit, "{fault:?}: {figures:?}");
+    }
+}
+
+#[test]
+fn third_outage_costs_no_more_than_the_first() {
+    let once = guide(Fault::Outage, Victim::All, Frequency::Once);
+    let thrice = guide(Fault::Outage, Victim::All, Frequency::Thrice(45));
+    assert!(
+        100.0 - thrice.served < 3.5 * (100.0 - once.served),
+        "{once:?} {thrice:?}"
+    );
+    assert_eq!(thrice.moves, 3 * once.moves);
+}
+
+#[test]
+fn worker_that_keeps_exiting_with_an_error_stops_taking_tasks() {
+    let figures = guide(Fault::Error, Victim::One, Frequency::Forever(1));
+    assert!(figures.served > 99.0, "{figures:?}");
+}
+
+#[test]
+fn workers_that_fail_in_turn_overload_none_for_long() {
+    let figures = guide(Fault::Fail, Victim::InTurn, Frequency::Thrice(45));
+    assert!(figures.overloaded < Duration::from_secs(10), "{figures:?}");
+}
