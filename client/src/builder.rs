@@ -26,11 +26,11 @@ use crate::net::wire::MAX_REPLY_BYTES;
 use crate::retry::RetryPolicy;
 use crate::session::command::Credential;
 use crate::session::driver::Driver;
+use crate::session::file::Access;
+use crate::session::file::owner::{Claim, SessionFile};
 use crate::session::renewal::{Scope, SessionRenewer};
 use crate::session::shared::{Common, Settings};
 use crate::session::status::{Session, Status};
-use crate::session_file::Access;
-use crate::session_file::owner::{Claim, SessionFile};
 
 /// The longest session timeout that the protocol can express: 31 bits of milliseconds.
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);

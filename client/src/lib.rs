@@ -182,7 +182,6 @@ mod platform;
 mod reply;
 mod retry;
 mod session;
-mod session_file;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;

@@ -7,6 +7,7 @@ mod connector;
 pub(crate) mod driver;
 mod events;
 pub(crate) mod expiry_fence;
+pub(crate) mod file;
 mod heartbeat;
 pub(crate) mod hold;
 mod in_doubt;

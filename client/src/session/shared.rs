@@ -18,8 +18,8 @@ use crate::host::Host;
 use crate::net::transport::Security;
 use crate::retry::RetryPolicy;
 use crate::session::command::{Command, Control, Credential};
+use crate::session::file::owner::SessionFile;
 use crate::session::status::{Session, Status};
-use crate::session_file::owner::SessionFile;
 use crate::watch::mailbox::OnDrop;
 
 /// The settings and state that all sessions of a client share.

@@ -21,6 +21,7 @@ use crate::session::closing::{Closing, Leave, SessionEnd};
 use crate::session::command::Control;
 use crate::session::connection::Connection;
 use crate::session::connector::Connector;
+use crate::session::file::owner::SessionFile;
 use crate::session::in_doubt::InDoubtWrites;
 use crate::session::queue::CommandQueue;
 use crate::session::renewal::SessionRenewer;
@@ -28,7 +29,6 @@ use crate::session::request::Failure;
 use crate::session::shared::{Common, Settings, Shared};
 use crate::session::status::{ClientEnd, Status};
 use crate::session::unanswered::UnansweredOperations;
-use crate::session_file::owner::SessionFile;
 use crate::state::State;
 use crate::watch::registry::{Registry, Removal};
 

@@ -1,10 +1,10 @@
-//! The session task's use of the [session file](crate::session_file), if the client has one.
+//! The session task's use of the [session file](crate::session::file), if the client has one.
 
 use std::sync::Arc;
 
 use super::Driver;
 use crate::session::closing::SessionEnd;
-use crate::session_file::Record;
+use crate::session::file::Record;
 
 impl Driver {
     /// Waits until the client owns its file. Fails if the client is closed in the meantime, or
