@@ -282,6 +282,7 @@ const USES: &[(&str, Code<Users>)] = &[
             a.undrain_worker("w").await?;
             a.remove_task("x").await?;
             assert!(later(a.tasks()).await?.is_empty());
+            worker.leave();
             Result::Ok(())
         };
         tokio::select! { biased; error = master.run() => Err(error), done = work => done }?;
