@@ -40,10 +40,10 @@ pub(super) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -
         let crashes = entry.crashes().saturating_add(1);
         let (cause, delay) = match crashes {
             ..=1 => (Cause::Crash, Duration::ZERO),
-            // A retry may interrupt as many tasks again, so the task waits once for each of them.
-            POISON_CRASHES.. if may_be_poison => {
-                (Cause::Poison, MAX_DELAY.min(backoff(crashes) * bystanders))
-            }
+            POISON_CRASHES.. if may_be_poison => (
+                Cause::Poison,
+                poison_backoff(entry.task.state, crashes, bystanders),
+            ),
             _ => {
                 let longest = separation.min(backoff(crashes - 1));
                 (Cause::Crash, longest.mul_f64(fraction((name, crashes))))
@@ -56,6 +56,14 @@ pub(super) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -
         }
     };
     blamed.into_iter().map(step).collect()
+}
+
+/// Returns the backoff of a poison task, whose crash has interrupted this many other tasks. A retry
+/// may interrupt as many again, so the task waits once for each of them.
+fn poison_backoff(state: TaskState, crashes: u32, bystanders: u32) -> Duration {
+    // A task that crashes before it opens serves no request between two backoffs either.
+    let factor = if state == TaskState::Opening { 2 } else { 1 };
+    MAX_DELAY.min(backoff(crashes) * bystanders * factor)
 }
 
 /// Returns whether the worker had only recently started a task when it crashed.
