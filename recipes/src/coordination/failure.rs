@@ -33,12 +33,13 @@ pub struct Failure {
     /// 0.5.0 has written the task.
     #[serde(default)]
     pub until_millis: u64,
-    /// `None` if a release before 0.6.0 has written the task.
+    /// The stored cause; `None` if a release before 0.6.0 has written the task. Use
+    /// [`cause`](Self::cause), which also covers those releases.
+    #[serde(default, rename = "cause")]
+    pub stored_cause: Option<Cause>,
+    /// The backoff after a crash in milliseconds, until the task is assigned again.
     #[serde(default)]
-    cause: Option<Cause>,
-    /// The backoff after a crash, until the task is assigned again.
-    #[serde(default)]
-    backoff_millis: u64,
+    pub backoff_millis: u64,
 }
 
 /// The kind of a [`Failure`].
@@ -58,7 +59,7 @@ pub enum Cause {
 impl Failure {
     /// Returns the kind of the failure.
     pub fn cause(&self) -> Cause {
-        match (self.cause, self.error.as_str()) {
+        match (self.stored_cause, self.error.as_str()) {
             (Some(cause), _) => cause,
             (None, POISON) if self.attempts > 1 => Cause::Poison,
             (None, POISON | CRASH) => Cause::Crash,
@@ -72,7 +73,7 @@ impl Failure {
             worker: worker.to_owned(),
             error: error.chars().take(MAX_ERROR_CHARS).collect(),
             until_millis: wall_millis.saturating_add(millis(retry_delay(attempts))),
-            cause: Some(Cause::Handler),
+            stored_cause: Some(Cause::Handler),
             backoff_millis: 0,
         }
     }
@@ -94,7 +95,7 @@ impl Failure {
             worker: worker.to_owned(),
             error: error.to_owned(),
             until_millis: wall_millis.saturating_add(millis(backoff)),
-            cause: Some(cause),
+            stored_cause: Some(cause),
             backoff_millis: millis(backoff),
         }
     }
@@ -114,7 +115,7 @@ impl Failure {
     pub(super) fn delay(&self) -> Duration {
         match self.cause() {
             // Release 0.5.0 stores only the end of a backoff, which is a time on another clock.
-            Cause::Poison if self.cause.is_none() => backoff(self.attempts),
+            Cause::Poison if self.stored_cause.is_none() => backoff(self.attempts),
             Cause::Poison | Cause::Crash => Duration::from_millis(self.backoff_millis),
             Cause::Handler => retry_delay(self.attempts),
         }
@@ -122,7 +123,7 @@ impl Failure {
 
     /// Records that the backoff has passed, so that a later move does not repeat it.
     pub(super) fn end_backoff(&mut self) {
-        self.cause = Some(self.cause());
+        self.stored_cause = Some(self.cause());
         self.backoff_millis = 0;
     }
 }
