@@ -17,6 +17,7 @@ use crate::net::resolver::ServerNames;
 use crate::net::tls;
 use crate::net::transport::{Address, Security, Transport, shuffled};
 use crate::net::wire::{Wire, invalid};
+use crate::suspension::Suspension;
 
 /// The session parameters that the client sends in the handshake.
 #[derive(Clone)]
@@ -141,6 +142,7 @@ async fn handshake(
     let stream = security.open(server, address).await?;
     let mut wire = Wire::new(stream);
     frame::write(wire.output(), |out| params.request().encode(out));
+    let suspension = Suspension::now();
     let sent_at = Instant::now();
     let response = wire.exchange().await;
     // The server verifies the client certificate after the client has finished its part of the TLS
@@ -155,6 +157,9 @@ async fn handshake(
     } else if let Some(sasl) = &security.sasl {
         sasl.authenticate(server, &mut wire).await?;
     }
+    // The server's session timer keeps running while this machine is suspended.
+    let sent_at = sent_at.checked_sub(suspension.since());
+    let sent_at = sent_at.ok_or_else(|| io::Error::other("the machine was suspended"))?;
     Ok(Handshake {
         wire,
         session,
