@@ -36,8 +36,7 @@ impl Board {
             roster.capacities.insert(name.clone(), capacity);
         }
         let flapping = self.flapping(round);
-        roster.standings =
-            self.live_standings(round, &roster.capacities, &flapping, loads, recoveries);
+        roster.standings = self.live_standings(round, &roster.capacities, &flapping, recoveries);
 
         // Neither the tasks nor the master wait for an id that is back or drained.
         let accepting = roster.capacities.iter().filter(|(_, it)| **it > 0);
@@ -69,7 +68,6 @@ impl Board {
         round: Round,
         capacities: &BTreeMap<String, u32>,
         flapping: &BTreeSet<String>,
-        loads: &Loads,
         recoveries: &Updates,
     ) -> BTreeMap<String, Standing> {
         let duplicates = self.duplicates(round, capacities);
@@ -84,8 +82,8 @@ impl Board {
                 is_duplicate: duplicates.contains(name),
                 is_starting: info.min_ready_millis > 0,
                 is_flapping: flapping.contains(name),
-                has_open_task: loads.get(name).is_some_and(|load| load.open > 0),
-                record,
+                // Failed tasks say nothing about another process with the same id.
+                record: record.filter(|it| !it.is_failing || it.worker == *name),
             };
             workers.insert(name.as_str(), facts);
         }

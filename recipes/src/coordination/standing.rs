@@ -15,6 +15,8 @@ use super::backoff::{BackoffStage, WorkerBackoff};
 /// | `Draining` | no | no | no | no |
 /// | `Restarting` | no | no | no | yes |
 /// | `Crashed`, `Gone` | no | no | no | no |
+///
+/// The first retry goes to any of the first five if it would otherwise overload the first two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Healthy,
@@ -38,7 +40,8 @@ pub(super) enum Standing {
     Gone,
 }
 
-/// The facts that decide the standing of a live worker.
+/// The facts that decide the standing of a live worker. None depends on where the tasks are, or a
+/// recall could change the standing that has caused it, and the moves would never end.
 #[derive(Debug)]
 pub(super) struct Facts<'a> {
     /// 0 if the worker is drained.
@@ -48,7 +51,6 @@ pub(super) struct Facts<'a> {
     pub(super) is_starting: bool,
     /// Whether the process keeps losing the ensemble, and has only just rejoined.
     pub(super) is_flapping: bool,
-    pub(super) has_open_task: bool,
     pub(super) record: Option<&'a WorkerBackoff>,
 }
 
@@ -57,7 +59,7 @@ impl Facts<'_> {
     ///
     /// In a *shortage*, the unrestricted workers have less than half of the capacity. Restrictions
     /// would then raise them above twice their share, so they are suspended. Recalls for a
-    /// broken worker would not relieve them, so that one still has to pass its trial.
+    /// worker that has failed repeatedly would not relieve them, so it still has to pass its trial.
     pub(super) fn standing(&self, is_shortage: bool) -> Standing {
         if self.capacity == 0 {
             return Standing::Draining;
@@ -67,7 +69,7 @@ impl Facts<'_> {
         }
         let is_broken = self
             .record
-            .is_some_and(|it| it.is_failing && (!self.has_open_task || it.failures > 1));
+            .is_some_and(|it| it.is_failing && it.failures > 1);
         let is_suspended = is_shortage && !is_broken;
         match self.restriction().filter(|_| !is_suspended) {
             Some(Standing::BackedOff) if is_shortage => Standing::Starting,

@@ -34,15 +34,19 @@ impl Update {
 impl Board {
     /// Returns the records that advance to their next stage, or are deleted.
     pub(super) fn recoveries(&mut self, round: Round, loads: &Loads) -> Updates {
-        let live = BTreeMap::from_iter(self.workers.keys().map(|name| (id_of(name), name)));
+        let load_of = |name: &String| loads.get(name).copied().unwrap_or_default();
+        let mut live: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+        for name in self.workers.keys() {
+            live.entry(id_of(name)).or_default().push(name);
+        }
         let mut updates = Updates::new();
         for (id, (record, stat)) in &self.backoffs {
             let stage = record.current_stage();
-            let worker = live.get(id.as_str()).copied();
-            let load = worker
-                .and_then(|name| loads.get(name))
-                .copied()
-                .unwrap_or_default();
+            // Of several workers with this id, the one at fault or else the busiest is on trial.
+            let candidates = live.get(id.as_str()).into_iter().flatten().copied();
+            let worker =
+                candidates.max_by_key(|name| (**name == record.worker, load_of(name).open));
+            let load = worker.map(load_of).unwrap_or_default();
             let limit = if record.is_in_force() {
                 record.length()
             } else {

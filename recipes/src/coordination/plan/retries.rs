@@ -31,8 +31,12 @@ pub(super) fn retry_target(seats: &[Seat<'_>], task: &str, cohort: &Cohort) -> O
     let failed = Seat::find(seats, cohort.failed_on.as_deref()?);
     let is_preferred = |at: usize| seats[at].standing.receives_first_retries();
     let capacity = |at: usize| f64::from(seats[at].capacity);
+    // When most workers fail, their tasks must not all go to the few others.
+    let preferred = (0..seats.len()).filter(|at| is_preferred(*at));
+    let whole: f64 = (0..seats.len()).map(capacity).sum();
+    let would_overload = 2.0 * preferred.map(capacity).sum::<f64>() < whole;
     // A task that fails repeatedly may be one that only a restricted worker can serve.
-    let is_open_to_all = cohort.attempts > 1 || !(0..seats.len()).any(is_preferred);
+    let is_open_to_all = cohort.attempts > 1 || would_overload;
     let eligible = (0..seats.len()).filter(|at| is_open_to_all || is_preferred(*at));
     let mut targets = eligible.clone().filter(|at| Some(*at) != failed);
     let total: f64 = eligible.clone().map(capacity).sum();

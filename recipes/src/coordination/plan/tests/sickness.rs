@@ -82,6 +82,18 @@ fn id_backs_off_from_its_second_crash_and_is_then_forgotten() {
 }
 
 #[test]
+fn failures_do_not_restrict_another_worker_with_the_same_id() {
+    let mut model = Model::new(&[1, 1], 12);
+    model.broken = vec![1];
+    model.wait(SECOND);
+    model.join(1, 1);
+    model.wait(HEALTHY_SERVICE);
+    model.wait(SECOND);
+    let counts = model.counts();
+    assert!(counts[1] == 0 && counts[2] >= 5, "{counts:?}");
+}
+
+#[test]
 fn departures_are_not_crashes() {
     let mut model = Model::new(&[1, 1], 16);
     let before = model.settle();
