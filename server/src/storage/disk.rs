@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use super::descriptors::retry_open;
 use super::disk_faults::DiskFaults;
 use super::error::StorageError;
 use super::fsync_watchdog::FsyncWatchdog;
@@ -121,7 +122,7 @@ impl RealDisk {
     fn open_with(&self, path: &Path, options: &fs::OpenOptions) -> io::Result<Box<dyn DiskFile>> {
         self.check_thread();
         Ok(Box::new(RealFile {
-            file: options.open(path).map_err(|err| or_dangling(path, err))?,
+            file: retry_open(path, || options.open(path)).map_err(|err| or_dangling(path, err))?,
             path: path.into(),
             disk: self.clone(),
         }))
@@ -144,7 +145,7 @@ impl Disk for RealDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.check_thread();
         let mut entries = Vec::new();
-        for entry in fs::read_dir(dir).map_err(|err| or_dangling(dir, err))? {
+        for entry in retry_open(dir, || fs::read_dir(dir)).map_err(|err| or_dangling(dir, err))? {
             let entry = entry?;
             let metadata = match entry.metadata() {
                 // The file was removed between the two calls.
@@ -205,7 +206,8 @@ impl Disk for RealDisk {
         };
         // Private at first, or another user could open it before its mode is set.
         let mut options = platform::private_file();
-        let file = options.read(true).write(true).create_new(true).open(path)?;
+        options.read(true).write(true).create_new(true);
+        let file = retry_open(path, || options.open(path))?;
         platform::copy_access(&file, &model);
         Ok(Box::new(RealFile {
             file,
@@ -230,7 +232,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.fsync(&dir.into(), || platform::sync_dir(dir))
+        retry_open(dir, || self.fsync(&dir.into(), || platform::sync_dir(dir)))
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {

@@ -14,7 +14,7 @@ use super::cases::{Case, Finding};
 #[non_exhaustive]
 pub enum StorageError {
     /// An I/O error.
-    #[error("cannot {operation} {}: {source}; {}", path.display(), advice(source.kind()))]
+    #[error("cannot {operation} {}: {source}; {}", path.display(), advice(source))]
     Io {
         /// The operation that failed.
         operation: &'static str,
@@ -102,8 +102,11 @@ impl From<Finding> for StorageError {
     }
 }
 
-fn advice(kind: io::ErrorKind) -> &'static str {
-    match kind {
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        _ if crate::platform::is_out_of_descriptors(error) => {
+            "raise the process's limit of open files (ulimit -n)"
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "free up space on that file system, then restart the server"
         }

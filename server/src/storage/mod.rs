@@ -11,6 +11,7 @@
 
 pub mod backup;
 pub mod cases;
+mod descriptors;
 pub mod disk;
 pub(crate) mod disk_faults;
 pub(crate) mod diverged;

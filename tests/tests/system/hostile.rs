@@ -595,6 +595,30 @@ fn connections_cannot_exhaust_file_descriptors() {
     eventually("room for a client", || session(server.address()));
 }
 
+#[test]
+fn server_outlasts_a_shortage_of_file_descriptors() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    let settings = Settings::default().with("snapCount", 10);
+    let server = ServerProcess::start(Quorate::from_env(), settings);
+    let mut client = RawClient::connect(server.address(), LONG);
+    let pid = Pid::from_raw(server.pid().unwrap().cast_signed());
+    let none = Rlimit {
+        current: Some(0),
+        ..getrlimit(Resource::Nofile)
+    };
+    let usual = prlimit(pid, Resource::Nofile, none).unwrap();
+    let writes = std::thread::spawn(move || {
+        for n in 0..30 {
+            assert_eq!(client.create(&format!("/n{n}"), b"", 0), ErrorCode::OK);
+        }
+    });
+    wait_until("the shortage", || {
+        server.log().contains("cannot open a file; retrying")
+    });
+    prlimit(pid, Resource::Nofile, usual).unwrap();
+    writes.join().unwrap();
+}
+
 /// Opens a connection, advances it to a random stage, and closes or resets it.
 fn open_and_drop(address: SocketAddr, rng: &mut Rng) {
     let mut client = RawClient::open(address).unwrap();

@@ -26,6 +26,14 @@ use super::{Host, MAX_OPEN_FILES};
 /// The error of a host without IPv6.
 pub(crate) const NO_IPV6: i32 = Errno::AFNOSUPPORT.raw_os_error();
 
+/// Returns whether the process or the system has reached its limit of open files.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE)
+    )
+}
+
 /// Lets a listener bind a port whose earlier connections are still closing.
 pub(crate) fn allow_rebinding(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)

@@ -92,6 +92,11 @@ pub(crate) fn available_memory() -> Option<u64> {
     Some(Memory::now().free).filter(|free| *free > 0)
 }
 
+/// A process may have 2^24 handles ("Kernel Objects"), so memory runs out first.
+pub(crate) fn is_out_of_descriptors(_: &std::io::Error) -> bool {
+    false
+}
+
 pub(crate) fn host() -> Host {
     Host {
         name: env::var("COMPUTERNAME").ok(),
