@@ -23,11 +23,14 @@ pub mod config;
 mod ensemble;
 mod error;
 mod escape;
+mod log_relay;
 #[doc(hidden)]
 pub mod member;
 #[doc(hidden)]
 pub mod pipeline;
 mod platform;
+#[doc(hidden)]
+pub mod replica;
 mod runtime;
 mod server;
 pub mod session;
@@ -49,6 +52,8 @@ pub use runtime::tls::TlsError;
 pub use runtime::tls::{Certificate, ValidityProblem, own_certificate};
 #[doc(hidden)]
 pub use runtime::word_client::ask_with_tls;
+#[doc(hidden)]
+pub use server::replica::{ReplicaMember, ReplicaView};
 pub use server::role::Role;
 pub use server::{Builder, Server};
 #[doc(hidden)]

@@ -1,6 +1,9 @@
 //! The embeddable server, which the binary also runs.
 
+mod joining;
+pub(crate) mod replica;
 pub(crate) mod role;
+mod waiting;
 
 use std::io::ErrorKind::Interrupted;
 use std::net::{IpAddr, SocketAddr};
@@ -37,6 +40,9 @@ use crate::storage::{Case, DataLock, Storage, StorageError};
 /// It runs on threads of its own, so the application cannot stall it by blocking its runtime. It
 /// installs no signal handler or log subscriber, and never exits the process: [`Server::stopped`]
 /// reports a fatal error. [`Config::embedded`] configures it for production.
+///
+/// The member of an ensemble passes its log events to the application's subscriber on a separate
+/// thread, and drops them if that subscriber blocks. Install the subscriber before the start.
 ///
 /// Dropping it starts a shutdown, like [`Server::shutdown`], but does not wait for it.
 ///
@@ -79,15 +85,15 @@ impl Server {
     ///
     /// Fails if the configuration is invalid, a port cannot be bound, or the data is unreadable or
     /// locked by another server.
-    pub async fn start(config: Config) -> Result<Server, ServerError> {
+    pub async fn start(mut config: Config) -> Result<Server, ServerError> {
         // This must precede the process's second thread. The start reports a failure.
         let _ = config.select_krb5_conf();
-        let threads = OwnThreads::start().map_err(ServerError::Thread)?;
+        let threads = OwnThreads::start(config.ensemble.is_some()).map_err(ServerError::Thread)?;
         let (mut on_cancel, _alive) = oneshot::channel::<()>();
         let started = threads.run(Box::pin(async move {
             // Only this step may last indefinitely. The others must not outlive the data lock.
             let ports = tokio::select! {
-                ports = bind_member_ports(&config) => ports?,
+                ports = bind_member_ports(&mut config) => ports?,
                 () = on_cancel.closed() => return Err(ServerError::Thread(Interrupted.into())),
             };
             Server::start_with(config, ports, Faults::default(), DiskFaults::default()).await
@@ -101,8 +107,8 @@ impl Server {
     /// Like [`Server::start`], for a server that owns its process: it uses the caller's runtime, and
     /// trims the heap.
     #[cfg_attr(not(feature = "program"), allow(dead_code))]
-    pub(crate) async fn start_as_program(config: Config) -> Result<Server, ServerError> {
-        let (ports, (links, disk)) = (bind_member_ports(&config).await?, Default::default());
+    pub(crate) async fn start_as_program(mut config: Config) -> Result<Server, ServerError> {
+        let (ports, (links, disk)) = (bind_member_ports(&mut config).await?, Default::default());
         let server = Server::start_with(config, ports, links, disk).await?;
         tokio::spawn(trim_heap(Arc::clone(&server.service)));
         Ok(server)
@@ -359,8 +365,11 @@ impl Drop for Server {
 }
 
 /// Validates the configuration, and binds the ports of an ensemble member.
-async fn bind_member_ports(config: &Config) -> Result<Option<Ports>, ServerError> {
+async fn bind_member_ports(config: &mut Config) -> Result<Option<Ports>, ServerError> {
     config.validate()?;
+    if config.embedding.is_some() && !config.quorum_listen_on_all_ips {
+        waiting::refresh_own_address(config).await;
+    }
     match &config.ensemble {
         Some(_) => Ports::bind(config).await.map(Some),
         None => Ok(None),

@@ -65,6 +65,22 @@ pub(crate) fn prometheus(service: &Service, wanted: impl Fn(&str) -> bool) -> St
     out
 }
 
+/// Like [`prometheus`], but with a prefix on every name, and without the metrics of the process.
+pub(crate) fn prefixed(service: &Service, prefix: &str) -> String {
+    let mut out = String::new();
+    let mut described = String::new();
+    for metric in all(service) {
+        let name = format!("{prefix}{}", metric.name);
+        // Writing to a `String` cannot fail.
+        if name != described {
+            let _ = describe(&name, &metric, &mut out);
+        }
+        let _ = expose(&name, &metric, service.now(), &mut out);
+        described = name;
+    }
+    out
+}
+
 fn all(service: &Service) -> impl Iterator<Item = Metric<'_>> {
     let gauges = gauges::of_service(service).into_iter();
     let gauges = gauges.chain(gauges::certificate(service));

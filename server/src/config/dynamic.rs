@@ -14,8 +14,8 @@ use quorate_proto::Zxid;
 use quorate_proto::java::numbers::hexadecimal;
 use quorate_proto::java::properties;
 
-use super::Config;
 use super::effective::{EffectiveMembership, foreign_error, is_foreign};
+use super::{Config, Embedding};
 use crate::membership::{Members, Membership, ServerId};
 use crate::storage::StorageError;
 use crate::storage::disk::{self, Disk, RealDisk, directory};
@@ -65,6 +65,10 @@ struct Location {
 impl DynamicFiles {
     /// Returns the dynamic configuration files of the member that `config` describes.
     pub fn new(config: &Config) -> Self {
+        if config.embedding == Some(Embedding::Replica) {
+            let disk = Arc::new(RealDisk::default());
+            return DynamicFiles::within(disk, config.server_id(), &config.data_dir);
+        }
         let mut locations = Vec::new();
         if config.reconfig_enabled {
             let (disk, id) = (Arc::new(RealDisk::default()), config.server_id());
@@ -122,7 +126,8 @@ impl DynamicFiles {
         let lines = configured.members.clone();
         let effective = self.effective(configured, shown)?;
         tracing::info!("membership: {}", effective.describe());
-        if let Some((what, remedy)) = effective.override_warning(&lines) {
+        let has_operators_lines = self.data_dir().is_some_and(|it| it.defers_to_lines);
+        if has_operators_lines && let Some((what, remedy)) = effective.override_warning(&lines) {
             tracing::warn!("{what}; {remedy}");
         }
         if let Some(data_dir) = self.data_dir() {
@@ -139,6 +144,12 @@ impl DynamicFiles {
         }
         self.lines.get_or_init(|| lines);
         Ok((effective.committed, effective.proposed))
+    }
+
+    /// Returns the newest committed configuration in the data directory.
+    pub(super) fn last_stored(&self) -> Result<Option<Membership>, StorageError> {
+        self.data_dir()
+            .map_or(Ok(None), |it| it.committed_after(Zxid(0)))
     }
 
     /// Returns the membership that [`load`](DynamicFiles::load) uses. Modifies nothing.

@@ -131,6 +131,17 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
+    /// Returns the error for an invalid argument of a function.
+    pub(crate) fn in_code(kind: ProblemKind, what: String, advice: &str) -> Self {
+        ConfigError::from(Problem {
+            origin: SettingOrigin::Code,
+            key: String::new(),
+            kind,
+            what,
+            advice: advice.to_owned(),
+        })
+    }
+
     /// Returns an error if there are any problems.
     pub(super) fn check(problems: Vec<Problem>) -> Result<(), ConfigError> {
         if problems.is_empty() {

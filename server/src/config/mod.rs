@@ -10,7 +10,7 @@ mod auth_to_local;
 mod digest_algorithm;
 mod dynamic;
 mod effective;
-mod embedded;
+pub(crate) mod embedded;
 mod error;
 pub(crate) mod file_url;
 mod kerberos;
@@ -52,6 +52,7 @@ pub use settings::{Config, Scope, Setting};
 #[cfg(feature = "program")]
 pub(crate) use text::read_text;
 pub use tls::TlsSettings;
+pub(crate) use types::Embedding;
 #[cfg(feature = "program")]
 pub(crate) use types::is_secret;
 pub use types::{ClientAuth, FourLetterWords, Secret};

@@ -15,7 +15,7 @@ use super::{
     auth_to_local::AuthToLocal,
     kerberos_logins::KerberosLogins,
     tls::TlsSettings,
-    types::{FourLetterWords, Secret},
+    types::{Embedding, FourLetterWords, Secret},
     users::{SaslUsers, ServerLogins},
     values,
 };
@@ -127,6 +127,8 @@ macro_rules! settings {
             pub ensemble: Option<Ensemble>,
             /// The file that the configuration was read from, or `None` if it was built in code.
             pub file: Option<PathBuf>,
+            /// Set if the member runs inside the replica of an application.
+            pub(crate) embedding: Option<Embedding>,
             /// Keeps a temporary data directory until the last clone of the settings is dropped.
             pub(super) scratch: Option<Arc<TempDir>>,
         }
@@ -146,6 +148,7 @@ macro_rules! settings {
                     metrics_tls: TlsSettings::new(false),
                     ensemble: None,
                     file: None,
+                    embedding: None,
                     scratch: None,
                 }
             }

@@ -2,6 +2,15 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
+/// How the ensemble of a member inside an application gets its members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Embedding {
+    /// Each member uses the list that it was started with.
+    Fixed,
+    /// The members are in the replicated log.
+    Replica,
+}
+
 /// The enabled four-letter words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -19,6 +19,8 @@ use super::Secret;
 pub struct SaslUsers {
     purpose: Purpose,
     hashes: BTreeMap<String, PasswordHash>,
+    /// The other valid password of each user whose password is being changed.
+    second_hashes: BTreeMap<String, PasswordHash>,
 }
 
 /// An empty set of client users.
@@ -33,6 +35,7 @@ impl SaslUsers {
         SaslUsers {
             purpose,
             hashes: BTreeMap::new(),
+            second_hashes: BTreeMap::new(),
         }
     }
 
@@ -49,6 +52,16 @@ impl SaslUsers {
 
     pub(crate) fn hash_of(&self, user: &str) -> Option<PasswordHash> {
         self.hashes.get(user).copied()
+    }
+
+    /// Accepts a second password for a user.
+    pub(crate) fn add_second(&mut self, user: &str, password: &str) {
+        let hash = PasswordHash::new(self.purpose, user, password);
+        self.second_hashes.insert(user.to_owned(), hash);
+    }
+
+    pub(crate) fn second_hash_of(&self, user: &str) -> Option<PasswordHash> {
+        self.second_hashes.get(user).copied()
     }
 
     /// Adds users from lines such as `alice:secret`, ignoring empty lines, `#` comments, and

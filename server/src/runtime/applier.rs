@@ -5,6 +5,7 @@ use std::thread::{self, JoinHandle};
 
 use super::shutdown::StopOnDrop;
 use crate::error::ServerError;
+use crate::log_relay;
 use crate::pipeline::Service;
 
 /// Starts the applier thread, which exits when the service stops.
@@ -12,9 +13,9 @@ pub(crate) fn start_applier(service: &Arc<Service>) -> Result<JoinHandle<()>, Se
     let (service, end) = (Arc::clone(service), StopOnDrop::new(Arc::clone(service)));
     thread::Builder::new()
         .name("applier".to_owned())
-        .spawn(move || {
+        .spawn(log_relay::inherit(move || {
             let mut end = end;
             end.cause = service.apply_queue.run();
-        })
+        }))
         .map_err(ServerError::Thread)
 }

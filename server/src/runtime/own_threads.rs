@@ -6,6 +6,8 @@ use std::thread::available_parallelism;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::log_relay;
+
 /// The server shares the machine with the application.
 const MAX_WORKERS: usize = 4;
 
@@ -17,12 +19,18 @@ pub(crate) struct OwnThreads {
 }
 
 impl OwnThreads {
-    pub(crate) fn start() -> io::Result<Self> {
+    /// Starts the threads. Other servers depend on a member, so its log must not block it.
+    pub(crate) fn start(is_member: bool) -> io::Result<Self> {
         let cores = available_parallelism().map_or(1, NonZero::get);
         // Without an explicit number, Tokio would read it from the environment.
         let runtime = Builder::new_multi_thread()
             .worker_threads(cores.min(MAX_WORKERS))
             .thread_name("quorate-worker")
+            .on_thread_start(move || {
+                if is_member {
+                    log_relay::attach();
+                }
+            })
             .enable_all()
             .build()?;
         Ok(OwnThreads {
@@ -36,7 +44,12 @@ impl OwnThreads {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        self.handle.clone().spawn(async { (task.await, self) })
+        self.handle.clone().spawn(async {
+            let output = task.await;
+            // The application may exit as soon as it has the output.
+            log_relay::flush().await;
+            (output, self)
+        })
     }
 }
 

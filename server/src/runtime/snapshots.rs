@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Config;
 use crate::error::ServerError;
+use crate::log_relay;
 use crate::pipeline::{Mode, Service};
 use crate::platform;
 use crate::storage::recovery::RecoveryReport;
@@ -84,7 +85,9 @@ impl Snapshots {
         let (storage, service) = (self.storage.clone(), Arc::clone(service));
         let snapshot = thread::Builder::new().name("snapshot".to_owned());
         let thread = snapshot
-            .spawn(move || take(&storage, &service, is_urgent))
+            .spawn(log_relay::inherit(move || {
+                take(&storage, &service, is_urgent)
+            }))
             .map_err(ServerError::Thread)?;
         self.running = Some(thread);
         Ok(())

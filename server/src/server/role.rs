@@ -4,9 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Server;
+use super::waiting::{RETRY_INTERVAL, Waiting};
 use crate::config::{HostPort, Member, is_wildcard};
 use crate::error::ServerError;
 use crate::pipeline::Mode;
@@ -28,6 +29,9 @@ pub enum Role {
 impl Server {
     /// Returns the server's role, or `None` while it has no leader and after it has stopped.
     ///
+    /// An [embedded](crate::config::Config::embedded) member also has no role while another voter
+    /// lists it at another address, because that voter could not follow it.
+    ///
     /// Do not use this to elect the application's leader: two servers can briefly both report
     /// [`Role::Leader`].
     pub fn role(&self) -> Option<Role> {
@@ -38,7 +42,11 @@ impl Server {
             Mode::Following => Role::Follower,
             Mode::Observing => Role::Observer,
         };
-        self.service.status.is_running().then_some(role)
+        let is_misplaced = self
+            .quorum
+            .as_ref()
+            .is_some_and(|it| it.is_listed_elsewhere());
+        (self.service.status.is_running() && !is_misplaced).then_some(role)
     }
 
     /// Waits until the server has a [role](Server::role), and returns it.
@@ -53,6 +61,7 @@ impl Server {
     /// This method is cancel safe.
     pub async fn serving(&self, time: Duration) -> Result<Role, Arc<ServerError>> {
         let mut mode = self.service.status.subscribe_mode();
+        let mut waiting = Waiting::up_to(time);
         let role = async {
             loop {
                 if let Some(role) = self.role() {
@@ -62,14 +71,20 @@ impl Server {
                     Err(cause) = self.stopped() => return Err(cause),
                     // The service outlives this future, so the channel cannot close.
                     _ = mode.changed() => {}
+                    () = sleep(RETRY_INTERVAL) => waiting.report(&self.obstacles()),
                 }
             }
         };
         timeout(time, role).await.unwrap_or_else(|_| {
-            let mut reasons = self.service.quorum.obstacles();
-            reasons.extend(self.quorum.iter().flat_map(|it| it.silent_voters()));
+            let reasons = self.obstacles();
             Err(Arc::new(ServerError::NotServing { time, reasons }))
         })
+    }
+
+    /// Returns what may keep the server from serving, with the causes before their effects.
+    pub(super) fn obstacles(&self) -> Vec<String> {
+        let problems = self.quorum.iter().flat_map(|it| it.voter_problems());
+        problems.chain(self.service.quorum.obstacles()).collect()
     }
 
     /// Returns the client addresses of all members, separated by commas, with this server's first.

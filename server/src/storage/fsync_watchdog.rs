@@ -12,6 +12,8 @@ use std::{io, thread};
 use parking_lot::Mutex;
 use slab::Slab;
 
+use crate::log_relay;
+
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between warnings about one fsync doubles within these bounds.
@@ -54,7 +56,7 @@ impl FsyncWatchdog {
         };
         thread::Builder::new()
             .name("fsync-watchdog".to_owned())
-            .spawn(poll)?;
+            .spawn(log_relay::inherit(poll))?;
         Ok(watchdog)
     }
 

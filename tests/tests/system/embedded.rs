@@ -134,6 +134,69 @@ async fn invalid_arguments_are_rejected_with_their_cause() {
 }
 
 #[tokio::test]
+async fn rejected_list_writes_nothing_so_that_the_deploy_can_be_rolled_back() {
+    let Service { home, members, .. } = Service::new(5);
+    let dir = home.path("data");
+    Config::embedded(1, ["127.0.0.1:1:2;2"], &dir)
+        .await
+        .unwrap_err();
+    assert!(!dir.exists());
+    Config::embedded(1, &members[..3], &dir).await.unwrap();
+    let error = Config::embedded(1, &members, &dir).await.unwrap_err();
+    assert!(error.to_string().contains("could each elect"), "{error}");
+    Config::embedded(1, &members[..3], &dir).await.unwrap();
+}
+
+#[tokio::test]
+async fn new_member_names_the_running_one_that_has_another_list() {
+    let mut service = Service::new(3);
+    let added = service.members.split_off(1);
+    let _first = service.serving(1).await;
+    service.members.extend(added);
+    let second = service.start(2).await;
+    until("the report", async || {
+        let error = second
+            .serving(Duration::ZERO)
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(!error.contains("initialize"), "{error}");
+        error.contains("server 1 runs with another list")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn moved_member_has_a_role_only_once_the_others_know_its_address() {
+    let mut service = Service::new(3);
+    let mut servers = service.start_all().await;
+    servers.pop().unwrap().shutdown().await.unwrap();
+    create(&servers[0], "/kept").await;
+    service.members[2] = Service::new(1).members.remove(0);
+    let moved = service.start(3).await;
+    let address = moved.client_addr().unwrap().to_string();
+    Client::connect(&address).await.unwrap();
+    assert_eq!(moved.role(), None);
+    shut_down(servers).await;
+    let _servers = [service.start(1).await, service.start(2).await];
+    moved.serving(TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+async fn list_is_rejected_while_one_member_runs_at_two_addresses() {
+    let mut service = Service::new(3);
+    service.start(1).await.shutdown().await.unwrap();
+    let _old = service.start(3).await;
+    service.members[2] = Service::new(1).members.remove(0);
+    let embedded = |id, dir| Config::embedded(id, &service.members, service.home.path(dir));
+    let _new = Server::start(embedded(3, "new").await.unwrap())
+        .await
+        .unwrap();
+    let error = embedded(1, "1").await.unwrap_err().to_string();
+    assert!(error.contains("member 3 is running at both"), "{error}");
+}
+
+#[tokio::test]
 async fn new_ensemble_waits_for_all_members_and_names_the_missing_one() {
     let service = Service::new(3);
     let (first, second) = (service.start(1).await, service.start(2).await);

@@ -175,7 +175,10 @@ impl SaslStage {
                     };
                     hash
                 };
-                match sasl::check(Purpose::CLIENT, &nonce, token, hash_of) {
+                let second_hash_of = |user: &str| config.sasl_users.second_hash_of(user);
+                let checked = sasl::check(Purpose::CLIENT, &nonce, token, hash_of)
+                    .or_else(|| sasl::check(Purpose::CLIENT, &nonce, token, second_hash_of));
+                match checked {
                     Some((user, proof)) => {
                         add_sasl_user(config, connection, user).map(|()| Some(proof.into_bytes()))
                     }

@@ -1,4 +1,4 @@
-//! Requests made through the AdminServer. These have no client connection, so each gets a temporary
+//! Requests of the AdminServer or a replica. These have no client connection, so each gets a temporary
 //! one. A write also gets its own session, and then takes the normal write path: the leader
 //! validates and orders it, and it appears in the audit log.
 
@@ -107,6 +107,7 @@ pub(crate) async fn sync(service: &Service) -> bool {
 
 /// Closes a session for an operator, and waits until that is applied here. Returns whether the
 /// session existed, or `None` if the leader did not confirm the outcome. Cancel safe.
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
 pub(crate) async fn close_session(service: &Service, session: SessionId) -> Option<bool> {
     if service.sessions.table.local().remove(session).is_some() {
         service.connections.close_session(session);

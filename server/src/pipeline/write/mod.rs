@@ -1,6 +1,5 @@
 //! A write before its commit, whether it comes from a client or from the server.
 
-#[cfg(feature = "http")]
 pub(crate) mod admin_requests;
 pub(super) mod batch;
 pub(super) mod reaping;

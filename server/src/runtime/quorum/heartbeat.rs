@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use super::MemberRuntime;
 use crate::error::ServerError;
+use crate::log_relay;
 use crate::member::MemberEnv;
 use crate::pipeline::millis;
 use crate::runtime::StopOnPanic;
@@ -43,7 +44,7 @@ impl MemberRuntime {
     pub(super) fn start_heartbeat(self: &Arc<Self>) -> Result<(), ServerError> {
         let this = Arc::clone(self);
         let builder = thread::Builder::new().name("heartbeat".to_owned());
-        let spawned = builder.spawn(move || this.run_heartbeat());
+        let spawned = builder.spawn(log_relay::inherit(move || this.run_heartbeat()));
         let thread = spawned.map_err(ServerError::Thread)?.thread().clone();
         // Covers a deadline that was set before the thread could be woken.
         self.heartbeat.get_or_init(|| thread).unpark();

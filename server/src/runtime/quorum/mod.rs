@@ -6,6 +6,7 @@
 //! Lock order: peer, links, the service's locks, a link's outbox.
 
 mod claims;
+mod diagnosis;
 mod disk_queue;
 mod election;
 mod faults;
@@ -14,6 +15,7 @@ mod heartbeat;
 mod kerberos;
 mod link;
 mod logger;
+pub(crate) mod names;
 mod port;
 mod ports;
 mod refusal_log;
@@ -21,6 +23,7 @@ pub(super) mod resolver;
 mod sasl;
 mod security;
 mod snapshot_transfer;
+mod steward;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -38,19 +41,22 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::election::inquiry::Inquirer;
 pub use self::election::probe;
 pub(crate) use self::faults::Faults;
 pub(crate) use self::ports::Ports;
 
 use self::claims::Claims;
+use self::diagnosis::ReportedLists;
 use self::disk_queue::DiskQueue;
 use self::election::ElectionPort;
 use self::link::LinkSocket;
 use self::logger::MemberLogger;
 use self::refusal_log::RefusalLog;
 use self::security::MemberSecurity;
-use crate::config::{Config, DynamicFiles, HostPort};
+use crate::config::{Config, DynamicFiles, Embedding, HostPort};
 use crate::error::ServerError;
+use crate::log_relay;
 use crate::member::{
     DiskWork, LinkEnd, Links, MemberDriver, MemberEnv, SnapshotSender, Started, Startup, settings,
 };
@@ -90,6 +96,7 @@ pub(crate) struct MemberRuntime {
     faults: Faults,
     unidentified: Arc<HandshakeLimit>,
     claims: Claims,
+    lists: ReportedLists,
     /// Deduplicates the log messages for rejected connections.
     refusals: RefusalLog<String>,
     /// Runs the tasks of links.
@@ -264,6 +271,7 @@ impl MemberRuntime {
             let on_event = move |event| {
                 if let Some(quorum) = quorum.upgrade() {
                     let _end = StopOnPanic(Arc::clone(&quorum.service));
+                    quorum.note_list(&event);
                     quorum.member.handle(&quorum, event);
                 }
             };
@@ -281,6 +289,7 @@ impl MemberRuntime {
                 faults,
                 unidentified: Arc::default(),
                 claims: Claims::new(),
+                lists: ReportedLists::default(),
                 refusals: RefusalLog::new(),
                 runtime: Handle::current(),
                 next_link: AtomicU64::new(1),
@@ -297,7 +306,7 @@ impl MemberRuntime {
         let end = StopOnDrop::new(Arc::clone(service));
         thread::Builder::new()
             .name("logger".to_owned())
-            .spawn(move || logger.run(disk, end))
+            .spawn(log_relay::inherit(move || logger.run(disk, end)))
             .map_err(ServerError::Thread)?;
         quorum
             .start_heartbeat()
@@ -358,17 +367,9 @@ impl MemberRuntime {
         self.member.config()
     }
 
-    /// Describes the other voters from which this member receives no votes.
-    pub(crate) fn silent_voters(&self) -> Vec<String> {
-        let (membership, own_id) = (self.membership(), self.service.config.server_id());
-        let is_silent = |sid| sid != own_id && !self.member.peer().hears_from(sid);
-        let silent = membership.members.voters().filter(|it| is_silent(it.0));
-        let described = silent.filter_map(|(sid, member)| {
-            let at = member.addresses.first()?;
-            let at = HostPort::new(&at.host, at.election_port);
-            Some(format!("server {sid} does not respond at {at}"))
-        });
-        described.collect()
+    /// Returns the member's files.
+    pub(crate) fn storage(&self) -> &Storage {
+        &self.storage
     }
 
     /// Transfers leadership, to the server `to` if given. Does nothing unless this member is the
@@ -513,6 +514,10 @@ impl MemberEnv for Arc<MemberRuntime> {
     }
 
     fn non_member_joined(&self, link: &MemberLink, sid: ServerId) {
+        // Every replica follows before it votes.
+        if self.service.config.embedding == Some(Embedding::Replica) {
+            return;
+        }
         let address = link.socket.address;
         let reason = format!("server {sid} is not a member");
         if self.refusals.is_new(address.ip(), reason) {

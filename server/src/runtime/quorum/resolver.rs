@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::MemberRuntime;
+use crate::log_relay;
 
 /// How long a lookup may take before the last known addresses are used. A follower has little more
 /// than a second to connect to a new leader.
@@ -83,6 +84,16 @@ impl Resolver {
         }
     }
 
+    /// Returns the last known addresses of `host` without waiting, and refreshes them if necessary.
+    pub(super) fn last_known(&self, host: &str) -> Vec<IpAddr> {
+        if let Ok(ip) = host.parse() {
+            return vec![ip];
+        }
+        let is_old = |started: Instant| started.elapsed() >= REFRESH_INTERVAL;
+        let name = self.start_lookup(host, |name| name.started.is_none_or(is_old));
+        name.borrow().addresses.iter().map(SocketAddr::ip).collect()
+    }
+
     /// Starts a lookup if `host` has no known address or was last looked up long ago.
     fn refresh(&self, host: &str) {
         let is_old = |started: Instant| started.elapsed() >= REFRESH_INTERVAL;
@@ -111,12 +122,13 @@ impl Resolver {
         if starts {
             let (lookup, owned, sender) = (Arc::clone(&self.lookup), host.to_owned(), name.clone());
             // Not Tokio's blocking pool: a runtime that shuts down would wait for a hung lookup.
-            let spawned = thread::Builder::new()
-                .name("resolver".to_owned())
-                .spawn(move || {
-                    let result = lookup(&owned);
-                    sender.send_modify(|name| name.finish(&owned, result));
-                });
+            let spawned =
+                thread::Builder::new()
+                    .name("resolver".to_owned())
+                    .spawn(log_relay::inherit(move || {
+                        let result = lookup(&owned);
+                        sender.send_modify(|name| name.finish(&owned, result));
+                    }));
             if let Err(error) = spawned {
                 name.send_modify(|name| name.finish(host, Err(error)));
             }

@@ -96,7 +96,10 @@ pub(super) async fn admit(
         )));
     }
     let hash_of = |user: &str| users.hash_of(user);
-    if let Some((_, proof)) = sasl::check(Purpose::SERVER, &nonce, &response, hash_of) {
+    let second_hash_of = |user: &str| users.second_hash_of(user);
+    let checked = sasl::check(Purpose::SERVER, &nonce, &response, hash_of)
+        .or_else(|| sasl::check(Purpose::SERVER, &nonce, &response, second_hash_of));
+    if let Some((_, proof)) = checked {
         return send(stream, Status::Success, proof.as_bytes()).await;
     }
     send(stream, Status::Error, &[]).await?;

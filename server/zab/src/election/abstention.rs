@@ -85,22 +85,14 @@ impl Abstention {
 
     /// Describes the step that ends the abstention.
     pub fn remedy(&self) -> String {
-        let member = self.member;
-        match self.awaited_servers() {
-            Some(servers) => format!(
-                "start {servers}, or restore the connection; if that data is lost for good, create \
-                 an empty file named initialize in the dataDir of server {member}, and restart \
-                 server {member}"
-            ),
-            None => format!(
-                "if this is the first start of a new ensemble, create an empty file named \
-                 initialize in the dataDir of every server, and restart them. Otherwise start the \
-                 servers that have the data; if most have lost it, restore a backup on all servers \
-                 (`quorate-server cluster backup` finds the newest data), or create that file on \
-                 server {member}, and restart server {member}. That file is also needed if the \
-                 remaining data predates the last `reconfig`"
-            ),
-        }
+        let step = match self.awaited_servers() {
+            Some(servers) => format!("make {servers} reachable, with the same list of members"),
+            None => "if this is the first start of a new ensemble, create an empty file named \
+                     initialize in the dataDir of every server, and restart them. Otherwise start \
+                     the servers that have the data"
+                .to_owned(),
+        };
+        format!("{step}. If that is impossible, see \"Abstaining member\" in the manual")
     }
 
     /// Describes several abstentions, one per line, without repeating a reason and its remedy. The

@@ -36,6 +36,10 @@ mod config {
         pub fn hash_of(&self, user: &str) -> Option<PasswordHash> {
             Some(PasswordHash::new(Purpose::SERVER, user, "secret"))
         }
+
+        pub fn second_hash_of(&self, user: &str) -> Option<PasswordHash> {
+            Some(PasswordHash::new(Purpose::SERVER, user, "other"))
+        }
     }
 }
 

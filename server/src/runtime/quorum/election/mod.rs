@@ -9,6 +9,7 @@
 //! configuration: every server gets a response.
 
 mod initial_message;
+pub(super) mod inquiry;
 mod peer_task;
 pub mod probe;
 #[cfg(test)]
@@ -19,8 +20,8 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -33,6 +34,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use self::initial_message::{InitialMessage, Refusal};
+use self::inquiry::{INQUIRER, Inquirer, Inquiry};
 use self::peer_task::{PeerEvent, PeerTask};
 use super::faults::Faults;
 use super::foreign::ForeignServers;
@@ -40,6 +42,7 @@ use super::refusal_log::RefusalLog;
 use super::security::MemberSecurity;
 use super::tcp;
 use crate::config::{Config, HostPort, Member};
+use crate::replica::Address;
 use crate::runtime::clients::ConnectionKind;
 use crate::runtime::handshake_limit::HandshakeLimit;
 use crate::runtime::listener::Listener;
@@ -80,6 +83,8 @@ struct Port {
     runtime: Handle,
     unidentified: Arc<HandshakeLimit>,
     foreign: ForeignServers,
+    /// Set if the member belongs to a replica.
+    inquiries: OnceLock<mpsc::Sender<Inquiry>>,
     refusals: RefusalLog<(Discriminant<Refusal>, String)>,
 }
 
@@ -125,6 +130,7 @@ impl ElectionPort {
             runtime: Handle::current(),
             unidentified: Arc::default(),
             foreign: ForeignServers::default(),
+            inquiries: OnceLock::new(),
             refusals: RefusalLog::new(),
         });
         let this = ElectionPort { port };
@@ -167,6 +173,14 @@ impl ElectionPort {
     /// Returns the servers of other ensembles that have contacted this member.
     pub(super) fn foreign(&self) -> &ForeignServers {
         &self.port.foreign
+    }
+
+    /// Accepts inquiries from now on, and returns them with the means to make others.
+    pub(super) fn open_inquiries(&self, own: Address) -> (Inquirer, mpsc::Receiver<Inquiry>) {
+        let (sender, inquiries) = mpsc::channel(MAX_UNKNOWN_SERVERS);
+        self.port.inquiries.get_or_init(|| sender);
+        let security = Arc::clone(&self.port.security);
+        (Inquirer { own, security }, inquiries)
     }
 
     /// Closes the port and all connections, and waits for its tasks to end.
@@ -235,9 +249,12 @@ impl Port {
         .await
         .map_err(|_| Refusal::Silent)??;
         self.faults.inbound(greeting.sid).await;
+        let is_inquiry = greeting.sid == INQUIRER;
+        // The login of an inquiry must not be valid for a vote or a quorum connection.
+        let addressee = if is_inquiry { INQUIRER } else { self.id };
         let admitted = self
             .security
-            .admit(&mut stream, SASL_START_TIMEOUT, self.id);
+            .admit(&mut stream, SASL_START_TIMEOUT, addressee);
         let admitted = admitted.await;
         if matches!(&admitted, Err(error) if error.kind() == ErrorKind::ConnectionAborted) {
             // A server stops dialing when this one has connected to it first.
@@ -249,6 +266,14 @@ impl Port {
             ErrorKind::TimedOut => Refusal::Silent,
             _ => Refusal::Broken(error),
         })?;
+        if is_inquiry {
+            if let Some(inquiries) = self.inquiries.get() {
+                inquiries
+                    .try_send(Inquiry(stream))
+                    .map_err(|_| Refusal::TooMany)?;
+            }
+            return Ok(());
+        }
         if greeting.sid == self.id {
             return Err(Refusal::OwnId(self.id));
         }

@@ -1,0 +1,78 @@
+//! A replica's record of the ensemble that it has entered.
+
+use super::entry::Entry;
+use super::list::Address;
+use crate::config::Embedding;
+use crate::config::embedded::directory::Directory;
+use crate::membership::{Members, ServerId};
+use crate::storage::StorageError;
+
+const FOUNDER: ServerId = ServerId(1);
+
+/// The identity with which a replica's member starts. It never depends on the list.
+#[derive(Debug, Clone)]
+pub struct Seat {
+    /// The member's id.
+    pub id: ServerId,
+    /// The replica's address.
+    pub address: Address,
+    /// The last known members, and the replica itself.
+    pub lines: Members,
+}
+
+impl Seat {
+    /// Reads the seat from a directory; `None` if the replica is new.
+    pub fn read(directory: &Directory) -> Result<Option<Seat>, StorageError> {
+        let Some((lines, _)) = directory.lines()? else {
+            return Ok(None);
+        };
+        let id = directory.owner()?.and_then(|text| text.parse().ok());
+        let Some((&id, own)) = id.and_then(|id| lines.servers.get_key_value(&ServerId(id))) else {
+            return Err(StorageError::Content {
+                path: directory.settings_file(),
+                reason: "no server line has the number in the file myid; restore that file"
+                    .to_owned(),
+            });
+        };
+        let address = Address::of(own);
+        let members = directory.membership(id)?.map_or(lines, |it| it.members);
+        Ok(Some(Seat::among(members, id, address)))
+    }
+
+    /// Records the entry of a new replica. After a crash during this call, it is still new.
+    pub fn take(
+        directory: &Directory,
+        address: Address,
+        entry: Entry,
+    ) -> Result<Seat, StorageError> {
+        directory.clear_membership()?;
+        let seat = match entry {
+            Entry::Found => {
+                if !directory.has_data()? {
+                    directory.allow_new_database()?;
+                }
+                Seat::among(Members::default(), FOUNDER, address)
+            }
+            Entry::Join(id, membership) => {
+                // This overrides the lines, in which the replica would count itself as a voter.
+                directory.dynamic_files(id).activate(&membership)?;
+                Seat::among(membership.members, id, address)
+            }
+        };
+        seat.store(directory)?;
+        Ok(seat)
+    }
+
+    /// Writes the settings for the member's start.
+    pub fn store(&self, directory: &Directory) -> Result<(), StorageError> {
+        directory.store(self.id, &self.lines, Embedding::Replica)
+    }
+
+    fn among(mut lines: Members, id: ServerId, address: Address) -> Seat {
+        lines
+            .servers
+            .entry(id)
+            .or_insert_with(|| address.to_member());
+        Seat { id, address, lines }
+    }
+}

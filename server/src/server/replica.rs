@@ -1,0 +1,157 @@
+//! The member inside a `Replica` of `quorate-recipes`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Server;
+use super::joining::Joining;
+use super::waiting::Waiting;
+use crate::admin::exposition;
+use crate::config::Embedding;
+use crate::error::ServerError;
+use crate::pipeline::Service;
+use crate::pipeline::write::admin_requests;
+use crate::replica::{Address, Credentials, Directory, List, Steward};
+use crate::runtime::startup::run_blocking;
+use crate::storage::disk::{LatchedDisk, RealDisk};
+use crate::storage::{Storage, StorageError, backup};
+
+/// How long a replica waits for names, other replicas and a leader before its start fails.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a backup waits for the leader, and then for the log.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A running member whose ensemble follows a list.
+#[derive(Debug)]
+pub struct ReplicaMember {
+    /// The member.
+    pub server: Server,
+    /// Reads its state.
+    pub view: ReplicaView,
+    steward: Steward,
+    /// Why a deploy must wait for this replica.
+    blocker: watch::Receiver<Option<String>>,
+    waiting: Waiting,
+}
+
+impl ReplicaMember {
+    /// Founds or joins an ensemble if the replica is new, and starts its member. Cancel safe.
+    pub async fn start(
+        list: List,
+        address: Option<Address>,
+        data_dir: &Path,
+        credentials: &Credentials,
+    ) -> Result<Self, ServerError> {
+        credentials.validate()?;
+        let directory = Directory::new(Arc::new(RealDisk::default()), data_dir)?;
+        let mut waiting = Waiting::up_to(START_TIMEOUT);
+        let joining = Joining {
+            list: &list,
+            address,
+            directory: &directory,
+            credentials,
+        };
+        let seat = Box::pin(joining.seat(&mut waiting)).await?;
+        let address = seat.address.clone();
+        waiting.for_own_name(address.host()).await?;
+        let mut config = run_blocking(move || {
+            seat.store(&directory)?;
+            directory.load(Embedding::Replica)
+        })
+        .await?;
+        credentials.apply(&mut config);
+        let server = Box::pin(Server::start(config)).await?;
+        let Some(quorum) = &server.quorum else {
+            unreachable!("the settings of a replica rule out a standalone server");
+        };
+        let steward = Steward { address, list };
+        Ok(ReplicaMember {
+            blocker: quorum.start_steward(steward.clone()),
+            view: ReplicaView {
+                service: Arc::clone(&server.service),
+                storage: quorum.storage().clone(),
+            },
+            server,
+            steward,
+            waiting,
+        })
+    }
+
+    /// Waits until the member serves, and has made the change of the voters that is due. Cancel safe.
+    pub async fn ready(&mut self) -> Result<(), Arc<ServerError>> {
+        loop {
+            let Some(blocker) = self.blocker.borrow_and_update().clone() else {
+                return Ok(());
+            };
+            let mut reasons = vec![blocker];
+            reasons.extend(self.server.obstacles());
+            tokio::select! {
+                biased;
+                Err(cause) = self.server.stopped() => return Err(cause),
+                paused = self.waiting.pause(reasons) => paused?,
+                Ok(()) = self.blocker.changed() => {}
+            }
+        }
+    }
+
+    /// Returns the client addresses of this replica, and then those of the other listed ones.
+    pub fn connect_string(&self) -> String {
+        let own = &self.steward.address;
+        let others = self.steward.list.iter().filter(|it| *it != own);
+        let all = [own].into_iter().chain(others);
+        Vec::from_iter(all.map(|it| it.client_address().to_string())).join(",")
+    }
+}
+
+/// The state of a [`ReplicaMember`], which stays readable after it has stopped.
+#[derive(Debug, Clone)]
+pub struct ReplicaView {
+    service: Arc<Service>,
+    storage: Storage,
+}
+
+impl ReplicaView {
+    /// Returns whether the member leads or follows.
+    pub fn is_serving(&self) -> bool {
+        self.service.status.is_serving()
+    }
+
+    /// Returns the member's metrics, under names that no application uses.
+    pub fn metrics(&self) -> String {
+        exposition::prefixed(&self.service, "quorate_server_")
+    }
+
+    /// Writes a snapshot with all committed writes to `directory`, and returns its path.
+    pub async fn backup(&self, directory: PathBuf) -> Result<PathBuf, ServerError> {
+        let synced = timeout(BACKUP_TIMEOUT, admin_requests::sync(&self.service));
+        if !self.is_serving() || synced.await != Ok(true) {
+            let reason = "the member has no leader, so a backup could lack committed writes";
+            return Err(no_backup(directory, reason));
+        }
+        let ReplicaView { service, storage } = self.clone();
+        run_blocking(move || {
+            let zxid = service.tree().last_zxid();
+            // A member may apply a transaction before it has logged it.
+            storage.wait_until_written(zxid, BACKUP_TIMEOUT);
+            // Reading the files keeps the live tree unlocked.
+            match Storage::new(storage.options().clone()).state(Some(zxid))? {
+                Some(state) => Ok(backup::write(
+                    &LatchedDisk::real(),
+                    &directory,
+                    &state.tree,
+                )?),
+                None => Err(no_backup(directory, "the member's log lags behind")),
+            }
+        })
+        .await
+    }
+}
+
+fn no_backup(path: PathBuf, cause: &str) -> ServerError {
+    let reason = format!("no backup was written: {cause}; try again later");
+    StorageError::Content { path, reason }.into()
+}
