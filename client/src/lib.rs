@@ -107,7 +107,11 @@
 //! # TLS and SASL
 //!
 //! With the `tls` feature, [`ClientBuilder::tls`] secures every connection; [`TlsOptions`] names
-//! the trusted CAs. [`ClientBuilder::sasl_digest_md5`] provides mutual authentication with a
+//! the trusted CAs. The feature enables the `ring` provider of rustls. An application that also uses
+//! rustls must call `CryptoProvider::install_default` at its start, because rustls panics if it has
+//! to choose between two providers.
+//!
+//! [`ClientBuilder::sasl_digest_md5`] provides mutual authentication with a
 //! password, and [`ClientBuilder::sasl_kerberos`] with Kerberos:
 //!
 //! ```no_run

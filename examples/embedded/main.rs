@@ -4,8 +4,11 @@
 //!
 //! Each replica is a process that runs one member of the ensemble; `replica.rs` is its program. This
 //! file starts them, restarts them in turn, and kills the one that leads.
+//!
+//! With `--serve`, it runs one replica of the service that `kubernetes.yaml` deploys instead.
 
 mod replica;
+mod service;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -33,6 +36,9 @@ struct Args {
     /// Number of times that the service's leader is killed
     #[arg(long, default_value_t = 1)]
     kills: u16,
+    /// Run one replica of the service in kubernetes.yaml, with the variables HOSTS, DATA and PASSWORD
+    #[arg(long, exclusive = true)]
+    serve: bool,
     #[arg(long, hide = true, requires = "home")]
     replica: Option<u8>,
     #[arg(long, hide = true)]
@@ -42,15 +48,20 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    let (args, output) = (Args::parse(), Output::default());
-    let Some((id, home)) = args.replica.zip(args.home.as_ref()) else {
+    let args = Args::parse();
+    let result = if args.serve {
+        service::run()
+    } else if let Some((id, home)) = args.replica.zip(args.home.as_ref()) {
+        replica::run(id, &args.member, home)
+    } else {
+        let output = Output::default();
         let outcome = Demo::new(output.clone()).map(|mut demo| demo.run(&args));
         return output.finish(outcome.map(|it| it.map_err(|problem| problem.to_string())));
     };
-    match replica::run(id, &args.member, home) {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("replica {id}: {error}");
+            eprintln!("the replica has failed: {error}");
             ExitCode::FAILURE
         }
     }
@@ -139,9 +150,11 @@ impl Demo {
         if !child.wait()?.success() && !is_killed {
             return Err(format!("replica {id} failed to shut down").into());
         }
-        self.wait("a leader", |demo| demo.leader.is_some_and(|it| it.0 != id))?;
-        let gap = self.leader.map(|(_, since)| since.duration_since(stopped));
+        self.leader.take_if(|(leader, _)| *leader == id);
+        // The restart closes the session of a killed replica.
         self.start(id)?;
+        self.wait("a leader", |demo| demo.leader.is_some())?;
+        let gap = self.leader.map(|(_, since)| since.duration_since(stopped));
         self.settle()?;
         Ok(gap.unwrap_or_default())
     }
@@ -172,10 +185,9 @@ impl Demo {
                 return Err(format!("replica {id} has failed").into());
             }
             None => self.serving.retain(|other| *other != id),
-            Some(("serving", role)) => {
+            Some(("serving", _)) => {
                 self.serving.push(id);
-                let line = format_args!("replica {id} serves; its member is {role}");
-                self.output.log(line);
+                self.output.log(format_args!("replica {id} is ready"));
             }
             Some(("leading", token)) => {
                 let token = token.parse()?;

@@ -7,33 +7,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_examples::Failure;
-use quorate_recipes::{Client, CreateMode, Election, Error, Leadership};
-use quorate_server::Server;
-use quorate_server::config::Config;
+use quorate_recipes::{Client, CreateMode, Election, Error, Leadership, Replica, Security};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
 #[tokio::main]
 pub(crate) async fn run(id: u8, members: &[String], home: &Path) -> Result<(), Failure> {
     let terminated = end_of_input();
-    let config = Config::embedded(id, members, home.join(format!("replica-{id}"))).await?;
-    let server = Server::start(config).await?;
-    let role = server.serving(Duration::from_secs(60)).await?;
-    let client = Client::builder().session_timeout(SESSION_TIMEOUT);
-    let members = server.connect_string();
-    let client = client.shuffle(false).connect(&members).await?;
-    writeln!(io::stdout(), "serving {role:?}")?;
-
-    tokio::select! {
-        failed = lead(&client, home) => failed?,
-        failed = write(&client, id) => failed?,
-        failed = server.stopped() => failed?,
-        _ = terminated => {}
-    }
-    Ok(server.shutdown_after(client.close()).await??)
+    let data_dir = home.join(format!("replica-{id}"));
+    // The demo listens only on loopback addresses. All its replicas share a host.
+    let builder = Replica::builder(members, data_dir, Security::none())
+        .address(&members[usize::from(id) - 1]);
+    let work = async |replica: Replica| {
+        writeln!(io::stdout(), "serving")?;
+        tokio::select! {
+            failed = lead(replica.client(), home) => failed,
+            failed = write(replica.client(), id) => failed,
+        }
+    };
+    Ok(builder.run(terminated, work).await?)
 }
 
 /// Works whenever this replica is the service's leader.

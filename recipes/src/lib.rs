@@ -174,6 +174,8 @@ mod partitioner;
 mod payload;
 mod persistent_node;
 mod queue;
+#[cfg(feature = "replica")]
+mod replica;
 pub mod toolkit;
 
 pub use barrier::{Barrier, Departures, DoubleBarrier, Inside};
@@ -208,3 +210,5 @@ pub use quorate_client as client;
 pub use quorate_client::{
     Acl, Client, ClientBuilder, CreateMode, CreateOptions, Outcome, Perms, SessionId, State,
 };
+#[cfg(feature = "replica")]
+pub use replica::{Replica, ReplicaBuilder, ReplicaError, Security};

@@ -42,6 +42,9 @@ struct Options {
     /// Run an operator's procedures: `recover`, `restore`, regenerated configurations and new disks.
     #[arg(long, conflicts_with_all = ["steady", "mild", "mutant", "mutants"])]
     operator: bool,
+    /// With `--operator`: deploy embedded replicas with changing lists instead.
+    #[arg(long, requires = "operator")]
+    deploys: bool,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -81,6 +84,9 @@ fn main() -> io::Result<ExitCode> {
 }
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
+    if options.deploys {
+        return operator::run_deploys(seed, traced);
+    }
     if options.operator {
         return operator::run(seed, traced);
     }
@@ -164,11 +170,12 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}{}",
+        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}{}{}",
         mutant.unwrap_or_default(),
         if options.steady { " --steady" } else { "" },
         if options.mild { " --mild" } else { "" },
-        if options.operator { " --operator" } else { "" }
+        if options.operator { " --operator" } else { "" },
+        if options.deploys { " --deploys" } else { "" }
     )?;
     Ok(false)
 }

@@ -36,6 +36,8 @@ use super::service::{self, HostedService};
 const READ: usize = 600;
 /// The directory of a member's snapshots and configurations.
 pub(super) const DATA: &str = "/data/version-2";
+/// The directory of an embedded replica's settings and configurations.
+pub(super) const REPLICA_DIR: &str = "/data";
 /// The snapshot bytes serialized between two opportunities to apply transactions.
 pub(super) const TREE_BYTES: usize = 300;
 
@@ -61,6 +63,8 @@ pub struct Member {
     pub id: ServerId,
     /// Whether it stores only a changed membership.
     pub has_read_only_config: bool,
+    /// Whether it belongs to an embedded replica.
+    pub is_replica: bool,
     /// Its clock.
     pub clock: Clock,
     /// Its disk, as the next process finds it.
@@ -391,7 +395,9 @@ impl Member {
             config: service::config(id, &self.configured, boot.service_tick),
             settings: boot.settings,
             storage: storage.clone(),
-            files: if self.has_read_only_config {
+            files: if self.is_replica {
+                DynamicFiles::within(disk, id, Path::new(REPLICA_DIR))
+            } else if self.has_read_only_config {
                 DynamicFiles::behind_lines(disk, id, Path::new(DATA))
             } else {
                 DynamicFiles::within(disk, id, Path::new(DATA))

@@ -236,6 +236,8 @@ pub struct Network {
     site_size: usize,
     /// The members whose name leads to the other site's host instead.
     pub misrouted: BTreeSet<usize>,
+    /// The hosts by server id, where the ensemble has chosen the ids.
+    pub assigned: BTreeMap<ServerId, usize>,
 }
 
 impl Network {
@@ -254,12 +256,14 @@ impl Network {
             narrow: BTreeSet::new(),
             site_size,
             misrouted: BTreeSet::new(),
+            assigned: BTreeMap::new(),
         }
     }
 
     /// Returns a member's server id.
     pub fn id(&self, member: usize) -> ServerId {
-        sid(member % self.site_size)
+        let assigned = self.assigned.iter().find(|(_, host)| **host == member);
+        assigned.map_or(sid(member % self.site_size), |(id, _)| *id)
     }
 
     /// Returns the host with the same server id at the other site, if there is one.
@@ -270,6 +274,9 @@ impl Network {
 
     /// Returns the host to which the name of server `to` leads a member, if there is one.
     pub fn resolve(&self, from: usize, to: ServerId) -> Option<usize> {
+        if !self.assigned.is_empty() {
+            return self.assigned.get(&to).copied();
+        }
         let own = (index(to) < self.site_size).then(|| from - from % self.site_size + index(to))?;
         if self.misrouted.contains(&own) {
             self.twin(own)

@@ -137,6 +137,7 @@ impl World {
             index,
             id: sid(index % count),
             has_read_only_config: plan.deployment.is_some_and(|it| it.read_only),
+            is_replica: false,
             clock: Clock::new(rng.u64(..1_000_000)),
             disk: Default::default(),
             life: 0,

@@ -57,6 +57,17 @@ fn operator_plans_show_no_violation_and_are_reproducible() {
 }
 
 #[test]
+fn deploys_of_replicas_show_no_violation() {
+    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+        assert_eq!(
+            operator::run_deploys(seed, false).violation,
+            None,
+            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --operator --deploys"
+        );
+    }
+}
+
+#[test]
 fn seeds_that_found_bugs_show_no_violation() {
     for (seed, severity, scenario) in [
         (

@@ -6,6 +6,7 @@
 )]
 
 mod abstention;
+mod deploys;
 mod differential_replay;
 mod docs;
 mod embedded;
@@ -21,6 +22,7 @@ mod quorum_faults;
 mod reconnects;
 mod recovery;
 mod releases;
+mod replica;
 mod security;
 mod session_file;
 mod suspension;

@@ -109,7 +109,7 @@ impl Operator {
         (1..=HOSTS).filter(|host| self.peer(*host, QuorumPeer::is_active_leader) == Some(true))
     }
 
-    fn wrong_data(&self) -> Option<String> {
+    pub(super) fn wrong_data(&self) -> Option<String> {
         (1..=HOSTS)
             .filter(|host| self.is_serving(*host))
             .find_map(|host| {
@@ -130,7 +130,7 @@ impl Operator {
             })
     }
 
-    fn missing_from(&self, tree: &Tree) -> Option<&String> {
+    pub(super) fn missing_from(&self, tree: &Tree) -> Option<&String> {
         self.site.kept.iter().find(|path| tree.get(path).is_none())
     }
 

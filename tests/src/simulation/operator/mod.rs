@@ -9,9 +9,11 @@
 //! names; see [`Operator::at_other_site`]. A violation is a panic.
 
 mod clients;
+mod deploys;
 mod expectations;
 mod offline;
 mod plans;
+mod replicas;
 mod sites;
 
 use std::collections::BTreeSet;
@@ -40,6 +42,16 @@ pub fn run(seed: u64, traced: bool) -> Outcome {
         read_only: seed % 5 < 2,
     };
     play(seed, deployment, traced, Operator::follow_random_plan)
+}
+
+/// Runs the random deploys of a seed on embedded replicas.
+pub fn run_deploys(seed: u64, traced: bool) -> Outcome {
+    let deployment = Deployment {
+        reconfig: true,
+        unanimous_bootstrap: true,
+        read_only: false,
+    };
+    play(seed, deployment, traced, deploys::follow_random_deploys)
 }
 
 /// Runs a scenario on empty hosts. The seed determines the timing of networks and disks.

@@ -297,7 +297,7 @@ impl Operator {
             .collect()
     }
 
-    fn draw(&mut self, hosts: &[usize], count: usize) -> Vec<usize> {
+    pub(super) fn draw(&mut self, hosts: &[usize], count: usize) -> Vec<usize> {
         let mut hosts = hosts.to_vec();
         self.world.rng.shuffle(&mut hosts);
         hosts.truncate(count);
@@ -309,7 +309,7 @@ impl Operator {
     }
 }
 
-fn without(hosts: &[usize], others: &[usize]) -> Vec<usize> {
+pub(super) fn without(hosts: &[usize], others: &[usize]) -> Vec<usize> {
     hosts
         .iter()
         .copied()

@@ -1,0 +1,121 @@
+//! The handle of a running replica.
+
+use std::path::PathBuf;
+
+use quorate_client::Client;
+use quorate_server::{ReplicaView, ServerError};
+use tokio::sync::watch;
+
+use super::error::ReplicaError;
+
+/// One replica of a service: a member of the ensemble that runs in this process, and a client of it.
+/// This needs the feature `replica`.
+///
+/// All replicas get the same list of hosts. To scale the service, deploy another list; the
+/// [guide](crate::guide#embedding-the-ensemble) describes that.
+///
+/// Clones refer to the same replica. Dropping the last one starts a [shutdown](Replica::shutdown).
+///
+/// # Examples
+///
+/// ```no_run
+/// use quorate_recipes::{Counter, Replica, Security};
+///
+/// # async fn example(password: &str) -> Result<(), Box<dyn std::error::Error>> {
+/// let hosts = ["app-0.app", "app-1.app", "app-2.app"];
+/// let replica = Replica::builder(hosts, "/var/lib/app", Security::password(password));
+/// let replica = replica.start().await?;
+/// Counter::new(replica.client(), "/starts").add(1).await?;
+/// replica.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Replica {
+    pub(super) client: Client,
+    pub(super) member: ReplicaView,
+    pub(super) control: Control,
+}
+
+impl Replica {
+    /// Returns the client. It prefers this replica's member, and fails over to the others.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns whether the member has a leader and is not stopping. Use this as the readiness check.
+    pub fn is_ready(&self) -> bool {
+        self.member.is_serving() && !*self.control.stop.borrow()
+    }
+
+    /// Returns the member's metrics in the Prometheus text format. All names begin with
+    /// `quorate_server_`, so the text can be appended to the application's own.
+    pub fn metrics(&self) -> String {
+        self.member.metrics()
+    }
+
+    /// Writes a snapshot of all committed data to a file in `directory`, and returns its path. This
+    /// briefly needs memory for a second copy of the data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member has no leader, or the file cannot be written.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. A backup that has begun is completed.
+    pub async fn backup(&self, directory: impl Into<PathBuf>) -> Result<PathBuf, ReplicaError> {
+        let backup = self.member.backup(directory.into());
+        backup.await.map_err(ReplicaError::of_member)
+    }
+
+    /// Waits until the replica has stopped, after a shutdown or a failure of its member. In either
+    /// case, its client is closed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the failure, such as a full disk.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> Result<(), ReplicaError> {
+        self.control.stopped().await
+    }
+
+    /// Closes the session, so that other replicas take over its locks at once, and then stops the
+    /// member. Without a quorum, the session is left to expire.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`stopped`](Replica::stopped).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. A shutdown that has begun is completed.
+    pub async fn shutdown(&self) -> Result<(), ReplicaError> {
+        self.control.shutdown().await
+    }
+}
+
+/// Controls the task that owns the member.
+#[derive(Debug, Clone)]
+pub(super) struct Control {
+    /// The task stops when this is true, or has been dropped.
+    pub(super) stop: watch::Sender<bool>,
+    pub(super) outcome: watch::Receiver<Option<Result<(), ReplicaError>>>,
+}
+
+impl Control {
+    pub(super) async fn stopped(&self) -> Result<(), ReplicaError> {
+        let mut outcome = self.outcome.clone();
+        let ended = outcome.wait_for(Option::is_some).await;
+        let ended = ended.ok().and_then(|it| it.clone());
+        ended.unwrap_or_else(|| Err(ReplicaError::of_member(ServerError::Panicked)))
+    }
+
+    pub(super) async fn shutdown(&self) -> Result<(), ReplicaError> {
+        self.stop.send_replace(true);
+        self.stopped().await
+    }
+}

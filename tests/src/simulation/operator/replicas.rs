@@ -1,0 +1,219 @@
+//! Embedded replicas on the operator's hosts. They run the production rules and files; this module
+//! replaces only their timers and the connections of their inquiries.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use futures::future::LocalBoxFuture;
+use quorate_server::replica::{
+    Address, Directory, List, Replies, Reply, Review, Seat, Status, Steward, Write, enter,
+};
+
+use super::{Operator, require};
+use crate::simulation::member::{Process, REPLICA_DIR};
+use crate::simulation::plan::{Death, MILLI};
+
+/// The running replicas, by host.
+pub(super) struct Replicas<'a> {
+    pub(super) operator: &'a mut Operator,
+    running: BTreeMap<usize, Replica>,
+}
+
+struct Replica {
+    steward: Steward,
+    /// The replies that it has collected. It acts on them in its next step, when they may be stale.
+    replies: Option<Replies>,
+    writes: Vec<LocalBoxFuture<'static, ()>>,
+    has_started: bool,
+    /// The outcome of its last decision, for the report of a violation.
+    verdict: String,
+}
+
+pub(super) fn list(hosts: &[usize]) -> List {
+    List::new(hosts.iter().map(|host| format!("m{host}"))).unwrap()
+}
+
+pub(super) fn host_of(address: &Address) -> usize {
+    address.to_string()[1..].parse().unwrap()
+}
+
+impl<'a> Replicas<'a> {
+    pub(super) fn new(operator: &'a mut Operator) -> Self {
+        let running = BTreeMap::new();
+        Replicas { operator, running }
+    }
+
+    pub(super) fn hosts(&self) -> Vec<usize> {
+        self.running.keys().copied().collect()
+    }
+
+    /// Starts a replica, after ending its previous process.
+    pub(super) fn start(&mut self, host: usize, list: &List) {
+        self.stop(host, Death::Killed);
+        self.operator
+            .world
+            .note(|| format!("! start m{host} with {list}"));
+        let replica = Replica {
+            steward: Steward {
+                address: format!("m{host}").parse().unwrap(),
+                list: list.clone(),
+            },
+            replies: None,
+            writes: Vec::new(),
+            has_started: false,
+            verdict: String::new(),
+        };
+        self.running.insert(host, replica);
+        if let Some(seat) = self.seat(host) {
+            self.start_member(host, seat);
+        }
+    }
+
+    /// Ends a replica, and returns the list that it had.
+    pub(super) fn stop(&mut self, host: usize, death: Death) -> Option<List> {
+        self.operator.crash(&[host], death);
+        Some(self.running.remove(&host)?.steward.list)
+    }
+
+    pub(super) fn is_ready(&self, host: usize) -> bool {
+        self.running[&host].has_started && self.operator.is_serving(host)
+    }
+
+    pub(super) fn seat(&self, host: usize) -> Option<Seat> {
+        Seat::read(&self.directory(host)).unwrap()
+    }
+
+    /// Lets some replicas take a step, and advances the time by up to a quarter of a second.
+    pub(super) fn step(&mut self) {
+        for host in self.hosts() {
+            if self.operator.world.rng.bool() {
+                match self.replica(host).replies.take() {
+                    Some(replies) => self.decide(host, replies),
+                    None => self.inquire(host),
+                }
+            }
+        }
+        let longest = MILLI << self.operator.world.rng.u32(2..9);
+        let time = self.operator.world.rng.u64(..longest);
+        self.operator.pass(time);
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let line = |(host, it): (&usize, &Replica)| {
+            format!("\n  m{host} with {}: {}", it.steward.list, it.verdict)
+        };
+        self.operator.describe() + &String::from_iter(self.running.iter().map(line))
+    }
+
+    fn inquire(&mut self, host: usize) {
+        let own = self.replica(host).steward.clone();
+        let others = match self.process(host) {
+            Some(process) => own.consulted(&process.member),
+            None => own
+                .list
+                .iter()
+                .filter(|it| **it != own.address)
+                .cloned()
+                .collect(),
+        };
+        let mut replies = Replies::new();
+        for other in others {
+            let reply = self.answer(host_of(&other), &own.address);
+            replies.insert(other, reply);
+        }
+        self.replica(host).replies = Some(replies);
+    }
+
+    fn answer(&mut self, host: usize, asker: &Address) -> Reply {
+        let from = self.operator.at(host_of(asker));
+        let is_cut = self
+            .operator
+            .world
+            .net
+            .votes_are_cut(from, self.operator.at(host));
+        let Some(Replica { steward, .. }) = self.running.get(&host).filter(|_| !is_cut) else {
+            return Reply::Unreachable("down or partitioned".to_owned());
+        };
+        let Some(process) = self.process(host) else {
+            return Reply::Status(Status {
+                address: steward.address.clone(),
+                list: steward.list.clone(),
+                member: None,
+            });
+        };
+        let service = &process.service.service;
+        let status = steward.status(service, &process.member, asker);
+        if let Some(write) = Steward::admission(service, &process.member, asker) {
+            self.submit(host, write);
+        }
+        Reply::Status(status)
+    }
+
+    fn decide(&mut self, host: usize, replies: Replies) {
+        let own = self.replica(host).steward.clone();
+        let Some(process) = self.process(host) else {
+            match enter(&own.address, &own.list, &replies) {
+                Ok(entry) => {
+                    let seat = Seat::take(&self.directory(host), own.address, entry);
+                    self.start_member(host, seat.unwrap());
+                }
+                Err(reasons) => self.replica(host).verdict = reasons.join("; "),
+            }
+            return;
+        };
+        match own.review(&process.service.service, &process.member, replies) {
+            Review::Change(write) => self.submit(host, write),
+            review => {
+                self.replica(host).has_started |= !matches!(review, Review::Blocked(_));
+                self.replica(host).verdict = format!("{review:?}");
+            }
+        }
+    }
+
+    fn submit(&mut self, host: usize, write: Write) {
+        let at = self.operator.at(host);
+        let writes = &mut self.running.get_mut(&host).unwrap().writes;
+        require(self.operator.world.serve(at, |hosted| {
+            let service = Arc::clone(&hosted.service);
+            writes.push(Box::pin(async move {
+                write.submit(&service).await;
+            }));
+            let mut context = Context::from_waker(Waker::noop());
+            writes.retain_mut(|write| write.as_mut().poll(&mut context).is_pending());
+        }));
+    }
+
+    fn start_member(&mut self, host: usize, seat: Seat) {
+        seat.store(&self.directory(host)).unwrap();
+        let at = self.operator.at(host);
+        let ids = &mut self.operator.world.net.assigned;
+        let owner = *ids.entry(seat.id).or_insert(at);
+        assert!(owner == at, "one id on two hosts: {seat:?}");
+        self.operator
+            .world
+            .note(|| format!("! m{host} has the id {}", seat.id));
+        let member = self.operator.member(host);
+        member.id = seat.id;
+        member.is_replica = true;
+        // With a replica's settings, a sole voter needs the file `initialize`.
+        member.blank = seat.lines.servers.len() == 1;
+        member.configured.members = seat.lines;
+        self.operator.start(&[host]);
+    }
+
+    fn directory(&self, host: usize) -> Directory {
+        Directory::new(Arc::new(self.operator.disk(host)), Path::new(REPLICA_DIR)).unwrap()
+    }
+
+    fn process(&self, host: usize) -> Option<&Process> {
+        self.operator.world.members[self.operator.at(host)]
+            .process
+            .as_deref()
+    }
+
+    fn replica(&mut self, host: usize) -> &mut Replica {
+        self.running.get_mut(&host).unwrap()
+    }
+}
