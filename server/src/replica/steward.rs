@@ -89,6 +89,21 @@ impl Steward {
         all.filter(|it| **it != self.address).cloned().collect()
     }
 
+    /// Returns a serving replica that the member does not know, because it has missed changes of the
+    /// voters. Once the two exchange votes, the election brings the member up to date.
+    pub fn unknown_member<'a, S: Socket>(
+        member: &MemberDriver<S>,
+        replies: &'a Replies,
+    ) -> Option<(ServerId, &'a Address)> {
+        let known = member.config();
+        replies.iter().find_map(|(address, reply)| {
+            let other = reply.member().filter(|it| it.is_serving)?;
+            let is_ahead = other.membership.version > known.version;
+            let is_unknown = !member.has_member(other.id) && other.id != member.peer().id();
+            (is_ahead && is_unknown).then_some((other.id, address))
+        })
+    }
+
     /// Decides on the replies of the [consulted](Steward::consulted) replicas.
     pub fn review<S: Socket>(
         &self,

@@ -478,6 +478,7 @@ impl World {
             let process = self.members[at].process.as_ref();
             let sid = self.net.id(other);
             let has_name = process.is_some_and(|it| it.around.has_address(sid));
+            let has_name = has_name || process.is_some_and(|it| it.contacts.contains(&sid));
             has_name && self.net.id(at) != sid && self.net.resolve(at, sid) == Some(other)
         };
         // Whether rival ensembles find each other depends on the addresses that they know.

@@ -179,6 +179,8 @@ pub struct Process {
     pub given_up: BTreeSet<Link>,
     /// The links for which its peer awaits a drain notification.
     pub marked: BTreeSet<Link>,
+    /// The servers outside its configurations to which its replica has had it connect.
+    pub contacts: BTreeSet<ServerId>,
 }
 
 impl Process {
@@ -208,6 +210,7 @@ impl Process {
             links: BTreeMap::new(),
             given_up: BTreeSet::new(),
             marked: BTreeSet::new(),
+            contacts: BTreeSet::new(),
         }
     }
 

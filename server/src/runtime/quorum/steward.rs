@@ -64,6 +64,9 @@ impl MemberRuntime {
         let mut logged = None;
         loop {
             let replies = inquirer.ask_all(steward.consulted(&self.member)).await;
+            if let Some((id, address)) = Steward::unknown_member(&self.member, &replies) {
+                self.election.contact(id, address.election_address());
+            }
             let outcome = match steward.review(&self.service, &self.member, replies) {
                 Review::Settled => Ok(Vec::new()),
                 Review::Pending(obstacles) => Ok(obstacles),

@@ -9,7 +9,7 @@ use quorate_server::replica::List;
 use quorate_server::zab::QuorumPeer;
 
 use super::plans::without;
-use super::replicas::{Replicas, host_of, list};
+use super::replicas::{Replicas, list};
 use super::{HOSTS, Operator, TIMEOUT};
 use crate::simulation::plan::Death;
 
@@ -206,19 +206,9 @@ impl Service<'_> {
         });
         self.voters = hosts.to_vec();
         for host in without(&ALL, hosts) {
-            self.retire_disk(host);
-        }
-    }
-
-    /// Keeps some disks of former replicas, if they know a voter through which they can return.
-    fn retire_disk(&mut self, host: usize) {
-        let Some(seat) = self.replicas.seat(host) else {
-            return;
-        };
-        let known = List::of_voters(&seat.lines);
-        let can_return = known.iter().any(|it| self.voters.contains(&host_of(it)));
-        if !can_return || self.operator().world.rng.u8(..4) == 0 {
-            self.operator().replace_disks(&[host]);
+            if self.operator().world.rng.u8(..4) == 0 {
+                self.operator().replace_disks(&[host]);
+            }
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) fn list(hosts: &[usize]) -> List {
     List::new(hosts.iter().map(|host| format!("m{host}"))).unwrap()
 }
 
-pub(super) fn host_of(address: &Address) -> usize {
+fn host_of(address: &Address) -> usize {
     address.to_string()[1..].parse().unwrap()
 }
 
@@ -163,7 +163,14 @@ impl<'a> Replicas<'a> {
             }
             return;
         };
-        match own.review(&process.service.service, &process.member, replies) {
+        let contact = Steward::unknown_member(&process.member, &replies).map(|(id, _)| id);
+        let review = own.review(&process.service.service, &process.member, replies);
+        self.operator
+            .member(host)
+            .running()
+            .contacts
+            .extend(contact);
+        match review {
             Review::Change(write) => self.submit(host, write),
             review => {
                 self.replica(host).has_started |= !matches!(review, Review::Blocked(_));

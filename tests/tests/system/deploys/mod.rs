@@ -126,6 +126,22 @@ fn lost_host_is_replaced_before_the_others_restart() {
 }
 
 #[test]
+fn former_replica_returns_after_all_voters_that_it_knows_have_gone() {
+    let Some(mut site) = Site::new() else { return };
+    site.start(&[0], &[0]);
+    site.start(&[1, 2], &THREE);
+    site.await_readiness();
+    site.stop(&[1]);
+    site.roll(&[2, 0], &[2]);
+    site.await_voters(&[2]);
+    site.stop(&[0]);
+    site.start(&[1], &[1, 2]);
+    site.roll(&[2], &[1, 2]);
+    site.await_voters(&[1, 2]);
+    site.check_runs("return of a former replica");
+}
+
+#[test]
 fn pods_of_the_manifest_wait_for_their_names_and_stop_while_they_wait() {
     let pods = Vec::from_iter(0..manifest(&["replicas:"]).parse().unwrap());
     assert_eq!(manifest(&["name: HOSTS", "value:"]), names(&pods));

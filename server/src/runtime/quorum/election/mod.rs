@@ -183,6 +183,12 @@ impl ElectionPort {
         (Inquirer { own, security }, inquiries)
     }
 
+    /// Connects to a server that is in no configuration, as if it had requested that.
+    pub(super) fn contact(&self, sid: ServerId, address: HostPort) {
+        // The caller repeats the request for as long as it is necessary.
+        let _ = self.port.tell(sid, PeerEvent::CallBack(vec![address]));
+    }
+
     /// Closes the port and all connections, and waits for its tasks to end.
     pub(crate) async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.port.tasks.lock());
