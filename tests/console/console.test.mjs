@@ -108,6 +108,56 @@ check('login rejects a wrong password and shows the ensemble', async () => {
   await page.getByRole('cell', { name: 'leader' }).waitFor();
 });
 
+/** @param {string} text */
+const problem = (text) => page.getByRole('list', { name: 'Problems' }).getByRole('listitem').filter({ hasText: text });
+
+/**
+ * Edits the real responses of a data route.
+ * @param {string} what
+ * @param {(json: any) => void} change
+ */
+const amend = (what, change) => page.route(`**/console/data/${what}*`, async (route) => {
+  const response = await route.fetch();
+  const json = await response.json();
+  change(json);
+  await route.fulfill({ json });
+});
+
+check('problems are absent from a healthy ensemble', async () => {
+  for (const row of [1, 2, 3]) {
+    await page.getByRole('table', { name: 'Members' }).getByRole('row').nth(row).getByText(/\d [KMGT]iB/).waitFor();
+  }
+  // The disk of the machine that runs this test may be nearly full.
+  await amend('health', (health) => {
+    for (const gauges of health) gauges.disk_free_bytes = 2 ** 40;
+  });
+  await page.reload();
+  await see('No problems were found.');
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+});
+
+check('problems include lag, disk space and another ensemble', async () => {
+  // These faults are too expensive to cause here.
+  await amend('ensemble', ({ server }) => Object.assign(server, { mode: 'leader', zxid: '0x100010000' }));
+  await amend('members', (members) => {
+    Object.assign(members[0], { mode: 'follower', zxid: '0x100000000' });
+    Object.assign(members[1], { mode: 'follower', zxid: '0x10000ff00' });
+  });
+  await amend('health', (health) => {
+    health[0].disk_free_bytes = 0;
+    health[1].foreign_servers = 1;
+    health[2] = { id: 3, why: 'add mntr to its 4lw.commands.whitelist' };
+  });
+  await page.reload();
+  await problem('Server 1 has little disk space').waitFor();
+  await problem('Server 2 is contacted by a server of another ensemble').waitFor();
+  await see(/Server 3 was not checked .*: add mntr/);
+  assert.equal(await problem('Server 3').count(), 0);
+  await problem('Server 2 lags').getByRole('link').click();
+  await page.locator('tr:has(.target)').getByText('65,536').waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+});
+
 check('editor writes nothing if nothing was edited', async () => {
   await local.create('/config');
   for (const [name, data] of Object.entries({ crlf: 'a=1\r\nb=2\r\n', unset: null })) {
@@ -265,11 +315,61 @@ check('recipes show the masters, workers and tasks of a cluster', async () => {
   assert.equal(await page.locator('.cards > li').count(), 1);
 });
 
+/**
+ * Waits for the result of a task filter, and returns the names of the tasks.
+ * @param {number} count
+ */
+async function matchingTasks(count) {
+  await see(`The filter matches ${count} of`);
+  return page.locator('td[data-label=Task]').allTextContents();
+}
+
+check('tasks are filtered, and sorted by their numbers', async () => {
+  const filter = page.getByRole('searchbox', { name: 'Task filter' });
+  await filter.fill('N-5');
+  await filter.press('Enter');
+  // These tasks are beyond the ones that the unfiltered page lists.
+  assert.equal((await matchingTasks(11)).at(-1), 'region-59');
+  await filter.fill('c');
+  await filter.press('Enter');
+  assert.deepEqual(await matchingTasks(1), ['region-60']);
+  await filter.fill('open');
+  await filter.press('Enter');
+  assert.deepEqual((await matchingTasks(60)).slice(9, 11), ['region-9', 'region-10']);
+});
+
+check('problems include penalized workers and unserved tasks', async () => {
+  await local.set('/store/backoff/a', JSON.stringify({ stage: 'probation' }));
+  await local.createAll(['/idle', '/idle/tasks']);
+  await local.create('/idle/tasks/<img>', JSON.stringify({ state: 'offline', worker: null, epoch: 1 }));
+  await page.getByRole('link', { name: 'Ensemble' }).click();
+  await problem('Worker d of /store is backed off').getByText('it keeps crashing').waitFor();
+  await problem('Worker a of /store is on probation').waitFor();
+  await problem('Cluster /idle has no master').waitFor();
+  await problem('1 task of /idle is unserved').getByText('<img> is offline').waitFor();
+  // A drain is intended, so it is not a problem.
+  assert.equal(await problem('Worker b').count(), 0);
+});
+
+check('problem links to the unserved tasks', async () => {
+  await problem('2 tasks of /store are unserved').getByRole('link').click();
+  assert.deepEqual(await matchingTasks(2), ['region-61', 'region-60']);
+});
+
+check('session shows what it holds and waits for', async () => {
+  await page.goto(`${url}/console#/session?id=${local.id}`);
+  for (const role of [
+    'Holds a permit of semaphore /app/db', 'Has claimed items of queue /app/mail', 'Active master of cluster /store',
+    'Worker b of cluster /store', 'Waits for lock /lock',
+  ]) await see(role);
+});
+
 check('sessions list the connections of every member', async () => {
   await page.getByRole('link', { name: 'Sessions' }).click();
   for (const client of [local, remote]) {
     await page.getByRole('row', { name: client.id }).getByText(client.address).waitFor();
   }
+  await page.getByRole('row', { name: remote.id }).getByText('Holds lock /lock').waitFor();
 });
 
 check('load shows the client and the path that cause it', async () => {
@@ -342,4 +442,14 @@ check('another origin cannot reset the statistics', async () => {
   await page.goto(`${url}/commands`);
   await page.getByRole('link', { name: 'stat_reset', exact: true }).click();
   await page.getByText('"error" : null').waitFor();
+});
+
+// This test comes last, because the ensemble does not recover from it.
+check('problems include missing members and a lost quorum', async () => {
+  servers[1].kill();
+  servers[2].kill();
+  await page.goto(`${url}/console`);
+  await problem('Server 3 is down').waitFor();
+  await problem('No quorum').getByText('Start the missing servers: 2, 3.').waitFor();
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
 });

@@ -58,7 +58,7 @@ export async function startEnsemble(program) {
       await sleep(50);
     }
   }
-  return servers;
+  return servers.map((server, at) => ({ ...server, kill: () => processes[at].kill('SIGKILL') }));
 }
 
 /** @typedef {number | string | boolean | Buffer | null} Field */

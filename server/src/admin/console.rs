@@ -1,6 +1,8 @@
 //! Data for the web console: the ensemble, sessions and znodes. Numbers too large for JavaScript
 //! are sent as strings. [`recipes`](super::recipes) detects which recipes the znodes belong to.
 
+mod health;
+pub(super) mod natural;
 mod page;
 mod search;
 pub(crate) mod sessions;
@@ -9,6 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_proto::{Id, SessionId, Zxid, path};
 
+pub(crate) use self::health::health;
+use self::natural::Natural;
 use self::page::{PAGE_ROWS, first};
 pub(crate) use self::search::search;
 use super::access::may_read;
@@ -157,13 +161,13 @@ pub(crate) fn branch(
 /// Returns up to `count` children after `after`, sorted by name; none unless `readable`.
 fn children(tree: &Tree, node: &Node, readable: bool, after: Option<&str>, count: usize) -> Json {
     let all = tree.children(node).take_while(|_| readable);
-    let names = all.map(|child| (path::name(child.path()), child.path()));
-    let later = names.filter(|(name, _)| after.is_none_or(|after| *name > after));
+    let names = all.map(|child| (Natural(path::name(child.path())), child.path()));
+    let later = names.filter(|(name, _)| after.is_none_or(|after| *name > Natural(after)));
     let page = first(later, count + 1);
     let rows = page.iter().take(count).filter_map(|(name, path)| {
         let child = tree.get(path)?;
         Some(object! {
-            "name": *name,
+            "name": name.0,
             "children": child.child_count(),
             "bytes": child.data().map_or(0, <[u8]>::len),
             "ephemeral": Tree::is_ephemeral(child),

@@ -1,7 +1,10 @@
 //! Searches the tree for recipes, for the console.
 
+mod budget;
 mod cluster;
+mod holdings;
 mod readable;
+mod survey;
 
 use std::collections::{HashSet, VecDeque};
 
@@ -9,7 +12,10 @@ use quorate_proto::recipes::names::READY;
 use quorate_proto::recipes::{Kind, List, Participant, Recipe, recognize};
 use quorate_proto::{Id, path};
 
+pub(crate) use self::holdings::Holdings;
 use self::readable::{MAX_SHOWN, MAX_ZNODES, Readable, ZNODES_PER_TREE_LOCK};
+pub(crate) use self::survey::clusters;
+use super::console::natural;
 use super::console::sessions::Clients;
 use super::four_letter_words;
 use super::json::{Json, object};
@@ -23,12 +29,13 @@ const MAX_RECIPES: usize = 200;
 const BARRIER: Kind = Kind::new("Barrier", "", "Closed; waiting");
 
 /// Returns the recipes at and below `path` that these identities may read, or `None` if the znode
-/// does not exist.
+/// does not exist. Clusters list only the tasks that match `task_filter`.
 pub(crate) fn recipes(
     service: &Service,
     ids: &[Id<'static>],
     clients: &Clients,
     path: &str,
+    task_filter: &str,
 ) -> Option<Json> {
     service.tree().get(path)?;
     let mut search = Search {
@@ -40,10 +47,13 @@ pub(crate) fn recipes(
     };
     let complete = search.walk(path);
     search.find_barriers(path);
-    search.found.sort_by(|a, b| a.path.cmp(&b.path));
+    search
+        .found
+        .sort_by(|a, b| natural::compare(&a.path, &b.path));
     let cards = search.found.iter().map(|recipe| {
         let is_cluster = recipe.kind == Kind::CLUSTER;
-        let cluster = is_cluster.then(|| cluster::describe(service, ids, &recipe.path));
+        let cluster =
+            is_cluster.then(|| cluster::describe(service, ids, &recipe.path, task_filter));
         card(recipe, clients).and(object! { "cluster": cluster })
     });
     Some(object! { "recipes": Json::list(cards), "complete": complete })

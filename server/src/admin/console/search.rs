@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use quorate_proto::{Id, path};
 
+use super::natural::{self, Natural};
 use super::page::PAGE_ROWS;
 use crate::admin::access::may_read;
 use crate::admin::json::{Json, object};
@@ -17,7 +18,7 @@ const ZNODES_PER_TREE_LOCK: usize = 2000;
 /// Returns the first znodes that match `filter` and that these identities may list, sorted by path.
 pub(crate) fn search(service: &Service, ids: &[Id<'static>], filter: &str) -> Json {
     let mut filter = Filter::new(filter);
-    let (mut found, mut total) = (BTreeSet::<String>::new(), 0_usize);
+    let (mut found, mut total) = (BTreeSet::new(), 0_usize);
     let (mut left, mut scanned) = (VecDeque::from(["/".to_owned()]), 0);
     while !left.is_empty() && scanned < MAX_ZNODES {
         let tree = service.tree();
@@ -40,13 +41,15 @@ pub(crate) fn search(service: &Service, ids: &[Id<'static>], filter: &str) -> Js
             }
         }
     }
-    object! { "paths": Json::list(found), "total": total, "complete": left.is_empty() }
+    let paths = found.into_iter().map(|path| path.0);
+    object! { "paths": Json::list(paths), "total": total, "complete": left.is_empty() }
 }
 
 /// Adds a path if it belongs on the first page.
-fn keep_first(page: &mut BTreeSet<String>, path: &str) {
-    if page.len() < PAGE_ROWS || page.last().is_some_and(|last| path < last.as_str()) {
-        page.insert(path.to_owned());
+fn keep_first(page: &mut BTreeSet<Natural<String>>, path: &str) {
+    let is_earlier = |last: &Natural<String>| natural::compare(path, &last.0).is_lt();
+    if page.len() < PAGE_ROWS || page.last().is_some_and(is_earlier) {
+        page.insert(Natural(path.to_owned()));
     }
     if page.len() > PAGE_ROWS {
         page.pop_last();

@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_proto::SessionId;
+use quorate_proto::{Id, SessionId};
 
+use super::natural::Natural;
 use super::page::{PAGE_ROWS, first};
 use crate::admin::connections::operation;
 use crate::admin::json::{Json, object};
+use crate::admin::recipes::Holdings;
 use crate::admin::session_watches;
 use crate::membership::ServerId;
 use crate::pipeline::Service;
@@ -101,15 +103,27 @@ impl Clients {
 }
 
 /// Returns a page of sessions with ids greater than `after`, sorted by id.
-pub(crate) fn page(service: &Service, clients: &Clients, after: Option<SessionId>) -> Json {
+pub(crate) fn page(
+    service: &Service,
+    ids: &[Id<'static>],
+    clients: &Clients,
+    after: Option<SessionId>,
+) -> Json {
     let tree = service.tree();
-    let ids = tree.sessions().map(|(id, _)| id);
-    let later = ids.filter(|id| after.is_none_or(|after| *id > after));
+    let all = tree.sessions().map(|(id, _)| id);
+    let later = all.filter(|id| after.is_none_or(|after| *id > after));
     let page = first(later, PAGE_ROWS + 1);
-    let rows = page.iter().take(PAGE_ROWS);
+    let total = tree.sessions().len();
+    let shown = page.iter().take(PAGE_ROWS);
+    let rows: Vec<_> = shown
+        .map(|&id| (id, describe(&tree, clients, id)))
+        .collect();
+    drop(tree);
+    let mut holdings = Holdings::new(service, ids);
+    let rows = rows.into_iter().map(|(id, row)| row.and(holdings.of(id)));
     object! {
-        "total": tree.sessions().len(),
-        "sessions": Json::list(rows.map(|id| describe(&tree, clients, *id))),
+        "total": total,
+        "sessions": Json::list(rows),
         "more": page.len() > PAGE_ROWS,
         "unavailable": clients.unavailable(),
     }
@@ -119,6 +133,7 @@ pub(crate) fn page(service: &Service, clients: &Clients, after: Option<SessionId
 /// `None` if the session does not exist.
 pub(crate) fn details(
     service: &Service,
+    ids: &[Id<'static>],
     clients: &Clients,
     id: SessionId,
     after: Option<&str>,
@@ -128,14 +143,17 @@ pub(crate) fn details(
     if tree.session_timeout(id).is_none() && clients.get(id).is_none() {
         return None;
     }
-    let paths = tree.ephemerals(id).map(Node::path);
-    let later = paths.filter(|path| after.is_none_or(|after| *path > after));
+    let paths = tree.ephemerals(id).map(Node::path).map(Natural);
+    let later = paths.filter(|path| after.is_none_or(|after| *path > Natural(after)));
     let page = first(later, PAGE_ROWS + 1);
-    Some(describe(&tree, clients, id).and(object! {
-        "paths": Json::list(page.iter().take(PAGE_ROWS).copied()),
-        "more": page.len() > PAGE_ROWS,
+    let has_more = page.len() > PAGE_ROWS;
+    let details = describe(&tree, clients, id).and(object! {
+        "paths": Json::list(page.into_iter().take(PAGE_ROWS).map(|path| path.0)),
+        "more": has_more,
         "unavailable": clients.unavailable(),
-    }))
+    });
+    drop(tree);
+    Some(details.and(Holdings::new(service, ids).of(id)))
 }
 
 fn describe(tree: &Tree, clients: &Clients, id: SessionId) -> Json {

@@ -9,6 +9,7 @@ use quorate_proto::{Id, SessionId, path};
 use serde_json::Value;
 
 use super::readable::{MAX_SHOWN, Readable, ZNODES_PER_TREE_LOCK};
+use crate::admin::console::natural::Natural;
 use crate::admin::json::{Json, object};
 use crate::pipeline::Service;
 
@@ -17,9 +18,13 @@ const STATES: [&str; 5] = ["offline", "opening", "open", "closing", "removing"];
 const MAX_WORKERS: usize = 1000;
 /// The size above which a znode is not taken for a task or a worker.
 const MAX_RECORD_BYTES: usize = 16 << 10;
+/// The filter that selects the tasks that no worker serves.
+pub(super) const UNSERVED: &str = "unserved";
+/// The time for which a task may be opening or closing before it counts as unserved.
+const MAX_TRANSIT_MILLIS: u64 = 60_000;
 
-/// Returns the workers, the number of tasks in each state, and the first tasks.
-pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Json {
+/// Returns the workers, the number of tasks in each state, and the first tasks that match `filter`.
+pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filter: &str) -> Json {
     let now = service.clock.time_of_day().unsigned_abs();
     let cluster = Cluster {
         service,
@@ -30,6 +35,8 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
     let mut states = BTreeMap::<&str, usize>::new();
     let live = cluster.names(WORKERS).into_iter();
     let mut assigned: HashMap<_, usize> = live.map(|name| (name, 0)).collect();
+    let filter = filter.to_ascii_lowercase();
+    let mut matching = 0_usize;
     let mut first = BTreeMap::new();
     cluster.for_each(TASKS, |name, data, meta| {
         let task: TaskRecord<String> = serde_json::from_slice(data).unwrap_or_default();
@@ -41,8 +48,25 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
             None => {}
         }
         *states.entry(state).or_default() += 1;
+        let is_match = if filter == UNSERVED {
+            let age = now.saturating_sub(meta.mtime.unsigned_abs());
+            is_unserved(&task, state, age)
+        } else {
+            let worker = task.worker.as_deref().map(worker_id);
+            state == filter
+                || worker.is_some_and(|id| id.eq_ignore_ascii_case(&filter))
+                || name.to_ascii_lowercase().contains(&filter)
+        };
+        if !is_match {
+            return;
+        }
+        matching += 1;
         // The tasks that need attention come first.
-        let rank = (state == "open", task.failure.is_none(), name.to_owned());
+        let rank = (
+            state == "open",
+            task.failure.is_none(),
+            Natural(name.to_owned()),
+        );
         first.insert(rank, (state, task, meta.mtime));
         if first.len() > MAX_SHOWN {
             first.pop_last();
@@ -50,7 +74,7 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
     });
     let tasks = first.into_iter().map(|((.., name), (state, task, since))| {
         object! {
-            "name": name,
+            "name": name.0,
             "state": state,
             "worker": task.worker.as_deref().map(worker_id),
             "since": since,
@@ -66,7 +90,17 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str) -> Js
         "workers": Json::list(workers.into_values().take(MAX_WORKERS)),
         "task_count": states.values().sum::<usize>(),
         "states": Json::object(states),
+        "matching": matching,
         "tasks": Json::list(tasks),
+    }
+}
+
+/// Returns whether a task is out of service for another reason than an ordinary move or removal.
+fn is_unserved(task: &TaskRecord<String>, state: &str, age_millis: u64) -> bool {
+    match state {
+        "offline" | "orphaned" => true,
+        "opening" | "closing" => task.failure.is_some() || age_millis > MAX_TRANSIT_MILLIS,
+        _ => false,
     }
 }
 
@@ -91,7 +125,7 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     /// Returns the live workers, and the absent ones that are drained or backed off, by name.
-    fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<String, Json> {
+    fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<Natural<String>, Json> {
         let drained = BTreeSet::from_iter(self.names(DRAINED));
         let backoffs = self.backoffs();
         let state = |id: &str, is_starting| match backoffs.get(id) {
@@ -110,7 +144,7 @@ impl Cluster<'_> {
         let absent = |id: &String| {
             let state = format!("{}, absent", state(id, false));
             let row = object! { "id": id.as_str(), "state": state, "backoff": backoff(id) };
-            (id.clone(), row)
+            (Natural(id.clone()), row)
         };
         let backed_off = backoffs.keys().filter(|id| backoff(id).is_some());
         let known = drained.iter().chain(backed_off);
@@ -128,8 +162,8 @@ impl Cluster<'_> {
                 "load": worker["load"].as_u64(),
                 "tasks": assigned.get(name).copied().unwrap_or(0),
             };
-            workers.remove(id);
-            workers.insert(name.to_owned(), row);
+            workers.remove(&Natural(id.to_owned()));
+            workers.insert(Natural(name.to_owned()), row);
         });
         workers
     }

@@ -32,6 +32,11 @@ impl<'a> Readable<'a> {
         self.tree.get(path).filter(|node| self.is_readable(node))
     }
 
+    /// Returns the number of children that may be listed.
+    pub(super) fn child_count(&self, path: &str) -> usize {
+        self.node(path).map_or(0, Node::child_count)
+    }
+
     fn is_readable(&self, node: &Node) -> bool {
         may_read(self.service, &self.tree, node, self.ids)
     }

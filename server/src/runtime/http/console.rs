@@ -28,6 +28,7 @@ pub(super) fn page(path: &str) -> Option<Response<Body>> {
         "/console/editor.js" => (SCRIPT, include_str!("console/editor.js")),
         "/console/elements.js" => (SCRIPT, include_str!("console/elements.js")),
         "/console/load.js" => (SCRIPT, include_str!("console/load.js")),
+        "/console/problems.js" => (SCRIPT, include_str!("console/problems.js")),
         "/console/recipes.js" => (SCRIPT, include_str!("console/recipes.js")),
         "/console/server.js" => (SCRIPT, include_str!("console/server.js")),
         "/console/sessions.js" => (SCRIPT, include_str!("console/sessions.js")),
@@ -55,6 +56,11 @@ pub(super) async fn answer(
         Some("members") => Some(members::ask(service).await),
         Some("history") => Some(history.json()),
         Some("ensemble") => Some(inspect(service, console::ensemble).await?),
+        Some("health") => {
+            let others = members::query_all(service, "mntr").await;
+            Some(inspect(service, move |at| console::health(at, others)).await?)
+        }
+        Some("clusters") => Some(inspect(service, move |at| recipes::clusters(at, &ids)).await?),
         Some("load") => Some(loads(service).await?),
         Some("znode") => {
             let znode = move |at: &Service| console::znode(at, &ids, &path, after.as_deref());
@@ -69,9 +75,10 @@ pub(super) async fn answer(
             Some(inspect(service, move |at| console::search(at, &ids, &filter)).await?)
         }
         Some("recipes") => {
+            let task_filter = parameter(head, "tasks").unwrap_or_default();
             let clients = clients(service).await?;
             inspect(service, move |at| {
-                recipes::recipes(at, &ids, &clients, &path)
+                recipes::recipes(at, &ids, &clients, &path, &task_filter)
             })
             .await?
         }
@@ -80,10 +87,10 @@ pub(super) async fn answer(
                 clients(service).await?,
                 after.as_deref().and_then(SessionId::parse),
             );
-            Some(inspect(service, move |at| sessions::page(at, &clients, after)).await?)
+            Some(inspect(service, move |at| sessions::page(at, &ids, &clients, after)).await?)
         }
         Some("session") => match parameter(head, "id").as_deref().and_then(SessionId::parse) {
-            Some(id) => session(service, id, after).await?,
+            Some(id) => session(service, ids, id, after).await?,
             None => None,
         },
         _ => None,
@@ -125,6 +132,7 @@ async fn clients(service: &Arc<Service>) -> Result<Clients, Response<Body>> {
 /// Returns a session with its watches, which only the member that it is connected to knows.
 async fn session(
     service: &Arc<Service>,
+    ids: Arc<[Id<'static>]>,
     id: SessionId,
     after: Option<String>,
 ) -> Result<Option<Json>, Response<Body>> {
@@ -140,7 +148,7 @@ async fn session(
         }
         None => None,
     };
-    let details = move |at: &Service| sessions::details(at, &clients, id, after.as_deref());
+    let details = move |at: &Service| sessions::details(at, &ids, &clients, id, after.as_deref());
     let details = inspect(service, details).await?;
     Ok(details.map(|details| details.and(object! { "watches": watches.map(sessions::watches) })))
 }

@@ -1,4 +1,4 @@
-//! The data behind the console's tree and session pages. `tests/console` tests the pages.
+//! The data behind the console's pages. `tests/console` tests the pages.
 
 use std::net::SocketAddr;
 
@@ -26,6 +26,12 @@ fn show(admin: SocketAddr, what: &str) -> Value {
     get_as_operator(admin, &format!("/console/data/{what}"))
         .is(200)
         .json()
+}
+
+/// Returns one field of each row.
+fn column(rows: &Value, field: &str) -> Vec<Value> {
+    let rows = rows.as_array().unwrap().iter();
+    rows.map(|row| row[field].clone()).collect()
 }
 
 /// Returns the admin port of the first member.
@@ -140,6 +146,65 @@ fn console_filter_and_branches_respect_acls() {
         json!(["/Jobs", "/Jobs/a/job-1"])
     );
     assert_eq!(limited("branch?path=/closed")["children"], json!([]));
+}
+
+#[test]
+fn console_problems_and_holdings_respect_acls() {
+    let (_server, clients, admin) = server_with_admin(with_console);
+    let mut owner = connect(clients);
+    assert_eq!(owner.authenticate("digest", b"owner:a"), OK);
+    assert_eq!(owner.ask(OpCode::Create, &mine("/closed")), OK);
+    for path in ["/closed/election", "/open", "/open/election", "/partly"] {
+        assert_eq!(owner.create(path, b"", 0), OK);
+    }
+    assert_eq!(owner.ask(OpCode::Create, &mine("/partly/election")), OK);
+    for path in ["/closed/tasks", "/open/tasks", "/partly/tasks"] {
+        assert_eq!(owner.create(path, b"", 0), OK);
+    }
+    create_ephemeral(&mut owner, "/open/election/a-latch-0000000000");
+    create_ephemeral(&mut owner, "/partly/election/a-latch-0000000000");
+    let mut operator = connect(clients);
+    assert_eq!(operator.authenticate("digest", b"operator:b"), OK);
+    let root = SetAclRequest {
+        path: "/",
+        acl: mine("/").acl,
+        version: -1,
+    };
+    assert_eq!(operator.ask(OpCode::SetAcl, &root), OK);
+
+    let paths = |credential: &str, what: &str, list: &str| {
+        let route = format!("/console/data/{what}");
+        let found = ask(admin, "GET", &route, credential, b"").is(200).json();
+        column(&found[list], "path")
+    };
+    let limited = "Authorization: digest operator:b\r\n";
+    assert_eq!(
+        paths(OPERATOR, "clusters", "clusters"),
+        ["/closed", "/open", "/partly"]
+    );
+    assert_eq!(paths(limited, "clusters", "clusters"), ["/open"]);
+    let session = format!("session?id={:#x}", owner.session().id);
+    assert_eq!(paths(OPERATOR, &session, "recipes"), ["/open", "/partly"]);
+    assert_eq!(paths(limited, &session, "recipes"), ["/open"]);
+}
+
+#[test]
+fn console_sorts_and_pages_names_by_the_value_of_their_numbers() {
+    let (_server, clients, admin) = server_with_admin(with_console);
+    let mut client = connect(clients);
+    let huge = format!("s{}", "9".repeat(40));
+    let names = [
+        "s", "s-1", "s0", "s00", "s2", "s2-9", "s2-10", "s2a", "s02", "s10", "s19", "s100", &huge,
+        "sa",
+    ];
+    assert_eq!(client.create("/p", b"", 0), OK);
+    for name in names.iter().rev() {
+        assert_eq!(client.create(&format!("/p/{name}"), b"", 0), OK);
+    }
+    for (at, name) in names.iter().enumerate() {
+        let page = show(admin, &format!("znode?path=/p&after={name}"));
+        assert_eq!(column(&page["children"], "name"), &names[at + 1..]);
+    }
 }
 
 #[test]

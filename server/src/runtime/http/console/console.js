@@ -63,6 +63,7 @@ async function show(arrived) {
 async function arrive(view) {
   nav.hidden = element('leave').hidden = false;
   reveal();
+  main.querySelector('.target')?.scrollIntoView({ block: 'center' });
   for (const link of /** @type {HTMLCollectionOf<HTMLAnchorElement>} */ (nav.children)) {
     if (link.hash === `#/${view === 'session' ? 'sessions' : view}`) {
       link.setAttribute('aria-current', 'page');

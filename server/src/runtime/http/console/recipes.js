@@ -1,25 +1,32 @@
 // The recipes view: a card for each lock, election, queue, cluster and so on.
 
-import { age, finder, link, make, number, quiet, sessionLink, table, time, visible } from './elements.js';
+import { age, finder, link, make, number, quiet, sessionLink, table, time, url, visible } from './elements.js';
 import { ask } from './server.js';
 
 /** The recipes whose znode names are meaningful to people. */
 const NAMED = ['Group', 'Partitioner', 'Queue', 'Service'];
 
+/**
+ * Returns whether a worker is backed off or on probation.
+ * @param {any} worker
+ */
+export const isPenalized = (worker) => Boolean(worker.backoff) || worker.state === 'on probation';
+
 /** @param {import('./elements.js').Parameters} parameters */
-export async function recipes({ path }) {
-  const found = await ask('recipes', { path });
+export async function recipes({ path, tasks: filter = '' }) {
+  const found = await ask('recipes', { path, tasks: filter });
+  const cards = found.recipes.map((/** @type {any} */ recipe) => card(recipe, filter));
   return [
     make('h2', {}, 'Recipes'),
     finder('recipes', path, 'Under path'),
-    found.recipes.length ? make('ul', { class: 'cards' }, found.recipes.map(card))
+    cards.length ? make('ul', { class: 'cards' }, cards)
       : quiet('No locks, elections, barriers, groups, queues or clusters were found under this path.'),
     found.complete ? '' : quiet('The scan was truncated. Enter a more specific path.'),
   ];
 }
 
-/** @param {any} recipe */
-function card(recipe) {
+/** @param {any} recipe @param {string} filter */
+function card(recipe, filter) {
   const isNamed = NAMED.includes(recipe.kind);
   const isIdle = !recipe.holding && !recipe.waiting && !recipe.idle;
   const idle = recipe.cluster ? make('p', { class: 'bad' }, 'No master is running, so no tasks are assigned.') : quiet('Idle');
@@ -30,7 +37,7 @@ function card(recipe) {
     list(recipe.titles[0], recipe.holding, recipe.holders, isNamed),
     list(recipe.titles[1], recipe.waiting, recipe.line, isNamed),
     list('Waiting consumers', recipe.idle, recipe.consumers, false),
-    recipe.cluster && [workers(recipe.cluster), tasks(recipe.cluster)]);
+    recipe.cluster && [workers(recipe.cluster), tasks(recipe, filter)]);
 }
 
 /**
@@ -58,12 +65,18 @@ function participant(row, isNamed) {
     make('div', { class: 'quiet' }, details.map((detail, at) => [at ? ' · ' : '', detail])));
 }
 
+/** @param {any} worker */
+function workerColor(worker) {
+  if (isPenalized(worker)) return 'caution';
+  return worker.state === 'live' ? 'good' : null;
+}
+
 /** @param {any} cluster */
 const workers = (cluster) => [
   make('p', {}, `Workers (${number(cluster.worker_count)})`),
   cluster.worker_count ? table('Workers', [
     ['Worker', (row) => visible(row.id)],
-    ['State', (row) => make('span', { class: row.state === 'live' && 'good' }, row.state)],
+    ['State', (row) => make('span', { class: workerColor(row) }, row.state)],
     ['Address', (row) => visible(row.address ?? '')],
     ['Tasks', (row) => number(row.tasks), true],
     ['Capacity', (row) => number(row.capacity), true],
@@ -74,12 +87,32 @@ const workers = (cluster) => [
   more(cluster.worker_count, cluster.workers),
 ];
 
-/** @param {any} cluster */
-function tasks(cluster) {
+/**
+ * Creates the form that filters a cluster's tasks. The server applies the filter, because it sends only the first tasks.
+ * @param {string} path
+ * @param {string} filter
+ */
+function taskFilter(path, filter) {
+  const input = /** @type {HTMLInputElement} */ (make('input', {
+    type: 'search', value: filter, placeholder: 'Name, worker, state or "unserved"', 'aria-label': 'Task filter',
+    autocapitalize: 'none', spellcheck: 'false',
+  }));
+  const form = make('form', { class: filter ? 'line target' : 'line' }, input, make('button', { type: 'submit' }, 'Filter'));
+  form.addEventListener('submit', (event) => {
+    event.preventDefault();
+    location.hash = url('recipes', { path, tasks: input.value.trim() });
+  });
+  return form;
+}
+
+/** @param {any} recipe @param {string} filter */
+function tasks({ path, cluster }, filter) {
   const states = Object.entries(cluster.states).map(([state, count]) => `${number(count)} ${state}`);
   return [
     make('p', {}, `Tasks (${states.join(', ') || 0})`),
-    cluster.task_count ? table('Tasks', [
+    cluster.task_count ? taskFilter(path, filter) : '',
+    filter ? quiet(`The filter matches ${number(cluster.matching)} of ${number(cluster.task_count)} tasks.`) : '',
+    cluster.matching ? table('Tasks', [
       ['Task', (row) => visible(row.name)],
       ['State', (row) => make('span', { class: row.state === 'open' ? 'good' : 'bad' }, row.state)],
       ['Worker', (row) => visible(row.worker ?? '')],
@@ -89,6 +122,6 @@ function tasks(cluster) {
       ['Retry at', (row) => time(row.retry_at)],
       ['Last error', (row) => visible(row.error ?? '')],
     ], cluster.tasks) : '',
-    more(cluster.task_count, cluster.tasks),
+    more(cluster.matching, cluster.tasks),
   ];
 }

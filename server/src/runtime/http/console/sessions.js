@@ -2,12 +2,49 @@
 
 import {
   button, bytes, confirmation, duration, link, make, number, numbers, operation, pager, quiet, sessionLink, table, time,
-  unavailable, url,
+  unavailable, url, visible,
 } from './elements.js';
 import { identities, reports } from './load.js';
 import { ask, askIfExists, closeSession } from './server.js';
 
 /** @typedef {import('./elements.js').Parameters} Parameters */
+
+/** The number of roles that the list of sessions shows for each. */
+const MAX_LISTED_ROLES = 3;
+
+/** The terms for a holder and a waiter, in the recipes that are not simply held or waited for. */
+const ROLES = new Map([
+  ['Cluster', ['Active master of', 'Standby master of']],
+  ['Double barrier', ['Has entered', 'Waits to enter']],
+  ['Election', ['Leader of', 'Candidate in']],
+  ['Group', ['Member of']],
+  ['Job', ['Runs', 'Waits for']],
+  ['Lease', ['Updates', 'Waits for']],
+  ['Partitioner', ['Holds items of']],
+  ['Queue', ['Has claimed items of', 'Waits for']],
+  ['Semaphore', ['Holds a permit of', 'Waits for']],
+  ['Service', ['Instance of']],
+]);
+
+/** @param {any} recipe */
+function role({ kind, waiting, worker }) {
+  if (worker !== null) return `Worker ${visible(worker)} of`;
+  const [holder, waiter] = ROLES.get(kind) ?? ['Holds', 'Waits for'];
+  return waiting ? waiter : holder;
+}
+
+/**
+ * Lists what a session holds, and then what it waits for.
+ * @param {{id: string, recipes: any[], recipes_complete: boolean}} row
+ * @param {number} limit
+ */
+function roles({ id, recipes, recipes_complete: isComplete }, limit) {
+  const items = recipes.slice(0, limit).map((recipe) =>
+    make('li', {}, `${role(recipe)} ${recipe.kind.toLowerCase()} `, link('recipes', recipe.path, recipe.path)));
+  if (recipes.length > limit) items.push(make('li', {}, sessionLink(id, `and ${number(recipes.length - limit)} more`)));
+  if (!isComplete) items.push(make('li', { class: 'quiet' }, 'There are too many znodes to examine them all.'));
+  return items.length ? make('ul', { class: 'roles' }, items) : '';
+}
 
 /**
  * Returns a session's client address, or why it has none.
@@ -26,6 +63,7 @@ export async function sessions({ after }) {
     table('Sessions', [
       ['Session', (row) => sessionLink(row.id)],
       ['Client', (row) => client(row, page.unavailable)],
+      ['Recipes', (row) => roles(row, MAX_LISTED_ROLES)],
       ['Server', (row) => row.server ? String(row.server) : '', true],
       ['Timeout', (row) => duration(row.timeout), true],
       ['Ephemerals', (row) => row.ephemerals ? sessionLink(row.id, number(row.ephemerals)) : '0', true],
@@ -84,6 +122,8 @@ export async function session({ id = '', after }) {
       ['Sent', traffic && bytes(traffic.bytes_sent)],
     ]),
     closer(shown),
+    make('h3', {}, 'Recipes'),
+    roles(shown, Infinity) || quiet('The session takes part in no recipe that you may read.'),
     make('div', { class: 'columns' },
       make('section', {},
         make('h3', {}, `Ephemeral znodes: ${number(shown.ephemerals)}`),

@@ -2,6 +2,7 @@
 
 import { bytes, chart, duration, make, number, numbers, table } from './elements.js';
 import { load } from './load.js';
+import { isLagging, MIN_FREE_BYTES, MISSING, problems } from './problems.js';
 import { recipes } from './recipes.js';
 import { ask } from './server.js';
 import { session, sessions } from './sessions.js';
@@ -9,9 +10,6 @@ import { tree } from './tree.js';
 
 /** @typedef {import('./elements.js').Child} Child */
 /** @typedef {import('./elements.js').Parameters} Parameters */
-
-/** The states in which a member cannot serve clients. */
-const BAD = ['down', 'looking', 'not connected'];
 
 /**
  * Merges the configured members with the status that each reports.
@@ -23,7 +21,9 @@ function membersOf({ server, members }, answers) {
     const answer = answers.find(({ id }) => id === member.id);
     if (member.me) return { ...member, ...server, state: server.mode };
     const silent = answer?.runs ? 'running' : 'down';
-    const known = ['unknown', 'not connected'].includes(member.state) ? silent : member.state;
+    // An observer that the leader does not know may be connected to a follower.
+    const isUnknown = member.state === 'unknown' || (member.state === 'not connected' && !member.votes);
+    const known = isUnknown ? silent : member.state;
     return { ...member, ...answer, state: answer?.mode || (answer?.runs === false ? 'down' : known) };
   });
   const leader = rows.find((/** @type {any} */ row) => row.state === 'leader');
@@ -36,16 +36,22 @@ function membersOf({ server, members }, answers) {
   return { rows, leader };
 }
 
-/** @param {any[]} rows */
-function quorumProblem(rows) {
-  const voters = rows.filter((row) => row.votes);
-  const running = voters.filter((row) => row.state !== 'down');
-  const needed = Math.floor(voters.length / 2) + 1;
-  const missing = voters.filter((row) => row.state === 'down').map((row) => row.id).join(', ');
-  return make('p', { class: 'problem', role: 'alert' },
-    make('strong', {}, 'No quorum: writes are unavailable. '),
-    `${running.length} of ${voters.length} voters are running; a quorum needs ${needed} that can reach each other. `,
-    missing ? `Start the missing servers: ${missing}.` : 'Check their logs for the cause.');
+/**
+ * @param {any[]} health the gauges of each server
+ * @param {number} id
+ */
+function freeSpace(health, id) {
+  const free = health.find((gauges) => gauges.id === id)?.disk_free_bytes ?? null;
+  return free === null ? '' : make('span', { class: free < MIN_FREE_BYTES && 'caution' }, bytes(free));
+}
+
+/**
+ * @param {any} row
+ * @param {string | undefined} selected the id of the member to which a problem has linked
+ */
+function memberName(row, selected) {
+  const name = row.me ? make('strong', {}, `${row.id} (this server)`) : String(row.id);
+  return make('span', { class: String(row.id) === selected && 'target' }, name);
 }
 
 /** @param {any} history */
@@ -62,23 +68,25 @@ function charts({ seconds, steps }) {
 
 /** @type {Record<string, (parameters: Parameters) => Promise<Child[]>>} */
 export const views = {
-  async ensemble() {
-    const [ensemble, answers, history] = await Promise.all([ask('ensemble'), ask('members'), ask('history')]);
+  async ensemble({ member }) {
+    const requests = ['ensemble', 'members', 'history', 'health', 'clusters'].map((what) => ask(what));
+    const [ensemble, answers, history, health, survey] = await Promise.all(requests);
     const { server } = ensemble;
     const { rows, leader } = membersOf(ensemble, answers);
     return [
-      rows.length && !leader ? quorumProblem(rows) : '',
+      problems(rows, health, survey),
       rows.length ? make('h2', {}, 'Members') : '',
       rows.length ? table('Members', [
-        ['Server', (row) => row.me ? make('strong', {}, `${row.id} (this server)`) : String(row.id)],
-        ['Role', (row) => make('span', { class: BAD.includes(row.state) ? 'bad' : 'good', title: row.why }, row.state)],
+        ['Server', (row) => memberName(row, member)],
+        ['Role', (row) => make('span', { class: MISSING.has(row.state) ? 'bad' : 'good', title: row.why }, row.state)],
         ['Voter', (row) => row.votes ? 'yes' : 'no'],
-        ['Lag (txns)', (row) => number(row.behind), true],
+        ['Lag (txns)', (row) => make('span', { class: isLagging(row) && 'caution' }, number(row.behind)), true],
+        ['Free disk space', (row) => freeSpace(health, row.id), true],
         ['Connections', (row) => row.state === 'down' ? '' : number(Number(row.connections ?? 0)), true],
         ['Version', (row) => row.version ?? ''],
         ['Address', (row) => row.address ?? ''],
       ], rows) : '',
-      make('h2', {}, rows.length ? 'This server' : 'Standalone server'),
+      make('h2', { class: member && !rows.length && 'target' }, rows.length ? 'This server' : 'Standalone server'),
       charts(history),
       numbers([
         ['Role', server.mode],
@@ -87,6 +95,7 @@ export const views = {
         [leader || !rows.length ? 'Serving for' : 'Running for', duration(server.uptime)],
         ['Znodes', number(server.znodes)],
         ['Data size', bytes(server.bytes)],
+        ['Free disk space', rows.length ? null : freeSpace(health, server.id)],
         ['Sessions', number(server.sessions)],
         ['Ephemeral znodes', number(server.ephemerals)],
         ['Local connections', number(server.connections)],
