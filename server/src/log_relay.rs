@@ -4,6 +4,7 @@
 //! full pipe, a member would stop in the middle of its work. The member's threads therefore only
 //! queue their events, and drop them while the queue is full.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -25,7 +26,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 static RELAY: LazyLock<Option<Dispatch>> = LazyLock::new(|| {
     let (queue, queued) = mpsc::channel(MAX_QUEUED_EVENTS);
     let thread = thread::Builder::new().name("quorate-log".to_owned());
-    thread.spawn(move || deliver_all(queued)).ok()?;
+    thread.spawn(move || run(queued)).ok()?;
     Some(Dispatch::new(Relay { queue }))
 });
 
@@ -68,7 +69,12 @@ enum Message {
     Flush(oneshot::Sender<()>),
 }
 
-fn deliver_all(mut queued: mpsc::Receiver<Message>) {
+fn run(mut queued: mpsc::Receiver<Message>) {
+    // A subscriber that panics once, as `println!` does on a closed pipe, loses only that event.
+    while catch_unwind(AssertUnwindSafe(|| deliver_all(&mut queued))).is_err() {}
+}
+
+fn deliver_all(queued: &mut mpsc::Receiver<Message>) {
     while let Some(message) = queued.blocking_recv() {
         match message {
             Message::Event(metadata, values) => deliver(metadata, &values),

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 const HTTP_ADDRESS: &str = "0.0.0.0:8080";
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_REQUEST_BYTES: u64 = 8192;
 const JOB_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -66,7 +67,11 @@ async fn job(client: &Client, leadership: &Leadership) -> Result<(), Failure> {
 async fn serve(replica: &Replica) -> Result<(), Failure> {
     let listener = TcpListener::bind(HTTP_ADDRESS).await?;
     loop {
-        let (stream, _) = listener.accept().await?;
+        let Ok((stream, _)) = listener.accept().await else {
+            // The process may be out of file descriptors for a moment.
+            sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
         tokio::spawn(timeout(HTTP_TIMEOUT, respond(stream, replica.clone())));
     }
 }

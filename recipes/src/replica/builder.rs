@@ -159,15 +159,23 @@ impl ReplicaBuilder {
         on_ready: oneshot::Sender<Parts>,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), ReplicaError> {
-        tokio::select! {
-            ready = member.ready() => ready.map_err(ReplicaError::Member)?,
-            () = requested(&mut stop) => return Ok(()),
-        }
-        let client = self.security.apply(self.client);
-        let client = client.session_file(self.data_dir.join(SESSION_FILE));
-        // A cancelled connect would close its session in the background, after the member has gone.
-        let connected = client.connect(&member.connect_string()).await;
-        let client = connected.map_err(ReplicaError::Client)?;
+        let builder = self.security.apply(self.client);
+        let builder = builder.session_file(self.data_dir.join(SESSION_FILE));
+        let client = loop {
+            tokio::select! {
+                biased;
+                () = requested(&mut stop) => return Ok(()),
+                ready = member.ready() => ready.map_err(ReplicaError::Member)?,
+            }
+            // A cancelled connect would close its session in the background, after the member has gone.
+            match builder.clone().connect(&member.connect_string()).await {
+                Ok(client) => break client,
+                Err(error) if member.view.is_serving() => return Err(ReplicaError::Client(error)),
+                // The member has lost its leader again.
+                Err(_) => {}
+            }
+        };
+        tracing::info!("the replica is ready");
         // If nobody waits for the start any more, a stop has been requested.
         let _ = on_ready.send((client.clone(), member.view.clone()));
         tokio::select! {

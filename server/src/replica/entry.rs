@@ -18,8 +18,10 @@ pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec
     let members = replies.values().filter_map(Reply::member);
     let newest = members.max_by_key(|it| (it.membership.version, it.is_serving));
     // Rule `join`.
-    if let Some(entry) = newest.filter(|it| it.is_serving).and_then(offer) {
-        return Ok(entry);
+    if let Some(member) = newest.filter(|it| it.is_serving)
+        && let Some(id) = member.asker_id
+    {
+        return offer(member, id);
     }
 
     // Without a leader, a replica that does not answer may know more than all the others.
@@ -29,13 +31,13 @@ pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec
 
     if let Some(member) = newest {
         // Rule `return`: the ensemble may need this voter in order to elect a leader.
-        let is_voter = member
-            .asker_id
-            .is_some_and(|id| member.membership.is_voter(id));
+        if let Some(id) = member.asker_id.filter(|id| member.membership.is_voter(*id)) {
+            return offer(member, id);
+        }
         let voters = List::of_voters(&member.membership.members);
-        let reason =
-            format!("the voters {voters} need a leader that is a `Replica` to admit this one");
-        return offer(member).filter(|_| is_voter).ok_or(vec![reason]);
+        return Err(vec![format!(
+            "the voters {voters} need a leader that is a `Replica` to admit this one"
+        )]);
     }
 
     // Rule `found`.
@@ -50,8 +52,14 @@ pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec
     }
 }
 
-fn offer(member: &MemberState) -> Option<Entry> {
-    Some(Entry::Join(member.asker_id?, member.membership.clone()))
+fn offer(member: &MemberState, id: ServerId) -> Result<Entry, Vec<String>> {
+    // Only a voter can lead, so no other replica could pass the data on to this one.
+    if member.membership.is_quorum(|voter| voter == id) {
+        let reason = "this replica was the only voter, and has lost its data. Back up another \
+                      replica, and restore that onto new disks, as the guide describes";
+        return Err(vec![reason.to_owned()]);
+    }
+    Ok(Entry::Join(id, member.membership.clone()))
 }
 
 fn require_none(obstacles: impl Iterator<Item = String>) -> Result<(), Vec<String>> {

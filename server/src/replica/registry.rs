@@ -8,7 +8,10 @@ use super::write::Write;
 use crate::membership::{Members, ServerId};
 use crate::tree::Tree;
 
-const PATH: &str = "/zookeeper/replicas";
+/// The ACL of its parent keeps clients from creating or deleting it.
+const PATH: &str = "/zookeeper/config/replicas";
+/// The lower ids are left to the lists of `Config::embedded`, whose former members are not recorded.
+pub(super) const FIRST_ID: ServerId = ServerId(101);
 
 /// The registry as one member sees it.
 pub(super) struct Registry<'a> {
@@ -41,7 +44,7 @@ impl<'a> Registry<'a> {
     /// Returns the write that gives a new id to `address`.
     pub(super) fn admit(&self, address: &Address) -> Option<Write> {
         let mut all = self.all();
-        let last = all.servers.keys().next_back()?.0;
+        let last = all.servers.keys().next_back()?.0.max(FIRST_ID.0 - 1);
         // A session id contains only the lowest byte of its server's id.
         let is_free = |id: &i64| self.members.servers.keys().all(|it| it.0 % 256 != id % 256);
         let id = (1..=256)

@@ -2,12 +2,12 @@
 
 use super::entry::Entry;
 use super::list::Address;
+use super::registry::FIRST_ID;
+use super::status::{Replies, Reply};
 use crate::config::Embedding;
 use crate::config::embedded::directory::Directory;
 use crate::membership::{Members, ServerId};
 use crate::storage::StorageError;
-
-const FOUNDER: ServerId = ServerId(1);
 
 /// The identity with which a replica's member starts. It never depends on the list.
 #[derive(Debug, Clone)]
@@ -23,9 +23,13 @@ pub struct Seat {
 impl Seat {
     /// Reads the seat from a directory; `None` if the replica is new.
     pub fn read(directory: &Directory) -> Result<Option<Seat>, StorageError> {
-        let Some((lines, _)) = directory.lines()? else {
+        let Some((lines, embedding)) = directory.lines()? else {
             return Ok(None);
         };
+        if embedding == Embedding::Fixed && !directory.has_data()? {
+            // No member has ever run with that list.
+            return Ok(None);
+        }
         let id = directory.owner()?.and_then(|text| text.parse().ok());
         let Some((&id, own)) = id.and_then(|id| lines.servers.get_key_value(&ServerId(id))) else {
             return Err(StorageError::Content {
@@ -51,7 +55,7 @@ impl Seat {
                 if !directory.has_data()? {
                     directory.allow_new_database()?;
                 }
-                Seat::among(Members::default(), FOUNDER, address)
+                Seat::among(Members::default(), FIRST_ID, address)
             }
             Entry::Join(id, membership) => {
                 // This overrides the lines, in which the replica would count itself as a voter.
@@ -66,6 +70,12 @@ impl Seat {
     /// Writes the settings for the member's start.
     pub fn store(&self, directory: &Directory) -> Result<(), StorageError> {
         directory.store(self.id, &self.lines, Embedding::Replica)
+    }
+
+    /// Returns whether another replica has this seat's id or address for someone else.
+    pub(crate) fn is_contested(&self, replies: &Replies) -> bool {
+        let mut members = replies.values().filter_map(Reply::member);
+        members.any(|it| it.contradicts(self.id, &self.address))
     }
 
     fn among(mut lines: Members, id: ServerId, address: Address) -> Seat {

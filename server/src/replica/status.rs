@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use super::list::{Address, List};
 use crate::membership::{Membership, ServerId};
+use crate::zab::EnsembleId;
 
 /// The outcome of one inquiry per replica.
 pub type Replies = BTreeMap<Address, Reply>;
@@ -37,12 +38,21 @@ pub struct Status {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberState {
     pub(super) id: ServerId,
+    pub(super) ensemble_id: EnsembleId,
     pub(super) is_serving: bool,
     /// The leader and its synchronized followers; empty unless the member leads.
     pub(super) connected: Vec<ServerId>,
     /// The id that the ensemble has recorded for the replica that asks.
     pub(super) asker_id: Option<ServerId>,
     pub(super) membership: Membership,
+}
+
+impl MemberState {
+    /// Returns whether the membership pairs this id with another address, or the reverse.
+    pub(super) fn contradicts(&self, id: ServerId, address: &Address) -> bool {
+        let mut servers = self.membership.members.servers.iter();
+        servers.any(|(other, member)| (*other == id) != (Address::of(member) == *address))
+    }
 }
 
 impl Reply {
@@ -86,6 +96,7 @@ impl fmt::Display for Status {
         };
         let connected = Vec::from_iter(member.connected.iter().map(ServerId::to_string));
         writeln!(f, "id={}", member.id)?;
+        writeln!(f, "ensemble={}", member.ensemble_id)?;
         writeln!(f, "serving={}", member.is_serving)?;
         writeln!(f, "connected={}", connected.join(","))?;
         if let Some(id) = member.asker_id {
@@ -121,6 +132,8 @@ impl FromStr for Status {
             let connected = field("connected")?.split_terminator(',');
             status.member = Some(Box::new(MemberState {
                 id: id(own_id)?,
+                ensemble_id: EnsembleId::parse(field("ensemble")?)
+                    .ok_or("the answer has an invalid ensemble id")?,
                 is_serving: field("serving")? == "true",
                 connected: connected.map(id).collect::<Result<_, _>>()?,
                 asker_id: field("asker").ok().map(id).transpose()?,
@@ -138,7 +151,7 @@ mod tests {
     #[test]
     fn status_keeps_its_text_and_ignores_the_fields_of_later_releases() {
         let new = "address=a\nlist=a,b\n";
-        let member = "address=a\nlist=a,b\nid=1\nserving=true\nconnected=1,2\nasker=2\n\n\
+        let member = "address=a\nlist=a,b\nid=1\nensemble=none\nserving=true\nconnected=1,2\nasker=2\n\n\
                       server.1=a:2888:3888:participant;a:2181\nversion=100000000";
         for text in [new, member] {
             let status: Status = format!("later=x\n{text}").parse().unwrap();

@@ -60,12 +60,14 @@ impl Steward {
             connected.push(id);
             connected.extend(peer.learners().into_iter().map(|(_, id, _)| id));
         }
+        let ensemble_id = peer.ensemble_id();
         drop(peer);
         // Without a leader, the tree may contain an admission that is never committed.
         let is_registry_valid = can_change(service, &membership);
         let asker_id = Registry::read(&service.tree(), &membership.members).id_of(asker);
         let state = MemberState {
             id,
+            ensemble_id,
             is_serving: service.status.is_serving(),
             connected,
             asker_id: asker_id.filter(|id| is_registry_valid || membership.is_voter(*id)),
@@ -111,12 +113,21 @@ impl Steward {
         member: &MemberDriver<S>,
         mut replies: Replies,
     ) -> Review {
-        if !service.status.is_serving() {
-            return Review::Blocked("its member has no leader".to_owned());
-        }
         let membership = member.config();
-        if List::of_voters(&membership.members) == self.list {
+        let voters = List::of_voters(&membership.members);
+        if !service.status.is_serving() {
+            return Review::Blocked(format!(
+                "there is no leader, which needs a majority of the voters {voters}, listed or not"
+            ));
+        }
+        if voters == self.list {
             return Review::Settled;
+        }
+        if let Some(other) = self.stranger(member, &replies) {
+            return Review::Blocked(format!(
+                "{other} belongs to another ensemble than this replica, whose voters are {voters}. \
+                 Correct the list, or give the replicas of the wrong ensemble empty directories"
+            ));
         }
         let own = self.status(service, member, &self.address);
         replies.insert(self.address.clone(), Reply::Status(own));
@@ -135,6 +146,22 @@ impl Steward {
             Err(reason) => Review::Blocked(reason),
         }
     }
+
+    /// Returns a replica of another ensemble. A replica founds one if it starts with an empty
+    /// directory and a list without any member.
+    fn stranger<'a, S: Socket>(
+        &self,
+        member: &MemberDriver<S>,
+        replies: &'a Replies,
+    ) -> Option<&'a Address> {
+        let peer = member.peer();
+        let is_foreign = |other: &MemberState| {
+            other.ensemble_id.is_foreign(peer.ensemble_id())
+                || other.contradicts(peer.id(), &self.address)
+        };
+        let mut replies = replies.iter();
+        replies.find_map(|(address, reply)| is_foreign(reply.member()?).then_some(address))
+    }
 }
 
 /// The replies of all voters and listed replicas.
@@ -152,6 +179,9 @@ impl Poll<'_> {
         let mut obstacles = Vec::new();
         for address in self.list.iter() {
             match self.supporter(address) {
+                Ok(id) if listed.servers.contains_key(&id) => {
+                    obstacles.push(format!("{address} has the id of another replica"));
+                }
                 Ok(id) => listed.servers.extend([(id, address.to_member())]),
                 Err(obstacle) => obstacles.push(obstacle),
             }

@@ -86,7 +86,7 @@ impl Snapshots {
         let snapshot = thread::Builder::new().name("snapshot".to_owned());
         let thread = snapshot
             .spawn(log_relay::inherit(move || {
-                take(&storage, &service, is_urgent)
+                take(&storage, &service, is_urgent);
             }))
             .map_err(ServerError::Thread)?;
         self.running = Some(thread);

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::waiting::Waiting;
-use crate::config::{Config, ConfigError, ProblemKind};
+use crate::config::{Config, ConfigError, Embedding, ProblemKind};
 use crate::error::ServerError;
 use crate::platform;
 use crate::replica::{Address, Credentials, Directory, Entry, List, Seat, Status, enter};
@@ -29,6 +29,7 @@ impl Joining<'_> {
         let (seat, has_data) = run_blocking(read).await?;
         if let Some(seat) = seat {
             self.check_owner(&seat.address).await?;
+            self.check_takeover(&seat).await?;
             return Ok(seat);
         }
         let own = self.own_address(waiting).await?;
@@ -59,10 +60,41 @@ impl Joining<'_> {
                     "{} belongs to the replica {owner}, not to {own}",
                     self.directory.path().display()
                 ),
-                "give this replica its own directory, or an empty one",
+                "give this replica its own directory, or an empty one. A backup can move the data",
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if a directory of `Config::embedded` has the id of another replica. Those ids were
+    /// positions in a list, so a host that was replaced has the same one as its successor.
+    async fn check_takeover(&self, seat: &Seat) -> Result<(), ServerError> {
+        let directory = self.directory.clone();
+        let Some((_, Embedding::Fixed)) = run_blocking(move || Ok(directory.lines()?)).await?
+        else {
+            return Ok(());
+        };
+        let inquirer = self.inquirer(&seat.address).await?;
+        if seat.is_contested(&inquirer.ask_all(self.others(&seat.address)).await) {
+            let path = self.directory.path().display();
+            let what = format!(
+                "{path} has the id {}, which the ensemble has given to another host",
+                seat.id
+            );
+            return Err(invalid(what, "give this replica an empty directory"));
+        }
+        Ok(())
+    }
+
+    async fn inquirer(&self, own: &Address) -> Result<Inquirer, ServerError> {
+        let mut config = Config::new(self.directory.path());
+        self.credentials.apply(&mut config);
+        let own = own.clone();
+        run_blocking(move || Ok(Inquirer::new(own, &config)?)).await
+    }
+
+    fn others(&self, own: &Address) -> Vec<Address> {
+        self.list.iter().filter(|it| *it != own).cloned().collect()
     }
 
     async fn own_address(&self, waiting: &mut Waiting) -> Result<Address, ServerError> {
@@ -125,10 +157,7 @@ impl Joining<'_> {
 
     /// Asks the listed replicas until this one may enter, and meanwhile tells them that it is new.
     async fn entry(&self, own: &Address, waiting: &mut Waiting) -> Result<Entry, ServerError> {
-        let mut config = Config::new(self.directory.path());
-        self.credentials.apply(&mut config);
-        let asker = own.clone();
-        let inquirer = run_blocking(move || Ok(Inquirer::new(asker, &config)?)).await?;
+        let inquirer = self.inquirer(own).await?;
         let ip = waiting.for_own_name(own.host()).await?;
         let address = SocketAddr::new(ip, own.election_address().port);
         let listener = Listener::bind(address, None);
@@ -150,7 +179,7 @@ impl Joining<'_> {
         inquirer: &Inquirer,
         waiting: &mut Waiting,
     ) -> Result<Entry, ServerError> {
-        let others = Vec::from_iter(self.list.iter().filter(|it| *it != own).cloned());
+        let others = self.others(own);
         loop {
             let replies = inquirer.ask_all(others.clone()).await;
             let decision = match loopback_obstacle(own.host(), others.iter().map(Address::host)) {

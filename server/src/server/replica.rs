@@ -11,14 +11,14 @@ use super::Server;
 use super::joining::Joining;
 use super::waiting::Waiting;
 use crate::admin::exposition;
-use crate::config::Embedding;
+use crate::config::{Config, Embedding};
 use crate::error::ServerError;
 use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
 use crate::replica::{Address, Credentials, Directory, List, Steward};
 use crate::runtime::startup::run_blocking;
 use crate::storage::disk::{LatchedDisk, RealDisk};
-use crate::storage::{Storage, StorageError, backup};
+use crate::storage::{DataLock, Storage, StorageError, backup};
 
 /// How long a replica waits for names, other replicas and a leader before its start fails.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -64,7 +64,7 @@ impl ReplicaMember {
         })
         .await?;
         credentials.apply(&mut config);
-        let server = Box::pin(Server::start(config)).await?;
+        let server = Box::pin(start_server(config)).await?;
         let Some(quorum) = &server.quorum else {
             unreachable!("the settings of a replica rule out a standalone server");
         };
@@ -84,10 +84,10 @@ impl ReplicaMember {
     /// Waits until the member serves, and has made the change of the voters that is due. Cancel safe.
     pub async fn ready(&mut self) -> Result<(), Arc<ServerError>> {
         loop {
-            let Some(blocker) = self.blocker.borrow_and_update().clone() else {
+            let mut reasons = Vec::from_iter(self.blocker.borrow_and_update().clone());
+            if reasons.is_empty() && self.view.is_serving() {
                 return Ok(());
-            };
-            let mut reasons = vec![blocker];
+            }
             reasons.extend(self.server.obstacles());
             tokio::select! {
                 biased;
@@ -105,6 +105,16 @@ impl ReplicaMember {
         let all = [own].into_iter().chain(others);
         Vec::from_iter(all.map(|it| it.client_address().to_string())).join(",")
     }
+}
+
+async fn start_server(config: Config) -> Result<Server, ServerError> {
+    let options = config.storage_options();
+    let started = Server::start(config).await;
+    if let Err(ServerError::QuorumPort { .. }) = started {
+        // If this replica is already running, that is the cause to report.
+        run_blocking(move || Ok(DataLock::acquire_or_create(&options).map(drop)?)).await?;
+    }
+    started
 }
 
 /// The state of a [`ReplicaMember`], which stays readable after it has stopped.

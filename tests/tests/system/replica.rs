@@ -242,6 +242,31 @@ async fn replicas_take_over_an_embedded_ensemble_and_then_shrink_it() {
 }
 
 #[tokio::test]
+async fn ids_of_former_embedded_members_are_never_shared() {
+    let mut service = Service::new(3, Security::none());
+    let hosts = service.hosts.clone();
+    // The first host has replaced the last one, under the same id.
+    for at in [2, 0] {
+        let config = Config::embedded(1, [&hosts[at]], service.home.path(&at.to_string()));
+        let server = Server::start(config.await.unwrap()).await.unwrap();
+        server.serving(PATIENCE).await.unwrap();
+        server.shutdown().await.unwrap();
+    }
+    service.hosts.pop();
+    let replicas = service.start_all().await;
+    assert_eq!(service.home.read("1/myid"), "101\n");
+    let deleted = replicas[0]
+        .client()
+        .delete("/zookeeper/config/replicas", None)
+        .await;
+    assert_matches!(deleted, Err(quorate_recipes::client::Error::NoAuth { .. }));
+
+    service.hosts = hosts;
+    let error = service.builder(2).start().await.unwrap_err().to_string();
+    assert!(error.contains("has given to another host"), "{error}");
+}
+
+#[tokio::test]
 async fn invalid_arguments_are_rejected_with_their_cause() {
     let service = Service::new(2, Security::none());
     let [first, second] = [&service.hosts[0], &service.hosts[1]];
@@ -273,4 +298,8 @@ async fn invalid_arguments_are_rejected_with_their_cause() {
         assert!(format!("{error:?}").contains(cause), "{error}");
     }
     assert!(!service.home.path("new").exists());
+
+    let _running = builder(&[first], "used").start().await.unwrap();
+    let error = builder(&[first], "used").start().await.unwrap_err();
+    assert!(error.to_string().contains("holds its lock"), "{error}");
 }

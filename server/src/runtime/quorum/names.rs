@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use super::resolver::SYSTEM;
+use crate::config::is_wildcard;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,9 +44,10 @@ pub(crate) fn loopback_obstacle<'a>(
     })
 }
 
-/// Returns whether two names have resolved to a common address.
+/// Returns whether two names have resolved to a common address. A member may list itself by a
+/// wildcard address, which matches any name.
 pub(super) fn is_same_host(one: &str, other: &str) -> bool {
-    if one == other {
+    if one == other || is_wildcard(one) || is_wildcard(other) {
         return true;
     }
     let addresses = SYSTEM.last_known(one);

@@ -102,8 +102,8 @@ impl MemberRuntime {
             return tracing::info!("the voters are the listed replicas: {list}");
         }
         tracing::warn!(
-            "this replica has the list {list}, but the voters remain {}, because {}. That is \
-             expected until a deploy has finished",
+            "this replica has the list {list}, but the voters are {}, because {}. Correct that \
+             unless a deploy is in progress",
             List::of_voters(&self.membership().members),
             obstacles.join(", and ")
         );

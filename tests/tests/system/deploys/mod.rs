@@ -43,8 +43,8 @@ fn service_grows_from_one_to_five_and_shrinks_again() {
             site.roll(&old[1..], new);
             midway(site);
             site.roll(&[0], new);
-            site.stop(&old[new.len()..]);
             site.await_voters(new);
+            site.stop(&old[new.len()..]);
             site.check_runs(&format!("{} to {}", old.len(), new.len()));
         }
     });
@@ -64,6 +64,7 @@ fn deploys_that_are_rolled_back_or_mistaken_keep_the_voters() {
 
         site.start(&[1, 2], &THREE);
         site.roll(&[0], &THREE);
+        site.await_voters(&THREE);
         site.start(&[3, 4], &FIVE);
         site.roll(&[2], &FIVE);
         midway(site);
@@ -84,7 +85,7 @@ fn deploys_that_are_rolled_back_or_mistaken_keep_the_voters() {
         site.await_readiness();
         site.await_log(
             1,
-            &format!("has the list {}, but the voters remain", names(&[1])),
+            &format!("has the list {}, but the voters are", names(&[1])),
         );
         site.start(&[3], &[0, 1, 3]);
         site.await_readiness();
@@ -119,8 +120,8 @@ fn lost_host_is_replaced_before_the_others_restart() {
         site.start(&[2], &THREE);
         midway(site);
         site.roll(&[1, 0], &THREE);
-        site.stop(&[4]);
         site.await_voters(&THREE);
+        site.stop(&[4]);
         site.check_runs("rollback of a replacement");
     });
 }
@@ -139,6 +140,29 @@ fn former_replica_returns_after_all_voters_that_it_knows_have_gone() {
     site.roll(&[2], &[1, 2]);
     site.await_voters(&[1, 2]);
     site.check_runs("return of a former replica");
+}
+
+#[test]
+fn replica_that_has_founded_a_second_ensemble_says_so_instead_of_starting() {
+    let Some(mut site) = Site::new() else { return };
+    site.start(&[0], &[0]);
+    site.start(&[1], &[1]);
+    site.await_readiness();
+    site.stop(&[1]);
+    site.start(&[1], &[0, 1]);
+    site.await_log(1, "not serving yet: app-0.app belongs to another ensemble");
+}
+
+#[test]
+fn sole_voter_with_a_new_disk_leaves_the_data_of_the_others_alone() {
+    let Some(mut site) = Site::new() else { return };
+    site.start(&[0], &[0]);
+    site.start(&[1], &[0, 1]);
+    site.await_readiness();
+    site.stop(&[0]);
+    std::fs::remove_dir_all(site.home.path("data-0")).unwrap();
+    site.start(&[0], &[0, 1]);
+    site.await_log(0, "was the only voter, and has lost its data");
 }
 
 #[test]
@@ -186,7 +210,7 @@ async fn member_expires_a_session_while_its_log_is_blocked() {
     let (_unread, mut log) = io::pipe().unwrap();
     site.start_with_log(0, &[0], log.try_clone().unwrap().into());
     site.await_readiness();
-    thread::spawn(move || while log.write_all(b".").is_ok() {});
+    thread::spawn(move || while log.write_all(&[b'.'; 4096]).is_ok() {});
     let address = site.address(0, 2181).to_string();
     let builder = Client::builder().sasl_digest_md5("app", PASSWORD);
     let watcher = builder.clone().connect(&address).await.unwrap();
