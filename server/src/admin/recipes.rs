@@ -13,7 +13,9 @@ use quorate_proto::recipes::{Kind, List, Participant, Recipe, recognize};
 use quorate_proto::{Id, path};
 
 pub(crate) use self::holdings::Holdings;
-use self::readable::{MAX_SHOWN, MAX_ZNODES, Readable, ZNODES_PER_TREE_LOCK};
+use self::readable::{
+    MAX_RECIPES, MAX_SHOWN, MAX_ZNODES, Readable, ZNODES_PER_TREE_LOCK, is_internal,
+};
 pub(crate) use self::survey::clusters;
 use super::console::natural;
 use super::console::sessions::Clients;
@@ -21,9 +23,6 @@ use super::four_letter_words;
 use super::json::{Json, object};
 use crate::pipeline::Service;
 use crate::tree::Tree;
-
-/// The maximum number of recipes per response.
-const MAX_RECIPES: usize = 200;
 
 /// Only a server can recognize a barrier, by its watches.
 const BARRIER: Kind = Kind::new("Barrier", "", "Closed; waiting");
@@ -135,12 +134,6 @@ impl Search<'_> {
             });
         }
     }
-}
-
-/// Returns whether a znode belongs to the server or to the bookkeeping of the recipes library,
-/// whose receipts would look like a group.
-fn is_internal(path: &str) -> bool {
-    path == "/zookeeper" || path.ends_with("/quorate/receipts")
 }
 
 fn card(recipe: &Recipe, clients: &Clients) -> Json {

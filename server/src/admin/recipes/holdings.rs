@@ -7,8 +7,7 @@ use quorate_proto::recipes::{Kind, Znodes};
 use quorate_proto::{Id, SessionId, path};
 
 use super::budget::Budget;
-use super::is_internal;
-use super::readable::Readable;
+use super::readable::{Readable, is_internal};
 use crate::admin::console::natural::Natural;
 use crate::admin::json::{Json, object};
 use crate::pipeline::Service;

@@ -8,6 +8,8 @@ use crate::admin::access::may_read;
 use crate::pipeline::Service;
 use crate::tree::{Node, Owner, Tree};
 
+/// The maximum number of recipes per response.
+pub(super) const MAX_RECIPES: usize = 200;
 /// The maximum number of znodes scanned per search, and per acquisition of the tree lock.
 pub(super) const MAX_ZNODES: usize = 200_000;
 pub(super) const ZNODES_PER_TREE_LOCK: usize = 2000;
@@ -63,4 +65,10 @@ impl Znodes for Readable<'_> {
             ctime: Some(node.persisted().ctime),
         })
     }
+}
+
+/// Returns whether a znode belongs to the server or to the bookkeeping of the recipes library,
+/// whose receipts would look like a group.
+pub(super) fn is_internal(path: &str) -> bool {
+    path == "/zookeeper" || path.ends_with("/quorate/receipts")
 }

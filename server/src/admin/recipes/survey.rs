@@ -8,8 +8,8 @@ use quorate_proto::recipes::{Kind, Recipe};
 use quorate_proto::{Id, path};
 
 use super::budget::Budget;
-use super::readable::Readable;
-use super::{MAX_RECIPES, cluster, is_internal};
+use super::cluster;
+use super::readable::{MAX_RECIPES, Readable, is_internal};
 use crate::admin::console::natural;
 use crate::admin::json::{Json, object};
 use crate::pipeline::Service;
