@@ -31,7 +31,7 @@ fn abstention_is_reported_everywhere_and_ends_with_initialize() {
     let phrases = [
         "server 2 has no data",
         "waits for server 1",
-        "initialize in the dataDir of server 2",
+        "see \"Abstaining member\" in the manual",
     ];
     for id in [2, 3] {
         let is_logged = || phrases.iter().all(|it| cluster.log(id).contains(it));

@@ -280,7 +280,7 @@ fn abstaining_member(procedure: &mut Procedure) {
     hosts.await_output(
         2,
         "grep WARN /var/lib/quorate/quorate-server.log",
-        "initialize",
+        "Abstaining member",
     );
     hosts.run(3, "quorate-server status zoo.cfg").ends_with(1);
     hosts.on(&[2], procedure.block(0));
