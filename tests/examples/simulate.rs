@@ -56,6 +56,17 @@ struct Options {
     threads: Option<usize>,
 }
 
+/// The first seeds that have detected the mutants that need many. A search starts there instead of at
+/// 0, and continues as usual if a change of the code has given that seed another course.
+const KNOWN_SEEDS: [(&str, u64); 6] = [
+    ("disk-marks-unsynced", 724),
+    ("disk-uncut-logs", 273),
+    ("endless-patience", 601),
+    ("lead-newer", 207),
+    ("resubmit-by-xid", 63),
+    ("sync-unconfirmed", 195),
+];
+
 fn mutant(name: &str) -> Result<Mutant, String> {
     let all = Mutant::all();
     let found = all.iter().find(|mutant| mutant.name() == name);
@@ -99,20 +110,25 @@ fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -
 }
 
 /// Runs seeds until all are done or one fails. Calls `tick` for each seed.
-fn run_all(options: &Options, mutant: Option<Mutant>, tick: impl Fn() + Sync) -> Total<Counts> {
+fn run_all(
+    options: &Options,
+    from: u64,
+    mutant: Option<Mutant>,
+    tick: impl Fn() + Sync,
+) -> Total<Counts> {
     let run = |seed| {
         let outcome = run_one(options, seed, mutant, false);
         tick();
         (outcome.counts, outcome.violation)
     };
-    let seeds = options.from..options.from + options.seeds;
+    let seeds = from..from + options.seeds;
     seeds::run_all(seeds, options.threads, run, Counts::add)
 }
 
 fn many(options: &Options) -> io::Result<bool> {
     let bar = progress("{elapsed}", options.seeds);
     let begin = Instant::now();
-    let total = run_all(options, options.mutant, || bar.inc(1));
+    let total = run_all(options, options.from, options.mutant, || bar.inc(1));
     let seconds = begin.elapsed().as_secs_f64();
     bar.finish_and_clear();
     let mut out = io::stdout();
@@ -185,7 +201,9 @@ fn all_mutants(options: &Options) -> io::Result<bool> {
     let mut all_noticed = true;
     writeln!(out, "{:<28} {:>7}  noticed as", "mutant", "seeds")?;
     for mutant in Mutant::all() {
-        let total = run_all(options, Some(mutant), || {});
+        let known = KNOWN_SEEDS.iter().find(|(name, _)| *name == mutant.name());
+        let from = options.from + known.map_or(0, |(_, seed)| *seed);
+        let total = run_all(options, from, Some(mutant), || {});
         let noticed = match total.failed {
             None => Err("NOT NOTICED".to_owned()),
             Some((seed, _)) if run_one(options, seed, None, false).violation.is_some() => {
