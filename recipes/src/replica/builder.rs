@@ -176,7 +176,7 @@ impl ReplicaBuilder {
             }
         };
         tracing::info!("the replica is ready");
-        // If nobody waits for the start any more, a stop has been requested.
+        // This fails only if the caller has cancelled the start, which also requests a stop.
         let _ = on_ready.send((client.clone(), member.view.clone()));
         tokio::select! {
             _ = member.server.stopped() => {}

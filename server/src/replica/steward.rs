@@ -123,7 +123,7 @@ impl Steward {
         if voters == self.list {
             return Review::Settled;
         }
-        if let Some(other) = self.stranger(member, &replies) {
+        if let Some(other) = self.foreign_replica(member, &replies) {
             return Review::Blocked(format!(
                 "{other} belongs to another ensemble than this replica, whose voters are {voters}. \
                  Correct the list, or give the replicas of the wrong ensemble empty directories"
@@ -149,7 +149,7 @@ impl Steward {
 
     /// Returns a replica of another ensemble. A replica founds one if it starts with an empty
     /// directory and a list without any member.
-    fn stranger<'a, S: Socket>(
+    fn foreign_replica<'a, S: Socket>(
         &self,
         member: &MemberDriver<S>,
         replies: &'a Replies,

@@ -18,7 +18,8 @@ const ZNODES_PER_TREE_LOCK: usize = 2000;
 /// Returns the first znodes that match `filter` and that these identities may list, sorted by path.
 pub(crate) fn search(service: &Service, ids: &[Id<'static>], filter: &str) -> Json {
     let mut filter = Filter::new(filter);
-    let (mut found, mut total) = (BTreeSet::new(), 0_usize);
+    let mut found = BTreeSet::new();
+    let mut total = 0_usize;
     let (mut left, mut scanned) = (VecDeque::from(["/".to_owned()]), 0);
     while !left.is_empty() && scanned < MAX_ZNODES {
         let tree = service.tree();
