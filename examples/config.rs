@@ -64,7 +64,8 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let total = args.editors * args.edits;
     let mut services: JoinSet<Result<u32, Failure>> = JoinSet::new();
     for n in 0..args.services {
-        let (client, output) = (servers.client().await?, output.clone());
+        let client = servers.client().await?;
+        let output = output.clone();
         services.spawn(async move { follow(&Config::new(&client, PATH), n, total, &output).await });
     }
     let mut editors: JoinSet<Result<(), Failure>> = JoinSet::new();
@@ -116,7 +117,8 @@ async fn follow(
     output: &Output,
 ) -> Result<u32, Failure> {
     let mut versions = config.watch();
-    let (mut seen, mut newest) = (0, 0);
+    let mut seen = 0;
+    let mut newest = 0;
     while let Some(version) = versions.next().await {
         let Some(version) = version? else { continue };
         if version.zxid < newest {

@@ -52,7 +52,8 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Failure> {
-    let (workers, steps) = (usize::from(args.workers), usize::from(args.steps));
+    let workers = usize::from(args.workers);
+    let steps = usize::from(args.steps);
     let servers = Servers::new(args.connect, Duration::from_secs(2), output).await?;
     let mut rod: Rod = vec![vec![f64::NAN; CELLS]; steps + 1];
     rod[0] = (0..CELLS)
@@ -67,10 +68,13 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
             0 => Some(servers.client().await?),
             _ => None,
         };
-        let (shared, output, waited) = (Arc::clone(&shared), output.clone(), Arc::clone(&waited));
+        let shared = Arc::clone(&shared);
+        let output = output.clone();
+        let waited = Arc::clone(&waited);
         tasks.spawn(async move {
             let mut client = first;
-            let (mut successor, mut life) = (successor, Some(life));
+            let mut successor = successor;
+            let mut life = Some(life);
             for step in 0..steps {
                 let barrier = DoubleBarrier::new(&client, PATH, workers);
                 let mut inside = barrier.enter().await?;

@@ -240,7 +240,8 @@ impl Ledger {
     /// Checks the znode's version, which counts all acknowledged writes and possibly some with an
     /// unknown outcome.
     fn check(&self, version: i32) -> Result<(), String> {
-        let (least, most) = (self.acknowledged, self.acknowledged + self.unknown);
+        let least = self.acknowledged;
+        let most = self.acknowledged + self.unknown;
         let found = u32::try_from(version).unwrap_or_default();
         match found {
             _ if found < least => Err(format!("{}: {} writes were lost", self.path, least - found)),

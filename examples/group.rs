@@ -49,7 +49,8 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let mut events = Group::<Json<Member>>::new(&watcher, PATH).events();
     let mut members: JoinSet<Result<(), Failure>> = JoinSet::new();
     for n in 0..args.members {
-        let ((client, life), output) = (servers.mortal_client().await?, output.clone());
+        let (client, life) = servers.mortal_client().await?;
+        let output = output.clone();
         members.spawn(async move {
             sleep(Duration::from_millis(200) * n.into()).await;
             let group = Group::<Json<Member>>::new(&client, PATH);
@@ -71,7 +72,9 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
             Ok(())
         });
     }
-    let (mut seen, mut updated, mut here) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut updated = BTreeSet::new();
+    let mut here = BTreeSet::new();
     while seen.len() < args.members.into() || !here.is_empty() {
         match events
             .next()

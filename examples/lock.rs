@@ -294,13 +294,15 @@ fn verdict(usages: &[Usage], expected: usize) -> Result<String, String> {
     for pair in usages.windows(2) {
         let [before, after] = pair else { continue };
         if before.until.is_none_or(|until| until > after.from) {
-            let (one, other) = (&before.who, &after.who);
+            let one = &before.who;
+            let other = &after.who;
             return Err(format!(
                 "FAILED: {one} and {other} held the lock at the same time"
             ));
         }
         if before.token >= after.token {
-            let (old, new) = (before.token, after.token);
+            let old = before.token;
+            let new = after.token;
             return Err(format!("FAILED: token {new} was granted after {old}"));
         }
     }

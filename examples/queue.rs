@@ -51,7 +51,8 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let total = args.producers * args.jobs;
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
     for producer in 1..=args.producers {
-        let (client, output) = (servers.client().await?, output.clone());
+        let client = servers.client().await?;
+        let output = output.clone();
         tasks.spawn(async move {
             let queue: Queue<String> = Queue::new(&client, PATH);
             for job in 1..=args.jobs {
@@ -66,10 +67,13 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
             Ok(())
         });
     }
-    let (done, killed) = (Done::default(), Arc::new(AtomicBool::new(false)));
+    let done = Done::default();
+    let killed = Arc::new(AtomicBool::new(false));
     for consumer in 1..=args.consumers {
-        let ((client, life), output) = (servers.mortal_client().await?, output.clone());
-        let (done, killed) = (Arc::clone(&done), Arc::clone(&killed));
+        let (client, life) = servers.mortal_client().await?;
+        let output = output.clone();
+        let done = Arc::clone(&done);
+        let killed = Arc::clone(&killed);
         tasks.spawn(async move {
             let queue: Queue<String> = Queue::new(&client, PATH);
             while count(&done) < total {

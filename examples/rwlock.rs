@@ -79,7 +79,8 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     let document = Arc::new(Document::default());
     let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
     for n in 0..args.readers + args.writers {
-        let (client, output) = (servers.client().await?, output.clone());
+        let client = servers.client().await?;
+        let output = output.clone();
         let document = Arc::clone(&document);
         tasks.spawn(async move {
             let lock = RwLock::new(&client, PATH);
@@ -114,7 +115,8 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     }
     let count = |number: &AtomicUsize| number.load(Ordering::SeqCst);
     let versions = document.halves[0].load(Ordering::SeqCst);
-    let (reads, most) = (count(&document.reads), count(&document.most_readers));
+    let reads = count(&document.reads);
+    let most = count(&document.most_readers);
     Ok(match count(&document.torn) {
         0 if versions as usize == args.writers * args.rounds && most > 1 => Ok(format!(
             "{versions} versions, {reads} reads, up to {most} concurrent readers, no torn reads"

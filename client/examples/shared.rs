@@ -28,7 +28,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (took, mut each) = read(&client, tasks, READS.min(tasks * 20_000)).await?;
         each.sort_unstable();
         let rate = each.len() as f64 / took.as_secs_f64();
-        let (p50, p99) = (each[each.len() / 2], each[each.len() * 99 / 100]);
+        let p50 = each[each.len() / 2];
+        let p99 = each[each.len() * 99 / 100];
         println!("{tasks:5} {rate:9.0} {p50:>9.1?} {p99:>9.1?}");
     }
     client.close().await?;

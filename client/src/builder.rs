@@ -419,7 +419,8 @@ impl ClientBuilder {
     /// This method is cancel safe. Dropping the future closes the session.
     pub async fn connect(self, servers: &str) -> Result<Client, Error> {
         let within = self.connect_timeout.unwrap_or(self.session_timeout);
-        let (fail_fast, begun) = (self.fail_fast, Instant::now());
+        let fail_fast = self.fail_fast;
+        let begun = Instant::now();
         let is_simulated = !matches!(self.host, None | Some(Host::Runtime(_)));
         let accepts_any_session = self.renew_session && self.session.is_none();
         let (client, status) = self.start(servers)?;

@@ -447,7 +447,8 @@ impl Client {
         if !self.scope.outlives_sessions() || is_read(context.operation) {
             return Ok(None);
         }
-        let (creates, unreported_expiry) = (context.is_ephemeral, self.unreported_expiry());
+        let creates = context.is_ephemeral;
+        let unreported_expiry = self.unreported_expiry();
         if let Some(session) = unreported_expiry.filter(|_| !creates) {
             self.reported.report(session);
             return Err(session);
@@ -507,7 +508,7 @@ impl Client {
         let (mut request, receiver) = Request::new(context.operation, frame);
         request.synced = self.linearizable && context.operation.reads_tree();
         let subscription = watch.map(|(kind, path)| {
-            let (chroot, on_drop) = (self.chroot.clone(), Arc::clone(&session.on_watch_drop));
+            let on_drop = Arc::clone(&session.on_watch_drop);
             let (kind, lifetime) = match kind {
                 WatchKind::Value => (
                     WatchKind::Data { absent: false },
@@ -516,7 +517,7 @@ impl Client {
                 _ if self.scope.outlives_sessions() => (kind, Lifetime::Client),
                 _ => (kind, Lifetime::Session),
             };
-            let subscription = Subscription::new(path, chroot, on_drop, lifetime);
+            let subscription = Subscription::new(path, self.chroot.clone(), on_drop, lifetime);
             let mailbox = Arc::clone(subscription.mailbox());
             request.watch = Some(WatchRequest { kind, mailbox });
             subscription
@@ -582,9 +583,8 @@ impl RetryState {
             };
             async { reply?.await }
         };
-        let reads = is_read(operation);
         client
-            .retry_while(repeat, Error::permits_retry, reads)
+            .retry_while(repeat, Error::permits_retry, is_read(operation))
             .await
     }
 }

@@ -116,7 +116,8 @@ impl Client {
     /// [`State::Connected`] items mean that the connection was lost in between.
     #[doc(alias = "ConnectionStateListener")]
     pub fn states(&self) -> impl Stream<Item = State> + Send + Unpin + use<> {
-        let (renewer, mut states) = (self.scope.renewer(), self.watch_state());
+        let renewer = self.scope.renewer();
+        let mut states = self.watch_state();
         Box::pin(async_stream::stream! {
             loop {
                 let state = *states.borrow_and_update();
@@ -370,7 +371,8 @@ impl Client {
     /// destructor.
     #[doc(alias = "guaranteed")]
     pub fn delete_in_background(&self, path: impl Into<String>) {
-        let (client, path) = (self.this_session(), path.into());
+        let client = self.this_session();
+        let path = path.into();
         let mut first = Some(client.delete(&path, None));
         self.spawn(async move {
             let forever = client.shared().common.retry.clone().give_up_after(None);

@@ -42,7 +42,8 @@ impl Client {
         data: impl Into<Data<'a>>,
         options: impl Into<CreateOptions<'a>>,
     ) -> Reply<Created> {
-        let (data, options) = (data.into(), options.into());
+        let data = data.into();
+        let options = options.into();
         let decode: Decoder<Created> = |context, response, _| {
             let created: Create2Response<'_> = context.decode(response)?;
             Ok(Created {

@@ -57,7 +57,8 @@ impl Client {
         data: impl Into<Data<'a>>,
         options: impl Into<CreateOptions<'a>>,
     ) -> Result<Created, Error> {
-        let (data, options) = (data.into(), options.into());
+        let data = data.into();
+        let options = options.into();
         loop {
             let parent = path::parent(path).filter(|parent| *parent != "/");
             match (self.create(path, data, options).await, parent) {
@@ -241,7 +242,8 @@ async fn create_level(
 }
 
 async fn is_present(client: &Client, path: &str) -> Result<bool, Error> {
-    let (synced, found) = (client.sync(path), client.exists(path));
+    let synced = client.sync(path);
+    let found = client.exists(path);
     synced.await?;
     match found.await {
         // Only an existing znode has an ACL.

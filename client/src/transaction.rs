@@ -79,7 +79,8 @@ impl Transaction {
         data: impl Into<Data<'a>>,
         options: impl Into<CreateOptions<'a>>,
     ) -> Self {
-        let (data, options) = (data.into(), options.into());
+        let data = data.into();
+        let options = options.into();
         let checked = if options.mode().is_sequential() {
             path::validate_sequential(path)
         } else {
@@ -229,7 +230,8 @@ fn results(
             return Err(Error::Transaction { index, source });
         }
     }
-    let (executed, operations) = (multi.results.len(), operations.len());
+    let executed = multi.results.len();
+    let operations = operations.len();
     if executed < operations {
         return Err(Error::PartlyExecuted {
             operations,

@@ -81,16 +81,21 @@ async fn elect(
     output: &Output,
 ) -> Result<Result<String, String>, Failure> {
     let observer = servers.client().await?;
-    let (terms, turn) = (Terms::default(), Arc::new(AtomicUsize::new(0)));
+    let terms = Terms::default();
+    let turn = Arc::new(AtomicUsize::new(0));
     let mut candidates: JoinSet<Result<(), Failure>> = JoinSet::new();
     for n in 1..=count {
-        let ((client, life), operator) = (servers.mortal_client().await?, observer.clone());
-        let (output, terms, turn) = (output.clone(), Arc::clone(&terms), Arc::clone(&turn));
+        let (client, life) = servers.mortal_client().await?;
+        let operator = observer.clone();
+        let output = output.clone();
+        let terms = Arc::clone(&terms);
+        let turn = Arc::clone(&turn);
         let name = format!("candidate {n}");
         candidates.spawn(async move {
             let election = Election::new(&client, PATH).data(&name);
             let leadership = election.campaign().await?;
-            let (from, token) = (Instant::now(), leadership.fencing_token().get());
+            let from = Instant::now();
+            let token = leadership.fencing_token().get();
             let next = election.candidates().await?;
             let next = next
                 .get(1)

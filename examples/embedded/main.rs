@@ -101,7 +101,8 @@ impl Demo {
     fn run(&mut self, args: &Args) -> Result<String, Failure> {
         IDS.into_iter().try_for_each(|id| self.start(id))?;
         self.settle()?;
-        let (mut handover, mut failover) = (Duration::ZERO, Duration::ZERO);
+        let mut handover = Duration::ZERO;
+        let mut failover = Duration::ZERO;
         for deploy in 1..=args.deploys {
             self.output.log(format_args!("rolling deploy {deploy}"));
             for id in IDS {
@@ -112,7 +113,8 @@ impl Demo {
             let (id, _) = self.leader.ok_or("no replica leads")?;
             failover = failover.max(self.restart(id, true)?);
         }
-        let (terms, writes) = (self.tokens.len(), self.writes);
+        let terms = self.tokens.len();
+        let writes = self.writes;
         Ok(format!(
             "{terms} terms without overlap, and {writes} writes without a failure; the longest \
              handover took {handover:.0?}, and the longest failover {failover:.2?}"
@@ -125,7 +127,8 @@ impl Demo {
         command.arg("--home").arg(self.home.path());
         command.args(self.members.iter().map(|it| format!("--member={it}")));
         let mut child = (command.stdin(Stdio::piped()).stdout(Stdio::piped())).spawn()?;
-        let (stdout, reports) = (child.stdout.take(), self.reports.0.clone());
+        let stdout = child.stdout.take();
+        let reports = self.reports.0.clone();
         let lines = BufReader::new(stdout.ok_or("the replica has no output")?).lines();
         let lines = lines.map_while(Result::ok).map(Some).chain([None]);
         thread::spawn(move || {
@@ -140,7 +143,8 @@ impl Demo {
     /// Stops a replica and starts it again. Returns for how long the service had no leader.
     fn restart(&mut self, id: u8, is_killed: bool) -> Result<Duration, Failure> {
         let mut child = self.processes.remove(&id).ok_or("no such replica")?;
-        let (stopped, action) = (Instant::now(), if is_killed { "kill -9" } else { "stop" });
+        let stopped = Instant::now();
+        let action = if is_killed { "kill -9" } else { "stop" };
         self.output.log(format_args!("{action} replica {id}"));
         if is_killed {
             child.kill()?;

@@ -11,10 +11,8 @@ use crate::roles::corruption_marker;
 
 /// Drains and restarts each region server, and waits for its regions to return.
 pub(crate) async fn rolling_restart(processes: &mut Processes) -> Result<(), Failure> {
-    let (cluster, before) = (
-        processes.cluster.clone(),
-        processes.monitor.status().clone(),
-    );
+    let cluster = processes.cluster.clone();
+    let before = processes.monitor.status().clone();
     for name in before.up(Kind::RegionServer) {
         processes.monitor.log_fault(
             now(),
@@ -75,10 +73,8 @@ fn backed_off_region(now: &Status) -> Option<&str> {
 
 /// Corrupts a region until three attempts to serve it have failed.
 pub(crate) async fn fail_region(processes: &Processes, region: &str) -> Result<(), Failure> {
-    let (monitor, marker) = (
-        &processes.monitor,
-        corruption_marker(&processes.home, region),
-    );
+    let monitor = &processes.monitor;
+    let marker = corruption_marker(&processes.home, region);
     monitor.log_fault(
         now(),
         format_args!("corrupted {region}"),

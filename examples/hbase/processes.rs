@@ -125,7 +125,8 @@ impl Status {
     pub(crate) fn is_settled(&self) -> bool {
         let loads = self.of_kind(Kind::RegionServer);
         let loads: BTreeSet<_> = loads.map(|(name, _)| self.regions_of(name).len()).collect();
-        let (least, most) = (loads.first(), loads.last());
+        let least = loads.first();
+        let most = loads.last();
         let spread = most
             .zip(least)
             .is_some_and(|(most, least)| most - least <= 1);
@@ -180,13 +181,16 @@ impl Monitor {
     }
 
     pub(crate) fn log(&self, text: impl Display) {
-        let (at, text, fault) = (now(), text.to_string(), None);
+        let at = now();
+        let text = text.to_string();
+        let fault = None;
         self.lines_mut().push(Line { at, text, fault });
     }
 
     /// Logs a fault that began at `at` and is complete now.
     pub(crate) fn log_fault(&self, at: Moment, text: impl Display, fault: &'static str) {
-        let (text, fault) = (text.to_string(), Some((fault, now())));
+        let text = text.to_string();
+        let fault = Some((fault, now()));
         self.lines_mut().push(Line { at, text, fault });
     }
 
@@ -353,7 +357,8 @@ impl Processes {
 
     /// Kills a process with `SIGKILL`, and waits until it has ended.
     pub(crate) async fn kill(&mut self, name: &str, fault: &'static str) -> Result<(), Failure> {
-        let (began, duties) = (now(), self.duties(name));
+        let began = now();
+        let duties = self.duties(name);
         self.end(name).await?;
         let text = format_args!("killed {name}{duties}");
         self.monitor.log_fault(began, text, fault);
@@ -382,7 +387,8 @@ impl Processes {
 
     /// Pauses a process with `SIGSTOP`.
     pub(crate) fn pause(&mut self, name: &str, fault: &'static str) -> Result<(), Failure> {
-        let (began, duties) = (now(), self.duties(name));
+        let began = now();
+        let duties = self.duties(name);
         self.signal(name, platform::pause, State::Paused)?;
         let text = format_args!("paused {name}{duties}");
         self.monitor.log_fault(began, text, fault);
@@ -479,7 +485,8 @@ impl Processes {
         let owners = self.cluster.owners().await?;
         loop {
             self.settled().await?;
-            let (checked_at, mut regions) = (now(), BTreeMap::new());
+            let checked_at = now();
+            let mut regions = BTreeMap::new();
             for region in self.cluster.tasks().await?.into_keys() {
                 let path = region_path(&self.path, &region);
                 let client = &self.client;
@@ -536,9 +543,12 @@ fn configure_ensemble(home: &Path) -> Result<BTreeMap<String, String>, Failure> 
         held.push(listener);
         Ok(port)
     };
-    let (mut common, mut clients) = (String::new(), BTreeMap::new());
+    let mut common = String::new();
+    let mut clients = BTreeMap::new();
     for id in 1..=SERVERS {
-        let (quorum, election, client) = (free_port()?, free_port()?, free_port()?);
+        let quorum = free_port()?;
+        let election = free_port()?;
+        let client = free_port()?;
         common += &format!("server.{id}={address}:{quorum}:{election}\n");
         clients.insert(id, client);
     }

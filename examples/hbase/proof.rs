@@ -208,7 +208,8 @@ impl Evidence {
                     refused: 0,
                 };
                 if let Some(other) = services.insert(entry.token, service) {
-                    let (token, who) = (entry.token, &run.name);
+                    let token = entry.token;
+                    let who = &run.name;
                     return Err(format!(
                         "{region}: token {token} was granted to both {} and {who}",
                         other.who
@@ -218,7 +219,8 @@ impl Evidence {
             }
             let service = services.get_mut(&entry.token);
             let Some(service) = service.filter(|service| service.who == run.name) else {
-                let (token, who) = (entry.token, &run.name);
+                let token = entry.token;
+                let who = &run.name;
                 return Err(format!(
                     "{region}: {who} used token {token} without a grant"
                 ));
@@ -227,7 +229,10 @@ impl Evidence {
                 What::Wrote { lease, .. } => service.until = lease.min(run.ended),
                 What::Unknown => service.unknown += 1,
                 What::Refused => service.refused += 1,
-                What::Ended => (service.until, service.open) = (entry.at, false),
+                What::Ended => {
+                    service.until = entry.at;
+                    service.open = false;
+                }
                 What::Granted { .. } => {}
             }
         }
@@ -266,7 +271,8 @@ impl Evidence {
         let mut longest = vec![(0, String::new()); events.len()];
         for region in self.regions.keys() {
             for pair in self.writes(region).windows(2) {
-                let (from, to) = (pair[0].asked, pair[1].answered);
+                let from = pair[0].asked;
+                let to = pair[1].answered;
                 if let Some(blamed) = blame(events, from, to)
                     && to - from > longest[blamed].0
                 {
@@ -307,7 +313,9 @@ fn check_write_order(writes: &[Accepted<'_>]) -> Result<(), String> {
     for pair in writes.windows(2) {
         let [before, after] = pair else { continue };
         if after.version == before.version {
-            let (version, one, other) = (after.version, before.who, after.who);
+            let version = after.version;
+            let one = before.who;
+            let other = after.who;
             return Err(format!("{one} and {other} both wrote version {version}"));
         }
         if after.token < before.token {

@@ -141,7 +141,8 @@ async fn run_region_server(args: RoleArgs) -> Result<(), Failure> {
     let data = connect(&args, DATA_SESSION).await?;
     let client = connect(&args, SESSION).await?;
     let cluster = Cluster::new(&client, &args.path);
-    let (info, mut interruptions) = (WorkerInfo::new(&args.id), Interruptions::listen()?);
+    let info = WorkerInfo::new(&args.id);
+    let mut interruptions = Interruptions::listen()?;
     let server = Arc::new(RegionServer {
         journal: Journal::create(&args.journal)?,
         args,
@@ -182,9 +183,11 @@ impl RegionServer {
     /// Writes to a region until it is revoked or a write is rejected. If the region was lost while
     /// the process was paused, this deliberately still sends the next write.
     async fn serve(self: Arc<Self>, task: ServedTask) -> Result<(), Failure> {
-        let (region, task) = (task.name(), &task);
+        let region = task.name();
+        let task = &task;
         let note = |at, what| {
-            let (region, token) = (region.to_owned(), task.fencing_token().get());
+            let region = region.to_owned();
+            let token = task.fencing_token().get();
             self.journal.note(&Entry {
                 region,
                 token,
@@ -205,7 +208,8 @@ impl RegionServer {
             task.ready();
             ticks.tick().await;
             lease = self::lease(task, lease);
-            let (was_lost, asked) = (task.state().is_lost(), now());
+            let was_lost = task.state().is_lost();
+            let asked = now();
             match self.write(region, task).await {
                 Ok(version) => {
                     let answered = now();
@@ -261,7 +265,8 @@ fn report_rejection(task: &ServedTask, error: &ClientError) {
         ClientError::Transaction { index: 1, .. } => "the region was reassigned",
         error => &error.to_string(),
     };
-    let (region, token) = (task.name(), task.fencing_token().get());
+    let region = task.name();
+    let token = task.fencing_token().get();
     say(&format!(
         "{REFUSED} write to {region} with token {token} rejected because {why}"
     ));
@@ -273,7 +278,8 @@ fn lease(task: &ServedTask, before: Moment) -> Moment {
     let Some(until) = task.valid_until() else {
         return before;
     };
-    let (from_now, ago) = (until - Instant::now(), Instant::now() - until);
+    let from_now = until - Instant::now();
+    let ago = Instant::now() - until;
     let nanos = |time: Duration| Moment::try_from(time.as_nanos()).unwrap_or(Moment::MAX / 2);
     now() + nanos(from_now) - nanos(ago)
 }

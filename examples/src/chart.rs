@@ -83,7 +83,8 @@ impl Chart {
     /// Returns one line per mark, with its letter.
     pub fn legend(&self) -> Vec<String> {
         let line = |(index, mark): (usize, &Mark)| {
-            let (letter, at) = (Chart::letter(index), mark.at.as_secs_f64());
+            let letter = Chart::letter(index);
+            let at = mark.at.as_secs_f64();
             format!("{letter} {at:6.1} s  {}", mark.label)
         };
         self.marks.iter().enumerate().map(line).collect()
@@ -94,7 +95,8 @@ impl Chart {
         let spans = (self.length.as_secs_f64() / self.span.as_secs_f64()).max(1.0);
         let part = |column: usize| (column as f64 * spans / width as f64) as usize;
         let rate = |column: usize| {
-            let (from, to) = (part(column), part(column + 1).max(part(column) + 1));
+            let from = part(column);
+            let to = part(column + 1).max(part(column) + 1);
             let counts = self
                 .series
                 .iter()
@@ -201,7 +203,9 @@ impl Frame {
     }
 
     fn open(&self, chart: &Chart) -> String {
-        let (width, height, left) = (Frame::WIDTH, self.height, Frame::LEFT);
+        let width = Frame::WIDTH;
+        let height = self.height;
+        let left = Frame::LEFT;
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
              font-family=\"sans-serif\" font-size=\"13\">\n\
@@ -240,7 +244,9 @@ impl Frame {
 
     fn axes(&self, chart: &Chart, out: &mut String) {
         const TICKS: u32 = 4;
-        let (left, right, bottom) = (Frame::LEFT, Frame::RIGHT, Frame::BOTTOM);
+        let left = Frame::LEFT;
+        let right = Frame::RIGHT;
+        let bottom = Frame::BOTTOM;
         for tick in 0..=TICKS {
             let part = f64::from(tick) / f64::from(TICKS);
             let y = self.y(self.top * part);
@@ -261,7 +267,9 @@ impl Frame {
 
     /// Draws a line with its letter, and the label in one of two columns below the chart.
     fn mark(&self, index: usize, along: f64, mark: &Mark, out: &mut String) {
-        let (top, bottom, letter) = (Frame::TOP, Frame::BOTTOM, Chart::letter(index));
+        let top = Frame::TOP;
+        let bottom = Frame::BOTTOM;
+        let letter = Chart::letter(index);
         let x = Frame::LEFT + along * (Frame::RIGHT - Frame::LEFT);
         let column = (Frame::WIDTH - Frame::LEFT) / 2.0 * (index % 2) as f64;
         let row = bottom + 30.0 + Frame::LINE * (index / 2 + 1) as f64;

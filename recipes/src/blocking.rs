@@ -156,7 +156,8 @@ impl Client {
     ///
     /// The iterator panics under the same conditions as [`block_on`](Client::block_on).
     pub fn iter<S: Stream>(&self, stream: S) -> impl Iterator<Item = S::Item> + use<S> {
-        let (client, mut stream) = (self.clone(), Box::pin(stream));
+        let client = self.clone();
+        let mut stream = Box::pin(stream);
         from_fn(move || client.block_on(stream.next()))
     }
 }

@@ -463,7 +463,8 @@ impl<T: Payload> Config<T> {
         };
         let (value, receiver) = watch::channel(current(first));
         let (as_of, read_as_of) = watch::channel(Some(connection));
-        let (config, unused) = (self.clone(), value.clone());
+        let config = self.clone();
+        let unused = value.clone();
         let following = async move {
             let Settings { client, path, .. } = &config.settings;
             let mut retries = RetryLoop::new(client, "config watch", path);

@@ -219,10 +219,12 @@ impl Counter {
     async fn add_all(&self, batch: Batch<i64, i64>) {
         let mut sums = Vec::new();
         let add = |data| {
-            let (mut value, mut written) = (self.read(data)?, None);
+            let mut value = self.read(data)?;
+            let mut written = None;
             sums = batch.map_awaited(|delta| {
                 let (sum, data) = self.sum(value, *delta)?;
-                (value, written) = (sum, Some(data));
+                value = sum;
+                written = Some(data);
                 Ok(sum)
             });
             Ok(written)

@@ -128,7 +128,8 @@ impl Election {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`campaign`](Self::campaign).
     pub async fn campaign_timeout(&self, time: Duration) -> Result<Leadership, Error> {
-        let (client, path) = (&self.settings.client, self.path());
+        let client = &self.settings.client;
+        let path = self.path();
         within_or_try(client, path, time, self.campaign(), || self.try_campaign()).await
     }
 
@@ -245,7 +246,8 @@ impl Election {
         let election = self.clone();
         Box::pin(try_stream! {
             let client = &election.settings.client;
-            let (mut known, mut succession) = (None, Succession::default());
+            let mut known = None;
+            let mut succession = Succession::default();
             loop {
                 delay_if_closed(client).await;
                 let (found, watch) = match election.look(&mut succession).await {

@@ -370,7 +370,8 @@ impl<T: Payload> Group<T> {
 
     /// Returns the id of the member whose znode has this name.
     fn id(&self, name: &str) -> Result<String, Error> {
-        let (party, shallow) = (in_party(name), in_shallow_party(name));
+        let party = in_party(name);
+        let shallow = in_shallow_party(name);
         let id = match (self.settings.layout, self.shallow) {
             (Layout::Curator, _) => (party.is_none() && shallow.is_none()).then_some(name),
             (Layout::Kazoo, false) => party,

@@ -418,7 +418,8 @@ impl Job {
 
     /// Waits until this host may run the job, or another host has.
     async fn claim(&self, schedule: Schedule, mut moment: SystemTime) -> Result<Claim, Error> {
-        let (lock, mut queued) = (self.lock(), Instant::now());
+        let lock = self.lock();
+        let mut queued = Instant::now();
         let guard = tokio::select! {
             biased;
             taken = self.has_run(schedule, moment) => return taken.map(|()| Claim::Taken),
@@ -484,7 +485,8 @@ impl Job {
 
     /// Records that the job has run for this moment.
     async fn record_run(&self, run: &JobRun, exists: bool) -> Result<(), Error> {
-        let (path, acl) = (self.record_path(), &self.settings.acl);
+        let path = self.record_path();
+        let acl = &self.settings.acl;
         let data = format_time(run.moment);
         let in_doubt = InDoubt::default();
         let written = run

@@ -115,7 +115,8 @@ impl Claim {
     /// Claims a path; returns `None` if another recipe instance maintains it.
     fn new(path: &str, claimed: Claimed) -> Option<Self> {
         let claims = claimed.client.attachment::<Claims>();
-        let (path, state) = (server_path(&claimed.client, path), claimed.state.clone());
+        let path = server_path(&claimed.client, path);
+        let state = claimed.state.clone();
         let mut all = claims.0.lock();
         if all.get(&path).is_some_and(|other| !other.is_closed()) {
             return None;

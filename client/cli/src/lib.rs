@@ -271,7 +271,8 @@ fn parse(args: impl Iterator<Item = OsString>) -> Result<Options, clap::Error> {
 
 /// Moves the program's long options in front of a shell command.
 fn with_options_first(command: Vec<OsString>) -> Vec<OsString> {
-    let (mut options, mut rest) = (Vec::new(), Vec::new());
+    let mut options = Vec::new();
+    let mut rest = Vec::new();
     let mut words = command.into_iter();
     while let Some(word) = words.next() {
         let text = word.to_str().unwrap_or_default();

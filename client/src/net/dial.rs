@@ -81,7 +81,8 @@ async fn dial_each(
     params: &HandshakeParams,
     limit: Limit,
 ) -> Result<Handshake, ConnectError> {
-    let (begun, hosts) = (Instant::now(), hosts(addresses));
+    let begun = Instant::now();
+    let hosts = hosts(addresses);
     let mut refused = None;
     for (tried, address) in addresses.iter().enumerate() {
         let within = limit.share(begun.elapsed(), addresses.len() - tried, hosts);

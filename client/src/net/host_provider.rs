@@ -148,7 +148,8 @@ impl Move {
 /// the client stays. The previous list had `before` servers, of which `old` remain; `new` were
 /// added.
 fn preference(before: usize, old: usize, new: usize, has_mine: bool, chance: f64) -> Option<f64> {
-    let (o, m) = (before as f64, (old + new) as f64);
+    let o = before as f64;
+    let m = (old + new) as f64;
     match (m > o, has_mine) {
         // Just enough clients move to give each new server its share.
         (true, true) => (chance < 1.0 - o / m).then_some(1.0),

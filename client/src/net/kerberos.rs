@@ -133,7 +133,8 @@ impl Kerberos {
         };
         let rejected =
             |Rejection { report, .. }| failed(quorate_kerberos::Error::rejected(&report));
-        let (mut next, mut xid) = (Some(initiation), 1);
+        let mut next = Some(initiation);
+        let mut xid = 1;
         while let Some(initiation) = next {
             let challenge = call(wire, xid, &token).await?.map_err(rejected)?;
             (next, token) = initiation.step(challenge).await.map_err(failed)?;

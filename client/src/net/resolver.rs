@@ -121,7 +121,10 @@ impl HostName {
         self.0.state.send_modify(|state| {
             state.started = None;
             match result {
-                Ok(addresses) => (state.addresses, state.error) = (addresses, None),
+                Ok(addresses) => {
+                    state.addresses = addresses;
+                    state.error = None;
+                }
                 Err(error) => state.error = Some(Arc::new(error)),
             }
         });

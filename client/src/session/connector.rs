@@ -142,8 +142,10 @@ impl Connector {
         self.attempt_begun = Instant::now() + after;
         self.moving_since = None;
         let server = self.servers.next(fastrand::f64());
-        let (target, security) = (server.clone(), self.security.clone());
-        let (is_first, try_last) = (self.failures == 0, self.try_last.clone());
+        let target = server.clone();
+        let security = self.security.clone();
+        let is_first = self.failures == 0;
+        let try_last = self.try_last.clone();
         let names = self.names.clone();
         let canary = self.new_canary(history);
         let attempt = async move {
@@ -319,7 +321,8 @@ impl Connector {
     }
 
     fn start_search(&mut self) {
-        let (servers, security) = (self.servers.rotation(), self.security.clone());
+        let servers = self.servers.rotation();
+        let security = self.security.clone();
         let search = probe::find_writer(servers.into(), security, self.search_pause);
         self.search = Some(Box::pin(search));
     }

@@ -42,7 +42,8 @@ impl SessionHold {
     /// This method is cancel safe.
     pub async fn confirmed(&self) -> Result<(), Error> {
         let status = &self.shared.status;
-        let (mut states, mut deadlines) = (status.subscribe(), status.subscribe_to_deadline());
+        let mut states = status.subscribe();
+        let mut deadlines = status.subscribe_to_deadline();
         loop {
             if states.borrow_and_update().is_over() {
                 return Err(status.end());

@@ -87,7 +87,8 @@ impl Pipeline {
             _ => AddWatchMode::Persistent,
         };
         let xid = self.write(OpCode::AddWatch, |out| {
-            let (path, kind) = (&*path, mode.number());
+            let path = &*path;
+            let kind = mode.number();
             WatchRecord { path, kind }.encode(out);
         });
         self.wait_for(xid, Role::Renewal(path));

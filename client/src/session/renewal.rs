@@ -55,7 +55,8 @@ impl SessionRenewer {
         if current.leaving.load(Ordering::Relaxed) {
             return None;
         }
-        let (status, session) = (&current.status, current.status.session_id());
+        let status = &current.status;
+        let session = status.session_id();
         if status.has_ephemerals() {
             warn!(%session, "session expired with ephemeral znodes; the next write on each handle will fail");
             self.missed.store(session.0, Ordering::Relaxed);

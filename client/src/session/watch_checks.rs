@@ -45,7 +45,8 @@ impl WatchChecks {
     /// Starts the last round, because the server reports withheld events from now on. An earlier
     /// server may have withheld some.
     pub(super) fn start_last_round(&mut self, registry: &Registry) {
-        (self.round, self.is_last_round) = (registry.oneshot_paths(), true);
+        self.round = registry.oneshot_paths();
+        self.is_last_round = true;
     }
 
     /// Sends the checks that are due, and wakes the task for the next ones.
@@ -67,7 +68,8 @@ impl WatchChecks {
             let watched = paths.filter(|path| !registry.is_unwatched(path));
             for path in watched.take(CHECKS_PER_INTERVAL) {
                 let xid = pipeline.write(OpCode::Exists, |out| {
-                    let (path, watch) = (&*path, false);
+                    let path = &*path;
+                    let watch = false;
                     WatchedRequest { path, watch }.encode(out);
                 });
                 pipeline.wait_for(xid, Role::WatchCheck(path));

@@ -390,7 +390,8 @@ impl Registry {
         self.implied = None;
         for kind in WatchKind::ALL {
             self.table(kind).retain(|_, slot| {
-                (slot.pending, slot.unserved) = (0, 0);
+                slot.pending = 0;
+                slot.unserved = 0;
                 slot.on_server = false;
                 !slot.watchers.is_empty()
             });

@@ -399,7 +399,8 @@ impl Plan {
     }
 
     fn draw_one(&self, rng: &mut fastrand::Rng, slots: usize, kind: FaultKind) -> (Millis, Fault) {
-        let (slot, server) = (rng.usize(..slots), rng.usize(..self.servers));
+        let slot = rng.usize(..slots);
+        let server = rng.usize(..self.servers);
         let lasts = rng.u64(100..self.session * 5 / 2);
         match kind {
             FaultKind::Suspend => (lasts, Fault::Suspend),
@@ -476,7 +477,8 @@ impl Plan {
             let begins = rng.u64(500..self.trouble);
             // A server waits for a leader for a while before it enters read-only mode.
             let lasts = 2_000 + rng.u64(100..self.session * 5 / 2);
-            let (slot, reader) = (rng.usize(..slots), rng.usize(..self.servers));
+            let slot = rng.usize(..slots);
+            let reader = rng.usize(..self.servers);
             let cut_off = Fault::Isolate(reader, false);
             self.faults.push((begins, lasts, cut_off));
             for server in (0..self.servers).filter(|server| *server != reader) {
@@ -497,7 +499,8 @@ fn draw_fault(
     session: Millis,
     honest: bool,
 ) -> (Millis, Fault) {
-    let (slot, server) = (rng.usize(..slots), rng.usize(..servers));
+    let slot = rng.usize(..slots);
+    let server = rng.usize(..servers);
     let long = session * 5 / 2;
     let lasts = rng.u64(100..long);
     let fault = match rng.u32(..20) {

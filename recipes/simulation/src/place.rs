@@ -50,7 +50,9 @@ impl Place {
         if inside.len() <= self.room {
             return Ok(());
         }
-        let (count, room, made) = (inside.len(), self.room, self.made);
+        let count = inside.len();
+        let room = self.room;
+        let made = self.made;
         let processes = inside.join("\n");
         let what = format!(
             "{count} processes are in a critical section with room for {room}:\n{processes}\n({made})"

@@ -299,7 +299,8 @@ impl Run {
             }
             self.end_failed();
         }
-        let (executor, just_resumed) = (&self.executor, now < self.awake);
+        let executor = &self.executor;
+        let just_resumed = now < self.awake;
         self.scenario
             .settled(&|process| just_resumed || executor.is_paused(process))?;
         self.next_wakeup(now)
@@ -335,7 +336,8 @@ impl Run {
         match self.unfinished().as_slice() {
             [] if self.nothing_is_left(now) => Ok(None),
             unfinished @ [_, ..] if now > over + timeout => {
-                let (seconds, hang) = (timeout / 1_000, describe_hang(&self.world, unfinished));
+                let seconds = timeout / 1_000;
+                let hang = describe_hang(&self.world, unfinished);
                 let what =
                     format!("no progress: the faults ended over {seconds} seconds ago, but {hang}");
                 broken("progress", what)

@@ -226,7 +226,8 @@ fn report(seed: u64, plan: &Plan, fewest: &Plan, outcome: &Outcome, lines: usize
     let what = outcome.violation.as_ref().map(|violation| &violation.what);
     let _ = writeln!(text, "seed {seed} fails:");
     let _ = writeln!(text, "\n{}\n", what.map_or("", |what| what));
-    let (all, left) = (plan.faults.len(), fewest.faults.len());
+    let all = plan.faults.len();
+    let left = fewest.faults.len();
     let _ = match (left, fewest.loses_any()) {
         (0, false) => writeln!(text, "It fails without any fault."),
         (0, true) => writeln!(
@@ -236,7 +237,8 @@ fn report(seed: u64, plan: &Plan, fewest: &Plan, outcome: &Outcome, lines: usize
         _ => writeln!(text, "Of {all} faults, these are needed:"),
     };
     for (begins, lasts, fault) in &fewest.faults {
-        let (seconds, millis) = (begins / 1_000, begins % 1_000);
+        let seconds = begins / 1_000;
+        let millis = begins % 1_000;
         let _ = writeln!(text, "{seconds:>4}.{millis:03} {}", fault.during(*lasts));
     }
     if left > 0 && fewest.loses_any() {

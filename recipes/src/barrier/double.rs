@@ -222,7 +222,8 @@ impl Inside {
     }
 
     async fn depart(self, needs_report: bool) -> Result<Option<Bytes>, Error> {
-        let (client, path) = (self.client().clone(), self.path().to_owned());
+        let client = self.client().clone();
+        let path = self.path().to_owned();
         let departure = Departure {
             round: self.admission?,
             delays: (Cleanup::begin(&client, self.guard.node()), finishing()),

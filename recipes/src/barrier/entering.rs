@@ -56,9 +56,11 @@ async fn attempt(
     needed: usize,
     name: &str,
 ) -> Result<Option<(Guard, Admission)>, Error> {
-    let (client, settings) = (znodes.client(), &znodes.settings);
-    let (connection, _session, begun) =
-        (client.watch_state(), client.hold_session(), Instant::now());
+    let client = znodes.client();
+    let settings = &znodes.settings;
+    let connection = client.watch_state();
+    let _session = client.hold_session();
+    let begun = Instant::now();
     let node_spec = settings.node_spec(settings.layout.unique());
     let (watched, created, state, listing) = join4(
         // Watch first: kazoo may create and delete `ready` before this member's next request.
@@ -68,7 +70,8 @@ async fn attempt(
         OptionFuture::from((needed <= MAX_LISTED_ON_ARRIVAL).then(|| znodes.list())),
     )
     .await;
-    let ((node, czxid), (ready, watch)) = (created?, watched?);
+    let (node, czxid) = created?;
+    let (ready, watch) = watched?;
     // A retry may have changed the order of the requests.
     let is_in_order =
         |state: &State| ready.is_none() && state.parent.pzxid >= czxid && is_unbroken(&connection);
@@ -225,7 +228,8 @@ impl Arrival<'_> {
         let znodes = self.znodes;
         let (members, acl) =
             join(znodes.read_members(listing.members), znodes.directory_acl()).await;
-        let (members, mut roster) = (members?, Roster::default());
+        let members = members?;
+        let mut roster = Roster::default();
         if let Some((data, stat)) = &ready {
             if members.iter().all(|member| member.czxid > stat.czxid) {
                 delete_stale_ready(znodes, stat.czxid).await?;

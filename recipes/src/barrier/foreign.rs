@@ -69,7 +69,8 @@ pub(super) fn ready_data(znodes: &Znodes, roster: &Roster) -> Result<Vec<u8>, Er
 
 /// Waits until a foreign member may have left.
 pub(super) async fn wait_for(znodes: &Znodes, member: &Member) -> Result<(), Error> {
-    let (client, path) = (znodes.client(), znodes.member(&member.name));
+    let client = znodes.client();
+    let path = znodes.member(&member.name);
     let (stat, watch) = znodes.requests().stat_watched(&path).await?;
     // Curator and kazoo use the same name in the next round.
     if stat.is_none_or(|stat| stat.czxid != member.czxid) {

@@ -31,7 +31,8 @@ impl Departure {
     /// Finishes the round, waits until it is closed, and passes the encoded report to `notify`, if
     /// there is one. Then completes the cleanup.
     pub(super) async fn run(mut self, notify: impl FnOnce(Result<Option<Bytes>, Error>)) {
-        let (znodes, round) = (&*self.presence.znodes, &self.round);
+        let znodes = &*self.presence.znodes;
+        let round = &self.round;
 
         let left = leave(znodes, round, self.member, self.delays, self.needs_report);
         let (leaving, report) = match left.await {
@@ -108,7 +109,8 @@ async fn read_report(
     round: &Round,
     needs_data: bool,
 ) -> Result<Option<Bytes>, ClientError> {
-    let (requests, path) = (znodes.requests(), round.report());
+    let requests = znodes.requests();
+    let path = round.report();
     if needs_data {
         Ok(requests.data(&path).await?.map(|(data, _)| data))
     } else {

@@ -55,7 +55,8 @@ impl Presence {
 
 impl Drop for Presence {
     fn drop(&mut self) {
-        let (znodes, name) = (Arc::clone(&self.znodes), std::mem::take(&mut self.name));
+        let znodes = Arc::clone(&self.znodes);
+        let name = std::mem::take(&mut self.name);
         let members = znodes.client().attachment::<OwnMembers>();
         if self.has_left {
             return members.remove(&znodes, &name);
@@ -103,10 +104,8 @@ struct OwnMembers(Mutex<BTreeMap<Option<SessionId>, BTreeSet<String>>>);
 
 impl OwnMembers {
     fn insert(&self, znodes: &Znodes, name: &str) {
-        let (session, member) = (
-            session(znodes),
-            server_path(znodes.client(), &znodes.member(name)),
-        );
+        let session = session(znodes);
+        let member = server_path(znodes.client(), &znodes.member(name));
         self.0.lock().entry(session).or_default().insert(member);
     }
 
@@ -120,7 +119,8 @@ impl OwnMembers {
 
     /// Returns the names of this barrier's members from earlier sessions.
     fn of_earlier_sessions(&self, znodes: &Znodes) -> Vec<String> {
-        let (current, barrier) = (session(znodes), server_path(znodes.client(), znodes.path()));
+        let current = session(znodes);
+        let barrier = server_path(znodes.client(), znodes.path());
         let all = self.0.lock();
         all.iter()
             .filter(|(session, _)| **session != current)

@@ -91,7 +91,8 @@ impl Round {
         };
         let path = join(&znodes.records, &stored.directory);
         let stored = encode(&znodes.round, &Json(stored))?;
-        let (transaction, persistent) = (znodes.client().transaction(), znodes.persistent());
+        let transaction = znodes.client().transaction();
+        let persistent = znodes.persistent();
         Ok(transaction
             .create(&znodes.round, &stored, persistent)
             .create(&path, &roster.encode(&path)?, persistent.acl(directory_acl))

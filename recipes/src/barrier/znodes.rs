@@ -80,8 +80,10 @@ impl Znodes {
 
     /// Returns the error for a member whose znode or round was deleted.
     pub(super) fn deleted(&self) -> Error {
-        let (path, reason) = (self.path().to_owned(), LostReason::NodeDeleted);
-        Error::Lost { path, reason }
+        Error::Lost {
+            path: self.path().to_owned(),
+            reason: LostReason::NodeDeleted,
+        }
     }
 
     pub(super) async fn state(&self) -> Result<State, ClientError> {
@@ -99,8 +101,10 @@ impl Znodes {
     pub(super) async fn list(&self) -> Result<Listing, Error> {
         let list = || self.client().get_children_and_stat(self.path());
         let (children, stat) = optional(self.requests().retry(list).await)?.unwrap_or_default();
-        let (members, zxid) = (self.members_among(children)?, stat.pzxid);
-        Ok(Listing { members, zxid })
+        Ok(Listing {
+            members: self.members_among(children)?,
+            zxid: stat.pzxid,
+        })
     }
 
     /// Returns the sorted names of the members among the barrier's children.

@@ -102,7 +102,8 @@ impl Loader {
             }
             level = self.list(parents, &mut unreadable).await?;
         }
-        (self.unreadable, self.has_access_changed) = (unreadable, false);
+        self.unreadable = unreadable;
+        self.has_access_changed = false;
         Ok(())
     }
 

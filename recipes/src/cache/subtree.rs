@@ -118,7 +118,8 @@ impl Cache {
             progress: watch::Sender::default(),
         });
         let alive = watch::Sender::new(());
-        let (mut task, of_task) = (CacheTask::new(client, &shared), Arc::clone(&shared));
+        let mut task = CacheTask::new(client, &shared);
+        let of_task = Arc::clone(&shared);
         let mut dropped = alive.subscribe();
         client.spawn(async move {
             let error = tokio::select! {

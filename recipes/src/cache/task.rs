@@ -89,20 +89,24 @@ impl CacheTask {
 
     /// Applies changes for the duration of one session. Returns `Ok` if the client is closed.
     async fn follow(&mut self, retries: &mut RetryLoop) -> Result<(), ClientError> {
-        let (client, root) = (self.client.clone(), self.shared.root.clone());
+        let client = self.client.clone();
+        let root = self.shared.root.clone();
         // Watch first, then read, so that no change is missed.
         let requests = Requests::new(&client);
         let watching = requests.retry(|| client.watch_recursive(&root)).await;
-        let (mut log, mut states) = (EventLog::new(&self.shared, watching?), client.states());
+        let mut log = EventLog::new(&self.shared, watching?);
+        let mut states = client.states();
         confirm_support(&client);
         // Once the pending changes are published, the cache is complete as of this connection.
         let mut connection = Some(self.load(&mut log, retries).await?);
-        let (mut retry_interval, mut last_retry) = (MIN_RETRY_INTERVAL, Instant::now());
+        let mut retry_interval = MIN_RETRY_INTERVAL;
+        let mut last_retry = Instant::now();
         loop {
             if self.must_reload(&log) {
                 self.prepare_reload(&mut log).await?;
                 connection = Some(self.load(&mut log, retries).await?);
-                (retry_interval, last_retry) = (MIN_RETRY_INTERVAL, Instant::now());
+                retry_interval = MIN_RETRY_INTERVAL;
+                last_retry = Instant::now();
             }
             if let Some(connection) = connection.take() {
                 retries.mark_healthy();
@@ -156,7 +160,8 @@ impl CacheTask {
         let mut loads = 0;
         loop {
             // The load covers all pending changes.
-            (log.events, log.missed) = (Vec::new(), false);
+            log.events = Vec::new();
+            log.missed = false;
             let connection = self.client.watch_state();
             log.drain_during(self.loader.read_all()).await?;
             self.update(log).await?;
@@ -196,7 +201,8 @@ impl CacheTask {
             if paths.union(&volatile).count() <= MAX_READS_IN_FLIGHT {
                 paths.extend(volatile.iter().cloned());
             }
-            (read, last_read) = (log.events.len(), Instant::now());
+            read = log.events.len();
+            last_read = Instant::now();
             let is_atomic = log.drain_during(self.loader.read(&paths)).await?;
             let (read, unread) = log.events.split_at(read);
             let atomic = is_atomic.then_some(&paths);

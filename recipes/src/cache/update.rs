@@ -91,7 +91,8 @@ pub(super) fn changes(
         (rank, CacheEvent::Removed { path: path.clone() })
     });
     let writes = written.iter().filter_map(|(path, rank)| {
-        let (is_added, node) = (added(path), staged.get(*path)?.clone()?);
+        let is_added = added(path);
+        let node = staged.get(*path)?.clone()?;
         let path = (*path).to_owned();
         let event = if is_added {
             CacheEvent::Added { path, node }

@@ -80,7 +80,8 @@ mod inner {
             for (reason, name, until) in backoffs.filter(|(.., until)| *until > now_millis) {
                 let key = (reason, name.to_owned());
                 let gauge = ended.remove(&key).unwrap_or_else(|| {
-                    let (path, name) = (self.path.clone(), name.to_owned());
+                    let path = self.path.clone();
+                    let name = name.to_owned();
                     gauge!("quorate_recipes_backoff_seconds", "path" => path, "reason" => reason, "name" => name)
                 });
                 gauge.set(Duration::from_millis(until - now_millis));

@@ -106,7 +106,8 @@ impl<'a> Requests<'a> {
         mut read: impl FnMut() -> F,
     ) -> Response<T> {
         let attempt = || {
-            let (synced, found) = (self.client.sync(path), read());
+            let synced = self.client.sync(path);
+            let found = read();
             async {
                 // A lazy `read` sends its request only when it is polled.
                 let found = found.await;

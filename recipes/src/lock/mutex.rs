@@ -151,7 +151,8 @@ impl Lock {
     ///
     /// This method is cancel safe.
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let (client, path) = (&self.settings.client, self.path());
+        let client = &self.settings.client;
+        let path = self.path();
         within_or_try(client, path, time, self.acquire(), || self.try_acquire()).await
     }
 
@@ -358,7 +359,8 @@ impl MultiLock {
             return self.acquire().await;
         };
         let paths: Vec<_> = self.locks.iter().map(Lock::path).collect();
-        let (client, path) = (&first.settings.client, paths.join(" and "));
+        let client = &first.settings.client;
+        let path = paths.join(" and ");
         within_or_try(client, &path, time, self.acquire(), || self.try_acquire()).await
     }
 

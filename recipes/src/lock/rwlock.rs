@@ -141,7 +141,8 @@ impl RwLock {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`read`](Self::read).
     pub async fn read_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let (client, path) = (&self.settings.client, self.path());
+        let client = &self.settings.client;
+        let path = self.path();
         within_or_try(client, path, time, self.read(), || self.try_read()).await
     }
 
@@ -151,7 +152,8 @@ impl RwLock {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`write`](Self::write).
     pub async fn write_timeout(&self, time: Duration) -> Result<WriteGuard, Error> {
-        let (client, path) = (&self.settings.client, self.path());
+        let client = &self.settings.client;
+        let path = self.path();
         within_or_try(client, path, time, self.write(), || self.try_write()).await
     }
 

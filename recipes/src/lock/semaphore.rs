@@ -155,7 +155,8 @@ impl Semaphore {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let (client, path) = (&self.settings.client, self.path());
+        let client = &self.settings.client;
+        let path = self.path();
         within_or_try(client, path, time, self.acquire(), || self.try_acquire()).await
     }
 
@@ -184,7 +185,8 @@ impl Semaphore {
     /// Same as [`acquire`](Self::acquire).
     #[instrument(name = "Semaphore::try_acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        let (started, semaphore) = (Instant::now(), self.in_this_session());
+        let started = Instant::now();
+        let semaphore = self.in_this_session();
         semaphore.check_request(1).await?;
         semaphore.check_layout().await?;
         let turns = semaphore.turns();
@@ -330,9 +332,11 @@ impl Semaphore {
         if self.was_contended.load(Ordering::Relaxed) {
             return None;
         }
-        let (client, path) = (&self.settings.client, self.permits().path);
+        let client = &self.settings.client;
+        let path = self.permits().path;
         // No retries, which could reverse the order.
-        let (queue, names) = (client.exists(turns), client.get_children(&path));
+        let queue = client.exists(turns);
+        let names = client.get_children(&path);
         let queue = queue.await.ok()?.filter(|stat| stat.num_children == 1)?;
         Some((
             queue.pzxid,
@@ -399,7 +403,8 @@ impl Semaphore {
         };
         let mut guards = Vec::with_capacity(number);
         for node in nodes {
-            let (role, connection) = (Some(Role::Permit), connection.clone());
+            let role = Some(Role::Permit);
+            let connection = connection.clone();
             match Guard::of_created(role, self.path(), node, connection).await? {
                 Some(guard) => guards.push(guard),
                 None => return Ok(None),
@@ -428,7 +433,8 @@ impl Semaphore {
 
     /// Reads and watches the usage. Syncs with the leader before reading.
     async fn usage(&self) -> Result<Usage, Error> {
-        let (client, path) = (&self.settings.client, self.permits().path);
+        let client = &self.settings.client;
+        let path = self.permits().path;
         // Sync first: a caller without the turn must see every permit that has been released.
         let read = Requests::new(client).synced(&path, || client.get_children_watched(&path));
         let (taken, taken_changed) = match optional(read.await)? {

@@ -101,7 +101,8 @@ impl SimpleLock {
     /// This method is cancel safe. Dropping the future deletes any znode that it created.
     #[instrument(name = "SimpleLock::acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        let (requests, started) = (Requests::new(&self.client), Instant::now());
+        let requests = Requests::new(&self.client);
+        let started = Instant::now();
         loop {
             if let Some(guard) = requests.in_any_session(|| self.attempt(started)).await? {
                 return Ok(guard);

@@ -48,6 +48,8 @@ pub(super) async fn create_in_turn(
 
 /// Returns the queue that orders waiters. Only its first contender takes permits.
 pub(super) fn turn_queue(turns: &Settings) -> WaitQueue<'_> {
-    let (spec, role) = (turns.node_spec(turns.layout.lock()), Role::Turn);
-    WaitQueue { spec, role }
+    WaitQueue {
+        spec: turns.node_spec(turns.layout.lock()),
+        role: Role::Turn,
+    }
 }

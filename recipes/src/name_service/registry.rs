@@ -182,7 +182,8 @@ impl NameService {
     ) -> impl Stream<Item = Result<Vec<Instance<P>>, Error>> + Send + Unpin + use<P> {
         let cache = Cache::with_depth(&self.settings.client, join(self.path(), name), 1);
         Box::pin(stream! {
-            let (mut updates, mut instances) = (cache.updates(), BTreeMap::new());
+            let mut updates = cache.updates();
+            let mut instances = BTreeMap::new();
             while let Some(update) = updates.next().await {
                 match update {
                     Ok(events) if events.iter().all(|event| *event == CacheEvent::Resynced) => {}

@@ -18,7 +18,8 @@ pub(super) fn share(
     if members.is_empty() {
         return BTreeSet::new();
     }
-    let (part, mut left_over) = (items.len() / members.len(), items.len() % members.len());
+    let part = items.len() / members.len();
+    let mut left_over = items.len() % members.len();
     if left_over > 0
         && !members
             .iter()

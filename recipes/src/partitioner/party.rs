@@ -71,7 +71,8 @@ impl Party {
     /// ends with an error when the client is closed.
     pub(super) fn shares(self) -> impl Stream<Item = Result<Items, Error>> + Send + Unpin {
         Box::pin(try_stream! {
-            let (client, path) = (self.group.client(), self.group.path());
+            let client = self.group.client();
+            let path = self.group.path();
             let mut retries = RetryLoop::new(client, "partitioner", path);
             retries.mark_healthy();
             let mut known = None;
@@ -96,7 +97,8 @@ impl Party {
 
     /// Returns this member's [share](Self::share), and watches on the state that it is based on.
     async fn look(&self) -> Result<(Option<Items>, [OneshotWatch; 2]), Error> {
-        let (client, path) = (self.group.client(), self.group.path());
+        let client = self.group.client();
+        let path = self.group.path();
         // Read in this order, so that the membership is at least as new as the plan.
         let (stored, plan_watch) = read_watched(client, path).await?;
         let (names, _, members_watch) = Requests::new(client).names_watched(path).await?;
@@ -139,7 +141,8 @@ impl Party {
     /// Replaces the plan with this `version`, unless another member does so first. Returns `false`
     /// if the write is rejected.
     async fn replace_plan(&self, next: &Json<Plan>, version: i32) -> Result<bool, Error> {
-        let (client, path) = (self.group.client(), self.group.path());
+        let client = self.group.client();
+        let path = self.group.path();
         let data = encode(path, next)?;
         let write = || set_data_if(client, path, &data, version);
         match Requests::new(client).retry_idempotent(write).await {

@@ -78,7 +78,8 @@ impl Backlog {
         since: u64,
     ) -> Result<Option<Snapshot>, Error> {
         let start = || {
-            let (backlog, znodes) = (Arc::clone(self), znodes.clone());
+            let backlog = Arc::clone(self);
+            let znodes = znodes.clone();
             let list = async move {
                 match parent {
                     Some(parent) => backlog.list(&znodes, &parent).await,
@@ -105,7 +106,8 @@ impl Backlog {
                 return Ok(followed);
             }
         }
-        let (client, path) = (&znodes.settings.client, znodes.entries());
+        let client = &znodes.settings.client;
+        let path = znodes.entries();
         let (names, parent, watch) = Requests::new(client).names_watched(&path).await?;
         Ok((
             self.replace(znodes, names, parent),
@@ -145,7 +147,8 @@ impl Backlog {
 
     /// Lists the items, and follows them if that is worthwhile.
     async fn list(&self, znodes: &Znodes, parent: &Stat) -> Result<Snapshot, Error> {
-        let (client, path) = (&znodes.settings.client, znodes.entries());
+        let client = &znodes.settings.client;
+        let path = znodes.entries();
         let is_repeated = self.latest.lock().is_some();
         let mut events = None;
         if is_worth_following(znodes, parent) {
@@ -160,7 +163,8 @@ impl Backlog {
 
     /// Lists the items without following them.
     async fn list_once(&self, znodes: &Znodes) -> Result<Snapshot, Error> {
-        let (client, path) = (&znodes.settings.client, znodes.entries());
+        let client = &znodes.settings.client;
+        let path = znodes.entries();
         let read = || client.get_children_and_stat(&path);
         let (names, parent) = optional(Requests::new(client).retry(read).await)?.unzip();
         Ok(self.replace(znodes, names.unwrap_or_default(), parent))
@@ -264,8 +268,8 @@ impl Snapshot {
 
 /// Returns the stat of the items' parent.
 async fn parent_stat(znodes: &Znodes) -> Result<Option<Stat>, Error> {
-    let (client, path) = (&znodes.settings.client, znodes.entries());
-    Requests::new(client).stat(&path).await
+    let path = znodes.entries();
+    Requests::new(&znodes.settings.client).stat(&path).await
 }
 
 fn is_worth_following(znodes: &Znodes, parent: &Stat) -> bool {

@@ -210,8 +210,10 @@ impl<T: Payload> Items<T> {
         entry: &Entry,
         read: impl Fn(&str, &Bytes) -> Result<Vec<P>, Error>,
     ) -> Result<Claim<P>, Error> {
-        let (client, path) = (self.client(), self.znodes.item(&entry.name));
-        let (connection, _session) = (client.watch_state(), client.hold_session());
+        let client = self.client();
+        let path = self.znodes.item(&entry.name);
+        let connection = client.watch_state();
+        let _session = client.hold_session();
         // The next call would wait for the cleanup of an abandoned claim, and so time out in its own.
         let _finishing = finishing();
         let create = Box::pin(self.create_claim(&entry.name));

@@ -71,7 +71,8 @@ impl Completion {
                 return Ok(matches!(ending, Ending::Committed));
             }
             Ok(Ending::ItemGone) if matches!(self.fate, Fate::Move { .. }) => {
-                let (path, chroot) = (self.path, None);
+                let path = self.path;
+                let chroot = None;
                 Error::NoNode { path, chroot }
             }
             Ok(Ending::ItemGone) => return self.claim.delete().await,
@@ -85,7 +86,8 @@ impl Completion {
     /// Retries until the ending is known. `in_doubt` holds the error of an attempt for as long as
     /// that attempt may have taken effect.
     async fn commit(&self, in_doubt: &mut Option<Error>) -> Result<Ending, Error> {
-        let (requests, mut backoff) = (Requests::new(self.client()), Backoff::default());
+        let requests = Requests::new(self.client());
+        let mut backoff = Backoff::default();
 
         loop {
             let is_retry = in_doubt.is_some();
@@ -129,7 +131,8 @@ impl Completion {
             fence_earlier_requests(client).await?;
         }
         let synced = client.sync(&self.path);
-        let (claim, item) = (client.exists(self.claim.path()), client.exists(&self.path));
+        let claim = client.exists(self.claim.path());
+        let item = client.exists(&self.path);
         synced.await?;
         let has_claim = claim
             .await?

@@ -66,7 +66,9 @@ impl Flights {
             return (flight.number, result.subscribe());
         }
         let (sender, receiver) = watch::channel(None);
-        let (number, sender, request) = (flight.number + 1, Arc::new(sender), start());
+        let number = flight.number + 1;
+        let sender = Arc::new(sender);
+        let request = start();
         *flight = Flight {
             number,
             key,

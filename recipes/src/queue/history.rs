@@ -32,7 +32,8 @@ pub(super) struct ClaimHistory {
 impl ClaimHistory {
     /// Returns the names of unreadable items, each with the time of the next attempt.
     pub(super) fn unreadable(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        let (mut unreadable, now) = (self.unreadable.lock(), Instant::now());
+        let mut unreadable = self.unreadable.lock();
+        let now = Instant::now();
         unreadable.retain(|_, until| now < *until);
         unreadable
     }

@@ -112,7 +112,8 @@ impl<T> Item<T> {
         let Source {
             path, stat, view, ..
         } = *self.source;
-        let (lost, client) = (self.guard.deleted(), self.guard.client().clone());
+        let lost = self.guard.deleted();
+        let client = self.guard.client().clone();
         let is_removal = !matches!(fate, Fate::Rewrite(_));
         let completion = Completion {
             claim: self.guard.into_node()?,

@@ -233,7 +233,8 @@ impl<T: Payload> Items<T> {
     ///
     /// [`Error::Client`] if the session ends or a server rejects the request.
     pub async fn len(&self) -> Result<usize, Error> {
-        let (znodes, backlog) = (&self.znodes, &self.history.backlog);
+        let znodes = &self.znodes;
+        let backlog = &self.history.backlog;
         let has_nested_claims = znodes.claims_path().starts_with(&znodes.item(""));
         match self.long_parent().await? {
             Some((parent, children)) if backlog.has_only_items(&parent) && !has_nested_claims => {
@@ -255,7 +256,8 @@ impl<T: Payload> Items<T> {
 
     /// Syncs with the leader, and returns the stat and the number of children of a long queue.
     async fn long_parent(&self) -> Result<Option<(Stat, usize)>, Error> {
-        let (client, entries) = (self.client(), self.znodes.entries());
+        let client = self.client();
+        let entries = self.znodes.entries();
         // A cancelled completion may still delete its item.
         after_cleanups(client, &self.znodes.claims_path()).await;
         let parent = Requests::new(client).synced_stat(&entries).await?;
@@ -267,7 +269,8 @@ impl<T: Payload> Items<T> {
 
     /// Lists the children, and counts the items among them.
     async fn count_names(&self) -> Result<usize, Error> {
-        let (order, layout) = (self.znodes.order, self.znodes.settings.layout);
+        let order = self.znodes.order;
+        let layout = self.znodes.settings.layout;
         let entries = self.znodes.entries();
         let names = Requests::new(self.client()).names(&entries).await?;
         Ok(names
@@ -282,7 +285,8 @@ impl<T: Payload> Items<T> {
     ///
     /// Same as [`len`](Self::len).
     pub async fn claimed(&self) -> Result<Vec<Contender>, Error> {
-        let (client, claims) = (self.client(), self.znodes.claims_path());
+        let client = self.client();
+        let claims = self.znodes.claims_path();
         let names = Requests::new(client).children(&claims).await?;
         let paths = names.iter().map(|name| join(&claims, name)).collect();
         read_contenders(client, paths).await

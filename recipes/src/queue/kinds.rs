@@ -237,7 +237,8 @@ impl<T: Payload> PriorityQueue<T> {
     pub async fn put(&self, payload: &T, priority: i32) -> Result<(), Error> {
         if self.items.znodes.settings.layout == Layout::Kazoo && !(0..=999).contains(&priority) {
             let path = self.items.path().to_owned();
-            let (value, delta) = (0, priority.into());
+            let value = 0;
+            let delta = priority.into();
             return Err(Error::Overflow { path, value, delta });
         }
         self.items.put(priority.into(), payload).await

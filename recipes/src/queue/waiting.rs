@@ -109,7 +109,8 @@ impl<T: Payload> Items<T> {
         claimed: &HashSet<String>,
         skipped: &HashSet<String>,
     ) -> Outlook {
-        let (mut outlook, unreadable) = (Outlook::default(), self.history.unreadable());
+        let mut outlook = Outlook::default();
+        let unreadable = self.history.unreadable();
         for entry in listing
             .iter_from(None)
             .filter(|entry| !claimed.contains(&entry.name))

@@ -47,7 +47,8 @@ impl Ephemeral {
     }
 
     fn new(node: Protected, session: (watch::Receiver<State>, SessionHold)) -> Self {
-        let (client, path) = (node.client().clone(), node.path().to_owned());
+        let client = node.client().clone();
+        let path = node.path().to_owned();
         let node = Arc::new(Mutex::new(Some(node)));
         let weak = Arc::downgrade(&node);
         let (alive, dropped) = oneshot::channel();
@@ -96,7 +97,8 @@ impl Ephemeral {
     ///
     /// This method is cancel safe. Dropping the future deletes the znode.
     pub async fn into_guard(self) -> Result<Guard, Error> {
-        let (path, reason) = (self.path, LostReason::NodeDeleted);
+        let path = self.path;
+        let reason = LostReason::NodeDeleted;
         let node = self.node.lock().take().ok_or(ClientError::Closed)?;
         let guard = Guard::of_created(None, &path, node, self.session.0).await?;
         guard.ok_or(Error::Lost { path, reason })
@@ -167,7 +169,8 @@ impl EphemeralBuilder {
 
     fn spec<'a>(&'a self, client: &'a Client, parent: &'a str) -> NodeSpec<'a> {
         let mut spec = self.0.node_spec(Layout::Curator.lock());
-        (spec.client, spec.path) = (client, parent);
+        spec.client = client;
+        spec.path = parent;
         spec
     }
 }

@@ -90,7 +90,8 @@ impl Connection {
         let mut session = Session::default();
         stream.write_all(&session.handshake())?;
         stream.flush()?;
-        let (mut reply, mut buffer) = (Vec::new(), [0; MAX_HANDSHAKE_REPLY]);
+        let mut reply = Vec::new();
+        let mut buffer = [0; MAX_HANDSHAKE_REPLY];
         loop {
             match stream.read(&mut buffer)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -292,7 +293,9 @@ impl Connection {
         let _ = self.stream.socket.shutdown(std::net::Shutdown::Both);
         self.flights.clear();
         self.out.clear();
-        (self.written, self.head_len, self.body_left) = (0, 0, 0);
+        self.written = 0;
+        self.head_len = 0;
+        self.body_left = 0;
         self.server = (self.server + 1) % self.servers.addresses.len();
         self.link = Link::Down(next_attempt);
     }

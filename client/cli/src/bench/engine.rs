@@ -107,7 +107,9 @@ impl Engine {
     ) -> Result<Tally, BenchError> {
         let mut tally = Tally::new()?;
         let started = Instant::now();
-        let (mut last_received, mut checked, mut counted) = (started, started, 0);
+        let mut last_received = started;
+        let mut checked = started;
+        let mut counted = 0;
         let open = |now| goal.until.is_none_or(|until| now < until) && !shared.is_stopped();
         for (index, connection) in self.connections.iter_mut().enumerate() {
             if open(started) {
@@ -166,7 +168,8 @@ impl Engine {
     fn check_health(&mut self, now: Instant, tally: &mut Tally) -> io::Result<()> {
         for (index, connection) in self.connections.iter_mut().enumerate() {
             if connection.check_health(now) {
-                let (registry, stream) = (self.poll.registry(), connection.socket());
+                let registry = self.poll.registry();
+                let stream = connection.socket();
                 registry.register(stream, Token(index), BOTH_WAYS)?;
             }
             connection.settle(tally);

@@ -243,7 +243,9 @@ impl<'a> Bench<'a> {
 
     fn mixed(&mut self, step: &'static str, seconds: u16) -> Result<Tally, BenchError> {
         let length = Duration::from_secs(u64::from(seconds));
-        let (args, layout, value) = (self.args, &self.layout, &self.value);
+        let args = self.args;
+        let layout = &self.layout;
+        let value = &self.value;
         let goal = Goal {
             until: Some(Instant::now() + length),
             ..Goal::default()
@@ -273,7 +275,9 @@ impl<'a> Bench<'a> {
     fn measure_watchers(&mut self) -> Result<WatchRounds, BenchError> {
         let length = Duration::from_secs(u64::from(self.args.duration));
         let bar = time_bar("notifying the watchers", length);
-        let (layout, value, shared) = (&self.layout, &self.value, &self.shared);
+        let layout = &self.layout;
+        let value = &self.value;
+        let shared = &self.shared;
         let Some(engine) = self.engines.first_mut() else {
             return Ok(WatchRounds::default());
         };
@@ -383,7 +387,8 @@ impl<'a> Bench<'a> {
         count: usize,
         encode: impl EncodeEach,
     ) -> Result<Tally, BenchError> {
-        let (layout, value) = (&self.layout, &self.value);
+        let layout = &self.layout;
+        let value = &self.value;
         let parts: Vec<Range<usize>> = shares(count, self.engines.len()).collect();
         let bar = count_bar(step, count);
         drive(
@@ -480,7 +485,8 @@ fn drive<W: Work + Send>(
         let (results, arrivals) = mpsc::channel();
         let threads = engines.len();
         for (index, engine) in engines.iter_mut().enumerate() {
-            let (results, mut work) = (results.clone(), work(index));
+            let results = results.clone();
+            let mut work = work(index);
             scope.spawn(move || {
                 // Fails only after another thread has failed.
                 let _ = results.send(engine.run(&mut work, goal, shared));

@@ -43,7 +43,8 @@ pub(super) async fn close(shell: &mut Shell, args: &Args) -> Result<CommandOutpu
         Failure::Refused(format!("invalid session id {word:?}: {expected}"))
     })?;
     let prober = Prober::with_tls(shell.settings.tls.as_ref())?;
-    let (mut is_unknown, mut errors) = (false, Vec::new());
+    let mut is_unknown = false;
+    let mut errors = Vec::new();
     // Any server can close a global session, but only its own server knows a local one.
     for server in members::servers(shell, &prober).await?.servers {
         let mut outcome = close_at(&prober, &server.address, session).await;
@@ -117,7 +118,8 @@ fn resume_and_close(session: SessionId) -> Vec<u8> {
         password: Some(&session.password()),
         read_only: Some(false),
     };
-    let (xid, op) = (1, OpCode::CloseSession.number());
+    let xid = 1;
+    let op = OpCode::CloseSession.number();
     let mut out = Vec::new();
     frame::write(&mut out, |out| resume.encode(out));
     frame::write(&mut out, |out| RequestHeader { xid, op }.encode(out));

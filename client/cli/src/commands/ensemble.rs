@@ -101,7 +101,8 @@ async fn config(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
     } else {
         client.get_config().await?
     };
-    let (config, stat) = (found.text, found.stat);
+    let config = found.text;
+    let stat = found.stat;
     let (version, addresses) = client_addresses(&config);
     let mut text = if args.has("-c") {
         format!("{version} {}\n", addresses.join(","))
@@ -122,7 +123,8 @@ async fn config(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
 
 async fn reconfig(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let whole = members(args)?;
-    let (joining, leaving) = (args.value("-add"), args.value("-remove"));
+    let joining = args.value("-add");
+    let leaving = args.value("-remove");
     let change = match &whole {
         Some(members) => Membership::Replace(members),
         None if joining.is_some() || leaving.is_some() => Membership::Change { joining, leaving },
@@ -134,7 +136,8 @@ async fn reconfig(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failu
     let version = args.value("-v").map(parse_version).transpose()?;
     let client = shell.client().await?;
     let found = client.reconfig(change, version).await?;
-    let (config, stat) = (found.text, found.stat);
+    let config = found.text;
+    let stat = found.stat;
     let mut text = format!("Committed new configuration:\n{config}\n");
     if args.has("-s") {
         text += &format::stat(&stat);

@@ -60,7 +60,8 @@ pub(crate) async fn servers(shell: &Shell, prober: &Prober) -> Result<Known, Fai
     // A user who lists every member may need other addresses than those in the configuration.
     let names_all = servers.len() >= all.len();
     let voters = all.iter().filter(|member| !member.is_observer).count();
-    let (mut members, mut without_address) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut without_address = Vec::new();
     for member in all {
         let address = if is_secure {
             &member.secure_client

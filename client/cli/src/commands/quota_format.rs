@@ -61,10 +61,11 @@ impl Quota {
         };
         for field in text.split([',', ';']) {
             let mut parts = field.split('=');
-            let (Some(name), value) = (parts.next(), parts.next()) else {
+            let Some(name) = parts.next() else {
                 continue;
             };
-            let value = value
+            let value = parts
+                .next()
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(UNLIMITED);
             match name {

@@ -69,7 +69,8 @@ async fn close(shell: &mut Shell) -> Result<CommandOutput, Failure> {
 
 async fn add_auth(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let client = shell.client().await?;
-    let (scheme, data) = (args.word(0), args.word(1));
+    let scheme = args.word(0);
+    let data = args.word(1);
     let limit = shell.settings.session_timeout;
     let Ok(added) = timeout(limit, client.add_auth(scheme, data)).await else {
         // The client would keep reconnecting with this credential.

@@ -223,7 +223,8 @@ async fn set_acl(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failur
     });
     failures.extend(found.unlisted.into_iter().map(unlisted));
     CommandOutput::new(text, json).with_failures(failures, || {
-        let (changed, all) = (stats.len(), found.paths.len());
+        let changed = stats.len();
+        let all = found.paths.len();
         format!("set the ACL of {changed} of {all} znodes")
     })
 }

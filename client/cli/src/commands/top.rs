@@ -122,7 +122,8 @@ fn show(servers: &[Server], before: &[Reading], now: &[Reading]) -> CommandOutpu
                 let state = absent.to_string();
                 rows.push(json!({ "server": server.address, "id": server.id, "state": state }));
                 let mut row = [const { String::new() }; 9];
-                (row[0], row[1]) = (name, state);
+                row[0] = name;
+                row[1] = state;
                 table.push(row);
                 continue;
             }

@@ -63,7 +63,8 @@ const DRY_RUN: Flag = switch(
 );
 
 async fn export(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
-    let (root, file) = (args.word(0), args.words.get(1).filter(|file| *file != "-"));
+    let root = args.word(0);
+    let file = args.words.get(1).filter(|file| *file != "-");
     let client = shell.client().await?;
     let mut subtree = Subtree::new(&client, root, args.has("-e"));
     // Read first, so that an existing file is untouched if the subtree is unreadable.
@@ -196,7 +197,8 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
 
 async fn copy(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let existing = existing(args)?;
-    let (from, to) = (args.word(0), args.word(1));
+    let from = args.word(0);
+    let to = args.word(1);
     let source = shell.settings.connect(shell.builder(), from).await?;
     let target = shell.settings.connect(shell.builder(), to).await?;
     if moved(target.chroot(), source.chroot(), "/").is_some()

@@ -62,7 +62,8 @@ pub(super) const COMMANDS: &[Command] = &[
 async fn watch(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     /// The number of concurrent reads.
     const READING: usize = 64;
-    let (path, with_data) = (args.word(0), args.has("-d"));
+    let path = args.word(0);
+    let with_data = args.has("-d");
     // The shell's own session would end the watch when it expires.
     let builder = shell.builder().renew_session(true);
     let settings = &shell.settings;
@@ -90,7 +91,8 @@ async fn change(
 ) -> Result<CommandOutput, Failure> {
     let event = event?;
     let now = Zoned::now();
-    let (kind, path) = (event.kind, event.path.clone());
+    let kind = event.kind;
+    let path = event.path.clone();
     let mut json =
         json!({ "event": znode_event(event).json(), "time": now.timestamp().to_string() });
     let what = match kind {

@@ -141,7 +141,8 @@ fn data_and_rest<'a>(
 ) -> Result<(Option<Vec<u8>>, Option<&'a String>), Failure> {
     /// Above the size of any request, even in base64.
     const LIMIT: u64 = 2 << 20;
-    let (second, third) = (args.words.get(1), args.words.get(2));
+    let second = args.words.get(1);
+    let third = args.words.get(2);
     let Some(file) = args.value(FILE.name) else {
         return Ok((second.map(|text| text.clone().into_bytes()), third));
     };
@@ -308,7 +309,8 @@ async fn create(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
     if let Some(ttl) = args.number("-t", "a time in milliseconds")? {
         options = options.ttl(Duration::from_millis(ttl));
     }
-    let (path, data) = (args.word(0), Data::from(data.as_deref()));
+    let path = args.word(0);
+    let data = Data::from(data.as_deref());
     let client = shell.client().await?;
     let created = match client.create(path, data, options).await {
         Err(Error::NoNode { .. }) if args.has("-p") => {

@@ -101,7 +101,8 @@ pub(crate) fn parse_acl(text: &str) -> Result<Vec<Acl<'static>>, String> {
         let perms = parse_perms(perms).map_err(|reason| format!("{entry:?}: {reason}"))?;
         Ok(Acl::new(perms, scheme, id).into_owned())
     };
-    let (mut acl, mut start) = (Vec::new(), 0);
+    let mut acl = Vec::new();
+    let mut start = 0;
     for (comma, _) in text.match_indices(',') {
         match entry(&text[start..comma]) {
             Ok(parsed) => {

@@ -109,7 +109,8 @@ async fn advance_one(client: &Client, path: &str, next: u32, left: &mut u32) -> 
     const BATCH: u32 = 500;
     let stat = client.exists(path).await?;
     let mut missing = stat.map_or(0, |stat| next.saturating_sub(next_number(&stat)));
-    let (child, mut batch) = (path::join(path, CHILD), BATCH);
+    let child = path::join(path, CHILD);
+    let mut batch = BATCH;
     while missing > 0 && *left > 0 {
         batch = batch.min(missing).min(*left);
         let transaction = (0..batch).fold(client.transaction(), |transaction, _| {

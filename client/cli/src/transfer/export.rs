@@ -211,7 +211,8 @@ impl ExportFile {
         let record = serde_json::from_str(&line).map_err(|error| self.malformed(&error))?;
         let znode = decode(record).map_err(|reason| self.wrong(&reason))?;
         if moved(&znode.path, &self.root, "/").is_none() {
-            let (path, root) = (&znode.path, &self.root);
+            let path = &znode.path;
+            let root = &self.root;
             return Err(self.wrong(&format!("{path} is not below {root}")));
         }
         Ok(Some(znode))

@@ -155,7 +155,8 @@ pub(super) fn has_masked_digest(znode: &Znode) -> bool {
 
 fn read(client: Client, path: String) -> LocalBoxFuture<'static, (String, Result<Found, Error>)> {
     // These calls pipeline both requests.
-    let (data, acl) = (client.get_data_or_null(&path), client.get_acl(&path));
+    let data = client.get_data_or_null(&path);
+    let acl = client.get_acl(&path);
     Box::pin(async move {
         let found = async {
             let ((data, stat), (acl, _)) = try_join(data, acl).await?;

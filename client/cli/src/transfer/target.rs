@@ -119,7 +119,10 @@ impl Target {
                 match self.next(source, done).await {
                     Ok(Some(znode)) => writing.push_back(self.write(znode)),
                     Ok(None) => has_more = false,
-                    Err(failure) => (has_more, end) = (false, Err(failure)),
+                    Err(failure) => {
+                        has_more = false;
+                        end = Err(failure);
+                    }
                 }
             }
             let Some((znode, written)) = writing.next().await else {
@@ -127,7 +130,8 @@ impl Target {
             };
             if let Err(failure) = self.settle(znode, written, done).await {
                 // Writes in flight are still counted.
-                (has_more, end) = (false, end.and(Err(failure)));
+                has_more = false;
+                end = end.and(Err(failure));
             }
         }
     }
@@ -243,7 +247,8 @@ impl Target {
     }
 
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
-        let (client, path) = (&self.client, &znode.path);
+        let client = &self.client;
+        let path = &znode.path;
         let data = client.set_data(path, znode.data.as_deref(), None);
         if has_masked_digest(znode) {
             // Keep the existing ACL: no password matches the masked hash `x`.

@@ -239,7 +239,8 @@ impl Connection {
     pub(crate) fn query_extensions(&mut self) {
         self.barrier = Barrier::Transaction;
         let xid = self.pipeline.write(OpCode::GetData, |out| {
-            let (path, watch) = (Extensions::PATH, true);
+            let path = Extensions::PATH;
+            let watch = true;
             WatchedRequest { path, watch }.encode(out);
         });
         self.pipeline.wait_for(xid, Role::Extensions);
@@ -253,7 +254,8 @@ impl Connection {
     /// guarantees that no request executes after the session has ended.
     fn send_recall(&mut self) {
         if let Some(recall) = self.in_doubt.recall_ended_request() {
-            let (xid, op) = (xid::RECALL_ENDED, OpCode::RecallEnded);
+            let xid = xid::RECALL_ENDED;
+            let op = OpCode::RecallEnded;
             return write_request(self.pipeline.wire.output(), xid, op, |out| {
                 recall.encode(out);
             });
@@ -369,7 +371,8 @@ impl Connection {
 
     /// Keeps the connection open without a runtime, until the last hold is dropped.
     pub(crate) fn park(&mut self, status: &Status, ping_interval: Duration) {
-        let (pipeline, parking) = (&mut self.pipeline, &status.parking);
+        let pipeline = &mut self.pipeline;
+        let parking = &status.parking;
         let Some(stream) = pipeline.wire.flushed_stream().and_then(Transport::take_std) else {
             return;
         };

@@ -67,8 +67,8 @@ impl Connection {
                 xid::RECALL | xid::RECALL_ENDED => {
                     // Later reads must reflect the replayed writes.
                     status.saw_zxid(frame.header.zxid);
-                    let (code, replies) = (frame.header.err, &frame.body);
-                    self.in_doubt.resolve(code, replies, &status.metrics);
+                    self.in_doubt
+                        .resolve(frame.header.err, &frame.body, &status.metrics);
                 }
                 xid::CHANGES => catch_up(&frame, registry, status),
                 _ => {

@@ -78,7 +78,8 @@ impl Driver {
         let status = Arc::new(Status::new(settings.saved.clone(), settings.guard_margin));
         let file = common.session_file.clone();
         let shared = Shared::new(common, commands, control, Arc::clone(&status));
-        let (servers, credentials) = (take(&mut settings.servers), take(&mut settings.credentials));
+        let servers = take(&mut settings.servers);
+        let credentials = take(&mut settings.credentials);
         let driver = Driver {
             connector: Connector::new(servers, settings.security.clone(), Arc::clone(&status)),
             queue: CommandQueue::new(command_receiver, credentials),
@@ -235,7 +236,8 @@ impl Driver {
     ) -> Result<Option<T>, SessionEnd> {
         let mut attempt = std::pin::pin!(attempt);
         loop {
-            let (close, wait) = (self.closing.deadline(), self.wait_deadline);
+            let close = self.closing.deadline();
+            let wait = self.wait_deadline;
             tokio::select! {
                 biased;
                 outcome = &mut attempt => return Ok(Some(outcome)),
@@ -267,7 +269,8 @@ impl Driver {
     }
 
     fn end_unconnected(&mut self) -> Option<SessionEnd> {
-        let (has_session, has_queued) = (self.session.is_some(), !self.queue.is_empty());
+        let has_session = self.session.is_some();
+        let has_queued = !self.queue.is_empty();
         self.closing
             .end_while_disconnected(has_session, has_queued, self.negotiated)
     }

@@ -38,7 +38,8 @@ impl Ensemble {
         if conn.exchange.is_none() {
             return;
         }
-        let (server, has_session) = (conn.server, conn.session != SessionId(0));
+        let server = conn.server;
+        let has_session = conn.session != SessionId(0);
         let unread = conn.unread.len();
         conn.unread.extend_from_slice(bytes);
         if has_session {

@@ -46,7 +46,8 @@ impl Ensemble {
             Rejection::Delete => Perms::DELETE,
             Rejection::Quota => return self.exhaust_quota(fault, &root),
         };
-        let (is_recursive, below) = (self.rng.bool(), format!("{root}/"));
+        let is_recursive = self.rng.bool();
+        let below = format!("{root}/");
         let paths = self
             .paths(|node| node.path() == root || (is_recursive && node.path().starts_with(&below)));
         self.revoke(fault, paths, revoked);
@@ -130,7 +131,8 @@ impl Ensemble {
     fn exhaust_quota(&mut self, fault: usize, root: &str) {
         let limit = ["countHardLimit=0", "byteHardLimit=0"][self.rng.usize(..2)];
         self.note(|| format!("an operator sets the quota of {root}: {limit}"));
-        let (mut path, mut requests) = (QUOTAS.to_owned(), Vec::new());
+        let mut path = QUOTAS.to_owned();
+        let mut requests = Vec::new();
         for name in root.split('/').skip(1) {
             path.extend(["/", name]);
             requests.push(creating(&path, None));
@@ -149,7 +151,10 @@ impl Ensemble {
         }
         let mut earlier = self.mistakes.iter_mut();
         match earlier.find(|other| other.path == path && other.acl.is_some() == acl.is_some()) {
-            Some(earlier) => (earlier.fault, earlier.is_over) = (fault, false),
+            Some(earlier) => {
+                earlier.fault = fault;
+                earlier.is_over = false;
+            }
             None => self.mistakes.push(Mistake {
                 fault,
                 path,
@@ -161,7 +166,8 @@ impl Ensemble {
 
     fn setting_acl(&mut self, path: &str, acl: &[Acl<'_>]) -> (OpCode, Vec<u8>) {
         self.note(|| format!("an operator sets the ACL of {path}: {acl:?}"));
-        let (acl, version) = (Some(acl.to_vec()), -1);
+        let acl = Some(acl.to_vec());
+        let version = -1;
         let request = SetAclRequest { path, acl, version };
         (OpCode::SetAcl, request.to_vec())
     }

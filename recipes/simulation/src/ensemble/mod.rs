@@ -258,7 +258,8 @@ impl Ensemble {
                 if let Some(conn) = self.conns.get_mut(&id).filter(arrives) {
                     conn.inbox.extend(&bytes);
                     conn.wake();
-                    let (process, server) = (conn.process, conn.server);
+                    let process = conn.process;
+                    let server = conn.server;
                     self.note(|| {
                         format!("c{id} server {server} to {process}: {}", Replies(&bytes))
                     });

@@ -65,7 +65,8 @@ impl Ensemble {
     /// Sends bytes from the client's end.
     pub fn send_up(&mut self, id: ConnId, bytes: &[u8]) {
         if let Some(conn) = self.conns.get(&id) {
-            let (process, server) = (conn.process, conn.server);
+            let process = conn.process;
+            let server = conn.server;
             self.note(|| format!("c{id} {process} to server {server}: {}", Requests(bytes)));
         }
         let bytes = if self.profile.replaces_watches {

@@ -19,7 +19,8 @@ pub(super) fn ask(frames: &[u8]) -> Vec<u8> {
         if let Some(path) = watched(whole) {
             for kind in PERSISTENT {
                 frame::write(&mut all, |out| {
-                    let (xid, op) = (INSERTED, OpCode::RemoveWatches.number());
+                    let xid = INSERTED;
+                    let op = OpCode::RemoveWatches.number();
                     RequestHeader { xid, op }.encode(out);
                     WatchRequest { path, kind }.encode(out);
                 });

@@ -372,7 +372,8 @@ impl Ensemble {
         self.blocked.clear();
         self.congested.clear();
         self.revert(None);
-        (self.away, self.ahead) = (false, 0);
+        self.away = false;
+        self.ahead = 0;
         for server in 0..self.members.len() {
             self.repair(server);
         }

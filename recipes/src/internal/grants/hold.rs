@@ -212,7 +212,8 @@ fn next_recheck(client: &Client, valid_until: Instant) -> Instant {
 pub(crate) async fn servers_unreachable(client: &Client) {
     let started = Instant::now();
     let deadline = || {
-        let (last, timeout) = (client.last_heartbeat()?, client.session()?.timeout());
+        let last = client.last_heartbeat()?;
+        let timeout = client.session()?.timeout();
         // No response was due between two heartbeats. Counting that time would fail a release
         // during a stall that the guard and the connection survive.
         Some(started.clamp(last, last + timeout / 12) + timeout * 2 / 3)
@@ -380,7 +381,8 @@ impl Hold {
     fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let lost = self.valid_until().unwrap_or_else(Instant::now);
         let end = lost + time_to_stop(&self.client);
-        let (mut state, detaching) = (self.subscribe(), detaching(&self.client));
+        let mut state = self.subscribe();
+        let detaching = detaching(&self.client);
         async move {
             tokio::select! {
                 biased;
@@ -408,7 +410,8 @@ impl Hold {
         // The application may drop a lost guard while it still borrows the state that told it so.
         let first = self.ended.get().is_none() && self.state.send_if_modified(mark_lost);
         if first {
-            let (path, node) = (&self.path, &self.node);
+            let path = &self.path;
+            let node = &self.node;
             match reason {
                 LostReason::Released => debug!(path, node, "guard released"),
                 _ => warn!(path, node, %reason, "guard lost"),
@@ -443,7 +446,8 @@ impl Hold {
     /// Waits until the hold is lost, without relying on another task. Does not keep the session
     /// open.
     pub(crate) fn until_lost(self: &Arc<Self>) -> impl Future<Output = LostReason> + Send + use<> {
-        let (mut state, mut client) = (self.subscribe(), self.client.watch_state());
+        let mut state = self.subscribe();
+        let mut client = self.client.watch_state();
         let hold = Arc::downgrade(self);
         // Outside a Tokio runtime there are no timers, so rely on the client's task.
         let timer = async |until| match Handle::try_current() {
@@ -532,7 +536,8 @@ impl Hold {
     }
 
     fn check(&self) -> Check {
-        let (client, node) = (self.client.clone(), self.node.clone());
+        let client = self.client.clone();
+        let node = self.node.clone();
         Box::pin(async move { Requests::new(&client).data_watched(&node).await })
     }
 

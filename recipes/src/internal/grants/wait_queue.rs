@@ -114,7 +114,8 @@ impl<'a> WaitQueue<'a> {
         Box::pin(async move {
             let client = self.spec.client.this_session();
             let queue = self.with_client(&client);
-            let (started, mut backoff) = (Instant::now(), Backoff::default());
+            let started = Instant::now();
+            let mut backoff = Backoff::default();
             while queue.is_free().await? {
                 let stays = |position: &Position| *position == Position::First;
                 if let Some(guard) = queue.contend(stays).await? {
@@ -159,7 +160,9 @@ impl<'a> WaitQueue<'a> {
             Ok(name.lock().take().and(granted))
         };
         let acquired = pin!(acquired);
-        let (owner, path, naming) = (client.clone(), self.spec.path.to_owned(), self.spec.naming);
+        let owner = client.clone();
+        let path = self.spec.path.to_owned();
+        let naming = self.spec.naming;
         let stalled = Arc::clone(&name);
         let on_stall = move || {
             let name: Option<String> = stalled.lock().take();
@@ -324,7 +327,9 @@ impl Waiter<'_> {
 
     /// Returns this waiter's position among `contenders`.
     async fn position(&self, contenders: Vec<(String, Child)>) -> Result<Position, Error> {
-        let (mut last, mut in_front, mut present) = (None, 0, false);
+        let mut last = None;
+        let mut in_front = 0;
+        let mut present = false;
         let own_name = self.node.name();
         for (name, contender) in contenders {
             if name == own_name {
@@ -382,7 +387,8 @@ impl Waiter<'_> {
     /// if it has lost its place. Watches one contender at a time, so a release wakes one waiter.
     async fn wait(mut self, mut position: Position) -> Result<Option<Guard>, Error> {
         let client = self.queue.spec.client;
-        let (mut own, mut has_waited) = (None, false);
+        let mut own = None;
+        let mut has_waited = false;
         let is_watched = self.queue.role.is_watched();
         loop {
             let predecessor = match position {

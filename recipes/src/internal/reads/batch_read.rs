@@ -57,7 +57,8 @@ impl BatchReader {
         paths: &[String],
         similar: Sample,
     ) -> Result<Results<(Bytes, Stat)>, Error> {
-        let (mut reading, mut batch) = (Reading::new(paths, similar), self.ceiling);
+        let mut reading = Reading::new(paths, similar);
+        let mut batch = self.ceiling;
         while let Some(paths) = reading.next_paths(batch) {
             let size = batch.min(paths.len());
             let read = match size {

@@ -20,7 +20,9 @@ pub(crate) fn follow_children(
     path: String,
 ) -> impl Stream<Item = Result<BTreeSet<String>, Error>> + Send + Unpin {
     Box::pin(try_stream! {
-        let (mut follower, mut listings, mut known) = (None, None, None);
+        let mut follower = None;
+        let mut listings = None;
+        let mut known = None;
         loop {
             let names = if follower.is_none() && is_suspended(&client) {
                 let start = || watch_children(client.clone(), path.clone());
@@ -75,7 +77,8 @@ impl ChildNames {
         };
         this.drain()?;
         while this.is_outdated || this.balance < 0 {
-            (this.is_outdated, this.balance) = (false, 0);
+            this.is_outdated = false;
+            this.balance = 0;
             this.names = BTreeSet::from_iter(Requests::new(client).names(path).await?);
             // These events include all that the listing reflects, so no name moves backwards.
             this.drain()?;

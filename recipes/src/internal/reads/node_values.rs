@@ -18,7 +18,9 @@ pub(crate) fn watch_node(
     path: String,
 ) -> impl Stream<Item = Result<Found, Error>> + Send + Unpin {
     Box::pin(try_stream! {
-        let (mut follower, mut known, mut sent) = (Follower::new(client, path), None, None);
+        let mut follower = Follower::new(client, path);
+        let mut known = None;
+        let mut sent = None;
         loop {
             let found = follower.read(sent).await?;
             // A re-created znode may have the same version.
@@ -42,7 +44,8 @@ pub(crate) fn watch_node_and_connection(
         let mut follower = Follower::new(client.clone(), path);
         loop {
             client.connected().await?;
-            let (mut connection, mut sent) = (client.watch_state(), None);
+            let mut connection = client.watch_state();
+            let mut sent = None;
             loop {
                 yield (follower.read(sent).await?, connection.clone());
                 let changed = tokio::select! {

@@ -108,7 +108,9 @@ impl SharedListing {
         if is_first {
             // Spawn the request: this caller may stop being polled, which must not block the
             // others.
-            let (listing, own, path) = (Arc::clone(self), client.clone(), path.to_owned());
+            let listing = Arc::clone(self);
+            let own = client.clone();
+            let path = path.to_owned();
             client.spawn(async move { listing.send(&own, &path).await });
         }
         let found = latest.wait_for(|(number, _)| *number >= wanted).await;

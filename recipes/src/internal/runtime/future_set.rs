@@ -55,7 +55,8 @@ impl<T> FutureSet<T> {
 
     /// Adds a future, which starts when the set is next polled.
     pub(crate) fn push(&mut self, future: BoxFuture<'static, T>) {
-        let (id, shared) = (self.next_id, Arc::clone(&self.shared));
+        let id = self.next_id;
+        let shared = Arc::clone(&self.shared);
         self.next_id += 1;
         let waker = Waker::from(Arc::new(FutureWaker { id, shared }));
         self.futures.insert(id, (future, waker));

@@ -25,7 +25,8 @@ pub(in crate::internal) fn clean_up<F>(
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
     let first = attempt();
-    let (own, path) = (client.clone(), path.to_owned());
+    let own = client.clone();
+    let path = path.to_owned();
     let detaching = client.watch_detach();
     client.spawn(async move {
         // A detaching client waits until this is dropped.
@@ -74,7 +75,8 @@ pub(in crate::internal) fn delete_own(
     path: &str,
     release: Option<Transaction>,
 ) -> impl Future<Output = Result<bool, Error>> + Send + use<> {
-    let (client, path) = (client.clone(), path.to_owned());
+    let client = client.clone();
+    let path = path.to_owned();
     let release = release.map(Transaction::commit);
     let mut queued = release.is_none().then(|| client.delete(&path, None));
     async move {
@@ -124,7 +126,8 @@ async fn delete_first(
             // Fence before each retry: an attempt whose reply was lost may already have deleted the
             // znode, and must not execute late and delete a new one.
             let settled = in_doubt.any().then(|| fence_earlier_requests(client));
-            let (synced, found) = (client.sync(path), client.exists(path));
+            let synced = client.sync(path);
+            let found = client.exists(path);
             if let Some(settled) = settled {
                 settled.await?;
             }

@@ -268,7 +268,8 @@ impl Protected {
         node_spec: NodeSpec<'_>,
         first: Transaction,
     ) -> Result<Self, Error> {
-        let (path, own_index) = (self.pattern(), first.len());
+        let path = self.pattern();
+        let own_index = first.len();
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let transaction = first.create(&path, node_spec.data, options);
         let mut parents = PathCreation::new(node_spec.client, node_spec.create_path);
@@ -420,7 +421,8 @@ impl Protected {
     /// Deletes the znode in the background, and then ends `cleanup`.
     pub(in crate::internal) fn abandon(&mut self, cleanup: Cleanup) {
         let existence = std::mem::replace(&mut self.existence, Existence::No);
-        let (client, parent) = (self.client.clone(), self.parent.clone());
+        let client = self.client.clone();
+        let parent = self.parent.clone();
         let prefix = std::mem::take(&mut self.prefix);
         let path = join(&parent, &prefix);
         match (existence, self.mark.take()) {
@@ -439,13 +441,16 @@ impl Protected {
             }
             (Existence::At(path, czxid), Some(_)) => {
                 clean_up(&self.client, &path.clone(), cleanup, move || {
-                    let (client, path) = (client.clone(), path.clone());
+                    let client = client.clone();
+                    let path = path.clone();
                     async move { delete_created(&client, &path, czxid).await.map(drop) }
                 });
             }
             (Existence::Maybe, Some(mark)) => {
                 clean_up(&self.client, &path.clone(), cleanup, move || {
-                    let (client, path, mark) = (client.clone(), path.clone(), mark.clone());
+                    let client = client.clone();
+                    let path = path.clone();
+                    let mark = mark.clone();
                     async move {
                         if let Search::Found(path, stat) =
                             search_marked(&client, path, &mark).await?
@@ -457,7 +462,9 @@ impl Protected {
                 });
             }
             (Existence::Maybe, None) => clean_up(&self.client, &path, cleanup, move || {
-                let (client, parent, prefix) = (client.clone(), parent.clone(), prefix.clone());
+                let client = client.clone();
+                let parent = parent.clone();
+                let prefix = prefix.clone();
                 async move {
                     for name in named(&client, &parent, &prefix).await? {
                         delete_own(&client, &join(&parent, &name), None).await?;
@@ -510,7 +517,8 @@ async fn fenced<T: 'static>(
     read: impl Fn() -> Reply<T>,
 ) -> Result<Option<T>, Error> {
     let attempt = || {
-        let (settled, found) = (fence_earlier_requests(client), read());
+        let settled = fence_earlier_requests(client);
+        let found = read();
         async { settled.await.and(found.await) }
     };
     optional(Requests::new(client).retry_idempotent(attempt).await)

@@ -16,7 +16,8 @@ pub(super) fn clocks(seen: &[Inspection], findings: &mut Findings) {
     let advice = "Timestamps in znodes, logs and metrics are misleading, and certificates may appear \
          invalid. Synchronize the clocks with NTP.";
     if fast.0 - slow.0 > TOLERANCE {
-        let ((slow, behind), (fast, ahead)) = (slow, fast);
+        let (slow, behind) = slow;
+        let (fast, ahead) = fast;
         let what = format!(
             "clock skew: {ahead} is {} ms ahead of {behind}",
             fast - slow
@@ -108,7 +109,8 @@ pub(super) fn data(voters: Option<usize>, seen: &[Inspection], findings: &mut Fi
         );
     }
     for one in seen {
-        let (name, data) = (one.name(), digest(one));
+        let name = one.name();
+        let data = digest(one);
         let mismatches = one
             .sample()
             .and_then(|sample| sample.number("digest_mismatches_count"));

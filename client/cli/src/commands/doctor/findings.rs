@@ -50,7 +50,8 @@ impl Findings {
         what: impl Into<String>,
         advice: impl Into<String>,
     ) {
-        let (what, advice) = (what.into(), advice.into());
+        let what = what.into();
+        let advice = advice.into();
         self.0.push(Finding {
             severity,
             what,
@@ -85,12 +86,11 @@ pub(super) fn report(
             severity.name().to_uppercase()
         );
     }
-    let (errors, warnings) = (
-        findings.count(Severity::Error),
-        findings.count(Severity::Warning),
-    );
+    let errors = findings.count(Severity::Error);
+    let warnings = findings.count(Severity::Warning);
     let servers: Vec<&Inspection> = seen.iter().collect();
-    let (worst, next) = (count(errors, "error"), count(warnings, "warning"));
+    let worst = count(errors, "error");
+    let next = count(warnings, "warning");
     let _ = writeln!(text, "{worst} and {next} about {}", names(&servers));
     let finding = |finding: &Finding| {
         json!({

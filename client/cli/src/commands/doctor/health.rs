@@ -22,7 +22,8 @@ pub(super) fn certificates(seen: &[Inspection], findings: &mut Findings) {
             .into_iter()
             .chain(reported)
             .fold(f64::INFINITY, f64::min);
-        let (name, days) = (one.name(), (left.abs() / DAY).floor());
+        let name = one.name();
+        let days = (left.abs() / DAY).floor();
         let (severity, what) = if left < 0.0 {
             (
                 Severity::Error,
@@ -54,14 +55,13 @@ pub(super) fn load(seen: &[Inspection], findings: &mut Findings) {
     const OUTSTANDING: f64 = 500.0;
     const WATCHES: f64 = 1e6;
     for one in seen {
-        let (Some(sample), name) = (one.sample(), one.name()) else {
+        let Some(sample) = one.sample() else {
             continue;
         };
+        let name = one.name();
         let number = |name| sample.number(name).unwrap_or(0.0);
-        let (open, max) = (
-            number("open_file_descriptor_count"),
-            number("max_file_descriptor_count"),
-        );
+        let open = number("open_file_descriptor_count");
+        let max = number("max_file_descriptor_count");
         if max > 0.0 && open > max * NEAR {
             findings.add(
                 Severity::Warning,

@@ -20,7 +20,8 @@ use crate::shell::Shell;
 use crate::syntax::args::Args;
 
 pub(super) async fn drain(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
-    let (path, worker) = (args.word(0), args.word(1));
+    let path = args.word(0);
+    let worker = args.word(1);
     call(shell, path, async |it| it.drain_worker(worker).await).await?;
     let text = format!("Draining {worker}; `recipe {path}` shows its remaining tasks\n");
     let json = json!({ "path": path, "worker": worker, "drained": true });
@@ -28,14 +29,17 @@ pub(super) async fn drain(shell: &mut Shell, args: &Args) -> Result<CommandOutpu
 }
 
 pub(super) async fn undrain(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
-    let (path, worker) = (args.word(0), args.word(1));
+    let path = args.word(0);
+    let worker = args.word(1);
     call(shell, path, async |it| it.undrain_worker(worker).await).await?;
     let json = json!({ "path": path, "worker": worker, "drained": false });
     Ok(CommandOutput::new(format!("Undrained {worker}\n"), json))
 }
 
 pub(super) async fn move_task(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
-    let (path, task, worker) = (args.word(0), args.word(1), args.word(2));
+    let path = args.word(0);
+    let task = args.word(1);
+    let worker = args.word(2);
     call(shell, path, async |it| it.move_task(task, worker).await).await?;
     let text = format!("Moving {task} to {worker}; `recipe {path}` shows its state\n");
     let json = json!({ "path": path, "task": task, "worker": worker });
@@ -102,7 +106,8 @@ async fn call<T>(
     operation: impl AsyncFnOnce(&Cluster) -> Result<T, Error>,
 ) -> Result<T, Failure> {
     let client = shell.client().await?;
-    let (cluster, limit) = (Cluster::new(&client, path), shell.settings.session_timeout);
+    let cluster = Cluster::new(&client, path);
+    let limit = shell.settings.session_timeout;
     tokio::select! {
         result = operation(&cluster) => result.map_err(|error| match error {
             Error::Client(error) => error.into(),
@@ -137,10 +142,8 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
     }
     let backoff = |id: &str| {
         let backoff = overview.backoffs.get(id)?;
-        let (reason, left) = (
-            excerpt(backoff.reason.as_bytes()),
-            remaining(backoff.until_millis)?,
-        );
+        let reason = excerpt(backoff.reason.as_bytes());
+        let left = remaining(backoff.until_millis)?;
         Some(format!("{left} left: {reason}"))
     };
     let stage = |id: &str| overview.backoffs.get(id)?.stage;
@@ -168,7 +171,8 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
         ]);
     }
     rows.extend(absent.into_iter().map(|id| {
-        let (state, backoff) = (format!("{}, absent", state(id, None)), cell(backoff(id)));
+        let state = format!("{}, absent", state(id, None));
+        let backoff = cell(backoff(id));
         [id, &state, "", "", "", "", "", &backoff].map(str::to_owned)
     }));
     let heading = [
@@ -196,7 +200,8 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
     let age = |stat: Stat| SignedDuration::from_secs(now.saturating_sub(stat.mtime).max(0) / 1000);
     let rows = shown.iter().map(|(name, stat)| {
         let task = &overview.tasks[name];
-        let (worker, failure) = (task.worker.as_deref(), task.failure.as_ref());
+        let worker = task.worker.as_deref();
+        let failure = task.failure.as_ref();
         [
             name.clone(),
             state(overview, task),

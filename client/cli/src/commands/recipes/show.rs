@@ -74,9 +74,11 @@ fn single_znode(znodes: &Snapshot, path: &str) -> Option<Recipe> {
     let mut recipe = Recipe::new(EMPTY, path);
     if znode.session.is_some() {
         let shown = vec![Participant::new(path::name(path), znode)];
-        (recipe.kind, recipe.holders) = (EPHEMERAL, List { total: 1, shown });
+        recipe.kind = EPHEMERAL;
+        recipe.holders = List { total: 1, shown };
     } else if !znode.data.is_empty() {
-        (recipe.kind, recipe.value) = (VALUE, Some(value(znode.data)));
+        recipe.kind = VALUE;
+        recipe.value = Some(value(znode.data));
     }
     Some(recipe)
 }

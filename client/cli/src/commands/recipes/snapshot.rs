@@ -43,7 +43,8 @@ impl Snapshot {
         let mut round = IN_FLIGHT;
         loop {
             let result = inspect(self);
-            let (wanted, mut seen) = (self.wanted.take(), HashSet::new());
+            let wanted = self.wanted.take();
+            let mut seen = HashSet::new();
             if wanted.is_empty() {
                 return Ok(result);
             }

@@ -21,7 +21,8 @@ pub(super) struct Due {
 /// Starts a task that takes the holder's signals, and returns them in order when they are due. The
 /// command must be running.
 pub(super) fn start(witness: Witness) -> (UnboundedSender<Received>, UnboundedReceiver<Due>) {
-    let ((input, signals), (due, output)) = (unbounded_channel(), unbounded_channel());
+    let (input, signals) = unbounded_channel();
+    let (due, output) = unbounded_channel();
     tokio::spawn(run(witness, signals, due));
     (input, output)
 }

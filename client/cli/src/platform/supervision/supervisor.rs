@@ -219,7 +219,9 @@ impl Job {
         // A shell script does not pass a request to stop on to its programs. Other signals, such
         // as a request to reload, would kill subprocesses that do not expect them.
         let is_stop = matches!(signal, Signal::TERM | Signal::INT);
-        let (command, witness, group) = (self.command, self.witness, self.group);
+        let command = self.command;
+        let witness = self.witness;
+        let group = self.group;
         let has_it = |process: &Process| due.has_reached_group && process.group == group;
         if is_stop || due.received.from_terminal || self.exit.is_some() {
             let lacks_it = |process: &Process| !has_it(process) && Some(process.pid) != witness;
