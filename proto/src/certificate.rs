@@ -129,7 +129,8 @@ impl Authorities {
                 webpki::Error::UnknownIssuer
             })
         };
-        let (roots, others) = (&self.roots.roots, &intermediates);
+        let roots = &self.roots.roots;
+        let others = &intermediates;
         let parsed = EndEntityCert::try_from(end_entity.as_ref().unwrap_or(certificate));
         let verified = parsed.and_then(|parsed| {
             parsed

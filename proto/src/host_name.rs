@@ -16,7 +16,8 @@ pub fn matches(name: &str, host: &str) -> bool {
         Some(host) => (name.strip_suffix('.').unwrap_or(name), host),
         None => (name, host),
     };
-    let (patterns, labels) = (name.rsplit('.'), host.rsplit('.'));
+    let patterns = name.rsplit('.');
+    let labels = host.rsplit('.');
     is_dns_name(name)
         && patterns
             .clone()
@@ -36,7 +37,8 @@ pub(crate) fn is_dns_name(name: &str) -> bool {
 
 /// Returns whether a label matches a pattern, in which each `*` stands for any characters.
 pub(crate) fn matches_label(pattern: &str, label: &str) -> bool {
-    let (pattern, label) = (pattern.to_ascii_lowercase(), label.to_ascii_lowercase());
+    let pattern = pattern.to_ascii_lowercase();
+    let label = label.to_ascii_lowercase();
     let mut parts = pattern.split('*');
     let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else {
         return !label.is_empty() && pattern == label;

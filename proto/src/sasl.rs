@@ -205,7 +205,8 @@ impl Proof<'_> {
     /// Returns the client's proof for the method `AUTHENTICATE`, or the server's for an empty
     /// method.
     fn of(&self, method: &str) -> String {
-        let (nonce, cnonce) = (self.nonce.as_bytes(), self.cnonce.as_bytes());
+        let nonce = self.nonce.as_bytes();
+        let cnonce = self.cnonce.as_bytes();
         let authzid = self.authzid.map(|user| format!(":{user}"));
         let authzid = authzid.unwrap_or_default();
         let key = hex(&md5(&[

@@ -263,7 +263,8 @@ impl Ensemble {
     /// Cuts the link from one server to another, in that direction only. Sent data is held back, as
     /// with TCP during packet loss.
     pub fn cut(&self, from: impl Into<ServerId>, to: impl Into<ServerId>) {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         if let (Some(sender), Some(receiver)) = (self.members.get(&from), self.members.get(&to)) {
             sender.links.cut_to(to);
             receiver.links.cut_from(from);
@@ -348,7 +349,8 @@ impl ServerSlot {
 
     async fn start(&mut self, ports: Ports) -> Result<(), ServerError> {
         let config = self.config.clone();
-        let (links, disk) = (self.links.clone(), self.disk.clone());
+        let links = self.links.clone();
+        let disk = self.disk.clone();
         let server = Server::start_with(config, Some(ports), links, disk).await?;
         self.client = server.client_addr();
         // Restart on the same port, so that clients can reconnect.

@@ -108,7 +108,9 @@ impl Server {
     /// trims the heap.
     #[cfg_attr(not(feature = "program"), allow(dead_code))]
     pub(crate) async fn start_as_program(mut config: Config) -> Result<Server, ServerError> {
-        let (ports, (links, disk)) = (bind_member_ports(&mut config).await?, Default::default());
+        let ports = bind_member_ports(&mut config).await?;
+        let links = Faults::default();
+        let disk = DiskFaults::default();
         let server = Server::start_with(config, ports, links, disk).await?;
         tokio::spawn(trim_heap(Arc::clone(&server.service)));
         Ok(server)
@@ -161,8 +163,9 @@ impl Server {
             }
         };
         let background = BackgroundTasks::start(&service, &storage);
-        // The tasks of these ports would outlive an error. Serving the client ports cannot fail,
-        // because their TLS stores are already loaded.
+        // Nothing may fail from here on, because an early return would leave the tasks of the admin
+        // ports running. `clients.serve` fails only if it cannot load the TLS stores, and those are
+        // already loaded.
         let operators = admin_listeners.serve(&service, &storage, logger);
         clients.serve(client_ports).await?;
         let quorum = member.map(|(quorum, ports)| {
@@ -396,7 +399,8 @@ impl Replication {
         if let Some(lost) = findings.find(|finding| finding.case == Case::EmptyUnexpected) {
             return Err(StorageError::from(lost.clone()).into());
         }
-        let (logger, history) = (Arc::<LoggerWaker>::default(), HistoryReader::new(storage));
+        let logger = Arc::<LoggerWaker>::default();
+        let history = HistoryReader::new(storage);
         let handle = Arc::clone(&logger);
         Ok(Replication::Standalone {
             service: Service::new(config, tree, Clock::system(), handle, Some(history)),
@@ -438,7 +442,8 @@ async fn lock_and_recover(
     storage: Storage,
     ports: Option<Ports>,
 ) -> Result<(DataLock, Replication), ServerError> {
-    let (settings, disk) = (config.clone(), storage.clone());
+    let settings = config.clone();
+    let disk = storage.clone();
     let lock = run_blocking(move || lock_and_make_room(&settings, &disk)).await?;
     let replication = match ports {
         Some(ports) => {

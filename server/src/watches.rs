@@ -544,7 +544,8 @@ impl<S: Clone> Watches<S> {
     /// Removes the watches of this kind that `watcher` has on `path`. Returns false if there were
     /// none.
     pub fn remove(&mut self, watcher: u64, path: &str, kind: WatcherType) -> bool {
-        let (watcher, id) = (self.watchers.find(watcher), self.paths.find(path));
+        let watcher = self.watchers.find(watcher);
+        let id = self.paths.find(path);
         let (Some(watcher), Some(id)) = (watcher, id) else {
             return false;
         };
@@ -633,7 +634,8 @@ impl<S: Clone> Watches<S> {
     /// Returns the statistics of the data table.
     pub fn counts(&self) -> WatchCounts {
         let mut watchers = HashSet::new();
-        let (mut paths, mut total) = (0, 0);
+        let mut paths = 0;
+        let mut total = 0;
         for (_, watched) in &self.paths.slots {
             let before = total;
             let entries = watched.entries.iter();

@@ -48,7 +48,8 @@ impl Credentials {
         gssapi::load()?;
         match self {
             Credentials::Keytab { principal, path } => {
-                let (keytab, cache) = (keytab::name(path)?, MemoryCache::new());
+                let keytab = keytab::name(path)?;
+                let cache = MemoryCache::new();
                 let principal = principal.as_deref();
                 let acquire = |keys| {
                     let store = [

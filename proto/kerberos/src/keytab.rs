@@ -11,7 +11,8 @@ use crate::error::{Cause, Error};
 pub(crate) fn name(path: &Path) -> Result<String, Error> {
     /// The first byte of every version of the format.
     const MAGIC: u8 = 5;
-    let (shown, mut first) = (path.display(), [0]);
+    let shown = path.display();
+    let mut first = [0];
     let what = match File::open(path).and_then(|mut file| file.read(&mut first)) {
         Ok(_) if first == [MAGIC] => return Ok(format!("FILE:{shown}")),
         Ok(_) => format!("{shown} is not a keytab"),

@@ -87,7 +87,8 @@ impl Tickets {
         kept.retain(|target, _| targets.contains(target));
         for target in targets {
             kept.entry(target).or_insert_with_key(|target| {
-                let ((sender, state), renew) = (watch::channel(State::default()), Arc::default());
+                let (sender, state) = watch::channel(State::default());
+                let renew = Arc::default();
                 let credentials = Arc::clone(&self.credentials);
                 let task = keep_valid(credentials, target.clone(), sender, Arc::clone(&renew));
                 let task = self.runtime.spawn(task).abort_handle();
@@ -148,7 +149,8 @@ impl fmt::Debug for Tickets {
 }
 
 async fn fetch(credentials: &Arc<Credentials>, target: &Target) -> Result<Arc<Ticket>, Error> {
-    let (own, service) = (Arc::clone(credentials), target.clone());
+    let own = Arc::clone(credentials);
+    let service = target.clone();
     let fetched = FETCHES.run(move || Ticket::fetch(&own, &service)).await;
     fetched.map(Arc::new).map_err(|error| {
         error.during(format_args!(
@@ -164,7 +166,8 @@ async fn keep_valid(
     state: watch::Sender<State>,
     renew: Arc<Notify>,
 ) {
-    let (mut backoff, mut failing) = (MIN_PAUSE, None);
+    let mut backoff = MIN_PAUSE;
+    let mut failing = None;
     loop {
         let fetched = fetch(&credentials, &target).await;
         // Subscribe before publishing: this result satisfies all earlier requests, but no later.
@@ -176,8 +179,10 @@ async fn keep_valid(
                 }
                 backoff = MIN_PAUSE;
                 let due = ticket.remaining().unwrap_or_default() / 2;
-                let (ticket, error) = (Some(ticket), None);
-                state.send_replace(State { ticket, error });
+                state.send_replace(State {
+                    ticket: Some(ticket),
+                    error: None,
+                });
                 due
             }
             Err(error) => {

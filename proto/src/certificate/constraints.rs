@@ -139,7 +139,8 @@ fn names_in_subject(certificate: &Fields<'_>) -> Vec<(u8, Vec<u8>)> {
 
 /// Returns whether the wildcards of a name can match a host in the subtree of `base`.
 fn is_wildcard_for(name: &[u8], base: &[u8]) -> bool {
-    let (name, base) = (String::from_utf8_lossy(name), String::from_utf8_lossy(base));
+    let name = String::from_utf8_lossy(name);
+    let base = String::from_utf8_lossy(base);
     let mut patterns = name.rsplit('.');
     // A leading dot stands for any label.
     name.contains('*')

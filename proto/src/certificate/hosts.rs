@@ -29,7 +29,8 @@ pub fn verify_host(
         ServerName::IpAddress(_) => IP,
         _ => DNS,
     };
-    let (names, host) = (names(certificate), server.to_str());
+    let names = names(certificate);
+    let host = server.to_str();
     if names
         .iter()
         .any(|(kind, name)| *kind == wanted && host_name::matches(name, &host))

@@ -67,7 +67,8 @@ fn narrow<'a>(
     is_any_allowed: bool,
 ) -> Result<Policies<'a>, PolicyError> {
     let rejects_qualifiers = certificate.is_critical(CERTIFICATE_POLICIES) && !expected.is_empty();
-    let (mut valid, mut has_any) = (Policies::new(), false);
+    let mut valid = Policies::new();
+    let mut has_any = false;
     for (policy, qualifiers) in entries(certificate, CERTIFICATE_POLICIES) {
         if policy == ANY_POLICY {
             has_any = true;

@@ -79,7 +79,8 @@ fn without_obstacles(fields: &[u8], position: Position) -> Option<Vec<u8>> {
     }
     let before = &fields[..fields.len() - rest.len()];
     let all = content_of(SEQUENCE, &mut content_of(EXTENSIONS, &mut rest)?)?;
-    let (mut kept, mut unread) = (Vec::new(), all);
+    let mut kept = Vec::new();
+    let mut unread = all;
     while !unread.is_empty() {
         let start = unread;
         if !is_obstacle(&Extension::next(&mut unread)?, position)? {

@@ -170,7 +170,8 @@ pub fn predefined_property(name: &str) -> Option<String> {
 /// Replaces each `${name}` with that property. As in Java, `${{...}}` and an unclosed `${` are
 /// literal text, and a value must not become empty.
 fn expand(value: &str, property: &Properties<'_>) -> Result<String, String> {
-    let (mut expanded, mut rest) = (String::new(), value);
+    let mut expanded = String::new();
+    let mut rest = value;
     while let Some((before, after)) = rest.split_once("${") {
         let is_literal = after.starts_with('{');
         let Some((name, after)) = after.split_once(if is_literal { "}}" } else { "}" }) else {

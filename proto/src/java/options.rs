@@ -64,7 +64,8 @@ pub fn property(option: &str) -> Option<(&str, &str)> {
 }
 
 fn words(text: &str, syntax: Syntax) -> Vec<String> {
-    let (mut words, mut word) = (Vec::new(), String::new());
+    let mut words = Vec::new();
+    let mut word = String::new();
     let mut chars = text.chars().peekable();
     while let Some(char) = chars.next() {
         match char {

@@ -121,7 +121,8 @@ impl<'a> Site<'a> {
         if !self.has(names::PARTY) || !self.has(names::LOCKS) {
             return None;
         }
-        let (party, locks) = (self.child(names::PARTY), self.child(names::LOCKS));
+        let party = self.child(names::PARTY);
+        let locks = self.child(names::LOCKS);
         let mut items = self.znodes.children(&locks);
         items.sort_unstable();
         let items = items.into_iter().map(|item| {
@@ -145,7 +146,8 @@ impl<'a> Site<'a> {
     /// Recognizes Curator's semaphore. Even the holder of its lock is waiting for a permit.
     fn semaphore(&self) -> Option<Recipe> {
         let leases = self.has(names::LEASES).then(|| self.child(names::LEASES))?;
-        let (permits, locks) = (self.znodes.children(&leases), self.child(names::LOCKS));
+        let permits = self.znodes.children(&leases);
+        let locks = self.child(names::LOCKS);
         let is_permit =
             |name: &&str| Numbered::parse(name).is_some_and(|it| it.role == Role::Permit);
         let is_unused = permits.is_empty() && self.has(names::LOCKS) && self.names.len() == 2;
@@ -177,10 +179,8 @@ impl<'a> Site<'a> {
             (self.path.to_owned(), self.sibling(names::CLAIMS))
         };
         let nested = is_kazoo.then(|| self.znodes.children(&entries));
-        let (names, turns) = (
-            nested.as_ref().unwrap_or(&self.names),
-            self.sibling(names::CONSUMERS),
-        );
+        let names = nested.as_ref().unwrap_or(&self.names);
+        let turns = self.sibling(names::CONSUMERS);
         let items = names.iter().filter_map(|name| Numbered::parse(name));
         let items: Vec<_> = items.filter(|item| item.role == Role::Item).collect();
         let has_had_consumers = || {
@@ -204,8 +204,9 @@ impl<'a> Site<'a> {
     }
 
     fn first_items(&self, mut items: Vec<Numbered<'a>>, entries: &str, claims: &str) -> List {
+        let total = items.len();
+        let base = items.first().map_or(0, |item| item.number);
         // The prefix holds the priority or the due time.
-        let (total, base) = (items.len(), items.first().map_or(0, |item| item.number));
         let rank = |item: &Numbered<'a>| {
             (
                 item.prefix.len(),
@@ -254,7 +255,8 @@ impl<'a> Site<'a> {
     }
 
     fn double_barrier(&self) -> Option<Recipe> {
-        let (members, records) = (self.members()?, self.sibling(names::FINISHED));
+        let members = self.members()?;
+        let records = self.sibling(names::FINISHED);
         let ready = self
             .znodes
             .get(&self.child(names::READY))

@@ -165,8 +165,10 @@ fn connection_lists(service: &Service, brief: bool) -> Json {
 }
 
 fn describe(connection: &Connection, brief: bool) -> Json {
-    let (stats, latency) = (&connection.stats, &connection.stats.latency);
-    let (session, packets) = (connection.session(), Packets::of(connection));
+    let stats = &connection.stats;
+    let latency = &connection.stats.latency;
+    let session = connection.session();
+    let packets = Packets::of(connection);
     let traffic = object! {
         "remote_socket_address": connection.address().to_string(),
         "interest_ops": i32::from(session.is_some()),

@@ -26,7 +26,8 @@ pub(super) struct Packets {
 impl Packets {
     pub(super) fn of(connection: &Connection) -> Self {
         let stats = &connection.stats;
-        let (received, responses) = (stats.received.load(Relaxed), stats.sent.load(Relaxed));
+        let received = stats.received.load(Relaxed);
+        let responses = stats.sent.load(Relaxed);
         Packets {
             queued: match connection.session() {
                 Some(_) => received.saturating_sub(responses),

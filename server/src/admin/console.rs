@@ -30,8 +30,11 @@ const MAX_SHOWN_BYTES: usize = 64 << 10;
 /// Returns the state of this server, and its view of the other members.
 pub(crate) fn ensemble(service: &Service) -> Json {
     let tree = service.tree();
-    let (zxid, znodes, bytes) = (tree.last_zxid(), tree.len(), tree.size());
-    let (sessions, ephemerals) = (tree.sessions().len(), tree.ephemeral_count());
+    let zxid = tree.last_zxid();
+    let znodes = tree.len();
+    let bytes = tree.size();
+    let sessions = tree.sessions().len();
+    let ephemerals = tree.ephemeral_count();
     drop(tree);
     let stats = &service.telemetry.stats;
     let server = object! {
@@ -57,7 +60,8 @@ fn members(service: &Service, zxid: Zxid) -> Json {
     let Some(roster) = service.roster() else {
         return Json::list::<Json>([]);
     };
-    let (leader, learners) = (service.quorum.leader(), service.quorum.learners());
+    let leader = service.quorum.leader();
+    let learners = service.quorum.learners();
     let leads = service.mode() == Mode::Leading;
     let own_state = service.mode().to_string();
     let state = |sid: ServerId| {
@@ -109,7 +113,8 @@ pub(crate) fn znode(
 ) -> Option<Json> {
     let tree = service.tree();
     let node = tree.get(path)?;
-    let (stat, acl) = (node.stat(), tree.acl(node));
+    let stat = node.stat();
+    let acl = tree.acl(node);
     let readable = may_read(service, &tree, node, ids);
     let data = node.data().unwrap_or_default();
     let shown = &data[..data.len().min(MAX_SHOWN_BYTES)];

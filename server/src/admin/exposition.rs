@@ -130,7 +130,8 @@ fn expose(name: &str, metric: &Metric<'_>, now: u64, out: &mut String) -> fmt::R
                     .map_or(f64::NAN, |value| value as f64);
                 writeln!(out, "{name}{{quantile=\"{share}\",}} {value:?}")?;
             }
-            let (count, sum) = (summary.count() as f64, summary.total() as f64);
+            let count = summary.count() as f64;
+            let sum = summary.total() as f64;
             writeln!(out, "{name}_count {count:?}\n{name}_sum {sum:?}")
         }
     }

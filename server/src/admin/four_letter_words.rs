@@ -316,7 +316,8 @@ fn reset_server(service: &Service, out: &mut String) {
 fn conf(service: &Service, out: &mut String) {
     let config = &service.config;
     let timeouts = config.session_timeouts();
-    let (data, log) = (config.snapshot_dir(), config.log_dir());
+    let data = config.snapshot_dir();
+    let log = config.log_dir();
     let usage = service.replay.disk_usage();
     let port = |open: Option<SocketAddr>| open.map_or(-1, |open| i32::from(open.port()));
     emit!(
@@ -345,7 +346,8 @@ fn conf(service: &Service, out: &mut String) {
 
 /// Writes the part of `conf` about the ensemble.
 fn conf_of_member(service: &Service, roster: &Roster, out: &mut String) {
-    let (config, membership) = (&service.config, roster.committed());
+    let config = &service.config;
+    let membership = roster.committed();
     let member = membership.members.servers.get(&roster.me());
     let address = member.and_then(|member| member.addresses.first());
     let observes = member.is_some_and(|member| member.role == PeerType::Observer);
@@ -364,7 +366,8 @@ fn conf_of_member(service: &Service, roster: &Roster, out: &mut String) {
 
 fn dirs(service: &Service, out: &mut String) {
     let usage = service.replay.disk_usage();
-    let (data, log) = (usage.data_size, usage.log_size);
+    let data = usage.data_size;
+    let log = usage.log_size;
     emit!(out, "datadir_size: {data}\nlogdir_size: {log}\n");
 }
 
@@ -395,7 +398,8 @@ fn dump(service: &Service, out: &mut String) {
 /// Writes the contents of each expiry bucket. Keys are milliseconds on the server's monotonic
 /// clock.
 fn expiries(service: &Service, buckets: BTreeMap<u64, Vec<String>>, out: &mut String) {
-    let (now, time) = (service.now(), service.clock.time_of_day());
+    let now = service.now();
+    let time = service.clock.time_of_day();
     let total: usize = buckets.values().map(Vec::len).sum();
     emit!(out, "Sets ({})/({total}):\n", buckets.len());
     for (end, mut members) in buckets {

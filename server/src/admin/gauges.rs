@@ -49,10 +49,12 @@ pub(super) fn of_service(service: &Service) -> Vec<Metric<'static>> {
     let usage = service.replay.disk_usage();
     let (nodes, size, sessions, ephemerals) = {
         let tree = service.tree();
-        let (sessions, ephemerals) = (tree.sessions().len(), tree.ephemeral_count());
+        let sessions = tree.sessions().len();
+        let ephemerals = tree.ephemeral_count();
         (tree.len(), tree.size(), sessions, ephemerals)
     };
-    let (stats, metrics) = (&service.telemetry.stats, &service.telemetry.metrics);
+    let stats = &service.telemetry.stats;
+    let metrics = &service.telemetry.metrics;
     let latency = &stats.latency;
     let [last_response, min_response, max_response] = stats.responses.get();
     let mut gauges = Vec::from(gauges! {

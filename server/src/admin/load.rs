@@ -51,7 +51,8 @@ pub(crate) fn report(service: &Service) -> Json {
 
 /// Describes a connection, if it has a session.
 fn describe(connection: &Connection) -> Option<Json> {
-    let (session, stats) = (connection.session_id()?, &connection.stats);
+    let session = connection.session_id()?;
+    let stats = &connection.stats;
     Some(object! {
         "client": connection.address().to_string(),
         "session": session.to_string(),

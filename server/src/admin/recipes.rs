@@ -71,7 +71,8 @@ struct Search<'a> {
 impl Search<'_> {
     /// Scans the subtree at `path` breadth-first. Returns false if a limit ended the scan early.
     fn walk(&mut self, path: &str) -> bool {
-        let (mut left, mut looked_at) = (VecDeque::from([path.to_owned()]), 0);
+        let mut left = VecDeque::from([path.to_owned()]);
+        let mut looked_at = 0;
         while !left.is_empty() && looked_at < MAX_ZNODES && self.found.len() < MAX_RECIPES {
             let znodes = Readable::lock(self.service, self.ids);
             let until = looked_at + ZNODES_PER_TREE_LOCK;
@@ -127,7 +128,8 @@ impl Search<'_> {
                 session: Some(session),
                 ..Participant::default()
             });
-            let (total, shown) = (sessions.len(), waiters.collect());
+            let total = sessions.len();
+            let shown = waiters.collect();
             self.found.push(Recipe {
                 line: List { total, shown },
                 ..Recipe::new(BARRIER, &watched)

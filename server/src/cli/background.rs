@@ -59,7 +59,8 @@ pub(crate) fn start(files: &ServerFiles, options: &Options, timeout: Duration) -
     let log_start = fs::metadata(&log_path).map_or(0, |log| log.len());
     let outcome = create_directories(&config, &pid_path, &log_path)
         .and_then(|()| launch(files, options, &log_path, timeout));
-    let (log, seconds) = (log_path.display(), timeout.as_secs());
+    let log = log_path.display();
+    let seconds = timeout.as_secs();
     match outcome {
         Ok(Outcome::Serving) => {
             writeln!(out, "STARTED")?;

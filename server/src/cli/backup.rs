@@ -51,7 +51,8 @@ pub(crate) fn digest(config: &Config, at: &PointInTime, out: &mut dyn Write) -> 
         let epoch = epoch.map_err(io::Error::other)?;
         Ok::<_, io::Error>(epoch.unwrap_or(tree.last_zxid().epoch()))
     };
-    let (current, accepted) = (epoch(EpochFile::Current)?, epoch(EpochFile::Accepted)?);
+    let current = epoch(EpochFile::Current)?;
+    let accepted = epoch(EpochFile::Accepted)?;
     let data = describe(&tree);
     writeln!(out, "{data} epoch={current} accepted={accepted}")?;
     Ok(true)
@@ -59,7 +60,9 @@ pub(crate) fn digest(config: &Config, at: &PointInTime, out: &mut dyn Write) -> 
 
 /// Formats a tree's zxid, digest and znode count.
 pub(crate) fn describe(tree: &Tree) -> String {
-    let (zxid, digest, znodes) = (tree.last_zxid(), tree.digest().digest, tree.len());
+    let zxid = tree.last_zxid();
+    let digest = tree.digest().digest;
+    let znodes = tree.len();
     format!("zxid={zxid:#x} digest={digest:#x} znodes={znodes}")
 }
 

@@ -38,7 +38,9 @@ pub(crate) fn warn_if_inside(config: &Config, root: &str, point: Zxid) -> io::Re
     let Ok(Some(run)) = find(config, root, point) else {
         return Ok(());
     };
-    let (session, deleted, first) = (run.session, run.deleted, run.first);
+    let session = run.session;
+    let deleted = run.deleted;
+    let first = run.first;
     warn(format!(
         "at zxid {point:#x}, session {session:#x} had already deleted {deleted} znodes of {root} \
          in a run of deletes. To export the state before that run, use --before {first:#x}"
@@ -72,7 +74,8 @@ impl<'a> Search<'a> {
 
     /// Processes the next transaction. Returns a run if it continues after the point.
     fn visit(&mut self, header: &TxnHeader, txn: &Txn<'_>) -> Option<Run> {
-        let (session, is_later) = (header.session_id, header.zxid > self.point);
+        let session = header.session_id;
+        let is_later = header.zxid > self.point;
         let is_recent = |run: &Run| header.time.saturating_sub(run.last_time) <= MAX_PAUSE;
         if is_later {
             self.runs.retain(|_, run| is_recent(run));

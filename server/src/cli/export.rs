@@ -99,7 +99,8 @@ fn write(tree: &Tree, root: &Node, is_undo: bool, out: &mut dyn Write) -> io::Re
         write!(out, r#","zxid":"{:#x}""#, tree.last_zxid())?;
     }
     writeln!(out, "}}")?;
-    let (mut pending, mut znodes) = (vec![root], 0);
+    let mut pending = vec![root];
+    let mut znodes = 0;
     while let Some(node) = pending.pop() {
         if matches!(node.owner(), Owner::Session(_)) {
             continue;
@@ -145,7 +146,8 @@ fn record(tree: &Tree, node: &Node) -> Value {
     // An empty list permits everything too, but cannot be set.
     if !acl.is_empty() && acl != [Acl::world(Perms::ALL)] {
         let entry = |entry: &Acl<'_>| {
-            let (id, perms) = (&entry.id, entry.perms.to_string());
+            let id = &entry.id;
+            let perms = entry.perms.to_string();
             json!({ "scheme": id.scheme, "id": id.id, "perms": perms })
         };
         record["acl"] = acl.iter().map(entry).collect();

@@ -24,7 +24,8 @@ pub(crate) fn read_before(config: &Config, root: &str) -> io::Result<Tree> {
     let deletion = find(config, root)?;
     writeln!(io::stderr(), "{}", deletion.run.describe(root))?;
     if let Some(earlier) = deletion.earlier {
-        let (what, first) = (earlier.describe(root), earlier.first.zxid);
+        let what = earlier.describe(root);
+        let first = earlier.first.zxid;
         warn(format!(
             "earlier, {what}. If the mistake began there, use --before {first:#x}"
         ))?;
@@ -87,8 +88,10 @@ struct Run {
 
 impl Run {
     fn describe(&self, root: &str) -> String {
-        let (session, zxid) = (self.first.session_id, self.first.zxid);
-        let (deleted, time) = (self.deleted, offline::time(self.first.time));
+        let session = self.first.session_id;
+        let zxid = self.first.zxid;
+        let deleted = self.deleted;
+        let time = offline::time(self.first.time);
         format!(
             "session {session:#x} deleted {deleted} znodes of {root}, starting at {time}, zxid {zxid:#x}"
         )

@@ -55,7 +55,8 @@ pub(super) fn for_each(
     out: &mut dyn Write,
     visit: &mut impl FnMut(&TxnEntry<'_>, &mut dyn Write) -> io::Result<()>,
 ) -> io::Result<bool> {
-    let (mut intact, mut reported) = (true, 0);
+    let mut intact = true;
+    let mut reported = 0;
     loop {
         let more = log.advance().map_err(io::Error::other)?;
         for finding in &log.findings()[reported..] {
@@ -209,7 +210,9 @@ fn verify(mut log: LogReader, out: &mut (impl Write + IsTerminal)) -> io::Result
         }
     }
     for span in spans {
-        let (count, first, last) = (span.count, span.first, span.last);
+        let count = span.count;
+        let first = span.first;
+        let last = span.last;
         let what = format!("{count} transactions, {first:#x} to {last:#x}");
         report.about(span.file).ok(what);
     }

@@ -126,7 +126,8 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
             period,
             format,
         } => {
-            let (config, mut out) = (find(&target).of_data()?, BufWriter::new(out));
+            let config = find(&target).of_data()?;
+            let mut out = BufWriter::new(out);
             history::run(&config, &path, &period, &format, &mut out)?
         }
         Command::Export {

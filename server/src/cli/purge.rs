@@ -32,7 +32,8 @@ pub(crate) fn run(config: &Config, keep: Option<u32>, out: &mut dyn Write) -> io
                      {retained}"
                 ))?;
             }
-            let (files, bytes) = (purged.removed.len(), purged.bytes);
+            let files = purged.removed.len();
+            let bytes = purged.bytes;
             writeln!(out, "{files} files removed, {bytes} bytes")?;
             Ok(true)
         }

@@ -55,7 +55,8 @@ pub(crate) fn run(
     let raised = storage.raise_epochs(survivor.last_zxid);
     owner::restore_ownership(config, options)?;
     let epoch = raised.map_err(io::Error::other)?.current;
-    let (id, zxid) = (config.server_id(), survivor.last_zxid);
+    let id = config.server_id();
+    let zxid = survivor.last_zxid;
     writeln!(
         out,
         "server {id} is now in epoch {epoch}; its data ends at zxid {zxid:#x}"
@@ -128,7 +129,8 @@ fn prepare(
     let shown = stored_membership(&recovered.tree);
     let effective = DynamicFiles::new(config).effective(ensemble.into(), shown);
     let effective = effective.map_err(io::Error::other)?;
-    let (origin, committed) = (effective.describe(), effective.committed);
+    let origin = effective.describe();
+    let committed = effective.committed;
     // A server that a pending reconfiguration adds may have survived too.
     let mut known = effective.proposed.unwrap_or_default().members;
     known.servers.extend(committed.members.servers.clone());
@@ -219,7 +221,8 @@ fn store(config: &Config, members: &Members, epoch: u32, is_updated: bool) -> io
     };
     // Members adopt the newest version that they see in a vote, so it must exceed that of the lost
     // members.
-    let (version, members) = (Membership::recovery_version(epoch), members.clone());
+    let version = Membership::recovery_version(epoch);
+    let members = members.clone();
     let stored = files.activate(&Membership { version, members });
     stored.map_err(|error| {
         io::Error::other(format!(

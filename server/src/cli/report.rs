@@ -45,7 +45,9 @@ impl CheckReport {
         let widths = self.findings.iter().map(|found| found.subject.len());
         let width = widths.max().unwrap_or(0);
         for found in &self.findings {
-            let (level, subject, what) = (found.level, &found.subject, &found.what);
+            let level = found.level;
+            let subject = &found.subject;
+            let what = &found.what;
             let (on, off) = match level {
                 Level::Ok if colour => ("\x1b[32m", "\x1b[0m"),
                 Level::Warning if colour => ("\x1b[33m", "\x1b[0m"),

@@ -67,7 +67,8 @@ pub(crate) fn run(
             return Ok(false);
         }
     };
-    let (file, replaced) = (file.display(), replaced.display());
+    let file = file.display();
+    let replaced = replaced.display();
     writeln!(out, "restored {file}; the old data is in {replaced}")?;
     if member {
         writeln!(

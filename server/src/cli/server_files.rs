@@ -199,7 +199,8 @@ fn find_file(target: Option<&str>, options: &Options) -> PathBuf {
         Some(path) if path.contains('/') => PathBuf::from(path),
         Some(name) => {
             // Search order: an explicit directory, the current directory, the default directory.
-            let (here, there) = (PathBuf::from(name), directory.join(name));
+            let here = PathBuf::from(name);
+            let there = directory.join(name);
             let (first, second) = if named.is_some() {
                 (there, here)
             } else {

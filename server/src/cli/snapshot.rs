@@ -165,7 +165,8 @@ fn verify(file: &Path, report: &mut CheckReport) {
             let zxid = file_zxid(FileKind::Snapshot, &name);
             let last = tail.last_zxid.or(zxid).unwrap_or_default();
             let tree = loader.finish(last);
-            let (count, digest) = (tree.len(), tree.digest());
+            let count = tree.len();
+            let digest = tree.digest();
             let stored = tail
                 .digest
                 .filter(|(_, stored)| stored.version == DIGEST_VERSION);
@@ -245,8 +246,10 @@ fn read(file: &Path) -> io::Result<Summary> {
 
 /// Prints the differences between two snapshots. Returns true if there are none.
 fn diff(old: &Summary, new: &Summary, depth: usize, out: &mut dyn Write) -> io::Result<bool> {
-    let (mut before, mut after) = (Sizes::new(depth), Sizes::new(depth));
-    let (mut olds, mut news) = (old.znodes.iter().peekable(), new.znodes.iter().peekable());
+    let mut before = Sizes::new(depth);
+    let mut after = Sizes::new(depth);
+    let mut olds = old.znodes.iter().peekable();
+    let mut news = new.znodes.iter().peekable();
     let mut same = true;
     loop {
         let order = match (olds.peek(), news.peek()) {
@@ -300,7 +303,8 @@ fn changes(old: &Znode, new: &Znode) -> String {
         .filter_map(|(name, old)| Some((new.get(&name).filter(|new| **new != old)?, name, old)));
     differing
         .map(|(new, name, old)| {
-            let (old, new) = (word(&name, &old), word(&name, new));
+            let old = word(&name, &old);
+            let new = word(&name, new);
             format!(" {name}={old}->{new}")
         })
         .collect()
@@ -348,7 +352,8 @@ impl Sizes {
         let paths: BTreeSet<_> = self.totals.keys().chain(new.totals.keys()).collect();
         for path in paths {
             let size = |sizes: &Sizes| sizes.totals.get(path).copied().unwrap_or_default();
-            let ((znodes, bytes), (new_znodes, new_bytes)) = (size(self), size(new));
+            let (znodes, bytes) = size(self);
+            let (new_znodes, new_bytes) = size(new);
             if (znodes, bytes) != (new_znodes, new_bytes) {
                 let path = path_word(path);
                 writeln!(

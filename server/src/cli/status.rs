@@ -178,22 +178,22 @@ pub(crate) fn query_process(config: &Config, pid: u32) -> Option<(SocketAddr, St
 
 /// Returns the server's response if it is running but not serving.
 pub(crate) fn refusal(config: &Config) -> Option<String> {
-    refusal_in(&state(config)?)
+    refusal_in(&srvr_response(config)?)
 }
 
 /// Returns the response of the server at this client address if it is not serving.
 pub(crate) fn refusal_at(address: SocketAddr) -> Option<String> {
-    refusal_in(&state_at(address)?)
+    refusal_in(&srvr_response_at(address)?)
 }
 
 /// Returns the `srvr` response of the server at this client address.
-pub(crate) fn state_at(address: SocketAddr) -> Option<String> {
+pub(crate) fn srvr_response_at(address: SocketAddr) -> Option<String> {
     query(&[address]).ok()
 }
 
 /// Returns the version of the server at this client address, if it is serving.
 pub(crate) fn version_at(address: SocketAddr) -> Option<String> {
-    srvr::version(&state_at(address)?).map(str::to_owned)
+    srvr::version(&srvr_response_at(address)?).map(str::to_owned)
 }
 
 fn refusal_in(response: &str) -> Option<String> {
@@ -201,14 +201,14 @@ fn refusal_in(response: &str) -> Option<String> {
 }
 
 /// Returns the `srvr` response of the server with this configuration.
-fn state(config: &Config) -> Option<String> {
+fn srvr_response(config: &Config) -> Option<String> {
     let target = StatePort::of(config).filter(|target| target.port != 0)?;
     target.query(&[address(target.bound, target.port)]).ok()
 }
 
 /// Returns the server's last applied zxid, if it is serving.
 pub(crate) fn zxid(config: &Config) -> Option<Zxid> {
-    parse_zxid(srvr::field(&state(config)?, "Zxid:")?).ok()
+    parse_zxid(srvr::field(&srvr_response(config)?, "Zxid:")?).ok()
 }
 
 /// Returns the address at which a port bound to `bound` is reachable locally.

@@ -22,7 +22,8 @@ impl Timeline {
     /// Lists the logs, once they contain everything that the server has applied.
     pub(crate) fn open(config: &Config) -> io::Result<Timeline> {
         wait_until_logged(config);
-        let (disk, dir) = (LatchedDisk::real(), config.log_dir());
+        let disk = LatchedDisk::real();
+        let dir = config.log_dir();
         let mut logs = Vec::new();
         for file in scan(&disk, &dir, FileKind::Log).map_err(io::Error::other)? {
             let mut log = read([&file])?;
@@ -41,7 +42,8 @@ impl Timeline {
     /// Describes the oldest transaction.
     pub(crate) fn beginning(&self) -> String {
         let (_, first) = &self.logs[0];
-        let (time, zxid) = (offline::time(first.time), first.zxid);
+        let time = offline::time(first.time);
+        let zxid = first.zxid;
         format!("the logs of this server begin at {time}, zxid {zxid:#x}")
     }
 
@@ -69,7 +71,8 @@ impl Timeline {
                 self.beginning()
             )));
         };
-        let (mut log, mut last) = (read([file])?, first.zxid);
+        let mut log = read([file])?;
+        let mut last = first.zxid;
         while log.advance().map_err(io::Error::other)? {
             let header = log.entry().map_err(io::Error::other)?.header;
             if !is_included(&header) {

@@ -202,7 +202,8 @@ fn expand(format: &str, parts: &[&str]) -> Option<String> {
 /// Translates a replacement from Java's syntax, in which `$1x` is group 1 followed by `x`, and a
 /// backslash escapes the next character.
 fn replacement(java: &str) -> String {
-    let (mut text, mut chars) = (String::new(), java.chars().peekable());
+    let mut text = String::new();
+    let mut chars = java.chars().peekable();
     while let Some(char) = chars.next() {
         match char {
             '\\' if chars.next_if_eq(&'$').is_some() => text.push_str("$$"),
@@ -231,7 +232,8 @@ impl FromStr for AuthToLocal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut rules, mut rest) = (Vec::new(), text.trim());
+        let mut rules = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() {
             let from = rest;
             let rule = Rule::parse(&mut rest);

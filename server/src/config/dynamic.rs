@@ -71,7 +71,8 @@ impl DynamicFiles {
         }
         let mut locations = Vec::new();
         if config.reconfig_enabled {
-            let (disk, id) = (Arc::new(RealDisk::default()), config.server_id());
+            let disk = Arc::new(RealDisk::default());
+            let id = config.server_id();
             if let Some(file) = &config.file {
                 // The file gets this path, and the next start may be in another directory.
                 let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
@@ -465,7 +466,8 @@ impl Location {
         let Some(lines) = lines.filter(|lines| !self.named && **lines != config.members) else {
             return Ok(());
         };
-        let (path, text) = (self.committed(Zxid(0)), lines.to_string());
+        let path = self.committed(Zxid(0));
+        let text = lines.to_string();
         if self.read(&path)?.as_ref() == Some(&text) {
             return Ok(());
         }

@@ -26,7 +26,8 @@ pub(crate) struct EffectiveMembership {
 impl EffectiveMembership {
     /// Describes the membership and its source.
     pub(crate) fn describe(&self) -> String {
-        let (voters, version) = (voters(&self.committed.members), self.committed.version);
+        let voters = voters(&self.committed.members);
+        let version = self.committed.version;
         let source = match self.file.as_ref().or(self.removal.as_ref()) {
             Some(file) => file.display().to_string(),
             None => "the server lines".to_owned(),
@@ -71,7 +72,8 @@ pub(super) fn is_foreign(
 /// server does not show that, because an operator who edits a copy may overlook a line.
 fn describes(own: ServerId, lines: &Members, members: &Members) -> bool {
     let agrees = |id, is_same_host: &dyn Fn(&str, &str) -> bool| {
-        let (line, entry) = (lines.servers.get(&id)?, members.servers.get(&id)?);
+        let line = lines.servers.get(&id)?;
+        let entry = members.servers.get(&id)?;
         Some(is_same_server(line, entry, is_same_host))
     };
     let most_agree = |is_same_host: &dyn Fn(ServerId, &str, &str) -> bool| {

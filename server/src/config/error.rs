@@ -94,7 +94,9 @@ pub enum ProblemKind {
 impl Problem {
     /// Formats the origin, key and description, without the remedy.
     pub fn without_advice(&self) -> String {
-        let (origin, key, what) = (&self.origin, &self.key, &self.what);
+        let origin = &self.origin;
+        let key = &self.key;
+        let what = &self.what;
         if what.starts_with(key) {
             format!("{origin}: {what}")
         } else {

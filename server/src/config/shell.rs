@@ -262,7 +262,7 @@ impl<'a> Script<'a> {
                 Some(')') => {
                     self.take(1);
                     is_conditional |= !self.around.is_empty();
-                    self.close(")");
+                    self.leave_compound_command(")");
                     break;
                 }
                 Some('&' | '|') => {
@@ -358,7 +358,7 @@ impl<'a> Script<'a> {
             }
             "while" | "until" => "done",
             "fi" | "esac" | "}" | "done" => {
-                self.close(word);
+                self.leave_compound_command(word);
                 return true;
             }
             word => return matches!(word, "then" | "else" | "elif" | "do" | "!" | "function"),
@@ -367,7 +367,8 @@ impl<'a> Script<'a> {
         true
     }
 
-    fn close(&mut self, end: &str) {
+    /// Leaves the innermost compound command if `end`, such as `fi`, is the token that ends it.
+    fn leave_compound_command(&mut self, end: &str) {
         self.around.pop_if(|innermost| *innermost == end);
     }
 
@@ -429,7 +430,8 @@ impl<'a> Script<'a> {
         for (name, old) in replaced {
             let old = old.unwrap_or_else(|| self.variables.others.clone());
             let new = self.variables.set.entry(name).or_default();
-            let (before, after) = (meaning(&old.value), meaning(&new.value));
+            let before = meaning(&old.value);
+            let after = meaning(&new.value);
             if before != after {
                 new.value = merge_options(&before, &after).unwrap_or(CONDITIONAL.into());
             }
@@ -582,7 +584,8 @@ impl<'a> Script<'a> {
 fn merge_options(before: &[&str], after: &[&str]) -> Option<String> {
     let pairs = before.iter().zip(after);
     let start = pairs.take_while(|(one, other)| one == other).count();
-    let (old, new) = (&before[start..], &after[start..]);
+    let old = &before[start..];
+    let new = &after[start..];
     let pairs = old.iter().rev().zip(new.iter().rev());
     let end = pairs.take_while(|(one, other)| one == other).count();
     let (removed, suffix) = old.split_at(old.len() - end);

@@ -68,7 +68,8 @@ impl SaslUsers {
     /// whitespace around names and passwords. Returns warnings about lines that may be mistakes.
     /// No message quotes the text.
     pub(super) fn add_lines(&mut self, text: &str) -> Result<Vec<String>, String> {
-        let (mut defined, mut warnings) = (BTreeMap::new(), Vec::new());
+        let mut defined = BTreeMap::new();
+        let mut warnings = Vec::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -76,7 +77,8 @@ impl SaslUsers {
             let Some((user, password)) = line.split_once(':') else {
                 return Err(format!("line {number} is not of the form USER:PASSWORD"));
             };
-            let (user, password) = (user.trim(), password.trim());
+            let user = user.trim();
+            let password = password.trim();
             if let Some(what) = likely_mistake(line, user, password) {
                 warnings.push(format!("line {number} {what}"));
             }

@@ -305,7 +305,8 @@ impl Scan<'_> {
         };
         let size = usize::try_from(len).unwrap_or(0);
         if size > self.max.saturating_sub(self.at) || len < -1 {
-            let (len, max) = (i64::from(len), self.max);
+            let len = i64::from(len);
+            let max = self.max;
             return Err(PacketError::TooLong { what, len, max });
         }
         self.at += size;
@@ -423,13 +424,16 @@ fn ensemble_id(reader: &mut Reader<'_>) -> Result<EnsembleId, DecodeError> {
 
 fn learner_ensemble(reader: &mut Reader<'_>) -> Result<(EnsembleId, IdProposal), DecodeError> {
     let wanted = ensemble_id(reader)?;
-    let (epoch, id) = (reader.read::<i32>()?.cast_unsigned(), ensemble_id(reader)?);
+    let epoch = reader.read::<i32>()?.cast_unsigned();
+    let id = ensemble_id(reader)?;
     Ok((wanted, IdProposal { epoch, id }))
 }
 
 fn request(mut data: Bytes, ids: &[u8]) -> Result<Request, DecodeError> {
     let mut reader = Reader::new(&data);
-    let (session, cxid, op) = (reader.read()?, reader.read()?, reader.read()?);
+    let session = reader.read()?;
+    let cxid = reader.read()?;
+    let op = reader.read()?;
     let head = data.len() - reader.remaining().len();
     data.advance(head);
     let ids: Option<Vec<Id<'_>>> = Reader::new(ids).read()?;

@@ -23,7 +23,9 @@ impl LostLeader {
 
     /// Logs the loss on the member `own_id`.
     pub(super) fn warn(&self, own_id: ServerId, now: Millis) {
-        let (leader, reason, ms_ago) = (self.leader, self.reason, now.saturating_sub(self.at));
+        let leader = self.leader;
+        let reason = self.reason;
+        let ms_ago = now.saturating_sub(self.at);
         if leader == own_id {
             tracing::warn!(reason, ms_ago, "this server lost its leadership");
         } else {

@@ -39,7 +39,8 @@ impl RoleTimer {
         } else if role == Role::Looking {
             metrics.looking_count.add(1);
         }
-        (self.role, self.since) = (role, now);
+        self.role = role;
+        self.since = now;
     }
 
     /// Updates the metrics for an output of the peer.

@@ -78,9 +78,15 @@ impl<S: Socket> Startup<S> {
         );
         inspect(&mut recovered);
         let replica = Replica::new(self.storage, report.last_zxid);
-        let (links, seed) = (self.links, self.seed);
         Ok(Started {
-            driver: MemberDriver::new(self.settings, recovered, &service, links, seed, self.now),
+            driver: MemberDriver::new(
+                self.settings,
+                recovered,
+                &service,
+                self.links,
+                self.seed,
+                self.now,
+            ),
             service,
             disk: MemberDisk::new(replica, self.files),
             report,
@@ -93,8 +99,10 @@ impl<S: Socket> Startup<S> {
         let logged = stored_membership(tree);
         let logged_config = logged.as_ref().map_or(Zxid(0), |config| config.version);
         let (committed, proposed) = self.files.load(configured.unwrap_or_default(), logged)?;
-        let (last_zxid, limits) = (report.last_zxid, &self.settings);
-        let (count, bytes) = (limits.commit_log_count, limits.commit_log_bytes);
+        let last_zxid = report.last_zxid;
+        let limits = &self.settings;
+        let count = limits.commit_log_count;
+        let bytes = limits.commit_log_bytes;
         let was_standalone = last_zxid > Zxid(0) && !self.storage.has_current_epoch()?;
         // The file stays absent until the first leader, so that a restart changes nothing.
         let epochs = if was_standalone {

@@ -13,7 +13,8 @@ impl Service {
     /// Returns the time of the next check for expired sessions and
     /// [waiting clients](Service::disconnect_waiting_clients), on the service's clock.
     pub fn next_session_check(&self) -> u64 {
-        let (now, pause) = (self.now(), check_interval(self));
+        let now = self.now();
+        let pause = check_interval(self);
         let regular = (now / pause + 1) * pause;
         let deadline = self.status.leaderless_deadline().filter(|at| *at > now);
         deadline.map_or(regular, |deadline| deadline.min(regular))

@@ -134,7 +134,8 @@ impl Replay {
         out: &mut Vec<u8>,
     ) {
         if let Err(err) = self.try_submit(tree, watches, request) {
-            let (xid, zxid) = (request.xid, 0);
+            let xid = request.xid;
+            let zxid = 0;
             frame::write(out, |out| ReplyHeader { xid, zxid, err }.encode(out));
         }
     }
@@ -441,7 +442,8 @@ impl ReplayRequest {
         self.has_responded = true;
         let mut out = Vec::with_capacity(frames.len() + 32);
         frame::write(&mut out, |out| {
-            let (xid, zxid) = (self.xid, self.upto.0);
+            let xid = self.xid;
+            let zxid = self.upto.0;
             ReplyHeader { xid, zxid, err }.encode(out);
             out.extend_from_slice(frames);
         });

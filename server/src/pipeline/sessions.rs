@@ -45,7 +45,8 @@ pub(crate) struct SessionManager {
 /// Opening and resuming.
 impl SessionManager {
     pub(super) fn new(config: &Config, clock: Clock) -> Self {
-        let (me, ensemble) = (config.server_id(), config.ensemble.as_ref());
+        let me = config.server_id();
+        let ensemble = config.ensemble.as_ref();
         // The session ids of a standalone server contain the server id 1.
         let id_prefix = ensemble.map_or(ServerId(1), |ensemble| ensemble.my_id);
         let ids = SessionIds::new(id_prefix, clock.time_of_day().cast_unsigned());
@@ -208,7 +209,8 @@ impl SessionManager {
         let RequestKind::Write { op, body } = &request.kind else {
             return;
         };
-        let (id, here) = (request.origin.session, self.me);
+        let id = request.origin.session;
+        let here = self.me;
         if let (OpCode::CreateSession, Some(body)) = (op, body) {
             // A new leader tracks only the sessions in its tree.
             self.table
@@ -258,7 +260,8 @@ impl SessionManager {
     /// On a learner: returns the sessions active since the last report, with their timeouts.
     /// Returns `None` if that report was very recent.
     pub(super) fn report(&self, connections: &Connections) -> Option<Vec<(SessionId, u32)>> {
-        let (now, since) = (self.clock.now(), self.last_report());
+        let now = self.clock.now();
+        let since = self.last_report();
         if now < since + MIN_REPORT_INTERVAL_MILLIS {
             return None;
         }

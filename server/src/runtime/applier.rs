@@ -10,7 +10,8 @@ use crate::pipeline::Service;
 
 /// Starts the applier thread, which exits when the service stops.
 pub(crate) fn start_applier(service: &Arc<Service>) -> Result<JoinHandle<()>, ServerError> {
-    let (service, end) = (Arc::clone(service), StopOnDrop::new(Arc::clone(service)));
+    let service = Arc::clone(service);
+    let end = StopOnDrop::new(Arc::clone(&service));
     thread::Builder::new()
         .name("applier".to_owned())
         .spawn(log_relay::inherit(move || {

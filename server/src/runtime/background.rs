@@ -125,7 +125,8 @@ impl Pace {
 /// Purges at startup and after each interval, so that a frequently restarted server also purges.
 async fn purge(service: Arc<Service>, storage: Storage, interval: Duration) {
     loop {
-        let (storage, service) = (storage.clone(), Arc::clone(&service));
+        let storage = storage.clone();
+        let service = Arc::clone(&service);
         let purge = move || snapshots::autopurge(&storage, &service.config);
         if tokio::task::spawn_blocking(purge).await.is_err() {
             return;

@@ -14,7 +14,8 @@ use crate::storage::{FileKind, Storage, diverged, file_zxid};
 /// Reads the directories. Blocks for as long as one of their volumes stalls.
 pub(super) fn measure(storage: &Storage) -> DiskUsage {
     assert_may_block();
-    let (data, log) = (&storage.dirs().data, &storage.dirs().log);
+    let data = &storage.dirs().data;
+    let log = &storage.dirs().log;
     let disks = [data, log].map(|dir| platform::disk_space(dir));
     DiskUsage {
         free: disks.into_iter().flatten().map(|disk| disk.free).min(),

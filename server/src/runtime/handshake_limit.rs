@@ -30,7 +30,8 @@ impl HandshakeLimit {
         {
             oldest.notify_one();
         }
-        let (id, lost) = (inner.next, Arc::<Notify>::default());
+        let id = inner.next;
+        let lost = Arc::<Notify>::default();
         inner.next += 1;
         inner.waiting.insert(id, Arc::clone(&lost));
         HandshakeSlot {

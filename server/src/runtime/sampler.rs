@@ -56,7 +56,8 @@ impl<T: Clone + Send + 'static> Sampler<T> {
         let started = thread.spawn(move || {
             let value = measure();
             let mut state = this.state.lock();
-            (state.value, state.running_since) = (value, None);
+            state.value = value;
+            state.running_since = None;
             state.finished += 1;
             this.finished.notify_all();
         });

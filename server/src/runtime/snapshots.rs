@@ -61,7 +61,8 @@ impl Snapshots {
         if !self.overdue && !self.is_running() && self.space.is_due(&self.storage, size) {
             let free = self.storage.free_space().ok();
             tracing::warn!(free, "the disk is filling up: taking an early snapshot");
-            (self.overdue, self.is_urgent) = (true, true);
+            self.overdue = true;
+            self.is_urgent = true;
         }
         // The tree of a member without a leader may contain uncommitted transactions.
         let due = self.overdue && !matches!(service.mode(), Mode::Paused(_));
@@ -82,7 +83,8 @@ impl Snapshots {
         }
         self.space.reset(&self.storage);
         let is_urgent = std::mem::take(&mut self.is_urgent);
-        let (storage, service) = (self.storage.clone(), Arc::clone(service));
+        let storage = self.storage.clone();
+        let service = Arc::clone(service);
         let snapshot = thread::Builder::new().name("snapshot".to_owned());
         let thread = snapshot
             .spawn(log_relay::inherit(move || {

@@ -78,8 +78,13 @@ fn begin(path: &Path) -> Option<Zxid> {
 /// Fails on an I/O error.
 pub fn write(disk: &LatchedDisk, directory: &Path, tree: &Tree) -> Result<PathBuf, StorageError> {
     disk.create_dir(directory)?;
-    let (kind, none) = (FileKind::Snapshot, Compression::None);
-    let written = snapshot::write(disk, directory, kind, none, &mut StillTree::new(tree))?;
+    let written = snapshot::write(
+        disk,
+        directory,
+        FileKind::Snapshot,
+        Compression::None,
+        &mut StillTree::new(tree),
+    )?;
     let path = written.map(|written| written.publish(disk)).transpose()?;
     // Only a stopping server abandons a snapshot.
     Ok(path.map_or_else(|| directory.to_owned(), |written| written.path))
@@ -113,8 +118,10 @@ pub(super) fn keep(disk: &LatchedDisk, path: &Path, data_dir: &Path) -> Result<(
 
 /// Copies a file to a new one, whose name is durable once its directory is fsynced.
 fn copy_file(disk: &LatchedDisk, path: &Path, copy: &Path) -> Result<(), StorageError> {
-    let (from, to) = (disk.open(path)?, disk.create(copy)?);
-    let (mut block, mut offset) = (vec![0; COPIED_BYTES], 0);
+    let from = disk.open(path)?;
+    let to = disk.create(copy)?;
+    let mut block = vec![0; COPIED_BYTES];
+    let mut offset = 0;
     loop {
         let length = from.read_at(&mut block, offset)?;
         if length == 0 {

@@ -225,7 +225,8 @@ impl Disk for RealDisk {
         let target = fs::read_link(path);
         fs::remove_file(path)?;
         if let Ok(target) = target {
-            let (link, target) = (path.display(), target.display());
+            let link = path.display();
+            let target = target.display();
             tracing::info!(%link, %target, "removed a symbolic link and kept its target");
         }
         Ok(())
@@ -634,7 +635,8 @@ impl LatchedFile {
 
     /// Writes the whole file over itself, so that the next fsync cannot skip any of it.
     pub(super) fn redirty(&self) -> Result<(), StorageError> {
-        let (mut block, mut offset) = (vec![0; 256 << 10], 0);
+        let mut block = vec![0; 256 << 10];
+        let mut offset = 0;
         loop {
             let length = self.read_at(&mut block, offset)?;
             if length == 0 {

@@ -192,7 +192,8 @@ impl Storage {
 
     /// Returns a cursor that reads the live log.
     pub fn log_range(&self) -> LogRange {
-        let (files, written) = (Arc::clone(&self.files), Arc::clone(&self.written));
+        let files = Arc::clone(&self.files);
+        let written = Arc::clone(&self.written);
         LogRange::new(files, written, Arc::clone(&self.corrupt_logs))
     }
 
@@ -334,7 +335,8 @@ impl Storage {
     /// Fails on an I/O error, or if no higher epoch is left.
     #[doc(hidden)]
     pub fn raise_epochs(&self, last_zxid: Zxid) -> Result<Epochs, StorageError> {
-        let (epochs, identity) = (self.inspect_epochs(last_zxid)?, self.identity()?);
+        let epochs = self.inspect_epochs(last_zxid)?;
+        let identity = self.identity()?;
         let raised = epoch::after_recovery(epochs, last_zxid);
         let raised = raised.ok_or_else(|| StorageError::Content {
             path: self.files.dirs.data.clone(),

@@ -485,7 +485,8 @@ impl Disk for MemDisk {
         let mut state = self.lock_when_responsive();
         state.write()?;
         let inode = state.find(from)?;
-        let ((dir, from), (_, to)) = (split(from), split(to));
+        let (dir, from) = split(from);
+        let (_, to) = split(to);
         state.dir(&dir)?.change(NameChange::Rename(from, to, inode));
         Ok(())
     }

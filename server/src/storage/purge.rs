@@ -25,7 +25,8 @@ pub struct Purged {
 pub(super) fn oldest_retained(files: &Files, retain: usize) -> Result<Option<Zxid>, StorageError> {
     let mut missing = retain;
     let snapshots = files.snapshots()?;
-    // If one is corrupt, an older one is kept instead, and less is removed.
+    // Before reading any snapshot, check the best case, in which all are valid. A corrupt snapshot
+    // only makes the purge keep more files, so if the best case removes nothing, no case does.
     let Some(best) = snapshots.len().checked_sub(missing) else {
         return Ok(None);
     };
@@ -57,7 +58,8 @@ impl Unneeded {
     /// Finds the files older than the snapshot `oldest`, except logs that recovery from it may
     /// need.
     fn beside(files: &Files, oldest: Zxid, retain: usize) -> Result<Self, StorageError> {
-        let (mut snapshots, mut logs) = (files.snapshots()?, files.logs()?);
+        let mut snapshots = files.snapshots()?;
+        let mut logs = files.logs()?;
         snapshots.retain(|file| file.zxid < oldest);
         // The transactions right after the oldest snapshot may be in the last log named before it.
         // Apache ZooKeeper keeps that log even if the next one begins right after the snapshot, and

@@ -171,7 +171,8 @@ impl<'a> Recovery<'a> {
     /// Rejects files that end before the watermark. An empty member is exempt, because it does not
     /// vote.
     fn compare_with_watermarks(&mut self) -> Result<(), StorageError> {
-        let (last, watermarks) = (self.report.last_zxid, self.watermarks);
+        let last = self.report.last_zxid;
+        let watermarks = self.watermarks;
         if Zxid(0) <= last && last < watermarks.durable {
             let path = self.files.path_of(watermarks::NAME);
             let detail = format!("last zxid is {last:#x}, expected {:#x}", watermarks.durable);
@@ -407,7 +408,8 @@ impl<'a> Recovery<'a> {
     /// After a failed fsync, Linux keeps the pages cached but marks them as clean. Recovery then
     /// reads data that is not on the disk, and that another fsync would not write.
     fn redirty(&self, written: &LogIndex) -> Result<(), StorageError> {
-        let (disk, durable) = (&self.files.disk, self.watermarks.durable);
+        let disk = &self.files.disk;
+        let durable = self.watermarks.durable;
         if self.report.last_zxid <= durable {
             return Ok(());
         }
@@ -490,8 +492,13 @@ impl<'a> Recovery<'a> {
     ) -> Result<Option<PathBuf>, StorageError> {
         let Files { disk, dirs } = self.files;
         let mut source = StillTree::new(tree).with_digest(options.digests);
-        let (kind, compression) = (FileKind::Snapshot, options.compression);
-        let written = snapshot::write(disk, &dirs.data, kind, compression, &mut source)?;
+        let written = snapshot::write(
+            disk,
+            &dirs.data,
+            FileKind::Snapshot,
+            options.compression,
+            &mut source,
+        )?;
         let published = written.map(|snapshot| snapshot.publish(disk)).transpose()?;
         Ok(published.map(|snapshot| snapshot.path))
     }

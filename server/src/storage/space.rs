@@ -41,7 +41,8 @@ impl SpaceTrigger {
         if log <= free / 2 {
             return false;
         }
-        let (size, files) = (snapshot_size(), &storage.files);
+        let size = snapshot_size();
+        let files = &storage.files;
         let room = files.disk.free_space(&files.dirs.data).unwrap_or(0);
         log >= size / 2 && room > with_margin(size)
     }
@@ -69,10 +70,13 @@ pub(crate) enum Pressure {
 impl Storage {
     /// Compares the free space with the size of the files.
     pub(crate) fn pressure(&self) -> Result<Pressure, StorageError> {
-        let (files, dirs) = (&self.files, self.dirs());
-        let (snapshots, logs) = (files.snapshots()?, files.logs()?);
+        let files = &self.files;
+        let dirs = self.dirs();
+        let snapshots = files.snapshots()?;
+        let logs = files.logs()?;
         let newest = snapshots.last().map_or(0, |snapshot| snapshot.len);
-        let (snapshots, logs) = (allocated(&snapshots), allocated(&logs));
+        let snapshots = allocated(&snapshots);
+        let logs = allocated(&logs);
         let device = |dir: &Path| FileId::of(dir).map(|dir| dir.device);
         let of_disk = |dir, used: u64, needed: u64| {
             Ok(match files.disk.free_space(dir)? {
@@ -107,7 +111,8 @@ impl Storage {
     /// Like [`Storage::purge`], but while the pressure is [critical](Pressure::Critical), retains
     /// fewer snapshots, down to one. Also returns their number if that removed more files.
     pub(crate) fn make_room(&self, retain: usize) -> Result<(Purged, Option<usize>), StorageError> {
-        let (mut purged, mut reduced) = (self.purge(retain)?, None);
+        let mut purged = self.purge(retain)?;
+        let mut reduced = None;
         let mut retain = retain.max(MIN_RETAINED);
         while retain > 1 && self.pressure()? == Pressure::Critical {
             retain = retain * 2 / 3;

@@ -37,7 +37,9 @@ impl Watermarks {
             .split_whitespace()
             .map(|digits| i64::from_str_radix(digits, 16).ok());
         let mut next = || numbers.next().flatten();
-        let (durable, committed, epoch) = (next(), next(), next());
+        let durable = next();
+        let committed = next();
+        let epoch = next();
         Ok(Watermarks {
             durable: Zxid(durable.unwrap_or_default()),
             committed: Zxid(committed.unwrap_or_default()),
@@ -64,7 +66,8 @@ impl Watermarks {
     }
 
     fn encode(self) -> Vec<u8> {
-        let (durable, committed) = (self.durable, self.committed);
+        let durable = self.durable;
+        let committed = self.committed;
         let epoch = self.epoch.unwrap_or_default();
         format!("{durable:016x} {committed:016x} {epoch:08x}\n").into()
     }

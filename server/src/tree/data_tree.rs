@@ -259,7 +259,8 @@ impl Tree {
     /// Returns whether this tree contains application znodes and `other` contains none of them.
     /// Ephemeral znodes are ignored.
     pub fn is_lost_in(&self, other: &Tree) -> bool {
-        let (mut left, mut any) = (vec![self.root], false);
+        let mut left = vec![self.root];
+        let mut any = false;
         while let Some(node) = left.pop().map(|id| self.nodes.expect(id)) {
             left.extend_from_slice(node.child_ids());
             let stat = node.persisted();
@@ -289,7 +290,8 @@ impl Tree {
             let other = later
                 .get(node.path())
                 .filter(|_| node.path() != CONFIG_PATH);
-            let (own, Some(other)) = (node.persisted(), other.map(Node::persisted)) else {
+            let own = node.persisted();
+            let Some(other) = other.map(Node::persisted) else {
                 continue;
             };
             let rewritten = |own: Zxid, other: Zxid| own != other && own.max(other) <= committed;
@@ -764,10 +766,12 @@ impl Tree {
 
     /// Recomputes the usage of a quota from the size of its subtree.
     pub(super) fn recount_quota(&mut self, target: &str) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         if let Some(node) = self.get(target) {
             let below = node.below();
-            (count, bytes) = (1 + below.nodes, data_length(node.data()) + below.bytes);
+            count = 1 + below.nodes;
+            bytes = data_length(node.data()) + below.bytes;
         }
         self.write_usage(target, &QuotaNumbers::usage(count, bytes));
     }

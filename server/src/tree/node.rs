@@ -405,7 +405,8 @@ impl Nodes {
     ) -> NodeId {
         let id = self.next_free_id();
         let UnlinkedNode { body, stat, digest } = new;
-        let (mut rank, mut needs_name_cache) = (0, false);
+        let mut rank = 0;
+        let mut needs_name_cache = false;
         if let Some(parent) = parent {
             let parent = self.expect_mut(parent);
             rank = parent.child_count() as u32;

@@ -158,7 +158,8 @@ impl Loader {
 
     /// Adds a znode, like [`SnapshotVisitor::node`].
     pub(crate) fn link(&mut self, node: UnlinkedNode, acl_key: i64) -> Result<(), String> {
-        let (path, stat) = (node.path(), *node.stat());
+        let path = node.path();
+        let stat = *node.stat();
         self.newest = self.newest.max(stat.czxid).max(stat.mzxid).max(stat.pzxid);
         let acl = match acl_key {
             -1 => AclId::OPEN,

@@ -34,7 +34,8 @@ pub(super) fn resolve<'a>(
     let authenticated_size: usize = authenticated()
         .map(|id| size_of::<Acl<'_>>() + id.id.len())
         .sum();
-    let (mut seen, mut expanded) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut expanded = 0;
     for entry in acl {
         if acl.len() > 1 && !seen.insert(entry) {
             continue;

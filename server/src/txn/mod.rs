@@ -304,7 +304,8 @@ impl Preparer {
         write: &ClientWrite<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Zxid> {
-        let (op, begin) = (write.op(), out.len());
+        let op = write.op();
+        let begin = out.len();
         let Ok(request) = &write.request else {
             // ZooKeeper assigns a zxid to a multi before decoding it.
             let is_numbered = op == OpCode::Multi;
@@ -378,7 +379,8 @@ impl Preparer {
             time: requester.time,
             op: op.number(),
         };
-        let (savepoint, reconfig) = (self.pending.savepoint(), self.reconfig);
+        let savepoint = self.pending.savepoint();
+        let reconfig = self.reconfig;
         encode_record(out, |out| {
             let start = out.len();
             header.encode(out);

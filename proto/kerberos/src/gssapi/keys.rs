@@ -18,7 +18,8 @@ pub(crate) fn with_keys_of<T>(
     keytab: &str,
     acquire: impl FnOnce(String) -> T,
 ) -> Option<T> {
-    let (library, principal) = (Library::get().ok()?, CString::new(principal).ok()?);
+    let library = Library::get().ok()?;
+    let principal = CString::new(principal).ok()?;
     library.with_context(|context| {
         let name = unique_memory_name();
         let all = Keytab::open(library, context, keytab)?;
@@ -44,7 +45,8 @@ struct Keytab {
 
 impl Keytab {
     fn open(library: &'static Library, context: Handle, name: &str) -> Option<Self> {
-        let (name, mut handle) = (CString::new(name).ok()?, null_mut());
+        let name = CString::new(name).ok()?;
+        let mut handle = null_mut();
         // SAFETY: The context is valid, and the pointers are to live locals.
         if unsafe { (library.krb5_kt_resolve)(context, name.as_ptr(), &mut handle) } != 0 {
             return None;
@@ -63,7 +65,9 @@ impl Keytab {
             context,
             handle,
         } = *self;
-        let (mut cursor, mut next, mut is_found) = (null_mut(), MaybeUninit::zeroed(), false);
+        let mut cursor = null_mut();
+        let mut next = MaybeUninit::zeroed();
+        let mut is_found = false;
         // SAFETY: The handles are valid. The library fills each entry, which is freed once, and
         // makes a deep copy of an added one.
         unsafe {

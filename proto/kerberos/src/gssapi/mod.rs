@@ -49,8 +49,11 @@ struct Output(&'static Library, Buffer);
 
 impl Output {
     fn new(library: &'static Library) -> Self {
-        let (length, value) = (0, null());
-        Output(library, Buffer { length, value })
+        let empty = Buffer {
+            length: 0,
+            value: null(),
+        };
+        Output(library, empty)
     }
 
     fn bytes(&self) -> &[u8] {
@@ -156,8 +159,10 @@ impl Name {
 
     fn import(text: &str, kind: &'static Oid) -> Result<Name, Error> {
         let library = Library::get()?;
-        let (mut parsed, mut name) = (Name(library, null_mut()), Name(library, null_mut()));
-        let (mut minor, text) = (0, Buffer::of(text.as_bytes()));
+        let mut parsed = Name(library, null_mut());
+        let mut name = Name(library, null_mut());
+        let mut minor = 0;
+        let text = Buffer::of(text.as_bytes());
         // SAFETY: All pointers are to live locals or statics.
         let major = unsafe { (library.gss_import_name)(&mut minor, &text, kind, &mut parsed.1) };
         library.check(major, minor, Cause::Other)?;
@@ -171,7 +176,9 @@ impl Name {
     }
 
     fn display(&self) -> Result<String, Error> {
-        let (library, mut minor, mut text) = (self.0, 0, Output::new(self.0));
+        let library = self.0;
+        let mut minor = 0;
+        let mut text = Output::new(self.0);
         // SAFETY: The name is valid, and all pointers are to live locals or optional.
         let major =
             unsafe { (library.gss_display_name)(&mut minor, self.1, &mut text.1, null_mut()) };
@@ -193,7 +200,8 @@ impl Drop for Name {
 fn unique_memory_name() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     // The address distinguishes several versions of this crate in one process.
-    let (owner, number) = (&raw const NEXT, NEXT.fetch_add(1, Relaxed));
+    let owner = &raw const NEXT;
+    let number = NEXT.fetch_add(1, Relaxed);
     format!("MEMORY:quorate-{owner:p}-{number}")
 }
 
@@ -265,7 +273,8 @@ impl Credential {
             count: 1,
             elements: &KERBEROS,
         };
-        let (mut minor, mut credential) = (0, Credential(library, null_mut()));
+        let mut minor = 0;
+        let mut credential = Credential(library, null_mut());
         // SAFETY: All pointers are to live locals or statics, or optional.
         let major = unsafe {
             (library.gss_acquire_cred_from)(
@@ -318,8 +327,10 @@ impl Context {
         target: &Name,
         reply: Option<&[u8]>,
     ) -> Result<(Vec<u8>, Duration), Error> {
-        let (library, mut token) = (self.0, Output::new(self.0));
-        let (mut minor, mut seconds) = (0, 0);
+        let library = self.0;
+        let mut token = Output::new(self.0);
+        let mut minor = 0;
+        let mut seconds = 0;
         // SAFETY: The handles are valid, and all pointers are to live locals or optional.
         let major = unsafe {
             (library.gss_init_sec_context)(
@@ -352,8 +363,10 @@ impl Context {
         credential: &Credential,
         request: &[u8],
     ) -> Result<Vec<u8>, Error> {
-        let (library, mut token) = (self.0, Output::new(self.0));
-        let (mut minor, mut flags) = (0, 0);
+        let library = self.0;
+        let mut token = Output::new(self.0);
+        let mut minor = 0;
+        let mut flags = 0;
         // SAFETY: The handles are valid, and all pointers are to live locals or optional.
         let major = unsafe {
             (library.gss_accept_sec_context)(
@@ -379,7 +392,9 @@ impl Context {
 
     /// Returns the initiator's principal.
     pub(crate) fn initiator(&mut self) -> Result<String, Error> {
-        let (library, mut minor, mut name) = (self.0, 0, Name(self.0, null_mut()));
+        let library = self.0;
+        let mut minor = 0;
+        let mut name = Name(self.0, null_mut());
         // SAFETY: The context is null or valid, and all pointers are to live locals or optional.
         let major = unsafe {
             (library.gss_inquire_context)(
@@ -400,7 +415,9 @@ impl Context {
 
     /// Protects the integrity of a message.
     pub(crate) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let (library, mut minor, mut token) = (self.0, 0, Output::new(self.0));
+        let library = self.0;
+        let mut minor = 0;
+        let mut token = Output::new(self.0);
         let message = Buffer::of(message);
         // SAFETY: The context is null or valid, and all pointers are to live locals or optional.
         let major = unsafe {
@@ -412,8 +429,11 @@ impl Context {
 
     /// Verifies a wrapped message, and returns its content.
     pub(crate) fn verify(&mut self, token: &[u8]) -> Result<Vec<u8>, Error> {
-        let (library, mut minor, mut message) = (self.0, 0, Output::new(self.0));
-        let (token, out) = (Buffer::of(token), &mut message.1);
+        let library = self.0;
+        let mut minor = 0;
+        let mut message = Output::new(self.0);
+        let token = Buffer::of(token);
+        let out = &mut message.1;
         // SAFETY: The context is null or valid, and all pointers are to live locals or optional.
         let major = unsafe {
             (library.gss_unwrap)(&mut minor, self.1, &token, out, null_mut(), null_mut())

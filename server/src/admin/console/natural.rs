@@ -21,12 +21,14 @@ impl<T: AsRef<str> + Eq> PartialOrd for Natural<T> {
 /// Compares runs of digits by their value, and everything else by its bytes. Only identical names
 /// are equal, which pagination relies on.
 pub(crate) fn compare(a: &str, b: &str) -> Ordering {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
+    let a = a.as_bytes();
+    let b = b.as_bytes();
     let common = a.iter().zip(b).take_while(|(a, b)| a == b).count();
     // The first difference may be in the middle of a number.
     let last_other = a[..common].iter().rposition(|byte| !byte.is_ascii_digit());
     let start = last_other.map_or(0, |at| at + 1);
-    let (a, b) = (&a[start..], &b[start..]);
+    let a = &a[start..];
+    let b = &b[start..];
     match (Number::leading(a), Number::leading(b)) {
         (Some(first), Some(second)) => first.cmp(&second).then_with(|| a.cmp(b)),
         _ => a.cmp(b),

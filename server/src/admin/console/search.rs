@@ -20,7 +20,8 @@ pub(crate) fn search(service: &Service, ids: &[Id<'static>], filter: &str) -> Js
     let mut filter = Filter::new(filter);
     let mut found = BTreeSet::new();
     let mut total = 0_usize;
-    let (mut left, mut scanned) = (VecDeque::from(["/".to_owned()]), 0);
+    let mut left = VecDeque::from(["/".to_owned()]);
+    let mut scanned = 0;
     while !left.is_empty() && scanned < MAX_ZNODES {
         let tree = service.tree();
         let until = scanned + ZNODES_PER_TREE_LOCK;

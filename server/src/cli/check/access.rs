@@ -103,7 +103,8 @@ fn foreign_files(config: &Config, options: &Options, user: &str) -> Option<Strin
     files.sort();
     files.dedup();
     files.retain(|path| platform::is_foreign(path));
-    let (count, first) = (files.len(), files.first()?.display());
+    let count = files.len();
+    let first = files.first()?.display();
     Some(format!(
         "{user} cannot write {count} of the server's files, including {first}"
     ))

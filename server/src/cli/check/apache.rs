@@ -47,7 +47,8 @@ pub(super) fn check(
         } else {
             Level::Warning
         };
-        let (name, what) = (option.name, option.what);
+        let name = option.name;
+        let what = option.what;
         let what = format!("Apache ZooKeeper (process {pid}) runs with {name}: {what}");
         about.add(level, what, &option.advice);
     }

@@ -67,7 +67,9 @@ pub(super) fn before_restore(config: &Config, bytes: u64, report: &mut CheckRepo
     if let Ok(free) = free
         && free < needed
     {
-        let (shown, free, needed) = (existing.display(), human(free), human(needed));
+        let shown = existing.display();
+        let free = human(free);
+        let needed = human(needed);
         let what = format!("not enough space in {shown}: {free} free, {needed} needed");
         about.error(what, FREE_SPACE);
     }
@@ -161,7 +163,8 @@ fn free_space(key: &str, path: &Path, config: &Config, report: &mut CheckReport)
     let Ok(disk) = disk_space(path) else {
         return;
     };
-    let (free, total) = (disk.free, disk.total);
+    let free = disk.free;
+    let total = disk.total;
     let percent = free.saturating_mul(100) / total.max(1);
     let what = format!("{} of {} free ({percent} %)", human(free), human(total));
     const FEW_PERCENT: u64 = 5;
@@ -186,7 +189,8 @@ fn misplaced_files(config: &Config, report: &mut CheckReport) {
         let is_data = |name: &String| name.starts_with("log.") || name.starts_with("snapshot.");
         let strays: Vec<String> = names(root).into_iter().filter(is_data).collect();
         if let Some(first) = strays.first() {
-            let (count, shown) = (strays.len(), root.display());
+            let count = strays.len();
+            let shown = root.display();
             let what = format!("found {count} misplaced data files in {shown}, including {first}");
             let advice = if root.ends_with(VERSION_DIR) {
                 "specify the parent directory of version-2 in zoo.cfg"
@@ -207,7 +211,8 @@ const FILES: &str = "data files";
 /// Returns true if logs are in the snapshot directory or vice versa, as after a change of
 /// `dataLogDir`.
 fn are_swapped(config: &Config, report: &mut CheckReport) -> bool {
-    let (snapshots, logs) = (config.snapshot_dir(), config.log_dir());
+    let snapshots = config.snapshot_dir();
+    let logs = config.log_dir();
     if snapshots == logs {
         return false;
     }

@@ -98,7 +98,10 @@ pub(super) fn check(
 /// are already down: an ensemble of two voters always loses its quorum, and must still be
 /// restartable.
 pub(super) fn quorum_survives_restart(config: &Config, report: &mut CheckReport) {
-    let (Some(own), Ok(runtime)) = (peer_addresses(config).first(), status::runtime()) else {
+    let Some(own) = peer_addresses(config).first() else {
+        return;
+    };
+    let Ok(runtime) = status::runtime() else {
         return;
     };
     // It may be FOLLOWING a leader that it cannot synchronize with.
@@ -435,7 +438,8 @@ async fn probe_peer(sid: ServerId, address: PeerAddress, config: Arc<Config>) ->
 /// Reports the result of probing a peer.
 fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut CheckReport) {
     let mut about = report.about(format!("server.{}", found.sid));
-    let (host, election_port) = (&found.address.host, found.address.election_port);
+    let host = &found.address.host;
+    let election_port = found.address.election_port;
     let Ok(ip) = &found.ip else {
         return about.warning(format!("cannot resolve host {host:?}"), FIX_HOST_NAME);
     };
@@ -578,7 +582,8 @@ fn same_ids(ensemble: &Ensemble, found: &[ProbeResult], report: &mut CheckReport
         let Ok(Answer { sid: Some(sid), .. }) = &found.election else {
             continue;
         };
-        let (host, election_port) = (&found.address.host, found.address.election_port);
+        let host = &found.address.host;
+        let election_port = found.address.election_port;
         let one = format!("the server at {host}:{election_port}");
         reported.entry(*sid).or_default().insert(found.sid, one);
         if *sid != found.sid {

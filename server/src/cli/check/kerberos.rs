@@ -105,7 +105,8 @@ fn rejection_by_peers(config: &Config) -> Option<String> {
     let Credentials::Keytab { principal, .. } = config.kerberos.own.as_ref()? else {
         return None;
     };
-    let (mut principal, default_realm) = (principal.clone()?, default_realm());
+    let mut principal = principal.clone()?;
+    let default_realm = default_realm();
     if !principal.contains('@') {
         principal.extend(["@", default_realm.as_deref()?]);
     }

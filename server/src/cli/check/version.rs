@@ -27,7 +27,7 @@ pub(super) fn likely_address(config: &Config, member: &Member, ip: IpAddr) -> Op
 
 /// Returns the version that a server reports, such as `3.8.0`.
 pub(super) fn stated_at(address: SocketAddr) -> Option<String> {
-    stated_in(&status::state_at(address)?).map(str::to_owned)
+    stated_in(&status::srvr_response_at(address)?).map(str::to_owned)
 }
 
 fn stated_in(answer: &str) -> Option<&str> {

@@ -69,7 +69,8 @@ pub(super) fn take(
     // An applied transaction is committed. If no server is serving, the ensemble will start from
     // the newest data.
     let at = chosen.or_else(|| members.iter().filter_map(applied).max());
-    let (mut states, mut is_behind) = (Vec::new(), false);
+    let mut states = Vec::new();
+    let mut is_behind = false;
     for member in members {
         match state(member, at) {
             Ok(state) => states.push((member, state)),
@@ -274,7 +275,8 @@ pub(super) fn restore(
     };
     let mut ok = true;
     for member in members {
-        let (held, epoch) = (member.restoring(), format!("--epoch={epoch}"));
+        let held = member.restoring();
+        let epoch = format!("--epoch={epoch}");
         let held = held.to_string_lossy();
         let mut command = vec!["restore", &epoch, &held];
         command.extend(force.then_some("--force"));
@@ -345,7 +347,8 @@ fn promised_epoch(member: &ManagedServer) -> u32 {
 fn release(members: &[ManagedServer], out: &mut dyn Write) -> io::Result<()> {
     for member in members {
         if let Err(error) = member.release() {
-            let (id, held) = (member.id, member.restoring());
+            let id = member.id;
+            let held = member.restoring();
             let held = held.display();
             writeln!(
                 out,

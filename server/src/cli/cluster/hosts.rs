@@ -21,7 +21,8 @@ pub(super) fn read(location: &ClusterLocation) -> io::Result<BTreeMap<ServerId, 
         Err(error) => return Err(cannot("read", &path, &error)),
     };
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let (path, mut remotes) = (path.display(), BTreeMap::new());
+    let path = path.display();
+    let mut remotes = BTreeMap::new();
     for (line, number) in text.split(['\n', '\r']).map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;

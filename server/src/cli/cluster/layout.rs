@@ -181,7 +181,9 @@ struct NewServer {
 impl NewServer {
     /// Returns this server's `server.N` line.
     fn line(&self) -> String {
-        let (id, host, ports) = (self.id, bracketed(&self.host), self.ports);
+        let id = self.id;
+        let host = bracketed(&self.host);
+        let ports = self.ports;
         let client = if self.bound {
             format!("{host}:{}", ports.client)
         } else {
@@ -205,7 +207,9 @@ impl NewServer {
     /// Creates the data directory with its `myid`, unless that exists. If the ensemble `is_new`, it
     /// also gets the file `initialize`.
     fn create_data(&self, is_new: bool) -> io::Result<()> {
-        let (id, my_id, new) = (self.id, self.data.join("myid"), self.data.join(INITIALIZE));
+        let id = self.id;
+        let my_id = self.data.join("myid");
+        let new = self.data.join(INITIALIZE);
         let Some(remote) = &self.remote else {
             if my_id.exists() {
                 return Ok(());

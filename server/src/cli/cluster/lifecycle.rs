@@ -24,7 +24,8 @@ pub(super) fn start(
     timeout: &TimeoutArgs,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    let (began, deadline) = (Instant::now(), timeout.deadline());
+    let began = Instant::now();
+    let deadline = timeout.deadline();
     let mut missing = Vec::new();
     let found = concurrently(members, |member| {
         member.runs().then(|| member.query().is_outdated())
@@ -276,7 +277,8 @@ pub(super) fn restart(
     if !may_restart(members, out)? {
         return Ok(false);
     }
-    let (mut serving, mut idle) = (Vec::new(), Vec::new());
+    let mut serving = Vec::new();
+    let mut idle = Vec::new();
     for member in members {
         match member.query() {
             ServerState::Serves(_) => serving.push(member),

@@ -150,7 +150,8 @@ impl ManagedServer {
             if let Some(now) = Reconfigured::read(remote, &text)? {
                 text = now.put_into(&text);
             }
-            let (dir, file) = (quote(&remote.dir), quote(remote.zoo_cfg()));
+            let dir = quote(&remote.dir);
+            let file = quote(remote.zoo_cfg());
             let line = format!("mkdir -p {dir} && umask 077 && cat > {file}");
             remote.feed(&line, &mut text.as_bytes())?;
         }
@@ -180,7 +181,8 @@ impl ManagedServer {
     /// Fails if `text`, read from `myid`, is not this server's id: it would impersonate another
     /// member.
     fn compare_id(&self, text: &str) -> io::Result<()> {
-        let (id, said) = (self.id, text.lines().next().unwrap_or_default().trim());
+        let id = self.id;
+        let said = text.lines().next().unwrap_or_default().trim();
         if said.parse() == Ok(id.0) {
             return Ok(());
         }
@@ -232,7 +234,8 @@ impl ManagedServer {
     pub(super) fn run(&self, arguments: &[&str]) -> io::Result<Child> {
         let mut command = self.command(arguments)?;
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (id, child) = (self.id, command.spawn());
+        let id = self.id;
+        let child = command.spawn();
         child.map_err(|error| {
             io::Error::other(format!("server {id}: cannot run {command:?}: {error}"))
         })

@@ -212,7 +212,8 @@ fn compare(
 fn add(settings: &[Line], members: &[ManagedServer], out: &mut dyn Write) -> io::Result<bool> {
     let mut changed = Vec::new();
     for ManagedServer { file, .. } in members {
-        let (text, shown) = (fs::read_to_string(file)?, file.display());
+        let text = fs::read_to_string(file)?;
+        let shown = file.display();
         let mut missing = Vec::new();
         for line in settings {
             match line.existing_in(&text) {

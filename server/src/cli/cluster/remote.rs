@@ -107,7 +107,8 @@ impl RemoteDir {
         }
         let output = child.wait_with_output()?;
         let said = String::from_utf8_lossy(&output.stderr);
-        let (status, said) = (output.status, said.trim());
+        let status = output.status;
+        let said = said.trim();
         if status.success() {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else if status.code() == Some(NO_CONNECTION) {

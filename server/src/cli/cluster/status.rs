@@ -31,7 +31,9 @@ pub(super) fn print(servers: &[ManagedServer], out: &mut dyn Write) -> io::Resul
     } else {
         listed.len()
     };
-    let (mut rows, mut remarks, mut serving) = (vec![HEADING.map(str::to_owned)], Vec::new(), 0);
+    let mut rows = vec![HEADING.map(str::to_owned)];
+    let mut remarks = Vec::new();
+    let mut serving = 0;
     let found = concurrently(servers, |server| {
         let is_member = is_standalone || listed.contains_key(&server.id);
         (server.pid(), is_member.then(|| server.query()))

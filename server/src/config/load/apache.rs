@@ -53,7 +53,8 @@ impl Reader {
             };
             let key = setting.key;
             let origin = SettingOrigin::line(path, entry.line);
-            let (here, there) = (Path::new(&entry.value), Path::new(&java.value));
+            let here = Path::new(&entry.value);
+            let there = Path::new(&java.value);
             if setting.unit == "path" && there.exists() && !here.exists() {
                 let what = format!(
                     "Apache ZooKeeper reads this as {}, which exists, but {} does not exist",
@@ -106,7 +107,8 @@ impl Reader {
     }
 
     pub(super) fn warn_about_sasl(&mut self) {
-        let (users, file) = (&self.config.sasl_users, &self.config.jaas_file);
+        let users = &self.config.sasl_users;
+        let file = &self.config.jaas_file;
         if let Some((key, origin)) = self.sasl_provider.clone()
             && users.is_empty()
             && file.is_none()

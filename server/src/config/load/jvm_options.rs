@@ -55,7 +55,8 @@ impl Reader {
             audience,
             failure,
         } = given;
-        let (mut ignored, mut redactor) = (Vec::new(), Redactor::default());
+        let mut ignored = Vec::new();
+        let mut redactor = Redactor::default();
         for word in words {
             if let Some(failure) = failure.as_ref().filter(|_| word.starts_with(UNEVALUATED)) {
                 self.reject_script(failure);
@@ -67,7 +68,8 @@ impl Reader {
                 audience
             };
             for option in self.expand(word, &origin) {
-                let (shown, known) = (redactor.name_of(&option), self.problems.len());
+                let shown = redactor.name_of(&option);
+                let known = self.problems.len();
                 if !self.read_option(&option, shown, &origin, audience) {
                     ignored.push(shown.to_owned());
                 }

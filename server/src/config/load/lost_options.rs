@@ -46,10 +46,8 @@ impl Source {
         let has_file = file.is_some();
         let file = file.or_else(|| self.file.clone());
         let theirs = file.map_or_else(Source::defaults, Source::file);
-        let (theirs, ours) = (
-            theirs.options(options.clone()).collect(),
-            self.clone().collect(),
-        );
+        let theirs = theirs.options(options.clone()).collect();
+        let ours = self.clone().collect();
         let mut lost: Vec<_> = names
             .iter()
             .filter_map(|name| compare(&format!("-D{name}"), &theirs, &ours))
@@ -88,7 +86,8 @@ fn compare(written: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> 
     let property = written.strip_prefix("-D");
     let name = property.unwrap_or(written);
     let key = name.strip_prefix("zookeeper.").unwrap_or(name);
-    let (value, own) = (theirs.values.get(key)?, ours.values.get(key));
+    let value = theirs.values.get(key)?;
+    let own = ours.values.get(key);
     let mut settings = Setting::all().iter();
     let setting =
         settings.find(|it| it.key == key && (property.is_none() || it.scope != Scope::File));

@@ -25,7 +25,8 @@ pub(super) struct Executor<'a, S, E> {
 
 impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
     pub(super) fn execute(&mut self, output: Output) {
-        let (env, service) = (self.env, &self.driver.service);
+        let env = self.env;
+        let service = &self.driver.service;
         match output {
             Output::Notify { to, notification } => self.vote(to, notification),
             Output::Connect { link, to } => env.dial(link, to),

@@ -52,7 +52,8 @@ impl TokenBucket {
         if self.capacity == 0 {
             return true;
         }
-        let (added, interval) = (self.refill.0, self.refill.1.max(1));
+        let added = self.refill.0;
+        let interval = self.refill.1.max(1);
         let mut content = self.content.lock();
         let times = now.saturating_sub(content.filled_at) / interval;
         let filled = content.tokens.saturating_add(times.saturating_mul(added));

@@ -147,7 +147,8 @@ impl Applier {
         let Telemetry { load, stats, .. } = &self.service.telemetry;
         let millis = self.tally.now.saturating_sub(origin.received);
         if load.is_slow(millis) {
-            let (request, time) = ((op, origin.xid), self.tally.time);
+            let request = (op, origin.xid);
+            let time = self.tally.time;
             let slow = SlowRequest::new(&origin.connection, request, path(), millis, time);
             load.report_slow(slow, self.tally.now);
         }
@@ -198,7 +199,8 @@ impl Applier {
         if let Some(audit) = &self.service.audit {
             audit.rejected(origin);
         }
-        let (xid, zxid) = (origin.xid, tree.last_zxid().0);
+        let xid = origin.xid;
+        let zxid = tree.last_zxid().0;
         self.respond(OpCode::Error, origin, no_path, |out| {
             let header = ReplyHeader { xid, zxid, err };
             frame::write(&mut out.bytes, |out| header.encode(out));
@@ -272,7 +274,8 @@ impl Applier {
                 let path = || written_path(&entry.txn);
                 self.respond(entry.txn.op(), &origin, path, |out| match &entry.txn {
                     Txn::CreateSession(created) => {
-                        let (session, timeout) = (entry.header.session_id, created.timeout);
+                        let session = entry.header.session_id;
+                        let timeout = created.timeout;
                         accept_session(&mut out.bytes, &origin.connection, session, timeout);
                     }
                     _ => encode_reply(&mut out.bytes, entry, &applied, &origin.stats),
@@ -405,7 +408,8 @@ impl Dispatcher<'_> {
         }
         self.frame.clear();
         let mut to_disconnect = Vec::new();
-        let (mut watchers, mut with_value) = (0, None);
+        let mut watchers = 0;
+        let mut with_value = None;
         self.watches
             .fire_with_values(event, path, |connection, wants_value| {
                 watchers += 1;

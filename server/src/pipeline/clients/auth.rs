@@ -65,7 +65,8 @@ pub(in crate::pipeline) fn check_ensemble(
     config: &Config,
     packet: &AuthPacket<'_>,
 ) -> Result<(), String> {
-    let (names, expected) = (&config.ensemble_auth_names, packet.auth.unwrap_or_default());
+    let names = &config.ensemble_auth_names;
+    let expected = packet.auth.unwrap_or_default();
     let is_named = names.iter().any(|name| name.as_bytes() == expected);
     if is_named || names.is_empty() || expected.is_empty() {
         return Ok(());
@@ -127,8 +128,10 @@ pub(in crate::pipeline) struct Rejection {
 
 impl Rejection {
     pub(in crate::pipeline) fn new(why: impl Into<String>) -> Self {
-        let (err, why) = (ErrorCode::AUTH_FAILED, why.into());
-        Rejection { err, why }
+        Rejection {
+            err: ErrorCode::AUTH_FAILED,
+            why: why.into(),
+        }
     }
 }
 
@@ -168,7 +171,8 @@ impl SaslStage {
             SaslStage::Challenged(nonce) => {
                 let mut why = "malformed SASL DIGEST-MD5 response".to_owned();
                 let hash_of = |user: &str| {
-                    let (hash, user) = (config.sasl_users.hash_of(user), excerpt(user));
+                    let hash = config.sasl_users.hash_of(user);
+                    let user = excerpt(user);
                     why = match hash {
                         Some(_) => format!("wrong password for the SASL user {user:?}"),
                         None => format!("unknown SASL user {user:?}"),

@@ -32,8 +32,10 @@ impl ConnectionDriver {
     /// On a congested server: returns true if this read must wait.
     #[cold]
     pub(super) fn delays(&mut self, tree: &Tree, request: &ReadRequest<'_>) -> bool {
-        let (service, buffers) = (&self.service, &self.service.buffers);
-        let (backlog, share) = (self.output.len(), buffers.backlogs.fair_share());
+        let service = &self.service;
+        let buffers = &self.service.buffers;
+        let backlog = self.output.len();
+        let share = buffers.backlogs.fair_share();
         // An earlier estimate may keep a read waiting, but not admit it: the data may have grown.
         let is_still_large = self.is_delayed() && backlog + self.delayed_bytes as usize >= share;
         if !(is_still_large && is_expensive(request.op)) {
@@ -76,7 +78,8 @@ impl ConnectionDriver {
     /// Updates the client's unread byte count. If the total across all clients exceeds the limit,
     /// aborts the connections with the largest backlogs.
     pub(super) fn count_unread(&mut self) {
-        let (backlogs, id) = (&self.service.buffers.backlogs, self.connection.id());
+        let backlogs = &self.service.buffers.backlogs;
+        let id = self.connection.id();
         backlogs.update(id, &mut self.backlog, self.output.len(), || {
             self.service.now()
         });

@@ -30,11 +30,13 @@ impl ConnectionDriver {
     /// Serves requests under a single tree lock, up to the first that must be queued or delayed,
     /// and for at most one time slice.
     pub(super) fn serve_reads(&mut self, frames: &mut Frames<'_>) {
-        let (service, connection) = (Arc::clone(&self.service), Arc::clone(&self.connection));
+        let service = Arc::clone(&self.service);
+        let connection = Arc::clone(&self.connection);
         let mut tree: Option<RwLockReadGuard<'_, Tree>> = None;
         let mut ids = None;
         let mut served = ReadTally::default();
-        let (begun, is_congested) = (service.now(), service.buffers.is_congested());
+        let begun = service.now();
+        let is_congested = service.buffers.is_congested();
         while !self.closing && self.has_room_for_responses() {
             let before = frames.at;
             let Some((op, header, body)) = self.next_request(frames) else {
@@ -116,7 +118,8 @@ impl ConnectionDriver {
         begun: u64,
         served: &mut ReadTally,
     ) -> bool {
-        let (op, before) = (request.op, self.output.len());
+        let op = request.op;
+        let before = self.output.len();
         let has_long_checks = match op {
             OpCode::SetWatches | OpCode::SetWatches2 => {
                 self.set_watches(tree, request);
@@ -146,7 +149,8 @@ impl ConnectionDriver {
         self.count_latency(millis, 1);
         if self.service.telemetry.load.is_slow(millis) {
             let path = load::subject(request.op, request.body).map(|(_, path)| path);
-            let (request, time) = ((request.op, request.xid), self.service.clock.time_of_day());
+            let request = (request.op, request.xid);
+            let time = self.service.clock.time_of_day();
             let slow = SlowRequest::new(&self.connection, request, path, millis, time);
             self.service.telemetry.load.report_slow(slow, now);
         }
@@ -183,9 +187,11 @@ impl ConnectionDriver {
             self.ended = true;
             err = ErrorCode::OK;
         }
-        let (xid, zxid) = (header.xid, zxid.0);
+        let xid = header.xid;
+        let zxid = zxid.0;
         let reply = ReplyHeader { xid, zxid, err };
-        let (before, mut served) = (self.output.len(), ReadTally::default());
+        let before = self.output.len();
+        let mut served = ReadTally::default();
         frame::write(&mut self.output.bytes, |out| reply.encode(out));
         served.all = 1;
         served.sizes.add(self.output.len() - before);
@@ -200,7 +206,8 @@ impl ConnectionDriver {
     }
 
     fn count_responses(&self, tally: &ReadTally) {
-        let (served, telemetry) = (tally.all, &self.service.telemetry);
+        let served = tally.all;
+        let telemetry = &self.service.telemetry;
         if served > tally.timed {
             self.count_latency(0, served - tally.timed);
         }
@@ -244,7 +251,8 @@ impl ReadTally {
         self.sizes.add(bytes);
         if self.op != op {
             metrics.count_requests(self.op, self.run_length);
-            (self.op, self.run_length) = (op, 0);
+            self.op = op;
+            self.run_length = 0;
         }
         self.run_length += 1;
     }

@@ -185,7 +185,8 @@ impl ConnectionDriver {
             }
             connections.attach(handshake.session, &self.connection);
         }
-        let (session, is_new) = (handshake.session, handshake.is_new);
+        let session = handshake.session;
+        let is_new = handshake.is_new;
         let metrics = &self.service.telemetry.metrics;
         metrics.connection_request_count.add(1);
         metrics.connection_revalidate_count.add(u64::from(!is_new));

@@ -13,7 +13,8 @@ impl ConnectionDriver {
     /// Verifies credentials as soon as they are read, ahead of queued requests.
     pub(super) fn authenticate(&mut self, op: OpCode, xid: i32, body: &[u8]) {
         const MALFORMED: &str = "malformed authentication packet";
-        let (config, connection) = (&self.service.config, &self.connection);
+        let config = &self.service.config;
+        let connection = &self.connection;
         let reply = if op == OpCode::Auth {
             let Ok(packet) = AuthPacket::from_slice(body) else {
                 return self.close(CloseReason::Protocol(MALFORMED));
@@ -59,7 +60,8 @@ impl ConnectionDriver {
             Ok(step) => (Some(step), None),
             Err(error) => (None, Some(error)),
         };
-        let (config, connection) = (&self.service.config, &self.connection);
+        let config = &self.service.config;
+        let connection = &self.connection;
         let reply = self.sasl.take_kerberos(config, connection, step);
         if let (Ok(_), Some(error)) = (&reply, &error)
             && self.service.limits.may_warn()

@@ -105,7 +105,8 @@ impl ConnectionDriver {
         op: OpCode,
         body: &[u8],
     ) {
-        let (xid, session) = (origin.xid, origin.session);
+        let xid = origin.xid;
+        let session = origin.session;
         if op == OpCode::CloseSession {
             audit::log_close(&self.service.telemetry, &self.connection, session);
         }

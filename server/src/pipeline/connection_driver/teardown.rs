@@ -41,7 +41,8 @@ impl ConnectionDriver {
 impl Drop for ConnectionDriver {
     fn drop(&mut self) {
         self.discard_output();
-        let (service, connection) = (&self.service, &self.connection);
+        let service = &self.service;
+        let connection = &self.connection;
         service.limits.large_bytes.fetch_sub(self.large, Relaxed);
         let mut watches = service.watches.lock();
         // Queued requests may still be processed, and must not add watches after this point.

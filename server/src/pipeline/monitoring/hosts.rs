@@ -51,7 +51,8 @@ impl Hosts {
             return;
         }
         let mut host = self.host(connection.address().ip(), clock.now());
-        let (totals, stats) = (&mut host.short, &connection.stats);
+        let totals = &mut host.short;
+        let stats = &connection.stats;
         totals.connections += 1;
         totals.requests += stats.received.load(Relaxed);
         totals.bytes_received += stats.bytes_received.load(Relaxed);

@@ -109,7 +109,8 @@ impl<'a> MultiRead<'a> {
     }
 
     fn push_children(&mut self, node: &'a Node) {
-        let (id, start) = (self.tree.id(node), self.bytes);
+        let id = self.tree.id(node);
+        let start = self.bytes;
         if let Some(first) = self.listings.get(&id) {
             self.bytes += first.len();
             self.results.push(ReadResult::Repeated(first.clone()));

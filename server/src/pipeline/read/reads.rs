@@ -58,7 +58,8 @@ pub(crate) fn respond(
         OpCode::Ping => xid::PING,
         _ => request.xid,
     };
-    let (zxid, err) = (tree.last_zxid().0, ErrorCode::OK);
+    let zxid = tree.last_zxid().0;
+    let err = ErrorCode::OK;
     let handler = ReadHandler {
         service,
         tree,
@@ -250,9 +251,12 @@ impl<'a> ReadHandler<'a> {
             if watch {
                 self.request.connection.set(Flag::WatchesAccess);
             }
-            let (data, stat) = (extensions.to_vec(), Stat::default());
-            let data = Some(&data[..]);
-            GetDataResponse { data, stat }.encode(out);
+            let data = extensions.to_vec();
+            let response = GetDataResponse {
+                data: Some(&data[..]),
+                stat: Stat::default(),
+            };
+            response.encode(out);
             return Ok(None);
         }
         let node = self.readable(path);
@@ -465,7 +469,8 @@ pub(crate) fn set_watches<T: Deref<Target = Tree>>(
     let mut err = ErrorCode::OK;
     match decode_set_watches(request) {
         Ok(watches) => {
-            let (since, watches) = (watches.relative_zxid, flatten_watches(watches));
+            let since = watches.relative_zxid;
+            let watches = flatten_watches(watches);
             for (n, watches) in watches.chunks(PATHS_PER_TREE_LOCK).enumerate() {
                 if n > 0 && !pause(tree, out) {
                     return;
@@ -477,8 +482,11 @@ pub(crate) fn set_watches<T: Deref<Target = Tree>>(
         }
         Err(_) => err = ErrorCode::MARSHALLING_ERROR,
     }
-    let (xid, zxid) = (request.xid, tree.last_zxid().0);
-    let header = ReplyHeader { xid, zxid, err };
+    let header = ReplyHeader {
+        xid: request.xid,
+        zxid: tree.last_zxid().0,
+        err,
+    };
     frame::write(out, |out| header.encode(out));
 }
 

@@ -42,7 +42,8 @@ impl Buffers {
     /// Records that a connection's unread output has changed from `before` to `after` bytes.
     /// Returns true if it has grown, and the total exceeds [`MAX_TOTAL_UNREAD_BYTES`].
     pub(in crate::pipeline) fn update_unread(&self, before: usize, after: usize) -> bool {
-        let (more, less) = (after.saturating_sub(before), before.saturating_sub(after));
+        let more = after.saturating_sub(before);
+        let less = before.saturating_sub(after);
         // `AcqRel`: a thread that sees the total exceeded also sees the per-connection counts.
         let total = self.unread.fetch_add(more, AcqRel) + more;
         self.unread.fetch_sub(less, AcqRel);

@@ -57,7 +57,8 @@ pub(in crate::pipeline) fn encode_event(
 
 /// Appends the frame of a data change with the new value (spec: extensions, section 7).
 pub(in crate::pipeline) fn encode_event_with_value(out: &mut Vec<u8>, zxid: Zxid, node: &Node) {
-    let (data, stat) = (node.data(), node.stat());
+    let data = node.data();
+    let stat = node.stat();
     encode_event_and(out, zxid, EventType::NodeDataChanged, node.path(), |out| {
         GetDataResponse { data, stat }.encode(out);
     });
@@ -70,7 +71,9 @@ fn encode_event_and(
     path: &str,
     rest: impl FnOnce(&mut Vec<u8>),
 ) {
-    let (xid, zxid, err) = (xid::NOTIFICATION, zxid.0, ErrorCode::OK);
+    let xid = xid::NOTIFICATION;
+    let zxid = zxid.0;
+    let err = ErrorCode::OK;
     frame::write(out, |out| {
         ReplyHeader { xid, zxid, err }.encode(out);
         WatcherEvent::new(event, path).encode(out);
@@ -89,7 +92,8 @@ pub(in crate::pipeline) fn encode_reply(
         Applied::Failed(err) => *err,
         _ => ErrorCode::OK,
     };
-    let (xid, zxid) = (entry.header.cxid, entry.header.zxid.0);
+    let xid = entry.header.cxid;
+    let zxid = entry.header.zxid.0;
     frame::write(out, |out| {
         ReplyHeader { xid, zxid, err }.encode(out);
         match (&entry.txn, applied) {

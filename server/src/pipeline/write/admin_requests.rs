@@ -61,9 +61,11 @@ pub(crate) async fn write(
 fn queue_write(service: &Service, caller: &Arc<Connection>, op: OpCode, body: &[u8]) -> bool {
     let timeout = i32::try_from(millis(*service.config.session_timeouts().start()));
     let timeout = timeout.unwrap_or(i32::MAX);
-    let (time, ids) = ((service.now(), service.clock.time_of_day()), caller.ids());
+    let time = (service.now(), service.clock.time_of_day());
+    let ids = caller.ids();
     let origin = |xid| RequestOrigin::new(caller, xid, Arc::clone(&ids), time);
-    let (sessions, here) = (&service.sessions.table, service.config.server_id());
+    let sessions = &service.sessions.table;
+    let here = service.config.server_id();
     service.writes.enqueue(|queue, tree| {
         if !queue.is_open() {
             return false;
@@ -74,7 +76,8 @@ fn queue_write(service: &Service, caller: &Arc<Connection>, op: OpCode, body: &[
         let create = ServerWrite::CreateSession(timeout);
         let is_open = queue.push_session_write(tree, opening, create);
         if is_open {
-            let (mut writing, write) = (origin(WRITE), ClientWrite::decode(op, body));
+            let mut writing = origin(WRITE);
+            let write = ClientWrite::decode(op, body);
             writing.asked = service.audit.is_some().then(|| Box::new(write.asked()));
             queue.push_write(tree, writing, write);
             queue.push_session_write(tree, origin(CLOSE), ServerWrite::CloseSession);
@@ -115,7 +118,8 @@ pub(crate) async fn close_session(service: &Service, session: SessionId) -> Opti
     }
     // The session may be newer than this server's tree.
     sync(service).await.then_some(())?;
-    let (writes, sessions) = (&service.writes, &service.sessions);
+    let writes = &service.writes;
+    let sessions = &service.sessions;
     if !writes.enqueue(|queue, tree| sessions.end(queue, tree, session)) {
         return Some(false);
     }

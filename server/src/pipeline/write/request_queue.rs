@@ -107,7 +107,8 @@ impl RequestQueue {
         if self.needs_newer_members(&write) {
             return self.reject(ErrorCode::UNIMPLEMENTED, origin);
         }
-        let (op, batch) = (write.op(), &mut self.batch);
+        let op = write.op();
+        let batch = &mut self.batch;
         match &mut self.role {
             QueueRole::Paused | QueueRole::Rejoining(_) => not_open(&origin),
             QueueRole::Leading { preparer, .. } => {
@@ -306,7 +307,8 @@ impl RequestQueue {
         let PendingRequest {
             mut origin, kind, ..
         } = request;
-        (origin.time, origin.local) = (time, local);
+        origin.time = time;
+        origin.local = local;
         origin.resubmissions += 1;
         match kind {
             RequestKind::Write { op, body } => {
@@ -378,7 +380,9 @@ impl RequestQueue {
     ) {
         let bytes = self.bodies.copy(body);
         if !op.asks_leader() {
-            // On a leader, the applier is woken when proposals are taken.
+            // A read behind a request in flight is answered when that request completes, so it
+            // needs no wake-up of its own. A leader always sets the flag, and checks it when it
+            // takes the next proposals.
             self.applier_wanted |= !has_in_flight || self.is_leading();
         } else if op == OpCode::Sync && PathRecord::from_slice(body).is_err() {
             return self.reject(ErrorCode::MARSHALLING_ERROR, origin);

@@ -71,7 +71,8 @@ impl WritePath {
             }
             return;
         }
-        let (wanted, has_requests) = (queue.wants_applier(), queue.has_requests());
+        let wanted = queue.wants_applier();
+        let has_requests = queue.has_requests();
         drop(queue);
         if has_requests {
             self.forward();

@@ -8,7 +8,8 @@ use crate::platform::Memory;
 impl Memory {
     /// Samples the statistics.
     pub(crate) fn now() -> Self {
-        let (process, machine) = ("/proc/self/status", "/proc/meminfo");
+        let process = "/proc/self/status";
+        let machine = "/proc/meminfo";
         let total = size_in(machine, "MemTotal:");
         Memory {
             reserved: size_in(process, "VmSize:"),

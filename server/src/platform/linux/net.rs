@@ -47,7 +47,8 @@ fn cap_retransmission_timeout(socket: &SockRef<'_>) -> io::Result<()> {
     const TCP_RTO_MAX_MS: libc::c_int = 44;
 
     let millis: libc::c_int = 1_000;
-    let (value, len) = (&raw const millis, size_of_val(&millis) as libc::socklen_t);
+    let value = &raw const millis;
+    let len = size_of_val(&millis) as libc::socklen_t;
     let fd = socket.as_raw_fd();
     #[allow(unsafe_code, reason = "there is no safe interface to this option")]
     // SAFETY: `socket` keeps `fd` open, and `value` points to `len` bytes that outlive the call.

@@ -129,7 +129,8 @@ fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTENING: &str = "0A";
     // Most lines are connections, so the state is checked before the rest is split.
     let mut fields = line.split_ascii_whitespace();
-    let (local, state) = (fields.nth(1)?, fields.nth(1)?);
+    let local = fields.nth(1)?;
+    let state = fields.nth(1)?;
     if state != LISTENING {
         return None;
     }

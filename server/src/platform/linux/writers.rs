@@ -43,8 +43,11 @@ fn find(files: &[PathBuf]) -> Option<Writer<'_>> {
     }
     let mut others = pids().filter(|pid| *pid != process::id());
     let visible = others.find_map(|pid| {
-        let (pid, file) = (Some(pid), written_by(pid, &suspects)?);
-        Some(Writer { pid, file })
+        let file = written_by(pid, &suspects)?;
+        Some(Writer {
+            pid: Some(pid),
+            file,
+        })
     });
     visible.or_else(|| {
         let file = suspects.iter().find(|file| file.has_writer)?.path;

@@ -86,7 +86,8 @@ pub(crate) fn available_memory() -> Option<u64> {
 
 /// Reads a kernel variable of 32 or 64 bits. Every Mac is little-endian, so both fit a `u64`.
 fn sysctl(name: &CStr) -> Option<u64> {
-    let (mut value, mut len) = (0u64, size_of::<u64>());
+    let mut value = 0u64;
+    let mut len = size_of::<u64>();
     let out = (&raw mut value).cast();
     #[allow(unsafe_code, reason = "there is no safe interface")]
     // SAFETY: `name` ends with a NUL, and the kernel writes at most `len` bytes to `value`.
@@ -98,9 +99,11 @@ fn sysctl(name: &CStr) -> Option<u64> {
 #[allow(unsafe_code, reason = "there is no safe interface")]
 pub(crate) fn account() -> Option<[String; 2]> {
     let uid = rustix::process::getuid().as_raw();
-    let (mut entry, mut found) = (MaybeUninit::uninit(), ptr::null_mut());
+    let mut entry = MaybeUninit::uninit();
+    let mut found = ptr::null_mut();
     let mut strings = [0; 4096];
-    let (buffer, len) = (strings.as_mut_ptr(), strings.len());
+    let buffer = strings.as_mut_ptr();
+    let len = strings.len();
     // SAFETY: The function writes to `entry`, to `found` and to at most `len` bytes of `strings`.
     // `found` is then null or points to `entry`, whose fields point to C strings in `strings`.
     unsafe {

@@ -29,7 +29,8 @@ pub(crate) fn set_send_timeout(socket: &SockRef<'_>, time_limit: Duration) -> io
 
     let seconds = time_limit.as_millis().div_ceil(1000);
     let seconds = seconds.min(c_int::MAX as u128 / 1000) as c_int;
-    let (value, len) = (&raw const seconds, size_of::<c_int>() as libc::socklen_t);
+    let value = &raw const seconds;
+    let len = size_of::<c_int>() as libc::socklen_t;
     let fd = socket.as_raw_fd();
     for option in [PERSIST_TIMEOUT, TCP_RXT_CONNDROPTIME] {
         #[allow(unsafe_code, reason = "there is no safe interface to these options")]

@@ -64,7 +64,8 @@ const _: () = assert!(size_of::<SocketInfo>() == 792);
 
 /// Calls `fill` with a buffer for one `T` and its size. `fill` returns the number of bytes written.
 fn query<T: Plain>(fill: impl FnOnce(*mut c_void, c_int) -> c_int) -> Option<T> {
-    let (mut value, size) = (MaybeUninit::<T>::zeroed(), size_of::<T>() as c_int);
+    let mut value = MaybeUninit::<T>::zeroed();
+    let size = size_of::<T>() as c_int;
     let written = fill(value.as_mut_ptr().cast(), size);
     // SAFETY: The bytes are initialized, and `T` is `Plain`.
     (written == size).then(|| unsafe { value.assume_init() })
@@ -92,13 +93,15 @@ fn process_info<T: Plain>(pid: u32, flavor: c_int, argument: u64) -> Option<T> {
 }
 
 fn descriptor_info<T: Plain>(pid: u32, descriptor: &proc_fdinfo, flavor: c_int) -> Option<T> {
-    let (pid, fd) = (pid.try_into().ok()?, descriptor.proc_fd);
+    let pid = pid.try_into().ok()?;
+    let fd = descriptor.proc_fd;
     // SAFETY: The kernel writes at most `size` bytes to `buffer`.
     query(|buffer, size| unsafe { libc::proc_pidfdinfo(pid, fd, flavor, buffer, size) })
 }
 
 pub(super) fn descriptors(pid: u32) -> io::Result<Vec<proc_fdinfo>> {
-    let (pid, flavor) = (pid.cast_signed(), libc::PROC_PIDLISTFDS);
+    let pid = pid.cast_signed();
+    let flavor = libc::PROC_PIDLISTFDS;
     // SAFETY: The kernel writes at most `size` bytes to `buffer`.
     query_list(|buffer, size| unsafe { libc::proc_pidinfo(pid, flavor, 0, buffer, size) })
 }

@@ -18,7 +18,8 @@ impl Account {
     pub(super) fn of(uid: u32) -> Option<Account> {
         const MAX_BYTES: usize = 64 << 10;
         let mut strings: Vec<c_char> = vec![0; MAX_BYTES];
-        let (mut entry, mut found) = (MaybeUninit::uninit(), ptr::null_mut());
+        let mut entry = MaybeUninit::uninit();
+        let mut found = ptr::null_mut();
         // SAFETY: the call writes at most `MAX_BYTES` to `strings`. It leaves `found` null, or
         // points it to the initialized `entry`, whose name is a C string in `strings`.
         unsafe {
@@ -39,7 +40,8 @@ impl Account {
         } else {
             65_536
         };
-        let (mut groups, mut count) = (vec![self.gid; MAX], MAX as c_int);
+        let mut groups = vec![self.gid; MAX];
+        let mut count = MAX as c_int;
         // SAFETY: the name is a C string, and the call writes at most `count` ids of 32 bits, which
         // macOS declares as signed.
         unsafe {

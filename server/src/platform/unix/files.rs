@@ -27,7 +27,8 @@ impl FileId {
     }
 
     fn in_metadata(metadata: &Metadata) -> FileId {
-        let (device, inode) = (metadata.dev(), metadata.ino());
+        let device = metadata.dev();
+        let inode = metadata.ino();
         FileId { device, inode }
     }
 }

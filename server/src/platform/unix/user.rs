@@ -108,7 +108,8 @@ impl User {
         if statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?.st_uid != 0 {
             return Ok(());
         }
-        let (user, group) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        let user = Uid::from_raw(self.uid);
+        let group = Gid::from_raw(self.gid);
         chownat(
             dir,
             name,

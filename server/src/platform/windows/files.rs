@@ -89,7 +89,8 @@ pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     // A UNC path needs the trailing separator ("GetDiskFreeSpaceExW").
     let dir = path::absolute(path)?.join("");
     let dir: Vec<u16> = dir.as_os_str().encode_wide().chain([0]).collect();
-    let (mut free, mut total) = (0, 0);
+    let mut free = 0;
+    let mut total = 0;
     // SAFETY: `dir` ends with a NUL, the integers outlive the call, and the last one is optional.
     check(unsafe { GetDiskFreeSpaceExW(dir.as_ptr(), &mut free, &mut total, ptr::null_mut()) })?;
     Ok(DiskSpace {

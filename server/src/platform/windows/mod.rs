@@ -116,7 +116,8 @@ pub(crate) struct Signals(CtrlC, CtrlBreak, CtrlClose, CtrlShutdown);
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Signals> {
-        let (c, brk) = (windows::ctrl_c()?, windows::ctrl_break()?);
+        let c = windows::ctrl_c()?;
+        let brk = windows::ctrl_break()?;
         Ok(Signals(
             c,
             brk,

@@ -36,7 +36,8 @@ pub(crate) fn send(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
 /// `TCP_MAXRT` limits retransmissions, in seconds ("IPPROTO_TCP socket options").
 pub(crate) fn set_send_timeout(socket: &SockRef<'_>, time_limit: Duration) -> io::Result<()> {
     let seconds = i32::try_from(time_limit.as_millis().div_ceil(1000)).unwrap_or(i32::MAX);
-    let (value, len) = (&raw const seconds, size_of_val(&seconds) as i32);
+    let value = &raw const seconds;
+    let len = size_of_val(&seconds) as i32;
     let socket = socket.as_raw_socket() as SOCKET;
     // SAFETY: The caller keeps the socket open, and `value` points to `len` bytes that outlive the
     // call.

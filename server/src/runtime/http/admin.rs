@@ -228,7 +228,8 @@ impl Admin {
         let Some(credential) = head.headers.get(AUTHORIZATION) else {
             return Err(refuse(StatusCode::UNAUTHORIZED, commands::NO_CREDENTIAL));
         };
-        let (config, address) = (&self.service.config, caller.address);
+        let config = &self.service.config;
+        let address = caller.address;
         let subject = caller.subject.clone();
         let Some(ids) = identify(config, address, subject, credential.as_bytes()) else {
             if self.service.limits.may_warn() {

@@ -83,10 +83,8 @@ pub(super) async fn answer(
             .await?
         }
         Some("sessions") => {
-            let (clients, after) = (
-                clients(service).await?,
-                after.as_deref().and_then(SessionId::parse),
-            );
+            let clients = clients(service).await?;
+            let after = after.as_deref().and_then(SessionId::parse);
             Some(inspect(service, move |at| sessions::page(at, &ids, &clients, after)).await?)
         }
         Some("session") => match parameter(head, "id").as_deref().and_then(SessionId::parse) {

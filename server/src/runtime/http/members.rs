@@ -35,7 +35,8 @@ fn peers(service: &Service) -> Vec<Peer> {
     let Some(roster) = service.roster() else {
         return Vec::new();
     };
-    let (me, own) = (roster.me(), service.ports.plain_address());
+    let me = roster.me();
+    let own = service.ports.plain_address();
     let members = roster.committed().members.servers.into_iter();
     let others = members.filter(|(sid, _)| *sid != me);
     others

@@ -308,7 +308,8 @@ async fn serve(stream: TcpStream, mut caller: Caller, security: Security, site: 
     };
     let secured = stream.is_secured();
     caller.subject = stream.peer().map(|peer| peer.subject);
-    let (site, caller) = (&site, &caller);
+    let site = &site;
+    let caller = &caller;
     let answer = |request| async move {
         let mut response = site.answer(request, caller).await;
         if secured {

@@ -88,7 +88,8 @@ impl Snapshots {
         self.require_service("snapshot")?;
         let streams = commands::parameter(query, "streaming") != Some("false");
         let turn = Arc::clone(&self.writing).lock_owned().await;
-        let (service, storage) = (Arc::clone(&self.service), self.storage.clone());
+        let service = Arc::clone(&self.service);
+        let storage = self.storage.clone();
         let written = run_blocking(move || {
             // Held here, so that abandoned requests do not each leave a thread on a stalled volume.
             let _turn = turn;
@@ -124,7 +125,8 @@ impl Snapshots {
         };
         self.require_service("restore")?;
         let interval = self.service.config.admin_rate_limit;
-        let (metrics, began) = (&self.service.telemetry.metrics, Instant::now());
+        let metrics = &self.service.telemetry.metrics;
+        let began = Instant::now();
         if !self.restored.permits(interval) {
             metrics.restore_rate_limited_count.add(1);
             let why = format!(
@@ -159,7 +161,8 @@ impl Snapshots {
     /// Receives a snapshot into a temporary file and loads it. The inner error describes an invalid
     /// upload.
     async fn receive(&self, body: Incoming) -> Result<Result<Loader, String>, Response<Body>> {
-        let (storage, directory) = (self.storage.clone(), self.service.config.data_dir.clone());
+        let storage = self.storage.clone();
+        let directory = self.service.config.data_dir.clone();
         let size = self.service.tree().size();
         let (chunks, mut received) = mpsc::channel::<Bytes>(CHUNKS_IN_FLIGHT);
         let read = run_blocking(move || {

@@ -39,7 +39,8 @@ pub(super) async fn change(
         Ok(Err(error)) => return Err(invalid(&error.to_string())),
         Err(_) => return Err(invalid("timed out reading the request body")),
     };
-    let (path, data) = (path.as_str(), Some(&*data));
+    let path = path.as_str();
+    let data = Some(&*data);
     let (op, request) = match head.method {
         Method::POST => {
             let acl = match parameter(head, "acl").as_deref() {

@@ -50,7 +50,8 @@ impl PeerAcceptor {
                 Ok(Step::Done(peer)) => break peer,
                 Ok(Step::Challenge(next, challenge)) => {
                     send(stream, Status::InProgress, &challenge).await?;
-                    (acceptance, token) = (next, receive_up_to(stream, MAX_TOKEN_BYTES).await?.1);
+                    acceptance = next;
+                    token = receive_up_to(stream, MAX_TOKEN_BYTES).await?.1;
                 }
                 Err(error) => {
                     send(stream, Status::Error, &error.cause.report()).await?;

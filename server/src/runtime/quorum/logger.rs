@@ -43,15 +43,24 @@ impl MemberLogger {
     fn work(&mut self, disk: &mut MemberDisk) -> Result<(), ServerError> {
         let quorum = Arc::clone(&self.quorum);
         let queue = &quorum.io.disk;
+        // Whether the service may have transactions to propose. If so, the thread must not sleep.
         let mut proposing = false;
         loop {
             // The last batch is committed after its fsync, so record that once the log is idle.
             if !proposing && queue.stays_empty(IDLE_DELAY) {
                 disk.note_progress(self)?;
             }
-            // These proposals share one fsync with the rest of the queue.
-            let propose = || quorum.member.try_propose(&quorum, QUEUE_LOCK_TIMEOUT);
-            proposing = (proposing || queue.wait()) && propose().unwrap_or(true);
+            if !proposing {
+                // Sleeps until there is disk work or a transaction to propose.
+                proposing = queue.wait();
+            }
+            if proposing {
+                // These proposals share one fsync with the rest of the queue.
+                let proposed = quorum.member.try_propose(&quorum, QUEUE_LOCK_TIMEOUT);
+                // Try again in the next round, unless there was nothing to propose. After a lock
+                // timeout (`None`), transactions may still be waiting.
+                proposing = proposed.unwrap_or(true);
+            }
             let mut taken = queue.take();
             proposing |= taken.proposals;
             if taken.stopping {

@@ -261,7 +261,9 @@ impl MemberRuntime {
             snapshots,
             security,
         } = recovered;
-        let (member, disk, service) = (started.driver, started.disk, &started.service);
+        let member = started.driver;
+        let disk = started.disk;
+        let service = &started.service;
         let config = &service.config;
         start_applier(service)?;
         let configs = member.configs();

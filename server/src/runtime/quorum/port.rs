@@ -231,7 +231,8 @@ impl MemberRuntime {
                 return Ok(());
             }
             if let Some((sid, ensemble_id)) = inbox.peek_learner_ids() {
-                let (from, listed) = (link.socket.address.ip(), self.addresses_of(sid));
+                let from = link.socket.address.ip();
+                let listed = self.addresses_of(sid);
                 if self.election.foreign().note_learner(sid, from, ensemble_id) {
                     return Ok(());
                 }

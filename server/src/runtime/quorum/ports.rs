@@ -154,7 +154,8 @@ impl MemberRuntime {
             [&own.client, &own.secure_client].map(Option::is_some)
         });
         for port in ports {
-            let (open, wanted_here) = (now[port as usize], wanted[port as usize]);
+            let open = now[port as usize];
+            let wanted_here = wanted[port as usize];
             let is_over = wanted_here.is_none() && in_line[port as usize];
             let numbers = wanted.iter().flatten().map(SocketAddr::port);
             let is_in_the_way = open != wanted_here

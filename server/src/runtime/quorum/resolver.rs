@@ -115,12 +115,15 @@ impl Resolver {
         let starts = name.send_if_modified(|name| {
             let starts = !name.in_flight && is_due(name);
             if starts {
-                (name.in_flight, name.started) = (true, Some(Instant::now()));
+                name.in_flight = true;
+                name.started = Some(Instant::now());
             }
             starts
         });
         if starts {
-            let (lookup, owned, sender) = (Arc::clone(&self.lookup), host.to_owned(), name.clone());
+            let lookup = Arc::clone(&self.lookup);
+            let owned = host.to_owned();
+            let sender = name.clone();
             // Not Tokio's blocking pool: a runtime that shuts down would wait for a hung lookup.
             let spawned =
                 thread::Builder::new()
@@ -152,7 +155,8 @@ impl Name {
         self.in_flight = false;
         let error = match result {
             Ok(addresses) if !addresses.is_empty() => {
-                (self.addresses, self.error) = (addresses, None);
+                self.addresses = addresses;
+                self.error = None;
                 return;
             }
             Ok(_) => io::ErrorKind::NotFound.into(),

@@ -119,7 +119,8 @@ pub(super) async fn send(
     token: &[u8],
 ) -> io::Result<()> {
     let length = i32::try_from(token.len()).map_err(io::Error::other)?;
-    let (status, length) = ((status as i32).to_be_bytes(), length.to_be_bytes());
+    let status = (status as i32).to_be_bytes();
+    let length = length.to_be_bytes();
     let message = [&MAGIC[..], &status, &length, token].concat();
     stream.write_all(&message).await
 }

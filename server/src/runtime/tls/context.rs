@@ -144,7 +144,8 @@ impl Tls {
     /// Reloads the files whenever they change, keeping the old contents if the new ones are
     /// invalid. Logs when the certificate needs renewal, and records its expiry in `ends`.
     pub(crate) async fn reload_on_change(self: Arc<Self>, ends: Arc<CertificateEnds>) {
-        let (mut failed, mut told) = (Vec::new(), None::<String>);
+        let mut failed = Vec::new();
+        let mut told = None::<String>;
         loop {
             told = self.watch_certificate(&ends, told.as_deref());
             sleep(RELOAD_INTERVAL).await;
@@ -183,7 +184,8 @@ impl Tls {
         let certificate = self.certificate();
         ends.lock().insert(self.prefix, certificate.valid_until);
         let file = self.settings.key_store.as_deref().unwrap_or(Path::new(""));
-        let (file, keys) = (file.display(), self.prefix);
+        let file = file.display();
+        let keys = self.prefix;
         if let Some(fault) = self.fault() {
             if told != Some(&*fault) {
                 tracing::error!(

@@ -66,7 +66,8 @@ impl Certificate {
     /// Returns the problem if, at this time, the certificate is invalid or due for renewal.
     pub fn untimely(&self, now: SystemTime) -> Option<ValidityProblem> {
         let date = |time| Timestamp::try_from(time).unwrap_or(Timestamp::MAX);
-        let (from, until) = (self.valid_from, self.valid_until);
+        let from = self.valid_from;
+        let until = self.valid_until;
         if until <= now {
             Some(ValidityProblem::Expired(date(until)))
         } else if now < from {

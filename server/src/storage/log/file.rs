@@ -146,7 +146,9 @@ impl LogFile {
     /// Sets the offset of the next record, and returns the previous value.
     fn move_to(&mut self, offset: u64) -> u64 {
         let before = self.offset();
-        (self.start, self.filled, self.next) = (offset, 0, 0);
+        self.start = offset;
+        self.filled = 0;
+        self.next = 0;
         self.body = 0..0;
         before
     }
@@ -374,7 +376,8 @@ fn misses_sector(rest: &[u8], size: usize, offset: u64) -> bool {
         if sector.len() >= LEAST && is_zero(sector) {
             return true;
         }
-        (start, end) = (end, end + SECTOR_BYTES);
+        start = end;
+        end += SECTOR_BYTES;
     }
     false
 }

@@ -35,8 +35,11 @@ impl LogIndex {
     pub(in crate::storage) fn begins_after(&self, zxid: Zxid) {
         let mut marks = self.marks.lock();
         marks.clear();
-        let (file, offset) = (zxid, 0);
-        marks.push_back(Mark { zxid, file, offset });
+        marks.push_back(Mark {
+            zxid,
+            file: zxid,
+            offset: 0,
+        });
     }
 
     /// Adds a mark, unless there is one shortly before it.
@@ -79,7 +82,8 @@ impl LogIndex {
             let Some(rest) = left.checked_sub(size) else {
                 break;
             };
-            (left, newer) = (rest, Some(mark));
+            left = rest;
+            newer = Some(mark);
         }
         oldest
     }
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn index_finds_the_start_of_the_newest_bytes() {
+    fn index_finds_the_zxid_a_given_number_of_bytes_before_the_end_of_the_log() {
         let written = LogIndex::default();
         let newest = |marks| written.before_newest(marks * BYTES_PER_MARK);
         assert_eq!(newest(1), Zxid::MIN);

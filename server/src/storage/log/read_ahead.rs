@@ -80,7 +80,8 @@ impl LogReader {
 
     /// Reads until the end, an error, or the receiver is dropped.
     fn send_batches(&mut self, batches: &SyncSender<Batch>) -> Result<(), StorageError> {
-        let (mut batch, mut files) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut files = 0;
         loop {
             let more = self.advance();
             let has_more = matches!(more, Ok(true));

@@ -23,7 +23,8 @@ pub(in crate::storage) fn redirty(
     durable: Zxid,
     index: &LogIndex,
 ) -> Result<Zxid, StorageError> {
-    let (mut reader, file) = (LogFile::open(disk, &log.path)?, disk.modify(&log.path)?);
+    let mut reader = LogFile::open(disk, &log.path)?;
+    let file = disk.modify(&log.path)?;
     if let Some(mark) = index.before(durable, log.zxid) {
         reader.skip_to(mark.offset, mark.zxid)?;
     }
@@ -32,13 +33,16 @@ pub(in crate::storage) fn redirty(
         let length = file.read_at(&mut header, 0)?;
         file.write_at(&header[..length], 0)?;
     }
-    let (mut last, mut batch, mut end) = (durable, Vec::new(), 0);
+    let mut last = durable;
+    let mut batch = Vec::new();
+    let mut end = 0;
     loop {
         let has_more = reader.next_valid()?;
         if has_more && (last > durable || reader.record().zxid > durable) {
             let record = reader.record();
             encode_record(&mut batch, |body| body.extend_from_slice(record.body));
-            (last, end) = (last.max(record.zxid), reader.offset());
+            last = last.max(record.zxid);
+            end = reader.offset();
         }
         if batch.len() >= BATCH_BYTES || !has_more && !batch.is_empty() {
             file.write_at(&batch, end - batch.len() as u64)?;

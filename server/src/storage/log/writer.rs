@@ -153,9 +153,13 @@ impl LogWriter {
             Some(log) => log,
             None => self.file.insert(self.create(first_zxid)?),
         };
-        let (zxid, file, offset) = (first_zxid, log.first, log.position);
+        let mark = Mark {
+            zxid: first_zxid,
+            file: log.first,
+            offset: log.position,
+        };
         log.append(records, self.options.preallocation)?;
-        self.written.mark(Mark { zxid, file, offset });
+        self.written.mark(mark);
         Ok(())
     }
 

@@ -71,7 +71,8 @@ impl BodyReader {
         match *self {
             BodyReader::Begin => *self = BodyReader::Sessions(reader.read()?),
             BodyReader::Sessions(left @ 1..) => {
-                let (id, timeout) = (reader.read()?, reader.read()?);
+                let id = reader.read()?;
+                let timeout = reader.read()?;
                 visitor.session(id, timeout);
                 *self = BodyReader::Sessions(left - 1);
             }
@@ -88,7 +89,8 @@ impl BodyReader {
                     return Ok(Ok(false));
                 }
                 let data: Option<&[u8]> = reader.read()?;
-                let (acl_key, stat) = (reader.read()?, reader.read()?);
+                let acl_key = reader.read()?;
+                let stat = reader.read()?;
                 let taken = visitor.node(path, data, acl_key, stat);
                 return Ok(taken.map(|()| true));
             }
@@ -230,7 +232,8 @@ impl Content {
         if !magic {
             return Err(self.corrupt("the file does not have a snapshot header"));
         }
-        let (_version, _dbid): (i32, i64) = (self.take()?, self.take()?);
+        let _version: i32 = self.take()?;
+        let _dbid: i64 = self.take()?;
         Ok(())
     }
 
@@ -260,7 +263,8 @@ impl Content {
     fn tail(&mut self) -> Result<SnapshotTail, StorageError> {
         let mut tail = SnapshotTail::default();
         if self.left()? > LAST_ZXID_SIZE {
-            let (zxid, version): (Zxid, i32) = (self.take()?, self.take()?);
+            let zxid: Zxid = self.take()?;
+            let version: i32 = self.take()?;
             if version < 2 {
                 self.next(|reader| reader.read::<&str>().map(|_| ()))?;
             } else {

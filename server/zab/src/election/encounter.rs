@@ -101,8 +101,10 @@ impl Encounter<'_> {
     fn has_our_id(&self) -> bool {
         let own = self.view.candidacy;
         let theirs = self.vote.ensemble_id;
-        // Rule `lost-without-id`: members that were lost before an id was agreed never get one. Until
-        // they have a leader, stopping them is safer than counting the sender's vote.
+        // Rule `lost-without-id`: a member that was lost before its ensemble agreed on an id has no
+        // id by which to recognize the survivors. While it has a history but no leader, it assumes
+        // that the sender is of its own ensemble, unless the sender's was restored from a backup.
+        // The vote can then stop this member, which is safer than counting that vote.
         let may_be_lost = own.ensemble_id == EnsembleId::NONE
             && own.current_epoch > 0
             && self.leader.is_none()

@@ -10,7 +10,7 @@ use quorate_proto::Zxid;
 
 use super::ensemble_id::IdStage;
 use super::read_index::PendingSyncs;
-use super::sync_plan::{SyncPlan, back_to, plan};
+use super::sync_plan::{SyncPlan, plan, plan_rollback};
 use crate::peer_state::PeerState;
 use crate::{Entry, Features, Link, LogRead, Millis, NEXT_PING_SOON, Output, Packet, ServerId};
 
@@ -298,7 +298,7 @@ impl LearnerProgress {
                 self.send_missing(member, status);
             }
             LogRead::DivergesAfter(last) if first => {
-                let plan = back_to(last, self.sent, self.joined_epoch(status));
+                let plan = plan_rollback(last, self.sent, self.joined_epoch(status));
                 self.begin_with(plan, member, status);
             }
             _ if first => self.send_snapshot(member, status),

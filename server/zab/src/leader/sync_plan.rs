@@ -21,7 +21,7 @@ pub(super) enum SyncPlan {
 
 /// Chooses how to synchronize a learner whose history ends with `peer`. `limit` is the last
 /// transaction that is committed, or counts as committed for this synchronization. For `joined`,
-/// see [`back_to`].
+/// see [`plan_rollback`].
 ///
 /// ```text
 /// leader's history      older ones on disk | 1.3 1.4 1.5 3.1 3.2
@@ -43,10 +43,10 @@ pub(super) fn plan(history: &History, limit: Zxid, peer: Zxid, joined: Option<u3
         // It may have lost its data, and half of a DIFF would pass for a history in an election.
         _ if peer == Zxid(0) && limit > peer => SyncPlan::Snapshot,
         _ if peer > limit && epoch_start => SyncPlan::Snapshot,
-        _ if peer > limit => back_to(limit, peer, joined),
+        _ if peer > limit => plan_rollback(limit, peer, joined),
         _ if peer < history.floor() => SyncPlan::ReadLog,
         _ if epoch_start || history.contains(peer) => SyncPlan::Diff,
-        _ => back_to(history.last_before(peer), peer, joined),
+        _ => plan_rollback(history.last_before(peer), peer, joined),
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn plan(history: &History, limit: Zxid, peer: Zxid, joined: Option<u3
 /// A leader sends its epoch's transactions in order, so a learner that has one has all before it.
 /// It also has that epoch's initial history. If the leader had `joined` the same epoch and has none
 /// of its transactions, that history ends with `last`.
-pub(super) fn back_to(last: Zxid, peer: Zxid, joined: Option<u32>) -> SyncPlan {
+pub(super) fn plan_rollback(last: Zxid, peer: Zxid, joined: Option<u32>) -> SyncPlan {
     // An empty or restored history has no transaction that would show a common origin.
     let shares_initial_history = joined == Some(peer.epoch()) && last.counter() != 0;
     if last.epoch() == peer.epoch() || shares_initial_history {

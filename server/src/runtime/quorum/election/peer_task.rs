@@ -116,7 +116,9 @@ impl PeerTask {
 
     /// Waits until a connection is needed, and returns it if one was established.
     async fn wait(&mut self) -> Option<Stream> {
-        let (outbox, not_before, retry_at) = (&self.outbox, self.not_before, self.retry_at);
+        let outbox = &self.outbox;
+        let not_before = self.not_before;
+        let retry_at = self.retry_at;
         // Even without a vote to send: Zab's timeouts depend on which members are reachable.
         let retries = self.is_member() || !outbox.is_empty();
         let wanted = async {
@@ -137,9 +139,11 @@ impl PeerTask {
 
     /// Connects, unless the other server connects first.
     async fn connect(&mut self) -> Option<Stream> {
-        let (port, hint) = (Arc::clone(&self.port), self.hint.clone());
+        let port = Arc::clone(&self.port);
+        let hint = self.hint.clone();
         let mut dialing = pin!(dial(&port, self.sid, &hint));
-        let (since, mut may_restart) = (Instant::now(), true);
+        let since = Instant::now();
+        let mut may_restart = true;
         let dialed = loop {
             tokio::select! {
                 dialed = &mut dialing => break dialed,
@@ -175,7 +179,8 @@ impl PeerTask {
         // The queued vote may be from an election that has ended. The report yields a current one.
         self.outbox.take();
         self.report(true);
-        let (port, outbox) = (Arc::clone(&self.port), Arc::clone(&self.outbox));
+        let port = Arc::clone(&self.port);
+        let outbox = Arc::clone(&self.outbox);
         let mut conversation = pin!(exchange_votes(&port, self.sid, &outbox, stream));
         // The server may have requested a connection before it saw this one, or because it lost it.
         let mut called = false;
