@@ -59,7 +59,8 @@ pub(super) async fn log_in(
     send(stream, Status::InProgress, response.as_bytes()).await?;
     match receive(stream).await? {
         (Status::Error, _) => Err(denied(format!(
-            "the peer rejected the user {user:?} or the password; check its quorum.auth settings"
+            "the peer rejected the user {user:?} or the password; check its quorum.auth \
+             settings, or its password if it is a replica"
         ))),
         (_, proof) if response.is_answered_by(&proof).map_err(denied)? => Ok(()),
         _ => Err(denied(
@@ -104,7 +105,8 @@ pub(super) async fn admit(
     }
     send(stream, Status::Error, &[]).await?;
     Err(denied(
-        "the user name or password is wrong; compare the quorum.auth settings of both servers",
+        "the user name or password is wrong; compare the quorum.auth settings of both servers, or \
+         the passwords of both replicas",
     ))
 }
 
