@@ -14,7 +14,7 @@ from .wait import four_letter_word
 SUITES = Path(__file__).resolve().parent.parent
 ROOT = SUITES.parent.parent
 OUTPUT = ROOT / "target" / "compatibility"
-REFERENCE_POM = ROOT / "tests" / "foreign" / "pom.xml"
+REFERENCE_POM = ROOT / "tests" / "system" / "foreign" / "pom.xml"
 """Pins Apache ZooKeeper, with everything that its server needs."""
 CHEAP_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
 """Within a test, the optimizing compiler and a parallel collector cost more than they gain."""
