@@ -18,5 +18,5 @@
 //!
 #![doc = include_str!("guide/testing.md")]
 //!
-// Its example needs the simulator, which depends on this crate, so `quorate-tests` runs it.
+// `quorate-system-tests` runs its example, which needs the simulator that depends on this crate.
 #![cfg_attr(not(doctest), doc = include_str!("guide/own_recipe.md"))]

@@ -120,7 +120,12 @@ fn recovers(name: &str) -> Recovered {
 #[test]
 fn data_of_earlier_releases_recovers() {
     for release in [
-        "70cb0dc", "f4f83f3", "a799ab18", "c2c809db", "d8a9a160", "92a3b8a4",
+        "0.1.0-first",
+        "0.1.0-second",
+        "0.2.0",
+        "0.3.0",
+        "0.4.0",
+        "0.5.0",
     ] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.

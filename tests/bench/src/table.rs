@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn three_digits_count() {
+    fn figures_are_rounded_to_three_significant_digits() {
         let printed = [0.0, 0.012_34, 291.6, 1_082_649.0, -1835.5].map(rounded);
         assert_eq!(printed, ["0", "0.0123", "292", "1,080,000", "-1,840"]);
     }

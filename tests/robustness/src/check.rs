@@ -178,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn single_leader_accepts_a_late_reply_from_a_deposed_leader() {
+    fn late_reply_from_a_deposed_leader_is_no_violation() {
         let acks = history(&[(EPOCH + 1, 0, 50), (2 * EPOCH + 1, 10, 20)]);
         assert_eq!(single_leader(&acks), Ok(()));
     }
 
     #[test]
-    fn single_leader_rejects_a_new_write_in_an_old_epoch_and_a_reused_zxid() {
+    fn new_write_in_an_old_epoch_or_a_reused_zxid_shows_two_leaders() {
         let old_epoch = [(2 * EPOCH, 10, 20), (EPOCH + 1, 30, 40), (EPOCH + 2, 0, 50)];
         let reused = [(EPOCH + 1, 0, 10), (EPOCH + 1, 0, 10)];
         for bad in [&old_epoch[..], &reused] {

@@ -16,6 +16,11 @@
 //!
 //! A seed determines the plan but not the scheduling of the processes, so a failure may need
 //! several replays to recur.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "test support: a failed step should panic and report its location"
+)]
 
 mod check;
 mod clients;

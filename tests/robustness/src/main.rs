@@ -1,4 +1,4 @@
-//! Runs the [robustness suite](quorate_tests::robustness): random plans of overlapping faults
+//! Runs the [robustness suite](quorate_robustness): random plans of overlapping faults
 //! against real server processes. Needs root, `cc`, `ip`, `iptables`, `nft` and `unshare`.
 
 use std::io::{self, Write as _};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs, thread};
 
 use clap::{Parser, ValueEnum};
-use quorate_tests::robustness::{OperatorPlan, Outcome, Plan, Sandbox, Scenario, run_inside};
+use quorate_robustness::{OperatorPlan, Outcome, Plan, Sandbox, Scenario, run_inside};
 
 /// Runs random plans of overlapping faults against real server processes. Needs root.
 #[derive(Debug, Parser)]

@@ -29,7 +29,7 @@ pub(super) struct Setup {
     pub(super) large_tree: bool,
     /// Whether the `server` lines have host names instead of addresses.
     pub(super) host_names: bool,
-    /// Whether a [`Load`](crate::workload::Load) runs too, which checks linearizability.
+    /// Whether a [`Load`](quorate_system_tests::workload::Load) runs too, which checks linearizability.
     pub(super) mixed_load: bool,
     /// The duration of an fsync on a healthy disk.
     pub(super) sync_latency: Duration,

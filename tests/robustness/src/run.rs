@@ -15,7 +15,7 @@ use super::clients::{CONFIG, Connection, Writers};
 use super::ensemble::{Ensemble, note};
 use super::inject::Injector;
 use super::plan::Plan;
-use crate::workload::Load;
+use quorate_system_tests::workload::Load;
 
 /// The time after healing within which a write must be acknowledged.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);

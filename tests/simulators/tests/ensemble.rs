@@ -1,56 +1,56 @@
 //! Runs a few seeds of the simulator. To run more, use
-//! `cargo run --profile simulation --example simulate`.
+//! `cargo run --profile simulation -p quorate-simulators --bin simulate`.
 //!
 //! `QUORATE_SIMULATION_SEEDS` sets the number of seeds.
 
-use quorate_tests::setup::number;
-use quorate_tests::simulation::member_bug::MemberBug;
-use quorate_tests::simulation::pipeline_bug::PipelineBug;
-use quorate_tests::simulation::plan::Severity::{Lasting, Mild, Severe, Steady};
-use quorate_tests::simulation::{Mutant, operator, run};
+use quorate_simulators::ensemble_simulator::member_bug::MemberBug;
+use quorate_simulators::ensemble_simulator::pipeline_bug::PipelineBug;
+use quorate_simulators::ensemble_simulator::plan::Severity::{Lasting, Mild, Severe, Steady};
+use quorate_simulators::ensemble_simulator::{Mutant, operator, run};
+use quorate_testkit::env_number;
 
 #[test]
 fn seeds_show_no_violation() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
         let outcome = run(seed, Severe, None, false);
         assert_eq!(
             outcome.violation, None,
-            "replay: cargo run --profile simulation --example simulate -- --seed {seed}"
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}"
         );
     }
 }
 
 #[test]
 fn mild_faults_harm_no_client() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
         let outcome = run(seed, Mild, None, false);
         assert_eq!(
             outcome.violation, None,
-            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --mild"
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --mild"
         );
     }
 }
 
 #[test]
 fn clients_leave_a_partitioned_server_in_time() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
         // These are the seeds for which `simulate` draws such a plan.
         let seed = 10 * seed + 9;
         assert_eq!(
             run(seed, Lasting, None, false).violation,
             None,
-            "replay: cargo run --profile simulation --example simulate -- --seed {seed}"
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}"
         );
     }
 }
 
 #[test]
 fn operator_plans_show_no_violation_and_are_reproducible() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(2) {
         let outcome = operator::run(seed, true);
         assert_eq!(
             outcome.violation, None,
-            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --operator"
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --operator"
         );
         assert_eq!(outcome.hash, operator::run(seed, true).hash, "seed {seed}");
     }
@@ -58,11 +58,11 @@ fn operator_plans_show_no_violation_and_are_reproducible() {
 
 #[test]
 fn deploys_of_replicas_show_no_violation() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
         assert_eq!(
             operator::run_deploys(seed, false).violation,
             None,
-            "replay: cargo run --profile simulation --example simulate -- --seed {seed} --operator --deploys"
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --operator --deploys"
         );
     }
 }
@@ -98,7 +98,7 @@ fn leader_is_not_replaced_unnecessarily() {
 
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
         let (first, second) = (run(seed, Severe, None, true), run(seed, Severe, None, true));
         assert!(first.trace == second.trace, "seed {seed}");
         assert_eq!(first.hash, second.hash);

@@ -1,20 +1,20 @@
 //! Runs one seed of each scenario of the recipe simulator. To run more, use
-//! `cargo run --profile simulation --example simulate-recipes`.
+//! `cargo run --profile simulation -p quorate-simulators --bin simulate-recipes`.
 //!
 //! `QUORATE_SIMULATION_SEEDS` sets the number of seeds.
 
-use quorate_tests::recipe_simulation::run;
-use quorate_tests::recipe_simulation::scenarios::RECIPES;
-use quorate_tests::setup::number;
+use quorate_simulators::recipe_simulator::run;
+use quorate_simulators::recipe_simulator::scenarios::RECIPES;
+use quorate_testkit::env_number;
 
 #[test]
 fn seeds_show_no_violation() {
     for recipe in RECIPES {
-        for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
+        for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
             assert_eq!(
                 run(recipe, None, seed, false).violation,
                 None,
-                "replay: cargo run --profile simulation -p quorate-tests --example simulate-recipes -- \
+                "replay: cargo run --profile simulation -p quorate-simulators --bin simulate-recipes -- \
                  --recipe {} --seed {seed}",
                 recipe.name
             );
@@ -46,7 +46,7 @@ fn lease_counts_a_suspension_during_the_handshake() {
 /// Replays one seed of `life`, or the given number of seeds of every scenario.
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
-    let seeds = number("QUORATE_SIMULATION_SEEDS");
+    let seeds = env_number("QUORATE_SIMULATION_SEEDS");
     let mut recipes: Vec<_> = RECIPES.iter().collect();
     recipes.retain(|recipe| seeds.is_some() || recipe.name == "life");
     assert!(!recipes.is_empty());

@@ -1,16 +1,16 @@
 //! The transcripts in `docs/spec/transcripts.md` match the members' actual behaviour.
 //!
 //! After a protocol change, regenerate them with
-//! `QUORATE_UPDATE=1 cargo test -p quorate-tests transcripts` and review the diff.
+//! `QUORATE_UPDATE=1 cargo test -p quorate-simulators transcripts` and review the diff.
 
 use std::path::Path;
 use std::{env, fs};
 
-use quorate_tests::simulation::transcript::SCENES;
+use quorate_simulators::ensemble_simulator::transcript::SCENES;
 
 #[test]
 fn transcripts_in_the_specification_are_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/spec/transcripts.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/spec/transcripts.md");
     let mut page = fs::read_to_string(&path).unwrap();
     let update = env::var_os("QUORATE_UPDATE").is_some();
     let is_ci = env::var_os("CI").is_some();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::recipe_simulation::worker_sweep::{
+use quorate_simulators::recipe_simulator::worker_sweep::{
     Cell, Fault, Figures, Frequency, Victim, measure,
 };
 

@@ -1,4 +1,4 @@
-//! Runs the programs in `tests/foreign`, which drive a server through third-party clients.
+//! Runs the programs in `tests/system/foreign`, which drive a server through third-party clients.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ const CURATOR: [&str; 12] = [
     "slf4j-nop",
 ];
 
-/// A file of `tests/foreign`.
+/// A file of `tests/system/foreign`.
 pub fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("foreign")

@@ -1,5 +1,5 @@
-//! Support for cross-package tests: simulators, the differential test against Apache ZooKeeper,
-//! workloads for fault tests, and drivers for third-party clients.
+//! Support for tests on real processes: a workload with a consistency checker, the differential test
+//! against Apache ZooKeeper, and drivers for third-party clients.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -8,19 +8,16 @@
 
 // Compiles and runs the examples of the project's README.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
+#[doc = include_str!("../../../README.md")]
 struct Readme;
 
 // Runs the simulation test of the guide's chapter on writing a recipe.
 #[cfg(doctest)]
-#[doc = include_str!("../../recipes/src/guide/own_recipe.md")]
+#[doc = include_str!("../../../recipes/src/guide/own_recipe.md")]
 struct OwnRecipe;
 
 pub mod differential;
 pub mod foreign;
 pub mod history;
-pub mod recipe_simulation;
-pub mod robustness;
 pub mod setup;
-pub mod simulation;
 pub mod workload;

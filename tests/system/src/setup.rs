@@ -1,22 +1,14 @@
 //! Setup shared by tests and benchmarks.
 
+use std::fs;
 use std::path::Path;
-use std::str::FromStr;
 use std::time::Duration;
-use std::{env, fs};
 
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_server::config::Config;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{RawClient, Session, watched};
-
-/// Parses an environment variable as a number, if it is set.
-pub fn number<T: FromStr>(variable: &str) -> Option<T> {
-    let text = env::var(variable).ok()?;
-    let number = text.parse();
-    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
-}
 
 /// Returns the ids of all servers but these.
 pub fn others(cluster: &Cluster, these: &[usize]) -> Vec<usize> {

@@ -39,7 +39,7 @@ const KEPT: usize = 20;
 /// ```no_run
 /// use quorate_testkit::cluster::{Cluster, Seat};
 /// use quorate_testkit::ours::Quorate;
-/// use quorate_tests::workload::Load;
+/// use quorate_system_tests::workload::Load;
 ///
 /// let seats = Seat::voters(3, Quorate::from_env);
 /// let mut cluster = Cluster::start(seats, Cluster::settings());

@@ -11,6 +11,7 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -145,10 +146,16 @@ pub fn eventually_within<T>(
     }
 }
 
+/// Parses an environment variable as a number, if it is set.
+pub fn env_number<T: FromStr>(variable: &str) -> Option<T> {
+    let text = std::env::var(variable).ok()?;
+    let number = text.parse();
+    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+}
+
 /// Returns the random seed: `QUORATE_SEED`, or a new one for each run. A failing test prints it.
 pub fn seed() -> u64 {
-    let set = std::env::var("QUORATE_SEED");
-    let seed = set.map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+    let seed = env_number("QUORATE_SEED").unwrap_or_else(|| fastrand::u64(..));
     eprintln!("to reproduce: QUORATE_SEED={seed}");
     seed
 }

@@ -59,7 +59,7 @@ pub fn run(home: &Home, line: &str) -> CommandOutput {
 /// Returns a directory that contains `quorate-server` and `quorate-cli`.
 ///
 /// They are `test-server` and `test-cli`, which Cargo builds for the integration tests of
-/// `quorate-tests`, under the names that scripts and process listings expect.
+/// `quorate-system-tests`, under the names that scripts and process listings expect.
 pub fn programs() -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     let directory = DIRECTORY.get_or_init(|| {
@@ -72,10 +72,10 @@ pub fn programs() -> PathBuf {
     directory.clone()
 }
 
-/// Returns the path of a binary of `quorate-tests`.
+/// Returns the path of a binary of `quorate-system-tests`.
 fn built(name: &str) -> PathBuf {
-    // Cargo sets the variable at run time since 1.94, and only for integration tests. Tests and
-    // examples are in target/PROFILE/deps and target/PROFILE/examples.
+    // Cargo sets the variable at run time since 1.94, and only for integration tests. Tests are in
+    // target/PROFILE/deps.
     let in_profile = || {
         let test = env::current_exe().unwrap();
         test.ancestors().nth(2).unwrap().join(name)
@@ -83,7 +83,7 @@ fn built(name: &str) -> PathBuf {
     let path = env::var_os(format!("CARGO_BIN_EXE_{name}")).map_or_else(in_profile, PathBuf::from);
     assert!(
         path.exists(),
-        "{} does not exist: run `cargo build -p quorate-tests --bins` with the same profile",
+        "{} does not exist: run `cargo build -p quorate-system-tests --bins` with the same profile",
         path.display()
     );
     path

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Subcommand;
+use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_tests::workload::connect_string;
 
 use crate::zookeeper::settings;
 

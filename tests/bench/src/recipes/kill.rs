@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures::future::join;
 use quorate_recipes::{Client, Election};
-use quorate_tests::foreign::{Curator, Foreigner};
+use quorate_system_tests::foreign::{Curator, Foreigner};
 use tokio::time::sleep;
 
 use super::workload::{ELECTION, Recipes, SETTLE};

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_system_tests::foreign::{Curator, Foreigner};
+use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::Cluster;
-use quorate_tests::foreign::{Curator, Foreigner};
-use quorate_tests::workload::connect_string;
 use tokio::time::sleep;
 
 use crate::etcd::{Etcd, Servers};

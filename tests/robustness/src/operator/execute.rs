@@ -11,9 +11,9 @@ use super::hosts::{self, Backup};
 use super::ledger::{Announcement, Ledger};
 use super::plan::{OperatorPlan, Settings, Step};
 use super::voters::Voters;
-use crate::robustness::check::Violation;
-use crate::robustness::clients::{Connection, Writers};
-use crate::robustness::ensemble::{Ensemble, home, note};
+use crate::check::Violation;
+use crate::clients::{Connection, Writers};
+use crate::ensemble::{Ensemble, home, note};
 
 /// The parent of all writes. An ensemble that empty members found lacks it, and acknowledges none.
 pub(super) const PARENT: &str = "/writes";

@@ -10,8 +10,8 @@ use quorate_testkit::interpose::{Call, Point};
 
 use super::plan::{OperatorPlan, Procedure, Round, Settings, Step};
 use super::voters::Voters;
-use crate::robustness::draw::pick;
-use crate::robustness::plan::Setup;
+use crate::draw::pick;
+use crate::plan::Setup;
 
 impl OperatorPlan {
     /// Returns the plan of a seed. Without `voters`, the seed chooses between one and five.

@@ -10,8 +10,8 @@ use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{ConnectResponse, ErrorCode, OpCode};
 use quorate_testkit::raw::{self, Message, RawClient, Session};
 
-use crate::robustness::check::Violation;
-use crate::robustness::clients::{SESSION_TIMEOUT_MILLIS, WRITE_TIMEOUT};
+use crate::check::Violation;
+use crate::clients::{SESSION_TIMEOUT_MILLIS, WRITE_TIMEOUT};
 
 const INTERVAL: Duration = Duration::from_millis(300);
 const EPHEMERAL: i32 = 1;

@@ -6,8 +6,8 @@ use std::path::Path;
 use super::ledger::Announcement;
 use super::plan::Settings;
 use super::voters::Voters;
-use crate::robustness::ensemble::{Ensemble, home};
-use crate::robustness::sandbox::ROOT;
+use crate::ensemble::{Ensemble, home};
+use crate::sandbox::ROOT;
 
 pub(super) struct Backup {
     file: String,

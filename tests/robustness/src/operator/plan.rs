@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_testkit::interpose::Point;
 
 use super::voters::Voters;
-use crate::robustness::plan::Setup;
+use crate::plan::Setup;
 
 /// One run of operator actions.
 #[derive(Debug, Clone, PartialEq, Eq)]

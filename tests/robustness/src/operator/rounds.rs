@@ -15,10 +15,10 @@ use super::holder;
 use super::ledger::Ledger;
 use super::plan::{OperatorPlan, Step};
 use super::voters::Voters;
-use crate::robustness::check::{self, Ack, Violation};
-use crate::robustness::clients::{CONFIG, Connection, WRITE_TIMEOUT, Writers};
-use crate::robustness::ensemble::{Ensemble, note};
-use crate::robustness::run::{no_service, read_tree};
+use crate::check::{self, Ack, Violation};
+use crate::clients::{CONFIG, Connection, WRITE_TIMEOUT, Writers};
+use crate::ensemble::{Ensemble, note};
+use crate::run::{no_service, read_tree};
 
 /// The interval between two writes through one member.
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
@@ -31,10 +31,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs a plan, and returns a summary or the violations.
-pub(in crate::robustness) fn run(
-    plan: &OperatorPlan,
-    server: &Path,
-) -> Result<String, Vec<Violation>> {
+pub(crate) fn run(plan: &OperatorPlan, server: &Path) -> Result<String, Vec<Violation>> {
     let mut ensemble = Ensemble::new(plan.hosts, &plan.setup, server);
     ensemble.has_read_only_config = plan.settings.read_only_config;
     ensemble.tolerates_rejected_config = true;

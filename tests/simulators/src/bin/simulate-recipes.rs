@@ -1,4 +1,4 @@
-//! Simulates the recipes, each under many seeds: `cargo run --profile simulation --example simulate-recipes`.
+//! Simulates the recipes, each under many seeds: `cargo run --profile simulation -p quorate-simulators --bin simulate-recipes`.
 //!
 //! `--seed S --recipe R` replays one run, and prints the end of its trace if it fails. `--bypasses`
 //! disables each safeguard in turn, and reports how many seeds it took to detect that.
@@ -11,9 +11,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_tests::recipe_simulation::run;
-use quorate_tests::recipe_simulation::scenarios::{Bypass, RECIPES, Recipe};
-use quorate_tests::recipe_simulation::worker_sweep::{Cell, measure};
+use quorate_simulators::recipe_simulator::run;
+use quorate_simulators::recipe_simulator::scenarios::{Bypass, RECIPES, Recipe};
+use quorate_simulators::recipe_simulator::worker_sweep::{Cell, measure};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -153,7 +153,7 @@ fn replay(options: &Options, recipe: &Recipe, bypass: Bypass, seed: u64) -> io::
     let bypass = bypass.map(|bypass| format!(" --bypass {bypass}"));
     writeln!(
         out,
-        "replay: cargo run --profile simulation -p quorate-tests --example simulate-recipes -- \
+        "replay: cargo run --profile simulation -p quorate-simulators --bin simulate-recipes -- \
          --recipe {name} --seed {seed}{}",
         bypass.unwrap_or_default()
     )?;

@@ -1,4 +1,4 @@
-//! Simulates whole ensembles, one for each seed: `cargo run --profile simulation --example simulate`.
+//! Simulates whole ensembles, one for each seed: `cargo run --profile simulation -p quorate-simulators --bin simulate`.
 //!
 //! `--seed S` replays one seed, and prints the end of its trace if it fails. `--mutants` injects
 //! each known bug in turn, and reports how many seeds it took to detect it.
@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_tests::simulation::plan::Severity;
-use quorate_tests::simulation::{Counts, Mutant, Outcome, operator, run};
+use quorate_simulators::ensemble_simulator::plan::Severity;
+use quorate_simulators::ensemble_simulator::{Counts, Mutant, Outcome, operator, run};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -186,7 +186,7 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation --example simulate -- --seed {seed}{}{}{}{}{}",
+        "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}{}{}{}{}{}",
         mutant.unwrap_or_default(),
         if options.steady { " --steady" } else { "" },
         if options.mild { " --mild" } else { "" },

@@ -12,9 +12,9 @@ mod identity;
 mod recovery;
 
 use quorate_server::zab::Membership;
-use quorate_tests::setup::number;
-use quorate_tests::simulation::operator::{self, Operator, voters};
-use quorate_tests::simulation::plan::{Deployment, MILLI, SECOND};
+use quorate_simulators::ensemble_simulator::operator::{self, Operator, voters};
+use quorate_simulators::ensemble_simulator::plan::{Deployment, MILLI, SECOND};
+use quorate_testkit::env_number;
 
 const STATIC: Deployment = Deployment {
     reconfig: false,
@@ -38,7 +38,7 @@ const FOUR: &[usize] = &[1, 2, 3, 4];
 const FIVE: &[usize] = &[1, 2, 3, 4, 5];
 
 fn play(deployment: Deployment, scenario: impl Fn(&mut Operator)) {
-    for seed in 0..number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
         if let Some(violation) = operator::play(seed, deployment, false, &scenario).violation {
             panic!("seed {seed} fails: {}", violation.what);
         }

@@ -11,11 +11,11 @@ use quorate_proto::{
     Acl, CreateRequest, MultiOp, MultiRequest, OpCode, PathRecord, Perms, SetDataRequest,
     SetWatches2, VersionRequest, WatchRequest,
 };
+use quorate_system_tests::differential::observe::Side;
+use quorate_system_tests::differential::program::{Ask, Request, Step};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{mortal, read, znode};
-use quorate_tests::differential::observe::Side;
-use quorate_tests::differential::program::{Ask, Request, Step};
 
 /// A connection to our server.
 struct Script {

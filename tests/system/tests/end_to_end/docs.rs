@@ -10,7 +10,8 @@ const PASSED_OVER: [&str; 2] = ["target", "fixtures"];
 
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
+        .ancestors()
+        .nth(2)
         .unwrap()
         .to_owned()
 }
@@ -123,7 +124,10 @@ fn simulator_invariants_are_documented() {
     let page = fs::read_to_string(root().join("docs/spec/zab-invariants.md")).unwrap();
     let explained = |name: &str| page.contains(&format!("\n| {name} |"));
     let (mut found, mut missing) = (0, Vec::new());
-    for (path, text) in texts(&root().join("tests/src/simulation"), "rs") {
+    for (path, text) in texts(
+        &root().join("tests/simulators/src/ensemble_simulator"),
+        "rs",
+    ) {
         for (begin, end) in [("demand!(", ","), ("rule: ", ",")] {
             for (at, rule) in enclosed(&text, begin, end) {
                 // Only rules that are named by a string literal are checked.

@@ -9,10 +9,10 @@ use futures::future::join_all;
 use quorate_client::CreateMode::{Ephemeral, Persistent, PersistentSequential};
 use quorate_client::{Client, Error, Membership};
 use quorate_server::{Ensemble, EnsembleBuilder, ServerId};
+use quorate_system_tests::setup::tolerate_load;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::word;
 use quorate_testkit::{PATIENCE, soon, until};
-use quorate_tests::setup::tolerate_load;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

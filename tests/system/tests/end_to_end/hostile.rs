@@ -18,14 +18,14 @@ use quorate_proto::{
     PathRecord, Perms, SetAclRequest, SetDataRequest, SetWatches2, VersionRequest, WatchRequest,
     WatchedRequest, frame,
 };
+use quorate_system_tests::differential::program::fields;
+use quorate_system_tests::setup::handshake;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, limit_files, peak_memory, word};
 use quorate_testkit::raw::{
     Message, RawClient, Session, framed, numbered, read, request, set, znode,
 };
 use quorate_testkit::{PATIENCE, SetOnDrop, eventually, scaled, seed, wait_until};
-use quorate_tests::differential::program::fields;
-use quorate_tests::setup::handshake;
 
 /// The number of concurrent flooding connections.
 const FLOODERS: u64 = 4;

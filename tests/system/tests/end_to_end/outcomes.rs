@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use quorate_client::CreateMode::{Persistent, PersistentSequential};
 use quorate_client::{Client, Outcome};
+use quorate_system_tests::workload::{Progress, connect_string};
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::{scaled, soon};
-use quorate_tests::workload::{Progress, connect_string};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

@@ -8,15 +8,16 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_client::Client;
+use quorate_system_tests::differential::tree::compare;
+use quorate_system_tests::setup::others;
+use quorate_system_tests::workload::Load;
 use quorate_testkit::cluster::{Cluster, Seat};
+use quorate_testkit::env_number;
 use quorate_testkit::network::Network;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Role, Settings};
 use quorate_testkit::small_disk::SmallDisk;
 use quorate_testkit::{or_skip, scaled, wait_until};
-use quorate_tests::differential::tree::compare;
-use quorate_tests::setup::{number, others};
-use quorate_tests::workload::Load;
 
 /// The number of concurrent sessions.
 const SESSIONS: usize = 6;
@@ -35,7 +36,7 @@ fn three(settings: Settings) -> Cluster {
 fn under_load(cluster: &mut Cluster, mut trouble: impl FnMut(&mut Cluster, &Load)) {
     let pause = scaled(Duration::from_millis(50), Duration::ZERO);
     let load = Load::start_paced(&cluster.addresses(), SESSIONS, pause);
-    for _ in 0..number("QUORATE_ROUNDS").unwrap_or(1) {
+    for _ in 0..env_number("QUORATE_ROUNDS").unwrap_or(1) {
         trouble(cluster, &load);
         cluster.start_all();
         progress(&load);

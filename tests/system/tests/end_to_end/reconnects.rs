@@ -11,10 +11,10 @@ use futures::future::join_all;
 use quorate_recipes::{Cache, Client, CreateMode};
 use quorate_server::config::FourLetterWords;
 use quorate_server::{Ensemble, ServerId};
+use quorate_system_tests::setup::tolerate_load;
+use quorate_system_tests::workload::connect_string;
 use quorate_testkit::process::word;
 use quorate_testkit::until;
-use quorate_tests::setup::tolerate_load;
-use quorate_tests::workload::connect_string;
 use tokio::task::block_in_place;
 
 /// Returns the sum of a counter of `mntr` over the servers.

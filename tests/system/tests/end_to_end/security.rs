@@ -11,14 +11,14 @@ use quorate_client::CreateMode::Persistent;
 use quorate_client::{
     Acl, Client, ClientBuilder, CreateOptions, Error, Membership, Perms, TlsOptions,
 };
+use quorate_system_tests::setup::{known, tls_settings, users};
+use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, word};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
 use quorate_testkit::{assert_matches, eventually, soon, until};
-use quorate_tests::setup::{known, tls_settings, users};
-use quorate_tests::workload::connect_string;
 use socket2::{Domain, Socket, Type};
 
 fn builder() -> ClientBuilder {

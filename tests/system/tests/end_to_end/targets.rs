@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
+        .join("../..")
         .join(relative)
 }
 
@@ -39,7 +39,8 @@ fn integration_tests_are_declared() {
         "client",
         "client/cli",
         "recipes",
-        "tests",
+        "recipes/simulation",
+        "tests/simulators",
     ] {
         let manifest = read(&format!("{package}/Cargo.toml"));
         if !manifest.contains("autotests = false") {

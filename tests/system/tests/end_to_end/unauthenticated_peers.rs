@@ -12,13 +12,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorate_proto::jute::Encode;
+use quorate_system_tests::differential::program::fields;
+use quorate_system_tests::differential::tree::compare;
+use quorate_system_tests::workload::Load;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{limit_files, peak_memory};
 use quorate_testkit::{PATIENCE, wait_until};
-use quorate_tests::differential::program::fields;
-use quorate_tests::differential::tree::compare;
-use quorate_tests::workload::Load;
 use socket2::{Domain, Socket, Type};
 
 /// The server's memory limit in KiB.

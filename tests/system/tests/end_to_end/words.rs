@@ -1,10 +1,10 @@
 //! Four-letter words: the replies of a standalone server.
 
+use quorate_system_tests::setup::populate;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, word};
 use quorate_testkit::raw::RawClient;
 use quorate_testkit::wait_until;
-use quorate_tests::setup::populate;
 
 #[test]
 fn statistics_count_requests() {

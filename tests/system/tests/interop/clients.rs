@@ -13,13 +13,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Instant;
 
+use quorate_system_tests::foreign::{self, java, script};
 use quorate_testkit::PATIENCE;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Program, ServerProcess, Settings};
 use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
-use quorate_tests::foreign::{self, java, script};
 use tempfile::TempDir;
 
 /// The line that a script prints to request a server restart.

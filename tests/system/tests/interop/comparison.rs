@@ -10,13 +10,13 @@ use std::fmt::Write;
 use std::fs;
 use std::process::Command;
 
+use quorate_system_tests::foreign::{self, Curator};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::soon;
-use quorate_tests::foreign::{self, Curator};
 use tempfile::TempDir;
 
-const COMPARISON: &str = include_str!("../../../recipes/src/comparison.md");
+const COMPARISON: &str = include_str!("../../../../recipes/src/comparison.md");
 
 const IMPORTS: &str = "
 import java.util.Collection;

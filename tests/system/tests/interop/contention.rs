@@ -19,13 +19,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_client::CreateMode;
 use quorate_recipes::{Client, Error, Lock};
+use quorate_system_tests::foreign::{self, Curator, Foreigner};
+use quorate_system_tests::setup;
+use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::{soon, until};
-use quorate_tests::foreign::{self, Curator, Foreigner};
-use quorate_tests::setup;
-use quorate_tests::workload::connect_string;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -40,7 +40,7 @@ const GAVE_UP: i32 = 124;
 
 #[tokio::test]
 async fn mixed_lock_never_has_two_holders() {
-    let seconds = setup::number("QUORATE_CONTENTION_SECONDS").unwrap_or(10);
+    let seconds = quorate_testkit::env_number("QUORATE_CONTENTION_SECONDS").unwrap_or(10);
     let curator = Curator::compile("CuratorLock");
     let cluster = Cluster::start(Seat::voters(3, Quorate::from_env), Cluster::settings());
     let arena = Arena::new(connect_string(&cluster.addresses()));

@@ -21,12 +21,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use quorate_system_tests::differential::rules::Version;
+use quorate_system_tests::differential::run::{Kind, Report, run_seed, version};
 use quorate_testkit::apache::Apache;
+use quorate_testkit::env_number;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::skip;
-use quorate_tests::differential::rules::Version;
-use quorate_tests::differential::run::{Kind, Report, run_seed, version};
-use quorate_tests::setup::number;
 
 /// The first version that assigns zxids and checks ACLs as our server does.
 const OLDEST_REFERENCE: Version = Version(3, 9, 6);
@@ -53,8 +53,8 @@ fn replies_and_events_match_apache_zookeeper() {
         );
         return skip("zookeeper", reason);
     }
-    let only = number("QUORATE_DIFFERENTIAL_SEED");
-    let requests: u64 = number("QUORATE_DIFFERENTIAL_OPS").unwrap_or(20_000);
+    let only = env_number("QUORATE_DIFFERENTIAL_SEED");
+    let requests: u64 = env_number("QUORATE_DIFFERENTIAL_OPS").unwrap_or(20_000);
     let programs = only.map_or(requests.div_ceil(PROGRAM as u64), |_| 1);
     let first = only.unwrap_or(1);
     let next = AtomicU64::new(first);

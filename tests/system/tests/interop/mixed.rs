@@ -12,6 +12,9 @@ use std::time::Duration;
 
 use quorate_client::{Client, CreateMode};
 use quorate_proto::OpCode;
+use quorate_system_tests::differential::tree::{compare, compare_among};
+use quorate_system_tests::setup::others;
+use quorate_system_tests::workload::Load;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
@@ -19,9 +22,6 @@ use quorate_testkit::process::{Role, Settings};
 use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{eventually, manual};
-use quorate_tests::differential::tree::{compare, compare_among};
-use quorate_tests::setup::others;
-use quorate_tests::workload::Load;
 use tokio::runtime::Runtime;
 
 /// A session timeout longer than any pause in these tests.

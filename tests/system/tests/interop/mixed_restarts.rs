@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_client::{Client, CreateMode, CreateOptions, Error, Membership, Outcome, Transaction};
+use quorate_system_tests::differential::tree::{compare, walk};
+use quorate_system_tests::workload::{Progress, connect_string};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
-use quorate_tests::differential::tree::{compare, walk};
-use quorate_tests::workload::{Progress, connect_string};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

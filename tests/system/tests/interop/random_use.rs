@@ -18,9 +18,9 @@ use fastrand::Rng;
 use quorate_recipes::{
     Client, Counter, DoubleBarrier, Election, Encoding, Group, Layout, Queue, RwLock, Semaphore,
 };
+use quorate_system_tests::foreign::{self, Curator, Participant};
+use quorate_system_tests::setup;
 use quorate_testkit::{soon, until};
-use quorate_tests::foreign::{self, Curator, Participant};
-use quorate_tests::setup;
 use tokio::join;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -50,8 +50,9 @@ async fn curator() {
 }
 
 async fn use_recipes(layout: Layout, program: impl Fn() -> Command) {
-    let seconds = setup::number("QUORATE_FOREIGN_SECONDS").unwrap_or(20);
-    let seed = setup::number("QUORATE_FOREIGN_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seconds = quorate_testkit::env_number("QUORATE_FOREIGN_SECONDS").unwrap_or(20);
+    let seed =
+        quorate_testkit::env_number("QUORATE_FOREIGN_SEED").unwrap_or_else(|| fastrand::u64(..));
     println!("QUORATE_FOREIGN_SEED={seed} QUORATE_FOREIGN_SECONDS={seconds}, {layout:?}");
     foreign::on_both_servers(program, PATH, async |client, foreigner| {
         // Each of the two servers gets half of the time.

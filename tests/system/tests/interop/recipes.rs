@@ -13,8 +13,8 @@ use quorate_recipes::{
     Barrier, Client, Counter, DoubleBarrier, Election, Encoding, Error, Group, Guard, Instance,
     Layout, Lease, Lock, NameService, PriorityQueue, Queue, RwLock, Semaphore,
 };
+use quorate_system_tests::foreign::{self, Curator, Foreigner};
 use quorate_testkit::{assert_matches, soon, spawn_with, until};
-use quorate_tests::foreign::{self, Curator, Foreigner};
 use tokio::task::JoinHandle;
 
 const PATH: &str = "/shared";

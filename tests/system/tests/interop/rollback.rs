@@ -1,12 +1,12 @@
 //! Apache ZooKeeper takes over a data directory that our server wrote.
 
 use quorate_proto::{Acl, ErrorCode, OpCode, Perms, SetAclRequest};
+use quorate_system_tests::differential::tree;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::files::{copy, count};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{RawClient, set};
-use quorate_tests::differential::tree;
 
 const ZNODES: usize = 100;
 /// The data below each znode: enough that transactions are applied while a snapshot is written.

@@ -11,6 +11,8 @@ use quorate_client::CreateMode::Persistent;
 use quorate_client::{
     Acl, Client, ClientBuilder, CreateOptions, Error, ErrorCode, Perms, State, TlsOptions,
 };
+use quorate_system_tests::foreign;
+use quorate_system_tests::setup::{known, tls_settings, users};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
@@ -19,8 +21,6 @@ use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{assert_matches, soon};
-use quorate_tests::foreign;
-use quorate_tests::setup::{known, tls_settings, users};
 
 /// Returns a builder whose timeouts allow for the slow handshakes of a newly started server.
 fn builder() -> ClientBuilder {

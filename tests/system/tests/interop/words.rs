@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_system_tests::setup::populate;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings, word};
 use quorate_testkit::raw::RawClient;
-use quorate_tests::setup::populate;
 
 /// Masks the server-specific parts of a response.
 fn mask(answer: &str, clients: &[RawClient; 2]) -> String {

@@ -8,7 +8,7 @@ use quorate_server::zab::{Entry, Input, Membership, Role, ServerId};
 use quorate_simulation::Checked;
 
 use super::{Checker, NO_EPOCHS, Name, Seen, Z, demand, index};
-use crate::simulation::member::{Found, Job};
+use crate::ensemble_simulator::member::{Found, Job};
 
 /// A disk operation in progress. After a power failure, any part of it may be durable.
 #[derive(Debug)]

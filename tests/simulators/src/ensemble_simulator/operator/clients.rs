@@ -4,9 +4,9 @@ use quorate_proto::{CreateMode, Zxid};
 use quorate_server::zab::Membership;
 
 use super::{Operator, TIMEOUT, require};
-use crate::simulation::model::{Answer, Op};
-use crate::simulation::plan::{MILLI, SECOND};
-use crate::simulation::service::{Ask, Tell};
+use crate::ensemble_simulator::model::{Answer, Op};
+use crate::ensemble_simulator::plan::{MILLI, SECOND};
+use crate::ensemble_simulator::service::{Ask, Tell};
 
 impl Operator {
     /// Creates a znode through a server, as soon as that is possible. The ensemble must keep it.

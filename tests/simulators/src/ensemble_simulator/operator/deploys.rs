@@ -11,7 +11,7 @@ use quorate_server::zab::QuorumPeer;
 use super::plans::without;
 use super::replicas::{Replicas, list};
 use super::{HOSTS, Operator, TIMEOUT};
-use crate::simulation::plan::Death;
+use crate::ensemble_simulator::plan::Death;
 
 const ALL: [usize; HOSTS] = [1, 2, 3, 4, 5, 6, 7];
 const MOST_VOTERS: usize = 5;

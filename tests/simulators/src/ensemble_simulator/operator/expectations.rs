@@ -4,9 +4,9 @@ use quorate_server::tree::Tree;
 use quorate_server::zab::{QuorumPeer, Role};
 
 use super::{HOSTS, Operator, TIMEOUT};
-use crate::simulation::Micros;
-use crate::simulation::checker::Z;
-use crate::simulation::plan::SECOND;
+use crate::ensemble_simulator::Micros;
+use crate::ensemble_simulator::checker::Z;
+use crate::ensemble_simulator::plan::SECOND;
 
 /// How long a state must last. It exceeds every wait of an election with the default settings.
 const OBSERVATION: Micros = 14 * SECOND;

@@ -17,8 +17,8 @@ use quorate_server::tree::{Loader, Tree};
 use quorate_server::zab::Membership;
 
 use super::{Operator, voters};
-use crate::simulation::checker::sid;
-use crate::simulation::member::{DATA, Member, options};
+use crate::ensemble_simulator::checker::sid;
+use crate::ensemble_simulator::member::{DATA, Member, options};
 
 /// The wall clock of every `restore`.
 const SINCE_1970: Duration = Duration::from_secs(500_000 * 3600);

@@ -5,8 +5,8 @@
 //! ensemble swaps addresses with it.
 
 use super::{Backup, Operator, voters};
-use crate::simulation::checker::index;
-use crate::simulation::plan::{Death, MILLI, SECOND};
+use crate::ensemble_simulator::checker::index;
+use crate::ensemble_simulator::plan::{Death, MILLI, SECOND};
 
 const ALL: [usize; 5] = [1, 2, 3, 4, 5];
 

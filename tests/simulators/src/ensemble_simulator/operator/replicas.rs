@@ -12,8 +12,8 @@ use quorate_server::replica::{
 };
 
 use super::{Operator, require};
-use crate::simulation::member::{Process, REPLICA_DIR};
-use crate::simulation::plan::{Death, MILLI};
+use crate::ensemble_simulator::member::{Process, REPLICA_DIR};
+use crate::ensemble_simulator::plan::{Death, MILLI};
 
 /// The running replicas, by host.
 pub(super) struct Replicas<'a> {

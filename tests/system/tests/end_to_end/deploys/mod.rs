@@ -2,9 +2,12 @@
 
 mod site;
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::iter;
 use std::net::TcpStream;
-use std::thread;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use quorate_recipes::{Client, CreateMode};
@@ -204,13 +207,25 @@ fn replica_names_a_loopback_address_as_the_cause() {
     site.await_log(0, "resolves to the loopback address 127.0.1.1");
 }
 
+/// Writes to a pipe until it has no room for another byte.
+fn fill(pipe: &io::PipeWriter) {
+    // A duplicate of the descriptor would make the other writers non-blocking too.
+    let mut reopened = File::options()
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))
+        .unwrap();
+    let error = iter::repeat_with(|| reopened.write(b".")).find_map(Result::err);
+    assert_eq!(error.unwrap().kind(), io::ErrorKind::WouldBlock);
+}
+
 #[tokio::test]
 async fn member_expires_a_session_while_its_log_is_blocked() {
     let Some(mut site) = Site::new() else { return };
-    let (_unread, mut log) = io::pipe().unwrap();
+    let (_unread, log) = io::pipe().unwrap();
     site.start_with_log(0, &[0], log.try_clone().unwrap().into());
     site.await_readiness();
-    thread::spawn(move || while log.write_all(&[b'.'; 4096]).is_ok() {});
+    fill(&log);
     let address = site.address(0, 2181).to_string();
     let builder = Client::builder().sasl_digest_md5("app", PASSWORD);
     let watcher = builder.clone().connect(&address).await.unwrap();

@@ -13,7 +13,7 @@ use quorate_testkit::network::Network;
 use quorate_testkit::process::{Home, Signal, signal, word};
 use quorate_testkit::{PATIENCE, eventually, or_skip, wait_until};
 
-pub(super) const MANIFEST: &str = include_str!("../../../../examples/embedded/kubernetes.yaml");
+pub(super) const MANIFEST: &str = include_str!("../../../../../examples/embedded/kubernetes.yaml");
 pub(super) const PASSWORD: &str = "secret";
 const HOSTS: usize = 5;
 

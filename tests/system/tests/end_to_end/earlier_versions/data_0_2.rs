@@ -1,4 +1,4 @@
-//! The recipes continue from the znodes of an application that ran on release a799ab18, and was
+//! The recipes continue from the znodes of an application that ran on release 0.2.0, and was
 //! killed together with its server.
 
 use std::fs;
@@ -12,7 +12,7 @@ use quorate_recipes::{
 use quorate_server::Server;
 use quorate_testkit::soon;
 
-const FIXTURE: &str = "../server/tests/fixtures/quorate/a799ab18/data/version-2";
+const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.2.0/data/version-2";
 
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {

@@ -1,4 +1,4 @@
-//! The recipes continue from the znodes of an application that ran on release c2c809db, and was
+//! The recipes continue from the znodes of an application that ran on release 0.3.0, and was
 //! killed together with its server.
 
 use std::fs;
@@ -14,7 +14,7 @@ use quorate_recipes::{
 use quorate_server::Server;
 use quorate_testkit::{soon, until};
 
-const FIXTURE: &str = "../server/tests/fixtures/quorate/c2c809db/data/version-2";
+const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.3.0/data/version-2";
 
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {

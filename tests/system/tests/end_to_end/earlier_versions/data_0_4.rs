@@ -1,4 +1,4 @@
-//! The recipes and a member continue from the files that release d8a9a160 left when it was killed.
+//! The recipes and a member continue from the files that release 0.4.0 left when it was killed.
 
 use std::fs;
 use std::path::Path;
@@ -10,11 +10,11 @@ use quorate_server::config::{Config, DynamicFiles, Ensemble};
 use quorate_server::storage::Storage;
 use quorate_server::zab::Membership;
 
-use super::stored_c2c809db::{continue_recipes, copy_files, serve};
+use super::data_0_3::{continue_recipes, copy_files, serve};
 
-const FIXTURE: &str = "../server/tests/fixtures/quorate/d8a9a160";
+const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.4.0";
 
-/// The application was that of release c2c809db. Its tasks now store their fencing tokens.
+/// The application was that of release 0.3.0. Its tasks now store their fencing tokens.
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {
     let (_server, client) = serve(&Path::new(FIXTURE).join("data/version-2")).await;

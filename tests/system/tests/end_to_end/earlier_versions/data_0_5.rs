@@ -1,4 +1,4 @@
-//! The recipes and an embedded ensemble continue from the files that release 92a3b8a4 left when it
+//! The recipes and an embedded ensemble continue from the files that release 0.5.0 left when it
 //! was killed.
 
 use std::fs;
@@ -13,11 +13,11 @@ use quorate_testkit::PATIENCE;
 use quorate_testkit::ports::free_port;
 use tempfile::{TempDir, tempdir};
 
-use super::stored_c2c809db::{continue_recipes, copy_files, serve};
+use super::data_0_3::{continue_recipes, copy_files, serve};
 
-const FIXTURE: &str = "../server/tests/fixtures/quorate/92a3b8a4";
+const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.5.0";
 
-/// The application was that of release c2c809db, with a znode of the toolkit and two more worker
+/// The application was that of release 0.3.0, with a znode of the toolkit and two more worker
 /// ids, whose processes were killed.
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {

@@ -9,16 +9,16 @@
 )]
 #![allow(deprecated, reason = "these programs predate the deprecations")]
 
-mod release_70cb0dc;
-mod release_92a3b8a4;
-mod release_a799ab18;
-mod release_c2c809db;
-mod release_d8a9a160;
-mod release_f4f83f3;
-mod stored_92a3b8a4;
-mod stored_a799ab18;
-mod stored_c2c809db;
-mod stored_d8a9a160;
+mod data_0_2;
+mod data_0_3;
+mod data_0_4;
+mod data_0_5;
+mod program_0_1_first;
+mod program_0_1_second;
+mod program_0_2;
+mod program_0_3;
+mod program_0_4;
+mod program_0_5;
 
 use quorate_server::Ensemble;
 

@@ -1,4 +1,4 @@
-//! The release 0.2.0, revision a799ab18: the recipes that it changed, and the simulator.
+//! The release 0.2.0: the recipes that it changed, and the simulator.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The release 0.3.0, revision c2c809db: what it added to the recipes.
+//! The release 0.3.0: what it added to the recipes.
 
 use std::time::Duration;
 

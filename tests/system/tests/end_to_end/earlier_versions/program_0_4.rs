@@ -1,4 +1,4 @@
-//! The release 0.4.0, revision d8a9a160: what it added to the client and the recipes.
+//! The release 0.4.0: what it added to the client and the recipes.
 
 use std::time::Duration;
 

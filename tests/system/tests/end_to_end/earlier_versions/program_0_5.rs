@@ -1,4 +1,4 @@
-//! The release 0.5.0, revision 92a3b8a4: what it added to the client, the recipes and the server.
+//! The release 0.5.0: what it added to the client, the recipes and the server.
 
 use std::time::{Duration, UNIX_EPOCH};
 

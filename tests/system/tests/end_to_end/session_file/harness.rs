@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use quorate_client::{Client, ClientBuilder, Error, SessionId, TlsOptions};
+use quorate_system_tests::setup::{tls_settings, users};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
@@ -15,7 +16,6 @@ use quorate_testkit::program::CommandOutput;
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
 use quorate_testkit::{soon, until};
-use quorate_tests::setup::{tls_settings, users};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};

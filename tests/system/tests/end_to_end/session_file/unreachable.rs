@@ -3,11 +3,11 @@
 use std::fs;
 
 use quorate_client::Client;
+use quorate_system_tests::setup::users;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::until;
-use quorate_tests::setup::users;
 
 use super::harness::{Bed, exit_of, patient};
 

@@ -14,11 +14,11 @@ use quorate_client::rustls::{
     self, ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection, StreamOwned,
 };
 use quorate_proto::certificate::provider;
+use quorate_system_tests::setup::tls_settings;
 use quorate_testkit::PATIENCE;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::ServerProcess;
-use quorate_tests::setup::tls_settings;
 
 use super::cases::{Case, pem};
 

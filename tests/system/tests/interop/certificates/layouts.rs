@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_system_tests::foreign;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::program::CommandOutput;
-use quorate_tests::foreign;
 
 use super::cases::{Case, pem};
 use super::handshakes::{Stores, server_verdicts};

@@ -14,8 +14,8 @@ use std::fs;
 use std::path::Path;
 
 use quorate_proto::certificate::{is_subject, verify_host};
+use quorate_system_tests::foreign;
 use quorate_testkit::program::CommandOutput;
-use quorate_tests::foreign;
 
 use self::cases::Case;
 use self::handshakes::{Stores, client_verdicts, server_verdicts};
@@ -104,7 +104,7 @@ fn verifier_accepts_nothing_that_java_rejects() {
 
 #[test]
 fn compatibility_page_lists_what_only_we_reject() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/manual/compatibility.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/manual/compatibility.md");
     let page = fs::read_to_string(page).unwrap();
     for (_, words) in STRICTER {
         assert!(

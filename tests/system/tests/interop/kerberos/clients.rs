@@ -7,11 +7,11 @@ use quorate_client::{Client, Error, KerberosOptions};
 use quorate_kerberos::MAX_TOKEN_BYTES;
 use quorate_proto::jute::Decode;
 use quorate_proto::{ErrorCode, OpCode, SaslToken};
+use quorate_system_tests::foreign;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{Nothing, RawClient, read, request};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, soon, until, wait_until};
-use quorate_tests::foreign;
 
 use super::realm::{Ours, REALM, Realm, SERVICE, identity, in_realm, padded, run, shell};
 

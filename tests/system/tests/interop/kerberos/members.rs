@@ -12,10 +12,10 @@ use quorate_kerberos::MAX_TOKEN_BYTES;
 use quorate_recipes::Lock;
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
+use quorate_testkit::env_number;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::Role;
 use quorate_testkit::{PATIENCE, soon, until, wait_until};
-use quorate_tests::setup::number;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -113,9 +113,9 @@ impl QuorumPort {
         let mut header = [0; 16];
         self.0.read_exact(&mut header).ok()?;
         let number = |at: usize| i32::from_be_bytes(header[at..at + 4].try_into().unwrap());
-        let mut token = vec![0; number(12).try_into().unwrap()];
+        let mut token = vec![0; env_number(12).try_into().unwrap()];
         self.0.read_exact(&mut token).unwrap();
-        Some((number(8), token))
+        Some((env_number(8), token))
     }
 }
 
@@ -332,7 +332,7 @@ fn locks_survive_expiry_key_rotation_and_elections_without_the_kdc() {
     /// Each client keeps one ticket, and each member one for each of its peers.
     const TICKETS: usize = 3 + 3 * 2;
     in_realm(async |realm| {
-        let seconds = number("QUORATE_TICKET_SECONDS").unwrap_or(4);
+        let seconds = env_number("QUORATE_TICKET_SECONDS").unwrap_or(4);
         // Every ticket from the start of a phase has expired at its end.
         let phase = Duration::from_secs(seconds) * 5 / 4;
         realm.limit_tickets(seconds);

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use super::model::{Grant, Handle, Owners, Users};
 use super::{PATH, THINGS, end_backoffs};
-use crate::recipe_simulation::scenarios::calls::{cancel, maybe_cancel};
-use crate::recipe_simulation::scenarios::{
+use crate::recipe_simulator::scenarios::calls::{cancel, maybe_cancel};
+use crate::recipe_simulator::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, Through, is_tired, participants, rounds,
 };
 

@@ -18,8 +18,8 @@ use tokio::time::sleep;
 
 use super::model::{Handle, Owners};
 use super::{PATH, THINGS};
-use crate::recipe_simulation::scenarios::calls::{cancel, maybe_cancel};
-use crate::recipe_simulation::scenarios::{
+use crate::recipe_simulator::scenarios::calls::{cancel, maybe_cancel};
+use crate::recipe_simulator::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, is_tired, participants, rounds,
 };
 

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::model::{Grant, Handle, Owners, Users};
 use super::{PATH, THINGS};
-use crate::recipe_simulation::scenarios::calls::maybe_cancel;
-use crate::recipe_simulation::scenarios::{
+use crate::recipe_simulator::scenarios::calls::maybe_cancel;
+use crate::recipe_simulator::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, participants, rounds,
 };
 

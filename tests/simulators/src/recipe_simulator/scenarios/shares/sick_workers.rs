@@ -18,7 +18,7 @@ use quorate_simulation::world::{Host, broken};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::PATH;
-use crate::recipe_simulation::scenarios::{Main, Round};
+use crate::recipe_simulator::scenarios::{Main, Round};
 
 /// The workers take the first slots, and are followed by the observer.
 const WORKERS: usize = 4;
