@@ -1,5 +1,4 @@
-//! Runs a few seeds of the simulator. To run more, use
-//! `cargo run --profile simulation -p quorate-simulators --bin simulate`.
+//! The ensemble simulator with each kind of plan, with seeds that have found bugs, and with mutants.
 //!
 //! `QUORATE_SIMULATION_SEEDS` sets the number of seeds.
 
@@ -8,17 +7,6 @@ use quorate_simulators::ensemble_simulator::pipeline_bug::PipelineBug;
 use quorate_simulators::ensemble_simulator::plan::Severity::{Lasting, Mild, Severe, Steady};
 use quorate_simulators::ensemble_simulator::{Mutant, operator, run};
 use quorate_testkit::env_number;
-
-#[test]
-fn seeds_show_no_violation() {
-    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
-        let outcome = run(seed, Severe, None, false);
-        assert_eq!(
-            outcome.violation, None,
-            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}"
-        );
-    }
-}
 
 #[test]
 fn mild_faults_harm_no_client() {

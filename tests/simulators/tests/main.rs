@@ -1,5 +1,4 @@
-//! Tests on virtual time, and a few seeds of each simulator. `.ci/run` runs many more seeds
-//! in an optimized build.
+//! Tests on virtual time: chosen scenarios and seeds, and the contracts of the recipes.
 
 mod contracts;
 mod election;

@@ -1,26 +1,8 @@
-//! Runs one seed of each scenario of the recipe simulator. To run more, use
-//! `cargo run --profile simulation -p quorate-simulators --bin simulate-recipes`.
-//!
-//! `QUORATE_SIMULATION_SEEDS` sets the number of seeds.
+//! Seeds of the recipe simulator that have found bugs, and the determinism of its runs.
 
 use quorate_simulators::recipe_simulator::run;
 use quorate_simulators::recipe_simulator::scenarios::RECIPES;
 use quorate_testkit::env_number;
-
-#[test]
-fn seeds_show_no_violation() {
-    for recipe in RECIPES {
-        for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(1) {
-            assert_eq!(
-                run(recipe, None, seed, false).violation,
-                None,
-                "replay: cargo run --profile simulation -p quorate-simulators --bin simulate-recipes -- \
-                 --recipe {} --seed {seed}",
-                recipe.name
-            );
-        }
-    }
-}
 
 /// A member enters again during its departure, which a server then rejects.
 #[test]

@@ -8,15 +8,10 @@
 mod abstention;
 mod deploys;
 mod differential_replay;
-mod docs;
-mod earlier_versions;
 mod embedded;
 mod ensemble;
-mod error_hints;
 mod faults;
 mod hostile;
-mod layering;
-mod log_levels;
 mod manual;
 mod outcomes;
 mod quorum_faults;
@@ -26,12 +21,5 @@ mod replica;
 mod security;
 mod session_file;
 mod suspension;
-mod targets;
 mod unauthenticated_peers;
 mod undo;
-mod words;
-
-// `--features peers` adds the tests of `--test interop` to a plain `cargo test`.
-#[cfg(feature = "peers")]
-#[path = "../interop/main.rs"]
-mod interop;

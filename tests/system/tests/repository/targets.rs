@@ -1,4 +1,4 @@
-//! Every test belongs to a target that `cargo test` runs.
+//! Every test belongs to a target that `cargo test --all-targets` runs.
 //!
 //! The manifests disable target discovery and empty test binaries, so Cargo would otherwise ignore a
 //! misplaced test without a warning.
@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::docs::{root, texts};
+
 fn path(relative: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(relative)
+    root().join(relative)
 }
 
 fn read(relative: &str) -> String {
@@ -90,4 +90,21 @@ fn simulation_library_is_tested_if_it_has_tests() {
         is_tested, has_tests,
         "`test` in recipes/simulation/Cargo.toml"
     );
+}
+
+#[test]
+fn gate_runs_every_long_suite() {
+    let gate = read(".ci/run");
+    assert!(gate.contains("cargo test --workspace --all-targets"));
+    let manifests = texts(&root(), "toml");
+    let tables = manifests.values().flat_map(|text| text.split("\n["));
+    let suites: Vec<&str> = tables
+        .filter(|table| table.starts_with("[test]]") && table.contains("\ntest = false"))
+        .collect();
+    assert!(!suites.is_empty());
+    for suite in suites {
+        // The interop tests need third-party software, so they have steps of their own.
+        let is_selected = suite.contains("\nbench = true") || suite.contains("\"interop\"");
+        assert!(is_selected, "`--all-targets` omits [{suite}");
+    }
 }
