@@ -37,6 +37,22 @@ class Sessions:
         found = f"{owners} instead of {self._expected}"
         scenario.check(f"{when}: no session is lost", owners == self._expected, found)
 
+    def verify_in_any_role(self, when: str) -> None:
+        """Like `verify`, for a program that replaces its znodes after a lost connection."""
+        scenario = self._ensemble.scenario
+        expected = set(self.timeouts)
+
+        def settled() -> dict[str, str] | None:
+            owners = self._owners()
+            sessions = set(owners.values())
+            reconnected = sessions == expected and self._connected() == self.timeouts
+            return owners if reconnected or sessions - expected else None
+
+        owners = scenario.eventually(f"{when}: the sessions reconnect and own znodes", settled)
+        found = f"{owners} instead of {self._expected}"
+        scenario.check(f"{when}: no session is replaced", set(owners.values()) == expected, found)
+        self._expected = owners
+
     def expire(self, path: str) -> None:
         """Waits until the killed owner of a znode has lost its znodes. All others must remain."""
         dead = self._expected[path]
