@@ -84,7 +84,11 @@ fn examples_are_tested_if_they_have_tests() {
 
 #[test]
 fn simulation_library_is_tested_if_it_has_tests() {
-    let is_tested = !read("recipes/simulation/Cargo.toml").contains("test = false");
+    let manifest = read("recipes/simulation/Cargo.toml");
+    let library = manifest
+        .split("\n[")
+        .find(|table| table.starts_with("lib]"));
+    let is_tested = library.is_none_or(|table| !table.contains("\ntest = false"));
     let has_tests = has_unit_tests(&path("recipes/simulation/src"));
     assert_eq!(
         is_tested, has_tests,
