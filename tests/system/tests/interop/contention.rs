@@ -20,7 +20,6 @@ use futures::future::join_all;
 use quorate_client::CreateMode;
 use quorate_recipes::{Client, Error, Lock};
 use quorate_system_tests::foreign::{self, Curator, Foreigner};
-use quorate_system_tests::setup;
 use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::{Quorate, programs};

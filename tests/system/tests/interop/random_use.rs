@@ -19,7 +19,6 @@ use quorate_recipes::{
     Client, Counter, DoubleBarrier, Election, Encoding, Group, Layout, Queue, RwLock, Semaphore,
 };
 use quorate_system_tests::foreign::{self, Curator, Participant};
-use quorate_system_tests::setup;
 use quorate_testkit::{soon, until};
 use tokio::join;
 use tokio::time::{Instant, sleep, timeout};

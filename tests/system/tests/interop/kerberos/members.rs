@@ -113,9 +113,9 @@ impl QuorumPort {
         let mut header = [0; 16];
         self.0.read_exact(&mut header).ok()?;
         let number = |at: usize| i32::from_be_bytes(header[at..at + 4].try_into().unwrap());
-        let mut token = vec![0; env_number(12).try_into().unwrap()];
+        let mut token = vec![0; number(12).try_into().unwrap()];
         self.0.read_exact(&mut token).unwrap();
-        Some((env_number(8), token))
+        Some((number(8), token))
     }
 }
 
