@@ -112,6 +112,8 @@ class _Cluster:
             "managedLedgerMaxEntriesPerLedger": 5,
             "managedLedgerMinLedgerRolloverTimeMinutes": 0,
             "loadBalancerSheddingEnabled": "false",
+            # On a busy machine, both brokers would count as overloaded and get random partitions.
+            "loadBalancerBrokerOverloadedThresholdPercentage": 1000,
             # The loopback interface reports no speed.
             "loadBalancerOverrideBrokerNicSpeedGbps": 1,
         }
