@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use crate::builder::ClientBuilder;
 use crate::client::Client;
+use crate::create::{CreateOptions, Created};
 use crate::error::Error;
+use crate::reply::Reply;
 pub use crate::session::file::reaper::{Reaped, Reaper};
+pub use crate::session::retraction::Retraction;
 pub use crate::session::status::ClientEnd;
 pub use crate::subtree::{Subtree, ensure_path, list_subtree};
 use crate::transaction::Transaction;
@@ -37,4 +40,15 @@ pub fn commit_before(client: &Client, end: ClientEnd, transaction: &Arc<Transact
     let mut last = shared.status.on_close.lock();
     last.retain(|(_, earlier)| earlier.strong_count() > 0);
     last.push((end, Arc::<Transaction>::downgrade(transaction)));
+}
+
+/// Like [`Client::create`], but the request can be taken back until it is sent.
+pub fn create_retractable(
+    client: &Client,
+    path: &str,
+    data: &[u8],
+    options: CreateOptions<'_>,
+    retraction: &Retraction,
+) -> Reply<Created> {
+    client.queue_create(path, data.into(), options, Some(retraction.clone()))
 }

@@ -427,6 +427,7 @@ impl Client {
             status: Arc::clone(&session.status),
             is_ephemeral: false,
             expiry_check: None,
+            retraction: None,
         }
     }
 
@@ -507,6 +508,7 @@ impl Client {
         }
         let (mut request, receiver) = Request::new(context.operation, frame);
         request.synced = self.linearizable && context.operation.reads_tree();
+        request.retraction = context.retraction.clone();
         let subscription = watch.map(|(kind, path)| {
             let on_drop = Arc::clone(&session.on_watch_drop);
             let (kind, lifetime) = match kind {
@@ -574,9 +576,11 @@ impl RetryState {
                 Some(error) => Err(error),
                 None => {
                     let session = client.shared();
-                    let is_ephemeral = context.is_ephemeral;
-                    let context = client.context(&session, operation, &context.path);
-                    let context = context.creating(is_ephemeral);
+                    let context = RequestContext {
+                        is_ephemeral: context.is_ephemeral,
+                        retraction: context.retraction.clone(),
+                        ..client.context(&session, operation, &context.path)
+                    };
                     let watch = watch.as_ref().map(|(kind, path)| (*kind, &**path));
                     Ok(client.enqueue_once(&session, context, frame.clone(), watch, decode))
                 }

@@ -15,6 +15,7 @@ use crate::create::{CreateOptions, Created, Data, encode_acl};
 use crate::error::Error;
 use crate::reply::{Decoder, Reply, RequestContext};
 use crate::session::request::{self, Response};
+use crate::session::retraction::Retraction;
 use crate::transaction::{MultiRead, Transaction};
 use crate::watch::event::WatchKind;
 use crate::watch::handles::{OneshotWatch, PersistentWatch};
@@ -42,8 +43,16 @@ impl Client {
         data: impl Into<Data<'a>>,
         options: impl Into<CreateOptions<'a>>,
     ) -> Reply<Created> {
-        let data = data.into();
-        let options = options.into();
+        self.queue_create(path, data.into(), options.into(), None)
+    }
+
+    pub(crate) fn queue_create(
+        &self,
+        path: &str,
+        data: Data<'_>,
+        options: CreateOptions<'_>,
+        retraction: Option<Retraction>,
+    ) -> Reply<Created> {
         let decode: Decoder<Created> = |context, response, _| {
             let created: Create2Response<'_> = context.decode(response)?;
             Ok(Created {
@@ -72,10 +81,11 @@ impl Client {
             options.encode(&self.path_to_create(path, options.mode()), data, out);
         });
         let session = self.shared();
-        let is_ephemeral = options.mode().is_ephemeral();
-        let context = self
-            .context(&session, operation, path)
-            .creating(is_ephemeral);
+        let context = RequestContext {
+            is_ephemeral: options.mode().is_ephemeral(),
+            retraction,
+            ..self.context(&session, operation, path)
+        };
         self.enqueue(&session, context, frame, None, decode)
     }
 

@@ -14,6 +14,7 @@ use crate::chroot::Chroot;
 use crate::error::Error;
 use crate::session::expiry_fence::ExpiryCheck;
 use crate::session::request::{Failure, Response};
+use crate::session::retraction::Retraction;
 use crate::session::status::Status;
 use crate::watch::mailbox::Subscription;
 
@@ -29,6 +30,8 @@ pub(crate) struct RequestContext {
     pub(crate) is_ephemeral: bool,
     /// Updates the handle's expiry fence with the outcome.
     pub(crate) expiry_check: Option<ExpiryCheck>,
+    /// Present if the caller may take the request back.
+    pub(crate) retraction: Option<Retraction>,
 }
 
 impl RequestContext {

@@ -23,7 +23,6 @@ use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::env::unique;
 use crate::internal::session::require_writable;
 use crate::internal::writes::if_version::{ANY_VERSION, IfVersion};
 use crate::internal::writes::in_doubt::InDoubt;
@@ -298,8 +297,7 @@ impl ExactlyOnce {
                 data: b"",
                 acl: OPEN_ACL,
             };
-            let name = node_spec.naming.prefix(unique(&self.client));
-            match Protected::create_with(node_spec, name).await {
+            match node_spec.plan().create(node_spec).await {
                 Ok((node, _)) => return Ok(Receipt { node, version: 0 }),
                 Err(error @ ClientError::NoAuth { .. }) => {
                     refused.get_or_insert(error);

@@ -18,6 +18,7 @@ mod pipeline;
 mod queue;
 pub(crate) mod renewal;
 pub(crate) mod request;
+pub(crate) mod retraction;
 pub(crate) mod shared;
 pub(crate) mod status;
 mod unanswered;

@@ -205,6 +205,7 @@ impl Pipeline {
                     respond,
                     watch,
                     synced,
+                    retraction: None,
                 });
             }
         }

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::error::Error;
 use crate::net::wire::write_request;
+use crate::session::retraction::Retraction;
 use crate::watch::event::WatchKind;
 use crate::watch::mailbox::Mailbox;
 
@@ -22,6 +23,8 @@ pub(crate) struct Request {
     pub(crate) watch: Option<WatchRequest>,
     /// Whether a linearizability barrier must precede it.
     pub(crate) synced: bool,
+    /// Present if the caller may take the request back.
+    pub(crate) retraction: Option<Retraction>,
 }
 
 /// The watch that a request registers if it succeeds.
@@ -65,8 +68,17 @@ impl Request {
             respond,
             watch: None,
             synced: false,
+            retraction: None,
         };
         (request, receiver)
+    }
+
+    /// Returns whether the request was retracted, or is a read whose reply was dropped.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match &self.retraction {
+            Some(retraction) => retraction.is_retracted(),
+            None => self.operation.reads_tree() && self.respond.is_closed(),
+        }
     }
 
     /// Completes the request locally with an error code, as if the server had rejected it.

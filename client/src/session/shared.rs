@@ -19,6 +19,7 @@ use crate::net::transport::Security;
 use crate::retry::RetryPolicy;
 use crate::session::command::{Command, Control, Credential};
 use crate::session::file::owner::SessionFile;
+use crate::session::queue::CommandSender;
 use crate::session::status::{Session, Status};
 use crate::watch::mailbox::OnDrop;
 
@@ -65,7 +66,7 @@ pub(crate) type FollowMembership = fn(Weak<Shared>, bool) -> BoxFuture<'static, 
 
 /// The state shared by all handles of a session.
 pub(crate) struct Shared {
-    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) commands: CommandSender,
     pub(crate) control: mpsc::UnboundedSender<Control>,
     pub(crate) on_watch_drop: OnDrop,
     pub(crate) status: Arc<Status>,
@@ -77,7 +78,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         common: Arc<Common>,
-        commands: mpsc::Sender<Command>,
+        commands: CommandSender,
         control: mpsc::UnboundedSender<Control>,
         status: Arc<Status>,
     ) -> Arc<Self> {

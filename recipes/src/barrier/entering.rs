@@ -20,7 +20,6 @@ use crate::guard::Guard;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Found;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::writes::protect::Protected;
 
 /// How long, per member, the others leave it to the last arrival to open a round. Opening reads all
 /// members, so it would be costly if all that arrive together tried it.
@@ -43,18 +42,18 @@ pub(super) async fn enter(
     let mut backoff = Backoff::default();
     loop {
         let presence = Presence::begin(znodes).await?;
-        if let Some((guard, admission)) = attempt(znodes, needed, &presence.name).await? {
+        if let Some((guard, admission)) = attempt(znodes, needed, &presence).await? {
             return Ok((guard, admission, presence));
         }
         backoff.wait().await;
     }
 }
 
-/// Enters as the member `name`. Returns `None` if its znode is lost first.
+/// Enters as a new member. Returns `None` if its znode is lost first.
 async fn attempt(
     znodes: &Znodes,
     needed: usize,
-    name: &str,
+    presence: &Presence,
 ) -> Result<Option<(Guard, Admission)>, Error> {
     let client = znodes.client();
     let settings = &znodes.settings;
@@ -65,7 +64,7 @@ async fn attempt(
     let (watched, created, state, listing) = join4(
         // Watch first: kazoo may create and delete `ready` before this member's next request.
         watch_ready(znodes),
-        Protected::create_with(node_spec, name.to_owned()),
+        presence.plan(node_spec).create(node_spec),
         znodes.state(),
         OptionFuture::from((needed <= MAX_LISTED_ON_ARRIVAL).then(|| znodes.list())),
     )

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_client::__private::Retraction;
 use quorate_client::{Error as ClientError, SessionId, path};
 use tracing::debug;
 
@@ -15,12 +16,15 @@ use super::znodes::Znodes;
 use crate::error::Error;
 use crate::internal::paths::server_path;
 use crate::internal::writes::cleanup::after_all_cleanups;
+use crate::internal::writes::protect::{NodeSpec, Protected};
 
 /// A member, from before its znode is created until it has left. It must be dropped after the znode.
 #[derive(Debug)]
 pub(super) struct Presence {
     pub(super) znodes: Arc<Znodes>,
     pub(super) name: String,
+    /// Shared with the create of the member's znode.
+    retraction: Retraction,
     has_left: bool,
 }
 
@@ -43,8 +47,15 @@ impl Presence {
         Ok(Presence {
             znodes: Arc::clone(znodes),
             name,
+            retraction: Retraction::default(),
             has_left: false,
         })
+    }
+
+    /// Plans the member's znode.
+    pub(super) fn plan(&self, node_spec: NodeSpec<'_>) -> Protected {
+        let planned = node_spec.plan_named(self.name.clone(), node_spec.naming.mode());
+        planned.with_retraction(&self.retraction)
     }
 
     /// Records that the member has left, and that its round is closed.
@@ -58,7 +69,7 @@ impl Drop for Presence {
         let znodes = Arc::clone(&self.znodes);
         let name = std::mem::take(&mut self.name);
         let members = znodes.client().attachment::<OwnMembers>();
-        if self.has_left {
+        if self.has_left || self.retraction.try_retract() {
             return members.remove(&znodes, &name);
         }
         self.znodes.client().spawn(async move {

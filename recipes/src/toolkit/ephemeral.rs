@@ -141,7 +141,8 @@ impl EphemeralBuilder {
         let client = &self.0.client.this_session();
         let session = (client.watch_state(), client.hold_session());
         let spec = self.spec(client, parent);
-        let (node, _) = Protected::create_with(spec, format!("{}-", unique(client))).await?;
+        let planned = spec.plan_named(format!("{}-", unique(client)), spec.naming.mode());
+        let (node, _) = planned.create(spec).await?;
         Ok(Ephemeral::new(node, session))
     }
 

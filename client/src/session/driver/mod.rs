@@ -73,16 +73,16 @@ impl Driver {
     /// Creates a session: the state for its handles, and its task, which has yet to
     /// [start](Self::start).
     pub(crate) fn new(common: Arc<Common>, mut settings: Settings) -> (Arc<Shared>, Self) {
-        let (commands, command_receiver) = mpsc::channel(common.max_queued);
+        let credentials = take(&mut settings.credentials);
+        let (commands, queue) = CommandQueue::new(common.max_queued, credentials);
         let (control, control_receiver) = mpsc::unbounded_channel();
         let status = Arc::new(Status::new(settings.saved.clone(), settings.guard_margin));
         let file = common.session_file.clone();
         let shared = Shared::new(common, commands, control, Arc::clone(&status));
         let servers = take(&mut settings.servers);
-        let credentials = take(&mut settings.credentials);
         let driver = Driver {
             connector: Connector::new(servers, settings.security.clone(), Arc::clone(&status)),
-            queue: CommandQueue::new(command_receiver, credentials),
+            queue,
             control: control_receiver,
             closing: Closing::default(),
             status: Arc::clone(&status),
@@ -217,7 +217,9 @@ impl Driver {
             let (server, attempt) = self
                 .connector
                 .next_attempt(params, timeout, self.last_contact);
-            match self.run_attempt(attempt).await? {
+            let outcome = self.run_attempt(attempt).await?;
+            self.queue.discard_abandoned();
+            match outcome {
                 Some(Ok(handshake)) => {
                     info!(%server, session = %handshake.session.0, "connected");
                     return Ok(self.open_connection(handshake));

@@ -22,7 +22,7 @@ use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
-use crate::internal::reads::shared_listing::SharedListing;
+use crate::internal::reads::shared_listing::shared_names;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
@@ -202,7 +202,8 @@ impl<'a> WaitQueue<'a> {
         let session = self.spec.client.hold_session();
         let connection = self.spec.client.watch_state();
         // The list is requested right after the create, so it includes the new znode.
-        let create = Protected::create_and_read(self.spec, prefix, || self.shared_names());
+        let planned = self.spec.plan_named(prefix, self.spec.naming.mode());
+        let create = planned.create_and_read(self.spec, || self.shared_names());
         let (node, czxid, names) = create.await?;
         let Some(sequence) = self.spec.naming.sequence(node.name()) else {
             let path = node.path().to_owned();
@@ -239,17 +240,8 @@ impl<'a> WaitQueue<'a> {
 
     /// Like [`names`](Self::names), but shares the listing if many tasks request it concurrently.
     async fn shared_names(self) -> Result<Vec<(String, Child)>, Error> {
-        let listing = SharedListing::of(self.spec.client, self.spec.path);
-        let requester = listing.register();
-        if requester.is_uncontended() {
-            return self.names().await;
-        }
-        self.contending(
-            listing
-                .next(self.spec.client, self.spec.path)
-                .await?
-                .to_vec(),
-        )
+        let names = shared_names(self.spec.client, self.spec.path).await?;
+        self.contending(names.to_vec())
     }
 
     /// Like [`shared_names`](Self::shared_names), but after the client's cleanups, and synced.

@@ -1,12 +1,12 @@
-//! Child listings shared by concurrent waiters of one client. Every listing contains every waiter,
-//! so thousands of tasks that list separately would transfer millions of names.
+//! Child listings shared by the waiters and cleanups of one session. Every listing contains every
+//! waiter, so thousands of tasks that list separately would transfer millions of names.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use quorate_client::{Client, Error as ClientError};
+use quorate_client::{Client, Error as ClientError, SessionId};
 use tokio::sync::watch;
 
 use crate::internal::paths::server_path;
@@ -18,12 +18,27 @@ const MAX_UNSHARED: usize = 8;
 /// The result of listing the children.
 type Names = Result<Arc<[String]>, ClientError>;
 
+/// A session and a server path. A listing fails with its session, so the next one must not share it.
+type Key = (Option<SessionId>, String);
+
+/// Lists the children of `path`, in a request that is sent after the first poll. Many concurrent
+/// callers share that request.
+pub(crate) async fn shared_names(client: &Client, path: &str) -> Names {
+    let session = client.session().map(|session| session.id());
+    let registry = client.attachment::<Registry>();
+    let listing = registry.listing((session, server_path(client, path)));
+    let requester = listing.register();
+    if requester.is_uncontended() {
+        return Requests::new(client).names(path).await.map(Arc::from);
+    }
+    listing.next(client, path).await
+}
+
 /// The shared listings of one znode.
 #[derive(Debug)]
-pub(crate) struct SharedListing {
+struct SharedListing {
     registry: Arc<Registry>,
-    /// The key in the registry.
-    path: String,
+    key: Key,
     /// The number of current requesters.
     requesters: AtomicUsize,
     shared: Mutex<Listings>,
@@ -41,12 +56,12 @@ struct Listings {
     is_wanted: bool,
 }
 
-/// The listings in use, by server path (including the chroot).
+/// The listings in use.
 #[derive(Debug, Default)]
-struct Registry(Mutex<HashMap<String, Weak<SharedListing>>>);
+struct Registry(Mutex<HashMap<Key, Weak<SharedListing>>>);
 
 /// Counts as one requester until dropped.
-pub(crate) struct Requester(Arc<SharedListing>);
+struct Requester(Arc<SharedListing>);
 
 impl Drop for Requester {
     fn drop(&mut self) {
@@ -56,26 +71,25 @@ impl Drop for Requester {
 
 impl Requester {
     /// Returns whether there are few enough requesters to list separately.
-    pub(crate) fn is_uncontended(&self) -> bool {
+    fn is_uncontended(&self) -> bool {
         self.0.requesters.load(Ordering::Relaxed) <= MAX_UNSHARED
     }
 }
 
 impl Registry {
-    /// Returns the listings of the znode at the server path `path`.
-    fn listing(self: &Arc<Self>, path: String) -> Arc<SharedListing> {
+    fn listing(self: &Arc<Self>, key: Key) -> Arc<SharedListing> {
         let mut all = self.0.lock();
-        if let Some(listing) = all.get(&path).and_then(Weak::upgrade) {
+        if let Some(listing) = all.get(&key).and_then(Weak::upgrade) {
             return listing;
         }
         let listing = Arc::new(SharedListing {
             registry: Arc::clone(self),
-            path: path.clone(),
+            key: key.clone(),
             requesters: AtomicUsize::new(0),
             shared: Mutex::default(),
             latest: watch::Sender::new((0, Ok(Arc::default()))),
         });
-        all.insert(path, Arc::downgrade(&listing));
+        all.insert(key, Arc::downgrade(&listing));
         listing
     }
 }
@@ -84,25 +98,20 @@ impl Drop for SharedListing {
     fn drop(&mut self) {
         let mut all = self.registry.0.lock();
         // Another task may have replaced the entry already.
-        if all.get(&self.path).is_some_and(|it| it.strong_count() == 0) {
-            all.remove(&self.path);
+        if all.get(&self.key).is_some_and(|it| it.strong_count() == 0) {
+            all.remove(&self.key);
         }
     }
 }
 
 impl SharedListing {
-    pub(crate) fn of(client: &Client, path: &str) -> Arc<Self> {
-        let registry = client.attachment::<Registry>();
-        registry.listing(server_path(client, path))
-    }
-
-    pub(crate) fn register(self: &Arc<Self>) -> Requester {
+    fn register(self: &Arc<Self>) -> Requester {
         self.requesters.fetch_add(1, Ordering::Relaxed);
         Requester(Arc::clone(self))
     }
 
     /// Returns a listing that was requested after this call, shared with concurrent callers.
-    pub(crate) async fn next(self: &Arc<Self>, client: &Client, path: &str) -> Names {
+    async fn next(self: &Arc<Self>, client: &Client, path: &str) -> Names {
         let mut latest = self.latest.subscribe();
         let (wanted, is_first) = self.shared.lock().enqueue();
         if is_first {
@@ -160,10 +169,14 @@ mod tests {
     #[test]
     fn listing_leaves_the_registry_with_its_last_user() {
         let registry = Arc::new(Registry::default());
-        let [one, same, other] = ["/a", "/a", "/b"].map(|path| registry.listing(path.into()));
+        let [one, same, other] =
+            ["/a", "/a", "/b"].map(|path| registry.listing((None, path.into())));
         assert!(Arc::ptr_eq(&one, &same));
         drop((one, other));
-        assert_eq!(Vec::from_iter(registry.0.lock().keys()), ["/a"]);
+        assert_eq!(
+            Vec::from_iter(registry.0.lock().keys()),
+            [&(None, "/a".into())]
+        );
         drop(same);
         assert!(registry.0.lock().is_empty());
     }

@@ -3,8 +3,9 @@
 
 use std::future::ready;
 
+use quorate_client::__private::{Retraction, create_retractable};
 use quorate_client::{
-    Acl, Client, CreateMode, CreateOptions, Error, Outcome, Reply, SessionId, Stat, Transaction,
+    Acl, Client, CreateMode, CreateOptions, Error, Outcome, SessionId, Stat, Transaction,
     TransactionResult, path,
 };
 use tokio::sync::watch;
@@ -12,6 +13,7 @@ use tracing::debug;
 
 use crate::internal::paths::{join, server_path};
 use crate::internal::reads::node_watch::NodeWatch;
+use crate::internal::reads::shared_listing::shared_names;
 use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::env::unique;
@@ -64,6 +66,7 @@ impl NodeSpec<'_> {
 ///
 /// The value exists before the create is sent, so the znode is deleted in the background wherever
 /// the owning future is dropped: by path if that is known, otherwise after searching for its name.
+/// A create that has not been sent yet, as during an outage, is taken back instead.
 #[derive(Debug)]
 pub(crate) struct Protected {
     client: Client,
@@ -74,6 +77,8 @@ pub(crate) struct Protected {
     /// The identifying data, if the name is not unique.
     mark: Option<Vec<u8>>,
     existence: Existence,
+    /// Takes back a create that is still queued. A transaction cannot be taken back.
+    retraction: Option<Retraction>,
     /// Makes a detaching client wait until the znode is deleted.
     detaching: watch::Receiver<bool>,
     /// The transaction that deletes the znode, if a plain delete is only the fallback.
@@ -118,37 +123,39 @@ impl Protected {
             mode,
             mark: None,
             existence: Existence::No,
+            retraction: None,
             detaching: client.watch_detach(),
             release: None,
             watch: None,
         }
     }
 
-    /// Creates a znode and its missing parents, and also returns the zxid of the create. Retries
-    /// across reconnects for the lifetime of the session.
-    /// The name of the znode starts with the unique `prefix`.
-    pub(crate) async fn create_with(
-        node_spec: NodeSpec<'_>,
-        prefix: String,
-    ) -> Result<(Self, i64), Error> {
-        let (node, czxid, ()) = Protected::create_and_read(node_spec, prefix, || ready(())).await?;
+    /// Lets the owner of `retraction` find out whether a create was ever sent.
+    pub(crate) fn with_retraction(mut self, retraction: &Retraction) -> Self {
+        self.retraction = Some(retraction.clone());
+        self
+    }
+
+    /// Creates a planned, uniquely named znode and its missing parents, and also returns the zxid of
+    /// the create. Retries across reconnects for the lifetime of the session.
+    pub(crate) async fn create(self, node_spec: NodeSpec<'_>) -> Result<(Self, i64), Error> {
+        let (node, czxid, ()) = self.create_and_read(node_spec, || ready(())).await?;
         Ok((node, czxid))
     }
 
-    /// Like [`create_with`](Self::create_with), but runs `read` right behind each attempt, and also
-    /// returns its last result. After a reconnect, that result may precede the create.
+    /// Like [`create`](Self::create), but runs `read` right behind each attempt, and also returns
+    /// its last result. After a reconnect, that result may precede the create.
     pub(crate) async fn create_and_read<F: Future>(
+        mut self,
         node_spec: NodeSpec<'_>,
-        prefix: String,
         mut read: impl FnMut() -> F,
     ) -> Result<(Self, i64, F::Output), Error> {
-        let mut node = node_spec.plan_named(prefix, node_spec.naming.mode());
         loop {
-            if let Some((czxid, found)) = node.create_planned(node_spec, &mut read).await? {
-                return Ok((node, czxid, found));
+            if let Some((czxid, found)) = self.create_planned(node_spec, &mut read).await? {
+                return Ok((self, czxid, found));
             }
             // The supposedly unique name is taken: pick another.
-            node = node_spec.plan();
+            self = node_spec.plan();
         }
     }
 
@@ -167,11 +174,13 @@ impl Protected {
         // Validate the caller's path, so that the error names that path.
         path::validate(node_spec.path)?;
         let pattern = self.pattern();
+        let retraction = self.retraction.get_or_insert_default().clone();
         let options = CreateOptions::new(self.mode).acl(node_spec.acl);
         let mut parents = PathCreation::new(node_spec.client, node_spec.create_path);
         loop {
             self.expect_creation()?;
-            let create = || self.client.create(&pattern, node_spec.data, options);
+            let create =
+                || create_retractable(&self.client, &pattern, node_spec.data, options, &retraction);
             let create = parents.attempt(|| node_spec.create_path(), create);
             let (created, found) = tokio::join!(biased; create, async { read().await });
             let (path, stat) = match created {
@@ -480,6 +489,11 @@ impl Drop for Protected {
     fn drop(&mut self) {
         match &self.existence {
             Existence::No => {}
+            Existence::Maybe
+                if self
+                    .retraction
+                    .as_ref()
+                    .is_some_and(Retraction::try_retract) => {}
             Existence::Maybe => self.abandon(Cleanup::begin(&self.client, &self.pattern())),
             Existence::At(path, _) => self.abandon(Cleanup::begin(&self.client, path)),
         }
@@ -505,21 +519,28 @@ async fn search_marked(client: &Client, path: String, mark: &[u8]) -> Result<Sea
 /// Returns the children of `parent` whose names start with `prefix`, after fencing earlier
 /// requests.
 async fn named(client: &Client, parent: &str, prefix: &str) -> Result<Vec<String>, Error> {
-    let listed = fenced(client, || client.get_children(parent)).await?;
-    let mut names = listed.unwrap_or_default();
-    names.retain(|name| name.starts_with(prefix));
-    Ok(names)
+    let listed = fenced(client, || shared_names(client, parent)).await?;
+    let names = listed.unwrap_or_default();
+    Ok(names
+        .iter()
+        .filter(|name| name.starts_with(prefix))
+        .cloned()
+        .collect())
 }
 
 /// Sends `read` after fencing earlier requests. Returns `None` if the znode does not exist.
-async fn fenced<T: 'static>(
+async fn fenced<T, F: Future<Output = Result<T, Error>>>(
     client: &Client,
-    read: impl Fn() -> Reply<T>,
+    read: impl Fn() -> F,
 ) -> Result<Option<T>, Error> {
     let attempt = || {
         let settled = fence_earlier_requests(client);
         let found = read();
-        async { settled.await.and(found.await) }
+        async {
+            // A lazy `read` sends its request only when it is polled.
+            let found = found.await;
+            settled.await.and(found)
+        }
     };
     optional(Requests::new(client).retry_idempotent(attempt).await)
 }
