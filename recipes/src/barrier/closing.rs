@@ -13,7 +13,7 @@ use super::report::Roster;
 use super::round::{REPORT, Round};
 use super::znodes::{Znodes, ignore_conflict};
 use crate::error::Error;
-use crate::internal::grants::wait_queue::deleted;
+use crate::internal::grants::handover::deleted;
 use crate::internal::paths::join;
 use crate::internal::requests::optional;
 use crate::internal::writes::deletion::delete_created;

@@ -13,7 +13,7 @@ use uuid::{Uuid, Version};
 use super::report::Roster;
 use super::znodes::{Member, Znodes};
 use crate::error::Error;
-use crate::internal::grants::wait_queue::deleted;
+use crate::internal::grants::handover::deleted;
 use crate::internal::paths::join;
 use crate::internal::requests::optional;
 use crate::internal::runtime::env::unique;

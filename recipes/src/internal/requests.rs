@@ -140,7 +140,7 @@ impl<'a> Requests<'a> {
 
     /// Waits for another client, which a timeout may interrupt.
     pub(crate) async fn wait<T>(self, event: impl Future<Output = T>) -> T {
-        blocked();
+        let _blocked = blocked();
         event.await
     }
 }

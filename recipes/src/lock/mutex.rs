@@ -265,6 +265,10 @@ impl Lock {
         .await
     }
 
+    pub(super) fn client(&self) -> &Client {
+        &self.settings.client
+    }
+
     pub(crate) fn wait_queue(&self) -> WaitQueue<'_> {
         let spec = self.settings.node_spec(self.settings.layout.lock());
         let role = Role::Lock;

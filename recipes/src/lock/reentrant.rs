@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -10,6 +11,8 @@ use super::mutex::Lock;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::hold::Hold;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::timeout::within;
 
 /// A [`Lock`] that its owner can acquire again while holding it.
 ///
@@ -69,17 +72,50 @@ impl ReentrantLock {
     ///
     /// This method is cancel safe.
     pub async fn acquire(&self, owner: &str) -> Result<ReentrantGuard, Error> {
+        self.reenter_or(owner, self.lock.acquire()).await
+    }
+
+    /// Like [`acquire`](Self::acquire), but times out after `time`; see
+    /// [`Lock::acquire_timeout`]. The time includes the wait for another task that is acquiring the
+    /// lock for the same owner.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn acquire_timeout(
+        &self,
+        owner: &str,
+        time: Duration,
+    ) -> Result<ReentrantGuard, Error> {
+        // The inner timeout turns a time of zero into an attempt that does not join an occupied queue.
+        let acquire = self.reenter_or(owner, Box::pin(self.lock.acquire_timeout(time)));
+        within(self.lock.client(), self.lock.path(), time, acquire).await
+    }
+
+    /// Returns another guard if `owner` holds the lock, and runs `acquire` otherwise.
+    async fn reenter_or(
+        &self,
+        owner: &str,
+        acquire: impl Future<Output = Result<Guard, Error>>,
+    ) -> Result<ReentrantGuard, Error> {
         let slot = {
             let mut owners = self.owners.lock();
             owners.retain(|_, slot| Arc::strong_count(slot) > 1 || is_held(slot));
             Arc::clone(owners.entry(owner.to_owned()).or_default())
         };
-        let mut held = slot.lock().await;
+        let mut held = match slot.try_lock() {
+            Ok(held) => held,
+            Err(_) => Requests::new(self.lock.client()).wait(slot.lock()).await,
+        };
         if let Some(guard) = Guard::upgrade(&held) {
             guard.check()?;
             return Ok(ReentrantGuard(guard));
         }
-        let guard = self.lock.acquire().await?;
+        let guard = acquire.await?;
         *held = Arc::downgrade(&guard.hold);
         Ok(ReentrantGuard(guard))
     }

@@ -1,14 +1,15 @@
 //! The counting semaphore (spec: recipes, section 3.3).
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{Either, select, select_all, try_join};
-use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch};
+use futures::future::{Either, select, select_all, try_join, try_join3};
+use futures::{FutureExt, TryFutureExt};
+use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, Stat};
 use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep};
 use tracing::instrument;
@@ -23,7 +24,7 @@ use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::{Progress, within_or_try};
+use crate::internal::runtime::timeout::{Overdue, Progress, overtime, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::if_version::set_data_if;
@@ -163,9 +164,10 @@ impl Semaphore {
     /// Acquires a permit if one is free, and returns `None` otherwise.
     ///
     /// This does not wait for a release, but does wait for contenders that are currently taking
-    /// permits: ten concurrent calls all succeed if ten permits are free. Behind an earlier
-    /// contender, which may need more permits than are free, this returns `None` after one second
-    /// in which no permit is taken or released.
+    /// permits: ten concurrent calls all succeed if ten permits are free. Each of those
+    /// contenders counts as taking a permit, so excess demand is rejected instead of queued. Behind
+    /// a contender that needs more permits than are free, this returns `None` after one second in
+    /// which no permit is taken or released.
     ///
     /// # Examples
     ///
@@ -188,17 +190,25 @@ impl Semaphore {
         let started = Instant::now();
         let semaphore = self.in_this_session();
         semaphore.check_request(1).await?;
-        semaphore.check_layout().await?;
         let turns = semaphore.turns();
         after_cleanups(&turns.client, &turns.path).await;
         after_cleanups(&turns.client, &semaphore.permits().path).await;
+        let ((), limit) =
+            try_join(semaphore.check_layout(), semaphore.limit_unless_claimed()).await?;
+        let Some(limit) = limit else {
+            return Ok(None);
+        };
         let mut backoff = Backoff::default();
         loop {
             let progress = Progress::default();
             let turn = tokio::select! {
                 biased;
                 hopeless = semaphore.until_exhausted(&progress) => return hopeless.map(|()| None),
-                turn = progress.track(turn_queue(&turns).acquire()) => turn?,
+                // Concurrent calls may all have found the queue short.
+                turn = progress.track(turn_queue(&turns).acquire_among_first(limit)) => turn?,
+            };
+            let Some(turn) = turn else {
+                return Ok(None);
             };
             if !turn.with_watchdog(semaphore.has_room(1, None)).await? {
                 return Ok(None);
@@ -211,6 +221,23 @@ impl Semaphore {
             drop(turn);
             backoff.wait().await;
         }
+    }
+
+    /// Returns the number of permits; `None` if there is a holder or a waiter for each of them.
+    async fn limit_unless_claimed(&self) -> Result<Option<usize>, Error> {
+        let requests = self.settings.requests();
+        let turns = self.turns().path;
+        let read = || async {
+            // In this order, a waiter that becomes a holder is not counted twice.
+            let reads = try_join3(self.count(), requests.stat(&turns).err_into(), self.limit());
+            let (taken, queue, (limit, _)) = reads.await?;
+            Ok::<_, Error>((taken + child_count(queue) < limit).then_some(limit))
+        };
+        if let Some(limit) = read().await? {
+            return Ok(Some(limit));
+        }
+        // Only a rejection has to see every release.
+        requests.synced(&turns, || read().map(Ok)).await?
     }
 
     fn in_this_session(&self) -> Self {
@@ -253,6 +280,7 @@ impl Semaphore {
 
     async fn take(&self, number: usize) -> Result<Vec<Guard>, Error> {
         let started = Instant::now();
+        let _overtime = overtime();
         let guards = in_any_session(&self.settings.client, || self.take_in_session(number)).await?;
         granted_after(Role::Permit, started);
         Ok(guards)
@@ -264,13 +292,19 @@ impl Semaphore {
             semaphore.check_request(number).await?;
             let mut backoff = Backoff::default();
             loop {
-                let next = semaphore.next_turn().await?;
+                let mut timed_out = Box::pin(semaphore.time_out_if_full(number));
+                let next = tokio::select! {
+                    biased;
+                    next = semaphore.next_turn() => next?,
+                    never = &mut timed_out => match never {},
+                };
                 let turn = next.guard;
                 let permits = async {
                     let has_turn = tokio::select! {
                         biased;
                         has_turn = semaphore.until_free(number, &turn, next.taken) => has_turn?,
                         _ = turn.lost() => false,
+                        never = timed_out => match never {},
                     };
                     if !has_turn {
                         // Re-queue within this session.
@@ -284,6 +318,20 @@ impl Semaphore {
                 backoff.wait().await;
             }
         })
+    }
+
+    /// Ends the overtime of a call if fewer than `number` permits are free when its time is up.
+    /// Becoming the first waiter would then only make the call late.
+    async fn time_out_if_full(&self, number: usize) -> Infallible {
+        let overdue = Overdue::wait().await;
+        let path = self.permits().path;
+        let permits = self.settings.requests().synced_stat(&path).err_into();
+        if let Ok((permits, (limit, _))) = try_join(permits, self.limit()).await
+            && number > limit.saturating_sub(child_count(permits))
+        {
+            overdue.give_up().await;
+        }
+        pending().await
     }
 
     /// Waits for the turn. Checks the layout and counts the permits in the first round trip.
@@ -562,6 +610,11 @@ impl Semaphore {
         let path = self.settings.path.clone();
         Error::TooMany { path, asked, limit }
     }
+}
+
+/// Returns the number of children of a znode that may not exist.
+fn child_count(stat: Option<Stat>) -> usize {
+    stat.map_or(0, |stat| usize::try_from(stat.num_children).unwrap_or(0))
 }
 
 /// How many permits there are, and how many are taken.

@@ -129,9 +129,14 @@ impl Predecessor {
     }
 }
 
+/// Waits until a znode is deleted, ignoring changes of its data.
+pub(crate) async fn deleted(client: &Client, path: &str) -> Result<(), Error> {
+    deletion(client, path, |_| {}).await.map(drop)
+}
+
 /// Waits until a znode is deleted, passing each stat that is read to `inspect`. Returns the event,
 /// or `None` if a read found that the znode does not exist.
-pub(crate) async fn deletion(
+async fn deletion(
     client: &Client,
     path: &str,
     inspect: impl Fn(&Stat),

@@ -7,3 +7,5 @@ pub(crate) mod role;
 pub(crate) mod succession;
 pub(crate) mod supervision;
 pub(crate) mod wait_queue;
+mod waiter;
+mod withdrawal;

@@ -6,33 +6,28 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_client::{Client, Error as ClientError, SessionHold, State, path};
-use tokio::sync::watch;
+use quorate_client::{Client, Error as ClientError, path};
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::grants::handover::{
-    Ahead, Predecessor, announced_release, deletion, is_announced, proof,
-};
-use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
+use crate::internal::grants::waiter::{Position, Waiter};
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_names;
-use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::{detaching, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::blocked;
+use crate::internal::runtime::timeout::overtime;
 use crate::internal::session::require_writable;
 use crate::internal::writes::cleanup::after_cleanups;
-use crate::internal::writes::protect::{NodeSpec, Protected, delete_planned};
+use crate::internal::writes::protect::{NodeSpec, delete_planned};
 use crate::layout::{Child, Sequence};
 
 /// The queue of contenders below one path, as seen by contenders in one role.
@@ -40,33 +35,6 @@ use crate::layout::{Child, Sequence};
 pub(crate) struct WaitQueue<'a> {
     pub(crate) spec: NodeSpec<'a>,
     pub(crate) role: Role,
-}
-
-/// An entry in a wait queue, removed when dropped.
-#[derive(Debug)]
-struct Waiter<'a> {
-    queue: WaitQueue<'a>,
-    node: Protected,
-    /// The zxid that created the znode.
-    czxid: i64,
-    sequence: Sequence,
-    /// The state of the connection, marked as seen before the latest listing.
-    connection: watch::Receiver<State>,
-    /// Keeps the session confirmed, so that the grant does not have to wait for that.
-    _session: SessionHold,
-}
-
-/// The position of a waiter relative to conflicting contenders.
-#[derive(Debug, PartialEq, Eq)]
-enum Position {
-    /// There is no contender to wait for.
-    First,
-    Behind(Predecessor),
-    /// The server has assigned a number that precedes that of an older contender, which may be the
-    /// holder. The waiter must leave the queue.
-    Misplaced,
-    /// The waiter's znode was deleted.
-    Vanished,
 }
 
 impl<'a> WaitQueue<'a> {
@@ -80,6 +48,7 @@ impl<'a> WaitQueue<'a> {
         self,
         entered: impl FnMut() + Send,
     ) -> Result<Guard, Error> {
+        let _overtime = overtime();
         let entered = Mutex::new(entered);
         let enter = || (*entered.lock())();
         let started = Instant::now();
@@ -128,6 +97,29 @@ impl<'a> WaitQueue<'a> {
         })
     }
 
+    /// Waits for the grant if fewer than `limit` contenders are ahead; returns `None` otherwise. The
+    /// client must be bound to one session.
+    pub(crate) fn acquire_among_first(
+        self,
+        limit: usize,
+    ) -> Boxed<'a, Result<Option<Guard>, Error>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::default();
+            loop {
+                let mut is_too_far = false;
+                let stays = |position: &Position| {
+                    is_too_far = matches!(position, Position::Behind(it) if it.count >= limit);
+                    !is_too_far
+                };
+                let guard = self.contend(stays).await?;
+                if guard.is_some() || is_too_far {
+                    return Ok(guard);
+                }
+                backoff.wait().await;
+            }
+        })
+    }
+
     /// Returns whether a new contender would be first. Syncs with the leader before reading.
     async fn is_free(self) -> Result<bool, Error> {
         require_writable(self.spec.client, self.spec.path)?;
@@ -147,7 +139,7 @@ impl<'a> WaitQueue<'a> {
         let name = Arc::new(Mutex::new(Some(prefix.clone())));
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
-            let (waiter, position) = self.enter(prefix).await?;
+            let (waiter, position) = Waiter::enter(self, prefix).await?;
             if !stays(&position) {
                 return Ok(None);
             }
@@ -195,43 +187,6 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Joins the back of the queue with a znode whose name starts with `prefix`, and determines its
-    /// position.
-    async fn enter(self, prefix: String) -> Result<(Waiter<'a>, Position), Error> {
-        // The guard needs a confirmed session; starting now overlaps that latency.
-        let session = self.spec.client.hold_session();
-        let connection = self.spec.client.watch_state();
-        // The list is requested right after the create, so it includes the new znode.
-        let planned = self.spec.plan_named(prefix, self.spec.naming.mode());
-        let create = planned.create_and_read(self.spec, || self.shared_names());
-        let (node, czxid, names) = create.await?;
-        let Some(sequence) = self.spec.naming.sequence(node.name()) else {
-            let path = node.path().to_owned();
-            return Err(Error::ForeignChild { path });
-        };
-        if sequence.is_soon_exhausted() {
-            warn!(
-                path = self.spec.path,
-                ?sequence,
-                "sequence numbers are nearly exhausted; switch to another path"
-            );
-        }
-        let mut waiter = Waiter {
-            queue: self,
-            node,
-            czxid,
-            sequence,
-            connection,
-            _session: session,
-        };
-        let position = match waiter.position(names?).await? {
-            // The create was sent more than once.
-            Position::Vanished => waiter.refresh().await?,
-            position => position,
-        };
-        Ok((waiter, position))
-    }
-
     /// Returns all contenders in no particular order; none if the path does not exist.
     async fn names(self) -> Result<Vec<(String, Child)>, Error> {
         let NodeSpec { client, path, .. } = self.spec;
@@ -239,7 +194,7 @@ impl<'a> WaitQueue<'a> {
     }
 
     /// Like [`names`](Self::names), but shares the listing if many tasks request it concurrently.
-    async fn shared_names(self) -> Result<Vec<(String, Child)>, Error> {
+    pub(super) async fn shared_names(self) -> Result<Vec<(String, Child)>, Error> {
         let names = shared_names(self.spec.client, self.spec.path).await?;
         self.contending(names.to_vec())
     }
@@ -308,134 +263,4 @@ impl<'a> WaitQueue<'a> {
         }
         Ok(contenders)
     }
-}
-
-impl Waiter<'_> {
-    /// Lists the contenders and returns this waiter's position.
-    async fn refresh(&mut self) -> Result<Position, Error> {
-        self.connection.mark_unchanged();
-        self.position(self.queue.shared_names().await?).await
-    }
-
-    /// Returns this waiter's position among `contenders`.
-    async fn position(&self, contenders: Vec<(String, Child)>) -> Result<Position, Error> {
-        let mut last = None;
-        let mut in_front = 0;
-        let mut present = false;
-        let own_name = self.node.name();
-        for (name, contender) in contenders {
-            if name == own_name {
-                present = true;
-                continue;
-            }
-            let Child::Conflicting(sequence) = contender else {
-                continue;
-            };
-            let distance = sequence.distance_from(self.sequence);
-            let is_ambiguous = self.sequence.is_ambiguous() && sequence.is_ambiguous();
-            if distance > 0 && is_ambiguous && self.is_younger_than(&name).await? {
-                return Ok(Position::Misplaced);
-            }
-            if distance > 0 || (distance == 0 && !self.is_younger_than(&name).await?) {
-                continue;
-            }
-            in_front += 1;
-            if last.as_ref().is_none_or(|(nearest, _)| *nearest < distance) {
-                last = Some((distance, name));
-            }
-        }
-        Ok(match last {
-            _ if !present => Position::Vanished,
-            None => Position::First,
-            Some((_, name)) => Position::Behind(self.predecessor(&name, in_front == 1)),
-        })
-    }
-
-    /// Describes the nearest conflicting contender ahead, which may be the only one.
-    fn predecessor(&self, name: &str, is_only: bool) -> Predecessor {
-        let WaitQueue { spec, role } = self.queue;
-        let has_same_role = spec.naming.own_sequence(name).is_some();
-        let ahead = Ahead {
-            is_only,
-            has_same_role,
-        };
-        Predecessor {
-            path: join(spec.path, name),
-            proof: proof(role, self.sequence, ahead),
-        }
-    }
-
-    /// Returns whether this contender was created after `name`. This breaks ties between equal
-    /// sequence numbers, which servers assign once their counter is exhausted.
-    async fn is_younger_than(&self, name: &str) -> Result<bool, Error> {
-        let NodeSpec { client, path, .. } = self.queue.spec;
-        let path = join(path, name);
-        let stat = Requests::new(client).stat(&path).await?;
-        // If one transaction created both, compare names.
-        Ok(stat.is_some_and(|stat| (stat.czxid, name) < (self.czxid, self.node.name())))
-    }
-
-    /// Waits until no conflicting predecessor remains, and converts the waiter into a guard; `None`
-    /// if it has lost its place. Watches one contender at a time, so a release wakes one waiter.
-    async fn wait(mut self, mut position: Position) -> Result<Option<Guard>, Error> {
-        let client = self.queue.spec.client;
-        let mut own = None;
-        let mut has_waited = false;
-        let is_watched = self.queue.role.is_watched();
-        loop {
-            let predecessor = match position {
-                Position::First => break,
-                Position::Behind(predecessor) => predecessor,
-                Position::Misplaced => {
-                    blocked();
-                    return Ok(None);
-                }
-                Position::Vanished => return Ok(None),
-            };
-            // Confirm the znode now, off the critical path.
-            let confirmed = async {
-                if is_watched {
-                    own = reconfirm(&self.node, own.take()).await?;
-                }
-                Ok(())
-            };
-            let ((), is_first) =
-                tokio::try_join!(biased; confirmed, predecessor.departure(client))?;
-            has_waited = true;
-            // Another server may have reported the deletion only because it is behind.
-            position = if is_first && is_unbroken(&self.connection) {
-                Position::First
-            } else {
-                self.refresh().await?
-            };
-        }
-        let confirmed = if has_waited && is_watched {
-            reconfirm(&self.node, own).await?
-        } else {
-            confirm_created(&self.node, self.connection.clone()).await?
-        };
-        Ok(confirmed.map(|confirmed| self.into_guard(confirmed, has_waited)))
-    }
-
-    fn into_guard(mut self, mut confirmed: Confirmed, has_waited: bool) -> Guard {
-        let WaitQueue { spec, role } = self.queue;
-        if is_announced(role, self.sequence, has_waited) {
-            self.announce_release();
-        }
-        if role.is_watched() {
-            confirmed = confirmed.watched(&self.node);
-        }
-        Guard::new(Some(role), spec.path, self.node, confirmed)
-    }
-
-    /// Makes the deletion of the znode tell the successors that they are first.
-    fn announce_release(&mut self) {
-        let release = announced_release(self.node.client(), self.node.path(), self.queue.spec.acl);
-        self.node.set_release(Some(release));
-    }
-}
-
-/// Waits until a znode is deleted, ignoring changes of its data.
-pub(crate) async fn deleted(client: &Client, path: &str) -> Result<(), ClientError> {
-    deletion(client, path, |_| {}).await.map(drop)
 }

@@ -2,7 +2,8 @@
 //!
 //! A timeout limits the wait for other clients. It must not reject a free resource merely because
 //! it is shorter than the round trips of the first attempt, so recipes report when they start to
-//! wait.
+//! wait. Nor must it reject a resource that has just become free, so a waiter in a queue gets
+//! [overtime] to find out whether it is first.
 
 use std::future::pending;
 use std::iter::successors;
@@ -10,9 +11,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select_all;
 use quorate_client::{Client, State};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::error::Error;
 use crate::internal::runtime::background::in_any_session;
@@ -21,24 +23,50 @@ use crate::internal::runtime::background::in_any_session;
 const RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// How often per [`RESPONSE_TIME`] an attempt checks for responses.
 const CHECKS: u32 = 10;
+/// The longest overtime. Callers are promised one second, which includes the delays of scheduling.
+const MAX_OVERTIME: Duration = Duration::from_millis(900);
 
 tokio::task_local! {
     /// That of the innermost future that is being [tracked](Progress::track).
     static PROGRESS: Progress;
 }
 
-/// What an attempt has reported about itself.
+/// What an attempt and its timeout know about each other.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
-    is_blocked: watch::Sender<bool>,
+    reports: watch::Sender<Reports>,
+    /// Turns `true` when the time is up, and closes when the timeout returns.
+    is_due: Option<watch::Receiver<bool>>,
     /// Locked during a step that is [finishing]. The mutex is fair, so no such step can start
     /// once a timeout waits for it.
     step: Arc<Mutex<()>>,
-    /// That of the enclosing timeout, which is blocked whenever this attempt is.
+    /// That of the enclosing timeout, which receives the same reports.
     outer: Option<Arc<Progress>>,
 }
 
+/// What an attempt has reported about itself.
+#[derive(Debug, Default)]
+struct Reports {
+    /// Whether it has ever waited for another client.
+    was_blocked: bool,
+    /// The number of its current [waits for other clients](blocked).
+    waits: usize,
+    /// The number of its current acquisitions that get [overtime].
+    acquisitions: usize,
+}
+
+impl Reports {
+    fn needs_overtime(&self) -> bool {
+        self.was_blocked && self.acquisitions > 0 && self.waits == 0
+    }
+}
+
 impl Progress {
+    /// Returns that of the current future; `None` if it has no timeout.
+    fn current() -> Option<Progress> {
+        PROGRESS.try_with(Progress::clone).ok()
+    }
+
     /// Runs `attempt`, and records its reports.
     pub(crate) fn track<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
         PROGRESS.scope(self.clone(), attempt)
@@ -46,19 +74,92 @@ impl Progress {
 
     /// Waits until the attempt has had to wait for another client.
     pub(crate) async fn until_blocked(&self) {
+        self.until(|reports| reports.was_blocked).await;
+    }
+
+    async fn until(&self, condition: fn(&Reports) -> bool) {
         // Cannot fail, since `self` is a sender.
-        let _ = self.is_blocked.subscribe().wait_for(|it| *it).await;
+        let _ = self.reports.subscribe().wait_for(condition).await;
+    }
+
+    /// Yields this progress and that of each enclosing timeout.
+    fn outwards(&self) -> impl Iterator<Item = &Progress> {
+        successors(Some(self), |it| it.outer.as_deref())
+    }
+
+    fn report(&self, change: impl Fn(&mut Reports)) {
+        for progress in self.outwards() {
+            progress.reports.send_modify(&change);
+        }
     }
 }
 
-/// Reports that the current future is about to wait for another client.
-pub(in crate::internal) fn blocked() {
-    // Fails if the future has no timeout.
-    let _ = PROGRESS.try_with(|innermost| {
-        for progress in successors(Some(innermost), |it| it.outer.as_deref()) {
-            progress.is_blocked.send_replace(true);
+/// Keeps a counter of the current future's [`Reports`] raised until it is dropped.
+pub(crate) struct Activity {
+    progress: Progress,
+    counter: fn(&mut Reports) -> &mut usize,
+}
+
+impl Activity {
+    fn begin(counter: fn(&mut Reports) -> &mut usize) -> Option<Self> {
+        let progress = Progress::current()?;
+        progress.report(|reports| *counter(reports) += 1);
+        Some(Activity { progress, counter })
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.progress
+            .report(|reports| *(self.counter)(reports) -= 1);
+    }
+}
+
+/// Reports that the current future has to wait for another client, until the result is dropped.
+#[must_use]
+pub(in crate::internal) fn blocked() -> Option<Activity> {
+    let wait = Activity::begin(|reports| &mut reports.waits)?;
+    wait.progress.report(|reports| reports.was_blocked = true);
+    Some(wait)
+}
+
+/// Lets the current future run past its timeout while it waits only for the servers, for at most
+/// [`MAX_OVERTIME`] and until the result is dropped.
+#[must_use]
+pub(crate) fn overtime() -> Option<Activity> {
+    Activity::begin(|reports| &mut reports.acquisitions)
+}
+
+/// A timeout of the current future that has elapsed.
+pub(crate) struct Overdue(watch::Receiver<bool>);
+
+impl Overdue {
+    /// Waits until a timeout of the current future elapses; forever if it has none.
+    pub(crate) async fn wait() -> Self {
+        let Some(progress) = Progress::current() else {
+            return pending().await;
+        };
+        let timeouts = progress.outwards().filter_map(|it| it.is_due.clone());
+        let waits: Vec<_> = timeouts.map(|it| Box::pin(Overdue::of(it))).collect();
+        if waits.is_empty() {
+            return pending().await;
         }
-    });
+        select_all(waits).await.0
+    }
+
+    async fn of(mut is_due: watch::Receiver<bool>) -> Self {
+        if is_due.wait_for(|is_due| *is_due).await.is_err() {
+            return pending().await;
+        }
+        Overdue(is_due)
+    }
+
+    /// Ends the overtime, so that the timeout cancels the current future. This returns only if the
+    /// timeout has merely borrowed the future, whose owner then polls it again.
+    pub(crate) async fn give_up(mut self) {
+        let _blocked = blocked();
+        while self.0.changed().await.is_ok() {}
+    }
 }
 
 /// Defers the current future's timeout until the result is dropped, as long as the servers respond.
@@ -88,22 +189,24 @@ where
         if let Some(acquired) = Progress::default().track(attempt).await? {
             return Ok(acquired);
         }
-        blocked();
+        let _blocked = blocked();
         pending().await
     };
     within(client, path, time, once).await
 }
 
 /// Runs `acquire` with a timeout of `within`. Past the timeout, it continues only until it is
-/// [blocked] and not [finishing], or the servers fail to respond.
+/// [blocked] and neither in [overtime] nor [finishing], or the servers fail to respond.
 pub(crate) async fn within<T>(
     client: &Client,
     path: &str,
     within: Duration,
     acquire: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
+    let is_due = watch::Sender::new(false);
     let progress = Progress {
-        outer: PROGRESS.try_with(|outer| Arc::new(outer.clone())).ok(),
+        is_due: Some(is_due.subscribe()),
+        outer: Progress::current().map(Arc::new),
         ..Progress::default()
     };
     let mut acquire = pin!(progress.track(Box::pin(acquire)));
@@ -112,6 +215,8 @@ pub(crate) async fn within<T>(
     {
         return outcome;
     }
+    is_due.send_replace(true);
+    // The attempt comes first, so that it can stop waiting before its reports are judged.
     tokio::select! {
         biased;
         outcome = acquire => return outcome,
@@ -129,8 +234,10 @@ async fn expired(client: &Client, within: Duration, progress: &Progress) {
     // Zero cannot be meant as a limit on round trips.
     let session = client.session().filter(|_| within.is_zero());
     let limit = session.map_or(RESPONSE_TIME, |it| it.timeout().max(RESPONSE_TIME));
+    let end_of_overtime = Instant::now() + MAX_OVERTIME;
     let overdue = async {
         let _ = timeout(limit.saturating_sub(within), progress.until_blocked()).await;
+        let _ = timeout_at(end_of_overtime, overtime_ended(client, progress)).await;
         drop(progress.step.lock().await);
     };
     let mut state = client.watch_state();
@@ -139,6 +246,16 @@ async fn expired(client: &Client, within: Duration, progress: &Progress) {
         true = async { state.wait_for(|state| *state == State::Disconnected).await.is_ok() } => {}
         () = overdue => {}
         () = unresponsive(client) => {}
+    }
+}
+
+/// Waits until the attempt needs no [overtime], or has no connection on which to use it.
+async fn overtime_ended(client: &Client, progress: &Progress) {
+    let mut state = client.watch_state();
+    tokio::select! {
+        biased;
+        () = progress.until(|reports| !reports.needs_overtime()) => {}
+        _ = state.wait_for(|state| *state != State::Connected) => {}
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) async fn after_all_cleanups(client: &Client, path: &str) {
     // A cleanup that fails may begin another, so the set is read again after each.
     while let Some(mut cleanup) = earlier(client, path).next() {
         if cleanup.wait_for(|is_rejected| *is_rejected).await.is_ok() {
-            blocked();
+            let _blocked = blocked();
             while cleanup.changed().await.is_ok() {}
         }
     }

@@ -1,0 +1,277 @@
+//! One contender of a wait queue, from the creation of its znode to its grant or withdrawal (spec:
+//! recipes, section 3.1).
+
+use std::pin::pin;
+
+use quorate_client::{SessionHold, State};
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::error::Error;
+use crate::guard::Guard;
+use crate::internal::grants::handover::{
+    Ahead, Predecessor, announced_release, is_announced, proof,
+};
+use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
+use crate::internal::grants::wait_queue::WaitQueue;
+use crate::internal::grants::withdrawal::{Withdrawal, withdraw_behind};
+use crate::internal::paths::join;
+use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::requests::Requests;
+use crate::internal::runtime::timeout::{Overdue, blocked};
+use crate::internal::writes::protect::{NodeSpec, Protected};
+use crate::layout::{Child, Sequence};
+
+/// An entry in a wait queue, removed when dropped.
+#[derive(Debug)]
+pub(super) struct Waiter<'a> {
+    queue: WaitQueue<'a>,
+    node: Protected,
+    /// The zxid that created the znode.
+    czxid: i64,
+    sequence: Sequence,
+    /// The state of the connection, marked as seen before the latest listing.
+    connection: watch::Receiver<State>,
+    /// Keeps the session confirmed, so that the grant does not have to wait for that.
+    _session: SessionHold,
+}
+
+/// The position of a waiter relative to conflicting contenders.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    /// There is no contender to wait for.
+    First,
+    Behind(Blockers),
+    /// The server has assigned a number that precedes that of an older contender, which may be the
+    /// holder. The waiter must leave the queue.
+    Misplaced,
+    /// The waiter's znode was deleted.
+    Vanished,
+}
+
+/// The conflicting contenders ahead of a waiter.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Blockers {
+    /// The path of the foremost one, which is usually the holder.
+    pub(super) first: String,
+    pub(super) nearest: Predecessor,
+    pub(super) count: usize,
+}
+
+impl<'a> Waiter<'a> {
+    /// Joins the back of the queue with a znode whose name starts with `prefix`, and determines its
+    /// position.
+    pub(super) async fn enter(
+        queue: WaitQueue<'a>,
+        prefix: String,
+    ) -> Result<(Self, Position), Error> {
+        // The guard needs a confirmed session; starting now overlaps that latency.
+        let session = queue.spec.client.hold_session();
+        let connection = queue.spec.client.watch_state();
+        // The list is requested right after the create, so it includes the new znode.
+        let planned = queue.spec.plan_named(prefix, queue.spec.naming.mode());
+        let create = planned.create_and_read(queue.spec, || queue.shared_names());
+        let (node, czxid, names) = create.await?;
+        let Some(sequence) = queue.spec.naming.sequence(node.name()) else {
+            let path = node.path().to_owned();
+            return Err(Error::ForeignChild { path });
+        };
+        if sequence.is_soon_exhausted() {
+            warn!(
+                path = queue.spec.path,
+                ?sequence,
+                "sequence numbers are nearly exhausted; switch to another path"
+            );
+        }
+        let mut waiter = Waiter {
+            queue,
+            node,
+            czxid,
+            sequence,
+            connection,
+            _session: session,
+        };
+        let position = match waiter.position(names?).await? {
+            // The create was sent more than once.
+            Position::Vanished => waiter.refresh().await?,
+            position => position,
+        };
+        Ok((waiter, position))
+    }
+
+    /// Lists the contenders and returns this waiter's position.
+    async fn refresh(&mut self) -> Result<Position, Error> {
+        self.connection.mark_unchanged();
+        self.position(self.queue.shared_names().await?).await
+    }
+
+    /// Returns this waiter's position among `contenders`.
+    async fn position(&self, contenders: Vec<(String, Child)>) -> Result<Position, Error> {
+        let mut ahead = Vec::new();
+        let mut present = false;
+        let own_name = self.node.name();
+        for (name, contender) in contenders {
+            if name == own_name {
+                present = true;
+                continue;
+            }
+            let Child::Conflicting(sequence) = contender else {
+                continue;
+            };
+            let distance = sequence.distance_from(self.sequence);
+            let is_ambiguous = self.sequence.is_ambiguous() && sequence.is_ambiguous();
+            if distance > 0 && is_ambiguous && self.is_younger_than(&name).await? {
+                return Ok(Position::Misplaced);
+            }
+            if distance > 0 || (distance == 0 && !self.is_younger_than(&name).await?) {
+                continue;
+            }
+            ahead.push((distance, name));
+        }
+        if !present {
+            return Ok(Position::Vanished);
+        }
+        let Some(((_, first), (_, nearest))) = ahead.iter().min().zip(ahead.iter().max()) else {
+            return Ok(Position::First);
+        };
+        Ok(Position::Behind(Blockers {
+            first: join(self.queue.spec.path, first),
+            nearest: self.predecessor(nearest, ahead.len() == 1),
+            count: ahead.len(),
+        }))
+    }
+
+    /// Describes the nearest conflicting contender ahead, which may be the only one.
+    fn predecessor(&self, name: &str, is_only: bool) -> Predecessor {
+        let WaitQueue { spec, role } = self.queue;
+        let has_same_role = spec.naming.own_sequence(name).is_some();
+        let ahead = Ahead {
+            is_only,
+            has_same_role,
+        };
+        Predecessor {
+            path: join(spec.path, name),
+            proof: proof(role, self.sequence, ahead),
+        }
+    }
+
+    /// Returns whether this contender was created after `name`. This breaks ties between equal
+    /// sequence numbers, which servers assign once their counter is exhausted.
+    async fn is_younger_than(&self, name: &str) -> Result<bool, Error> {
+        let NodeSpec { client, path, .. } = self.queue.spec;
+        let path = join(path, name);
+        let stat = Requests::new(client).stat(&path).await?;
+        // If one transaction created both, compare names.
+        Ok(stat.is_some_and(|stat| (stat.czxid, name) < (self.czxid, self.node.name())))
+    }
+
+    /// Waits until no conflicting predecessor remains, and converts the waiter into a guard; `None`
+    /// if it has lost its place. Watches one contender at a time, so a release wakes one waiter.
+    pub(super) async fn wait(mut self, mut position: Position) -> Result<Option<Guard>, Error> {
+        let mut own = None;
+        let has_waited = position != Position::First;
+        let mut overdue = pin!(Overdue::wait());
+        loop {
+            let blockers = match position {
+                Position::First => break,
+                Position::Behind(blockers) => blockers,
+                Position::Misplaced => {
+                    drop(blocked());
+                    return Ok(None);
+                }
+                Position::Vanished => return Ok(None),
+            };
+            position = tokio::select! {
+                biased;
+                overdue = &mut overdue => return Box::pin(self.time_out(overdue, blockers)).await,
+                position = self.advance(&blockers.nearest, &mut own) => position?,
+            };
+        }
+        let confirmed = if has_waited && self.queue.role.is_watched() {
+            reconfirm(&self.node, own).await?
+        } else {
+            confirm_created(&self.node, self.connection.clone()).await?
+        };
+        Ok(confirmed.map(|confirmed| self.into_guard(confirmed, has_waited)))
+    }
+
+    /// Waits until the predecessor is gone, and returns the new position. Meanwhile it confirms the
+    /// waiter's `own` znode, off the critical path.
+    async fn advance(
+        &mut self,
+        predecessor: &Predecessor,
+        own: &mut Option<Confirmed>,
+    ) -> Result<Position, Error> {
+        let confirmed = async {
+            if self.queue.role.is_watched() {
+                *own = reconfirm(&self.node, own.take()).await?;
+            }
+            Ok(())
+        };
+        let departure = predecessor.departure(self.queue.spec.client);
+        let ((), is_first) = tokio::try_join!(biased; confirmed, departure)?;
+        // Another server may have reported the deletion only because it is behind.
+        if is_first && is_unbroken(&self.connection) {
+            return Ok(Position::First);
+        }
+        self.refresh().await
+    }
+
+    /// Lets the call time out, unless the waiter proves to be first.
+    async fn time_out(self, overdue: Overdue, blockers: Blockers) -> Result<Option<Guard>, Error> {
+        // The overtime is for waiters that have been blocked, however briefly.
+        drop(blocked());
+        let guard = self.withdraw_unless_first(blockers).await;
+        if guard.is_none() {
+            overdue.give_up().await;
+        }
+        Ok(guard)
+    }
+
+    /// Leaves the queue, or returns a guard if no conflicting contender is ahead. After any error,
+    /// dropping the waiter deletes its znode unconditionally.
+    async fn withdraw_unless_first(mut self, mut blockers: Blockers) -> Option<Guard> {
+        while self.node.client().state() == State::Connected {
+            let withdrawal = withdraw_behind(&self.node, &blockers.first, &blockers.nearest.path);
+            // The listing follows in the same round trip, because the resource may be idle meanwhile.
+            let position = async { Ok(self.refresh().await) };
+            let stays = async {
+                match withdrawal.await {
+                    Withdrawal::Advanced => Ok(()),
+                    ended => Err(ended),
+                }
+            };
+            let outcome = tokio::try_join!(biased; stays, position);
+            match outcome {
+                Ok(((), Ok(Position::Behind(remaining)))) => blockers = remaining,
+                Ok(((), Ok(Position::First))) => {
+                    let confirmed = confirm_created(&self.node, self.connection.clone()).await;
+                    return Some(self.into_guard(confirmed.ok()??, true));
+                }
+                Err(Withdrawal::Done) => {
+                    self.node.mark_deleted();
+                    break;
+                }
+                _ => break,
+            }
+        }
+        None
+    }
+
+    fn into_guard(mut self, mut confirmed: Confirmed, has_waited: bool) -> Guard {
+        let WaitQueue { spec, role } = self.queue;
+        if is_announced(role, self.sequence, has_waited) {
+            self.announce_release();
+        }
+        if role.is_watched() {
+            confirmed = confirmed.watched(&self.node);
+        }
+        Guard::new(Some(role), spec.path, self.node, confirmed)
+    }
+
+    /// Makes the deletion of the znode tell the successors that they are first.
+    fn announce_release(&mut self) {
+        let release = announced_release(self.node.client(), self.node.path(), self.queue.spec.acl);
+        self.node.set_release(Some(release));
+    }
+}
