@@ -10,6 +10,7 @@ use crate::builder::ClientBuilder;
 use crate::client::Client;
 use crate::create::{CreateOptions, Created};
 use crate::error::Error;
+pub use crate::listing::Listing;
 use crate::reply::Reply;
 pub use crate::session::file::reaper::{Reaped, Reaper};
 pub use crate::session::retraction::Retraction;

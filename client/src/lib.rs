@@ -178,6 +178,7 @@ mod error;
 mod handle_key;
 mod host;
 mod lifecycle;
+mod listing;
 mod membership;
 mod metrics;
 mod net;

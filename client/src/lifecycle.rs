@@ -4,7 +4,6 @@ use std::any::TypeId;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::Stream;
@@ -281,7 +280,7 @@ impl Client {
     /// is a hint: it is known only after a first reply, and may change with the server.
     #[doc(hidden)]
     pub fn has_extension(&self, feature: i32) -> bool {
-        self.shared().status.extensions.load(Relaxed) & feature != 0
+        self.shared().status.has_extension(feature)
     }
 
     /// Ends this client without closing the session. The session and its ephemeral znodes live on

@@ -18,6 +18,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[doc(hidden)]
+pub mod abridgement;
 mod acl;
 #[cfg(feature = "tls")]
 pub mod certificate;

@@ -22,7 +22,7 @@ use crate::internal::runtime::background::{RetryLoop, delay_if_closed, wait_for_
 use crate::internal::runtime::timeout::within_or_try;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::CleanupOnDrop;
-use crate::layout::{Child, Layout};
+use crate::layout::{Child, Layout, abridgement};
 use crate::payload::{Announcement, encode};
 
 /// Leader election. Candidates become leader in the order in which they joined.
@@ -207,7 +207,7 @@ impl Election {
     ///
     /// Same as [`Lock::contenders`](crate::Lock::contenders).
     pub async fn leader(&self) -> Result<Option<Contender>, Error> {
-        Ok(self.candidates().await?.into_iter().next())
+        self.wait_queue().first().await
     }
 
     /// Returns all candidates in order, the leader first.
@@ -277,14 +277,15 @@ impl Election {
     ) -> Result<(Option<First>, OneshotWatch), Error> {
         let Settings { client, path, .. } = &self.settings;
         let naming = self.wait_queue().spec.naming;
-        let is_unrelated = |name: &String| naming.read(name) == Child::Unrelated;
+        let is_unrelated = |name: &str| naming.read(name) == Child::Unrelated;
         loop {
             if let Some((leader, watch)) = succession.first(self.wait_queue()).await? {
                 return Ok((Some(leader), watch));
             }
-            let (names, _, watch) = Requests::new(client).names_watched(path).await?;
+            let wanted = abridgement(Vec::new(), 1);
+            let (listing, watch) = Requests::new(client).listing_watched(path, &wanted).await?;
             // Otherwise a candidate has joined.
-            if names.iter().all(is_unrelated) {
+            if listing.names().all(is_unrelated) {
                 return Ok((None, watch));
             }
         }

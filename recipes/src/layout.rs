@@ -4,6 +4,7 @@
 use std::fmt;
 
 use quorate_client::CreateMode;
+use quorate_proto::abridgement::Abridgement;
 use quorate_proto::recipes::names;
 use uuid::Uuid;
 
@@ -191,6 +192,25 @@ impl Naming {
             Child::Conflicting(sequence) | Child::Compatible(sequence) => Some(sequence),
             Child::Foreign | Child::Unrelated => None,
         }
+    }
+}
+
+/// Selects the znodes whose names without the sequence number are `stems`. Of each kind of contender,
+/// it also selects the first `count`, and as many before each of those znodes.
+pub(crate) fn abridgement(stems: Vec<&str>, count: usize) -> Abridgement<'_> {
+    // No marker is a suffix of another, so a recipe treats all names of one kind alike.
+    let kinds = vec![
+        names::LOCK,
+        names::CANDIDATE,
+        names::READER,
+        names::WRITER,
+        names::KAZOO_LOCK,
+        names::KAZOO_READER,
+    ];
+    Abridgement {
+        kinds,
+        stems,
+        count,
     }
 }
 

@@ -130,7 +130,8 @@ pub(crate) struct Status {
     /// The number of [`SessionHold`](crate::SessionHold)s.
     pub(crate) holds: AtomicUsize,
     /// The [`Extensions`](quorate_proto::Extensions) of the current server, once it has reported them.
-    pub(crate) extensions: AtomicI32,
+    extensions: AtomicI32,
+    has_reported_extensions: AtomicBool,
     /// See [`commit_before`](crate::__private::commit_before).
     pub(crate) on_close: Mutex<Vec<(ClientEnd, Weak<dyn LastRequest>)>>,
     /// The connection that outlives the runtime for the sake of those holds.
@@ -216,6 +217,7 @@ impl Status {
             guard_margin,
             holds: AtomicUsize::new(0),
             extensions: AtomicI32::new(0),
+            has_reported_extensions: AtomicBool::new(false),
             on_close: Mutex::default(),
             parking: Parking::default(),
             implicit_hold: Mutex::new(None),
@@ -347,7 +349,23 @@ impl Status {
 
     pub(crate) fn set_server(&self, server: Option<SocketAddr>) {
         self.live.lock().server = server;
+        self.has_reported_extensions.store(false, Ordering::Relaxed);
         self.extensions.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_extensions(&self, features: i32) {
+        self.extensions.store(features, Ordering::Relaxed);
+        self.has_reported_extensions.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the current server has reported that it has `feature`.
+    pub(crate) fn has_extension(&self, feature: i32) -> bool {
+        self.extensions.load(Ordering::Relaxed) & feature != 0
+    }
+
+    /// Returns whether the current server has reported that it does not have `feature`.
+    pub(crate) fn lacks_extension(&self, feature: i32) -> bool {
+        self.has_reported_extensions.load(Ordering::Relaxed) && !self.has_extension(feature)
     }
 
     pub(crate) fn failed(&self, error: io::Error) {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_client::__private::Listing;
 use quorate_client::{Client, Error as ClientError, OneshotWatch, RetryPolicy, Stat};
+use quorate_proto::abridgement::Abridgement;
 
 use crate::error::Error;
 use crate::internal::runtime::timeout::blocked;
@@ -158,6 +160,29 @@ impl Requests<'_> {
     pub(crate) async fn names(self, path: &str) -> Response<Vec<String>> {
         let names = self.retry(|| self.client.get_children(path));
         Ok(optional(names.await)?.unwrap_or_default())
+    }
+
+    /// Lists at least the children that are `wanted`.
+    pub(crate) async fn listing(self, path: &str, wanted: &Abridgement<'_>) -> Response<Listing> {
+        let listing = self.retry(|| Listing::read(self.client, path, wanted));
+        Ok(optional(listing.await)?.unwrap_or_default())
+    }
+
+    /// Like [`listing`](Self::listing), but also returns a watch for the next change.
+    pub(crate) async fn listing_watched(
+        self,
+        path: &str,
+        wanted: &Abridgement<'_>,
+    ) -> Response<(Listing, OneshotWatch)> {
+        loop {
+            let read = self.retry(|| Listing::read_watched(self.client, path, wanted));
+            if let Some(watched) = optional(read.await)? {
+                return Ok(watched);
+            }
+            if let (None, watch) = self.stat_watched(path).await? {
+                return Ok((Listing::default(), watch));
+            }
+        }
     }
 
     /// Unlike [`stat_watched`](Self::stat_watched), this leaves no watch on a missing znode.

@@ -239,7 +239,7 @@ impl Tree {
     }
 
     /// Returns the names of a znode's children, without searching or validating their paths.
-    fn raw_child_names<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn raw_child_names<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a [u8]> {
         let parent = node.path_bytes();
         let start = parent.strip_suffix(b"/").unwrap_or(parent).len() + 1;
         self.children(node)

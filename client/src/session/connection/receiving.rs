@@ -1,7 +1,6 @@
 //! The input of a connection: routes each reply and event.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use quorate_proto::jute::{Decode, Encode};
@@ -214,7 +213,7 @@ impl Connection {
             _ => registry.skip(),
         }
         let can_tell = self.in_doubt.set_features(features) && !self.read_only;
-        status.extensions.store(features, Relaxed);
+        status.set_extensions(features);
         if !self.is_recovering() {
             return;
         }

@@ -3,6 +3,7 @@
 pub(crate) mod handover;
 pub(crate) mod hold;
 pub(crate) mod poll_watchdog;
+mod queue_view;
 pub(crate) mod role;
 pub(crate) mod succession;
 pub(crate) mod supervision;

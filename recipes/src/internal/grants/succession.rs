@@ -8,12 +8,18 @@ use crate::contender::Contender;
 use crate::error::Error;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::requests::Requests;
+use crate::layout::abridgement;
 
 /// After this many departed contenders in a row, a listing is faster than reading one by one.
 const MAX_MISSES: usize = 4;
+/// How many contenders to request. They must all be of one kind, as in an election, so that even an
+/// abridged listing has no gaps.
+const REQUESTED: usize = 8;
+/// How many contenders to keep if the server lists more.
+const MAX_KEPT: usize = 256;
 
-/// The contenders of the last listing, in order. New ones join at the back, so the first of these
-/// that still exists is the first of the queue.
+/// The first contenders of the last listing, in order. New ones join at the back, so the first of
+/// these that still exists is the first of the queue.
 #[derive(Debug, Default)]
 pub(crate) struct Succession {
     paths: VecDeque<String>,
@@ -58,7 +64,11 @@ impl Succession {
                     None => drop(self.paths.pop_front()),
                 }
             }
-            self.paths = queue.in_order().await?.into();
+            let wanted = abridgement(Vec::new(), REQUESTED);
+            let listing = Requests::new(client)
+                .listing(queue.spec.path, &wanted)
+                .await?;
+            self.paths = queue.foremost(&listing, MAX_KEPT).await?.into();
             self.listed = client.session().map_or(0, |session| session.last_zxid());
             if self.paths.is_empty() {
                 return Ok(None);

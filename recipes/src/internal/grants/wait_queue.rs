@@ -4,8 +4,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use parking_lot::Mutex;
+use quorate_client::__private::Listing;
 use quorate_client::{Client, Error as ClientError, path};
 use tokio::time::Instant;
 use tracing::warn;
@@ -14,11 +14,12 @@ use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::poll_watchdog::with_watchdog;
+use crate::internal::grants::queue_view::QueueView;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::waiter::{Position, Waiter};
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
-use crate::internal::reads::shared_listing::shared_names;
+use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::{detaching, in_any_session};
@@ -28,7 +29,7 @@ use crate::internal::runtime::timeout::overtime;
 use crate::internal::session::require_writable;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::{NodeSpec, delete_planned};
-use crate::layout::{Child, Sequence};
+use crate::layout::Sequence;
 
 /// The queue of contenders below one path, as seen by contenders in one role.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +68,7 @@ impl<'a> WaitQueue<'a> {
             };
             let mut backoff = Backoff::default();
             loop {
-                if let Some(guard) = queue.contend(stays).await? {
+                if let Some(guard) = queue.contend(1, stays).await? {
                     return Ok(guard);
                 }
                 backoff.wait().await;
@@ -87,7 +88,7 @@ impl<'a> WaitQueue<'a> {
             let mut backoff = Backoff::default();
             while queue.is_free().await? {
                 let stays = |position: &Position| *position == Position::First;
-                if let Some(guard) = queue.contend(stays).await? {
+                if let Some(guard) = queue.contend(1, stays).await? {
                     granted_after(self.role, started);
                     return Ok(Some(guard));
                 }
@@ -111,7 +112,7 @@ impl<'a> WaitQueue<'a> {
                     is_too_far = matches!(position, Position::Behind(it) if it.count >= limit);
                     !is_too_far
                 };
-                let guard = self.contend(stays).await?;
+                let guard = self.contend(limit, stays).await?;
                 if guard.is_some() || is_too_far {
                     return Ok(guard);
                 }
@@ -123,15 +124,18 @@ impl<'a> WaitQueue<'a> {
     /// Returns whether a new contender would be first. Syncs with the leader before reading.
     async fn is_free(self) -> Result<bool, Error> {
         require_writable(self.spec.client, self.spec.path)?;
-        let names = self.synced_names().await?;
-        Ok(names
-            .iter()
-            .all(|(_, child)| matches!(child, Child::Compatible(_))))
+        let listing = self.synced_listing(1).await?;
+        Ok(self.view(&listing)?.is_free())
     }
 
     /// Joins the queue once, and waits for the grant if it `stays` at its initial position. Returns
-    /// `None` if the waiter has left or lost its place.
-    async fn contend(self, stays: impl FnOnce(&Position) -> bool) -> Result<Option<Guard>, Error> {
+    /// `None` if the waiter has left or lost its place. That position counts the contenders ahead
+    /// at least up to `counted`.
+    async fn contend(
+        self,
+        counted: usize,
+        stays: impl FnOnce(&Position) -> bool,
+    ) -> Result<Option<Guard>, Error> {
         let client = self.spec.client;
         let prefix = self.spec.naming.prefix(unique(client));
         // The waiter and the watchdog race to take the name, and the winner decides whether the
@@ -139,7 +143,7 @@ impl<'a> WaitQueue<'a> {
         let name = Arc::new(Mutex::new(Some(prefix.clone())));
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
-            let (waiter, position) = Waiter::enter(self, prefix).await?;
+            let (waiter, position) = Waiter::enter(self, prefix, counted).await?;
             if !stays(&position) {
                 return Ok(None);
             }
@@ -187,67 +191,60 @@ impl<'a> WaitQueue<'a> {
         }
     }
 
-    /// Returns all contenders in no particular order; none if the path does not exist.
-    async fn names(self) -> Result<Vec<(String, Child)>, Error> {
-        let NodeSpec { client, path, .. } = self.spec;
-        self.contending(Requests::new(client).names(path).await?)
-    }
-
-    /// Like [`names`](Self::names), but shares the listing if many tasks request it concurrently.
-    pub(super) async fn shared_names(self) -> Result<Vec<(String, Child)>, Error> {
-        let names = shared_names(self.spec.client, self.spec.path).await?;
-        self.contending(names.to_vec())
-    }
-
-    /// Like [`shared_names`](Self::shared_names), but after the client's cleanups, and synced.
-    async fn synced_names(self) -> Result<Vec<(String, Child)>, Error> {
+    /// Lists at least the first `count` contenders, after the client's cleanups and a sync.
+    async fn synced_listing(self, count: usize) -> Result<Arc<Listing>, ClientError> {
         let NodeSpec { client, path, .. } = self.spec;
         after_cleanups(client, path).await;
-        let read = || self.shared_names().map(Ok);
-        Requests::new(client).synced(path, read).await?
+        let read = || shared_listing(client, path, None, count);
+        Requests::new(client).synced(path, read).await
     }
 
-    /// Returns the contenders among the children.
-    fn contending(self, names: Vec<String>) -> Result<Vec<(String, Child)>, Error> {
-        let mut contenders = Vec::with_capacity(names.len());
-        for name in names {
-            match self.spec.naming.read(&name) {
-                Child::Unrelated => {}
-                Child::Foreign => {
-                    let path = join(self.spec.path, &name);
-                    return Err(Error::ForeignChild { path });
-                }
-                contender => contenders.push((name, contender)),
-            }
-        }
-        Ok(contenders)
+    pub(super) fn view(self, listing: &Listing) -> Result<QueueView<'_>, Error> {
+        QueueView::new(self.spec.path, self.spec.naming, listing.names())
     }
 
-    /// Returns the paths of all contenders in order.
-    pub(crate) async fn in_order(self) -> Result<Vec<String>, Error> {
-        let names = self.names().await?.into_iter();
-        let numbered = names.filter_map(|(name, contender)| match contender {
-            Child::Conflicting(sequence) | Child::Compatible(sequence) => Some((sequence, name)),
-            Child::Foreign | Child::Unrelated => None,
-        });
-        let mut numbered: Vec<_> = numbered.collect();
-        if let Some(&(any, _)) = numbered.first() {
-            numbered.sort_by_key(|(sequence, _)| sequence.distance_from(any));
+    fn paths<'n>(self, names: impl IntoIterator<Item = &'n str>) -> Vec<String> {
+        let path = |name| join(self.spec.path, name);
+        names.into_iter().map(path).collect()
+    }
+
+    /// Returns the paths of the first `count` contenders of a listing, in order. If only their age
+    /// shows the order, returns those of all contenders.
+    pub(super) async fn foremost(
+        self,
+        listing: &Listing,
+        count: usize,
+    ) -> Result<Vec<String>, Error> {
+        let view = self.view(listing)?;
+        if let Some(names) = view.foremost(count) {
+            return Ok(self.paths(names));
         }
-        let paths = numbered.iter().map(|(_, name)| join(self.spec.path, name));
-        let paths = paths.collect();
-        if !numbered.iter().any(|(sequence, _)| sequence.is_ambiguous()) {
-            return Ok(paths);
-        }
+        let paths = self.paths(view.names());
         let contenders = self.read_in_order(paths).await?.into_iter();
         Ok(contenders.map(|contender| contender.node).collect())
     }
 
+    /// Returns the first contender. Syncs with the leader before reading.
+    pub(crate) async fn first(self) -> Result<Option<Contender>, Error> {
+        let mut count = 2;
+        loop {
+            let listing = self.synced_listing(count).await?;
+            let paths = self.foremost(&listing, count).await?;
+            let is_whole_queue = paths.len() < count;
+            let first = self.read_in_order(paths).await?.into_iter().next();
+            if first.is_some() || is_whole_queue {
+                return Ok(first);
+            }
+            // The queue advances by more than `count` contenders in a round trip.
+            count = count.saturating_mul(8);
+        }
+    }
+
     /// Returns all contenders in order. Syncs with the leader before reading.
     pub(crate) async fn contenders(self) -> Result<Vec<Contender>, Error> {
-        let names = self.synced_names().await?;
-        let paths = names.iter().map(|(name, _)| join(self.spec.path, name));
-        self.read_in_order(paths.collect()).await
+        let listing = self.synced_listing(usize::MAX).await?;
+        let paths = self.paths(self.view(&listing)?.names());
+        self.read_in_order(paths).await
     }
 
     /// Reads contenders, and orders them by sequence number and then by age. Age alone would

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 
+use quorate_client::__private::Listing;
 use quorate_client::{SessionHold, State};
 use tokio::sync::watch;
 use tracing::warn;
@@ -13,14 +14,16 @@ use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, is_announced, proof,
 };
 use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
+use crate::internal::grants::queue_view::Conflicts;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::grants::withdrawal::{Withdrawal, withdraw_behind};
 use crate::internal::paths::join;
+use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::timeout::{Overdue, blocked};
 use crate::internal::writes::protect::{NodeSpec, Protected};
-use crate::layout::{Child, Sequence};
+use crate::layout::Sequence;
 
 /// An entry in a wait queue, removed when dropped.
 #[derive(Debug)]
@@ -55,23 +58,28 @@ pub(super) struct Blockers {
     /// The path of the foremost one, which is usually the holder.
     pub(super) first: String,
     pub(super) nearest: Predecessor,
+    /// How many of them the listing shows.
     pub(super) count: usize,
 }
 
 impl<'a> Waiter<'a> {
     /// Joins the back of the queue with a znode whose name starts with `prefix`, and determines its
-    /// position.
+    /// position, in which the contenders ahead are counted at least up to `counted`.
     pub(super) async fn enter(
         queue: WaitQueue<'a>,
         prefix: String,
+        counted: usize,
     ) -> Result<(Self, Position), Error> {
         // The guard needs a confirmed session; starting now overlaps that latency.
         let session = queue.spec.client.hold_session();
         let connection = queue.spec.client.watch_state();
         // The list is requested right after the create, so it includes the new znode.
-        let planned = queue.spec.plan_named(prefix, queue.spec.naming.mode());
-        let create = planned.create_and_read(queue.spec, || queue.shared_names());
-        let (node, czxid, names) = create.await?;
+        let planned = queue
+            .spec
+            .plan_named(prefix.clone(), queue.spec.naming.mode());
+        let list = || shared_listing(queue.spec.client, queue.spec.path, Some(&prefix), counted);
+        let (node, czxid, listing) = planned.create_and_read(queue.spec, list).await?;
+        let listing = listing?;
         let Some(sequence) = queue.spec.naming.sequence(node.name()) else {
             let path = node.path().to_owned();
             return Err(Error::ForeignChild { path });
@@ -91,7 +99,9 @@ impl<'a> Waiter<'a> {
             connection,
             _session: session,
         };
-        let position = match waiter.position(names?).await? {
+        let position = match waiter.position(&listing).await? {
+            // The name was taken, so the listing was abridged for another znode.
+            _ if waiter.node.prefix() != prefix => waiter.refresh().await?,
             // The create was sent more than once.
             Position::Vanished => waiter.refresh().await?,
             position => position,
@@ -102,34 +112,32 @@ impl<'a> Waiter<'a> {
     /// Lists the contenders and returns this waiter's position.
     async fn refresh(&mut self) -> Result<Position, Error> {
         self.connection.mark_unchanged();
-        self.position(self.queue.shared_names().await?).await
+        let NodeSpec { client, path, .. } = self.queue.spec;
+        let listing = shared_listing(client, path, Some(self.node.prefix()), 1).await?;
+        self.position(&listing).await
     }
 
-    /// Returns this waiter's position among `contenders`.
-    async fn position(&self, contenders: Vec<(String, Child)>) -> Result<Position, Error> {
-        let mut ahead = Vec::new();
-        let mut present = false;
-        let own_name = self.node.name();
-        for (name, contender) in contenders {
-            if name == own_name {
-                present = true;
+    /// Returns this waiter's position in a listing.
+    async fn position(&self, listing: &Listing) -> Result<Position, Error> {
+        let conflicts = self
+            .queue
+            .view(listing)?
+            .conflicts_of(self.node.name(), self.sequence);
+        let Some(Conflicts {
+            mut ahead,
+            undecided,
+        }) = conflicts
+        else {
+            return Ok(Position::Vanished);
+        };
+        for (distance, name) in undecided {
+            if !self.is_younger_than(name).await? {
                 continue;
             }
-            let Child::Conflicting(sequence) = contender else {
-                continue;
-            };
-            let distance = sequence.distance_from(self.sequence);
-            let is_ambiguous = self.sequence.is_ambiguous() && sequence.is_ambiguous();
-            if distance > 0 && is_ambiguous && self.is_younger_than(&name).await? {
+            if distance > 0 {
                 return Ok(Position::Misplaced);
             }
-            if distance > 0 || (distance == 0 && !self.is_younger_than(&name).await?) {
-                continue;
-            }
             ahead.push((distance, name));
-        }
-        if !present {
-            return Ok(Position::Vanished);
         }
         let Some(((_, first), (_, nearest))) = ahead.iter().min().zip(ahead.iter().max()) else {
             return Ok(Position::First);

@@ -1,37 +1,57 @@
-//! Child listings shared by the waiters and cleanups of one session. Every listing contains every
-//! waiter, so thousands of tasks that list separately would transfer millions of names.
+//! Child listings shared by the waiters and cleanups of one session. For each listing, a server
+//! scans or even sends the whole queue, so separate listings would cost the square of its length.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use quorate_client::__private::Listing;
 use quorate_client::{Client, Error as ClientError, SessionId};
 use tokio::sync::watch;
 
 use crate::internal::paths::server_path;
 use crate::internal::requests::Requests;
+use crate::layout::abridgement;
 
 /// Up to this many concurrent requesters list separately, which has lower latency.
 const MAX_UNSHARED: usize = 8;
 
 /// The result of listing the children.
-type Names = Result<Arc<[String]>, ClientError>;
+type Names = Result<Arc<Listing>, ClientError>;
 
 /// A session and a server path. A listing fails with its session, so the next one must not share it.
 type Key = (Option<SessionId>, String);
 
-/// Lists the children of `path`, in a request that is sent after the first poll. Many concurrent
-/// callers share that request.
-pub(crate) async fn shared_names(client: &Client, path: &str) -> Names {
+/// Lists at least the children of `path` that the [`abridgement`] for `stem` and `count` selects, in
+/// a request that is sent after the first poll. Many concurrent callers share that request.
+pub(crate) async fn shared_listing(
+    client: &Client,
+    path: &str,
+    stem: Option<&str>,
+    count: usize,
+) -> Names {
     let session = client.session().map(|session| session.id());
     let registry = client.attachment::<Registry>();
     let listing = registry.listing((session, server_path(client, path)));
-    let requester = listing.register();
-    if requester.is_uncontended() {
-        return Requests::new(client).names(path).await.map(Arc::from);
+    let _requester = listing.register(Interest {
+        stem: stem.map(Arc::from),
+        count,
+    });
+    if listing.is_uncontended() {
+        let wanted = abridgement(Vec::from_iter(stem), count);
+        return Requests::new(client)
+            .listing(path, &wanted)
+            .await
+            .map(Arc::new);
     }
     listing.next(client, path).await
+}
+
+/// The children that one requester needs.
+#[derive(Debug, Clone)]
+struct Interest {
+    stem: Option<Arc<str>>,
+    count: usize,
 }
 
 /// The shared listings of one znode.
@@ -39,8 +59,7 @@ pub(crate) async fn shared_names(client: &Client, path: &str) -> Names {
 struct SharedListing {
     registry: Arc<Registry>,
     key: Key,
-    /// The number of current requesters.
-    requesters: AtomicUsize,
+    requesters: Mutex<BTreeMap<u64, Interest>>,
     shared: Mutex<Listings>,
     /// The latest shared listing, with its serial number.
     latest: watch::Sender<(u64, Names)>,
@@ -61,18 +80,14 @@ struct Listings {
 struct Registry(Mutex<HashMap<Key, Weak<SharedListing>>>);
 
 /// Counts as one requester until dropped.
-struct Requester(Arc<SharedListing>);
-
-impl Drop for Requester {
-    fn drop(&mut self) {
-        self.0.requesters.fetch_sub(1, Ordering::Relaxed);
-    }
+struct Requester<'a> {
+    listing: &'a SharedListing,
+    id: u64,
 }
 
-impl Requester {
-    /// Returns whether there are few enough requesters to list separately.
-    fn is_uncontended(&self) -> bool {
-        self.0.requesters.load(Ordering::Relaxed) <= MAX_UNSHARED
+impl Drop for Requester<'_> {
+    fn drop(&mut self) {
+        self.listing.requesters.lock().remove(&self.id);
     }
 }
 
@@ -85,7 +100,7 @@ impl Registry {
         let listing = Arc::new(SharedListing {
             registry: Arc::clone(self),
             key: key.clone(),
-            requesters: AtomicUsize::new(0),
+            requesters: Mutex::default(),
             shared: Mutex::default(),
             latest: watch::Sender::new((0, Ok(Arc::default()))),
         });
@@ -105,9 +120,28 @@ impl Drop for SharedListing {
 }
 
 impl SharedListing {
-    fn register(self: &Arc<Self>) -> Requester {
-        self.requesters.fetch_add(1, Ordering::Relaxed);
-        Requester(Arc::clone(self))
+    fn register(&self, interest: Interest) -> Requester<'_> {
+        let mut requesters = self.requesters.lock();
+        let id = requesters.last_key_value().map_or(0, |(last, _)| last + 1);
+        requesters.insert(id, interest);
+        Requester { listing: self, id }
+    }
+
+    /// Returns whether there are few enough requesters to list separately.
+    fn is_uncontended(&self) -> bool {
+        self.requesters.lock().len() <= MAX_UNSHARED
+    }
+
+    /// Lists the children that any current requester needs.
+    async fn list_for_all(&self, client: &Client, path: &str) -> Names {
+        let interests: Vec<_> = self.requesters.lock().values().cloned().collect();
+        let stems = interests.iter().filter_map(|it| it.stem.as_deref());
+        let count = interests.iter().map(|it| it.count).max();
+        let wanted = abridgement(stems.collect(), count.unwrap_or(0));
+        Requests::new(client)
+            .listing(path, &wanted)
+            .await
+            .map(Arc::new)
     }
 
     /// Returns a listing that was requested after this call, shared with concurrent callers.
@@ -130,7 +164,7 @@ impl SharedListing {
     async fn send(&self, client: &Client, path: &str) {
         let mut number = self.shared.lock().sent;
         loop {
-            let names = Requests::new(client).names(path).await.map(Arc::from);
+            let names = self.list_for_all(client, path).await;
             drop(self.latest.send_replace((number, names)));
             let next = self.shared.lock().on_reply();
             match next {

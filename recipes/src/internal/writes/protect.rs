@@ -13,7 +13,7 @@ use tracing::debug;
 
 use crate::internal::paths::{join, server_path};
 use crate::internal::reads::node_watch::NodeWatch;
-use crate::internal::reads::shared_listing::shared_names;
+use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::env::unique;
@@ -385,6 +385,11 @@ impl Protected {
         self.existence = Existence::No;
     }
 
+    /// Returns the name as it was planned, without the sequence number that a server appends.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Returns the name.
     pub(crate) fn name(&self) -> &str {
         self.path().rsplit('/').next().unwrap_or_default()
@@ -519,13 +524,12 @@ async fn search_marked(client: &Client, path: String, mark: &[u8]) -> Result<Sea
 /// Returns the children of `parent` whose names start with `prefix`, after fencing earlier
 /// requests.
 async fn named(client: &Client, parent: &str, prefix: &str) -> Result<Vec<String>, Error> {
-    let listed = fenced(client, || shared_names(client, parent)).await?;
-    let names = listed.unwrap_or_default();
-    Ok(names
-        .iter()
-        .filter(|name| name.starts_with(prefix))
-        .cloned()
-        .collect())
+    // The name of a downgraded reader already ends with its sequence number.
+    let stem = prefix.trim_end_matches(|c: char| c.is_ascii_digit());
+    let listed = fenced(client, || shared_listing(client, parent, Some(stem), 0)).await?;
+    let listing = listed.unwrap_or_default();
+    let own = listing.names().filter(|name| name.starts_with(prefix));
+    Ok(own.map(str::to_owned).collect())
 }
 
 /// Sends `read` after fencing earlier requests. Returns `None` if the znode does not exist.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::MutexGuard;
+use quorate_proto::abridgement::{ABRIDGED, Abridgement};
+use quorate_proto::jute::Decode;
 use quorate_proto::jute::{DecodeError, Encode, Reader};
 use quorate_proto::{
     AddWatchMode, ClientInfo, ErrorCode, ErrorResponse, EventType, Extensions,
@@ -28,17 +30,21 @@ use crate::watches::Watches;
 const SHARED_DATA_BYTES: usize = 64 << 10;
 /// The listing of at least this many children is shared too.
 const SHARED_CHILDREN: usize = 1024;
+/// The listing of more children than this is not abridged, because the scan blocks all writes.
+const MAX_SCANNED_CHILDREN: usize = 65_536;
 /// Any other response of at least this size is moved out of the connection's private buffer, whose
 /// limits are meant for watch events.
 const DETACHED_BYTES: usize = 1 << 20;
 /// An ACL check is cheap up to this many pairs of an entry and an identity.
 const CHEAP_ACL_COMPARISONS: usize = 64;
+/// A scan is cheap up to this many children.
+const CHEAP_SCAN: usize = 64;
 
 /// The result of a read that has appended its body, or returns it to be sent from shared memory.
 type Body = Result<Option<Arc<SharedBody>>, ErrorCode>;
 
 /// Appends the response, preceded by any events that the request triggers. Returns true if the
-/// request may have spent long on ACL checks.
+/// request may have spent long on ACL checks or a scan.
 pub(crate) fn respond(
     service: &Service,
     mut tree: &Tree,
@@ -65,6 +71,7 @@ pub(crate) fn respond(
         tree,
         request,
         acl_entries: Cell::new(0),
+        scanned_children: Cell::new(0),
     };
     let frame_start = out.len();
     let shared = frame::write(out, |out| {
@@ -93,6 +100,7 @@ pub(crate) fn respond(
         output.extend_frame(frame_start, body);
     }
     handler.acl_entries.get() * request.ids.len() > CHEAP_ACL_COMPARISONS
+        || handler.scanned_children.get() > CHEAP_SCAN
 }
 
 /// Estimates how many bytes the response to a read would add to the server's buffers.
@@ -178,6 +186,8 @@ struct ReadHandler<'a> {
     request: &'a ReadRequest<'a>,
     /// The length of the ACL that the read has checked.
     acl_entries: Cell<usize>,
+    /// The number of children that the read has scanned.
+    scanned_children: Cell<usize>,
 }
 
 impl<'a> ReadHandler<'a> {
@@ -280,11 +290,16 @@ impl<'a> ReadHandler<'a> {
         Ok(None)
     }
 
+    /// Returns what follows the `path` and the watch flag of the request.
+    fn extension_fields(&self, path: &str) -> &[u8] {
+        let start = size_of::<i32>() + path.len() + 1;
+        self.request.body.get(start..).unwrap_or_default()
+    }
+
     /// Subscribes the connection's watch on `path` to values, if the number of such a feature follows
     /// the request's path and watch flag (spec: extensions, section 7).
     fn subscribe_to_values(&self, path: &str) {
-        let rest = self.request.body.get(size_of::<i32>() + path.len() + 1..);
-        let feature = rest.and_then(|rest| rest.try_into().ok());
+        let feature = self.extension_fields(path).try_into().ok();
         let kind = match feature.map(i32::from_be_bytes) {
             Some(Extensions::NEXT_VALUE) => WatcherType::Data,
             Some(Extensions::VALUES) => WatcherType::Persistent,
@@ -316,7 +331,7 @@ impl<'a> ReadHandler<'a> {
         let features = self.service.replay.features() | confirms;
         (features != 0).then_some(Extensions {
             version: 1,
-            features: features | Extensions::VALUES | Extensions::NEXT_VALUE,
+            features: features | Extensions::VALUES | Extensions::NEXT_VALUE | ABRIDGED,
         })
     }
 
@@ -343,17 +358,33 @@ impl<'a> ReadHandler<'a> {
         if watch {
             self.watch(|watches, id, sink| watches.watch_children(id, sink, path))?;
         }
+        let abridged = self.abridged_children(path, node);
         let encode = |out: &mut Vec<u8>| {
-            self.tree.encode_children(node, out);
+            match &abridged {
+                Some(names) => names.encode(out),
+                None => self.tree.encode_children(node, out),
+            }
             if self.request.op == OpCode::GetChildren2 {
                 node.stat().encode(out);
             }
         };
-        if node.child_count() >= SHARED_CHILDREN {
+        if abridged.is_none() && node.child_count() >= SHARED_CHILDREN {
             return Ok(Some(self.share(node, encode)));
         }
         encode(out);
         Ok(None)
+    }
+
+    /// Returns the children that the request selects; `None` if all must be listed (spec: extensions,
+    /// section 8).
+    fn abridged_children(&self, path: &str, node: &'a Node) -> Option<Vec<&'a [u8]>> {
+        let abridgement = Abridgement::from_slice(self.extension_fields(path)).ok()?;
+        let children = node.child_count();
+        if children <= abridgement.count || children > MAX_SCANNED_CHILDREN {
+            return None;
+        }
+        self.scanned_children.set(children);
+        abridgement.select(self.tree.raw_child_names(node))
     }
 
     fn get_acl(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {

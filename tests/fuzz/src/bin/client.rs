@@ -2,6 +2,8 @@
 #![no_main]
 
 use quorate_fuzz::round_trip;
+use quorate_proto::abridgement::Abridgement;
+use quorate_proto::jute::{Decode, Encode, Reader};
 use quorate_proto::{OpCode, SessionId, frame, path};
 use quorate_server::tree::Tree;
 use quorate_server::txn::{Preparer, Requester, Rules, ServerWrite};
@@ -16,12 +18,26 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     round_trip!(input, ConnectResponse, ReplyHeader, WatcherEvent);
     round_trip!(input, MultiResponse, GetAclResponse, GetChildren2Response);
     round_trip!(input, GetEphemeralsResponse, WhoAmIResponse);
+    abridge(input);
     if let [selector, body @ ..] = input
         && let Some(op) = WRITES.get(usize::from(*selector))
     {
         prepare(*op, body);
     }
 });
+
+/// Decodes an abridgement, and applies it to the names in the rest of the input.
+fn abridge(input: &[u8]) {
+    let mut reader = Reader::new(input);
+    let Ok(request) = reader.read::<Abridgement<'_>>() else {
+        return;
+    };
+    assert_eq!(Abridgement::from_slice(&request.to_vec()).unwrap(), request);
+    let names = reader.remaining().split(|byte| *byte == b'/');
+    if let Some(selected) = request.select(names.clone()) {
+        assert!(selected.len() <= names.count());
+    }
+}
 
 const WRITES: [OpCode; 8] = [
     OpCode::Create,
