@@ -1,5 +1,6 @@
 //! The members of a double barrier's round, and the report of which ones finished.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use quorate_proto::recipes::names::OWN_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, UnreadableResult};
-use crate::payload::{Json, Payload, decode, encode};
+use crate::payload::{Json, decode, encode};
 
 /// The outcome of a [`DoubleBarrier`](crate::DoubleBarrier) round, returned by
 /// [`Inside::leave`](crate::Inside::leave).
@@ -28,30 +29,38 @@ pub struct Departures {
 
 /// The data of a report.
 #[derive(Default, Serialize, Deserialize)]
-struct Stored {
-    finished: Labels,
-    lost: Labels,
+struct Stored<'a> {
+    #[serde(borrow)]
+    finished: Labels<'a>,
+    #[serde(borrow)]
+    lost: Labels<'a>,
 }
 
 /// A list of labels. Every member reads it, so it omits the prefix that most names share.
 #[derive(Default, Serialize, Deserialize)]
-struct Labels {
+struct Labels<'a> {
     whole: Vec<String>,
-    suffixes: Vec<String>,
+    #[serde(borrow)]
+    suffixes: Vec<Suffix<'a>>,
 }
 
-impl Labels {
-    fn push(&mut self, label: &str) {
+/// Borrows from the report, which a bare `Cow` in a list would not.
+#[derive(Serialize, Deserialize)]
+struct Suffix<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'a> Labels<'a> {
+    fn push(&mut self, label: &'a str) {
         match label.strip_prefix(OWN_PREFIX) {
-            Some(suffix) => self.suffixes.push(suffix.to_owned()),
+            Some(suffix) => self.suffixes.push(Suffix(suffix.into())),
             None => self.whole.push(label.to_owned()),
         }
     }
 
     fn into_sorted(self) -> Vec<String> {
         let mut labels = self.whole;
-        labels.extend(self.suffixes.iter().map(|it| format!("{OWN_PREFIX}{it}")));
-        labels.sort_unstable();
+        labels.extend(self.suffixes.iter().map(|it| [OWN_PREFIX, &it.0].concat()));
+        // This merges the two sorted runs in linear time. Earlier releases store them unsorted.
+        labels.sort();
         labels
     }
 }
@@ -69,8 +78,9 @@ impl Departures {
                           `leave_without_report` tolerates";
             return Err(unreadable(reason.to_owned()));
         };
-        let stored = Json::<Stored>::decode(&data).map_err(|reason| unreadable(reason.to_string()));
-        let Json(Stored { finished, lost }) = stored?;
+        let text = str::from_utf8(&data).map_err(|reason| unreadable(reason.to_string()))?;
+        let stored = serde_json::from_str(text).map_err(|reason| unreadable(reason.to_string()));
+        let Stored { finished, lost } = stored?;
         Ok(Departures {
             finished: finished.into_sorted(),
             lost: lost.into_sorted(),
@@ -120,13 +130,19 @@ impl Roster {
     /// Encodes the report at `path`, given the names of the members that have finished.
     pub(super) fn report(&self, path: &str, finished: &BTreeSet<String>) -> Result<Vec<u8>, Error> {
         let mut report = Stored::default();
-        for (name, label) in &self.0 {
+        // Sorting once here saves every reader that work.
+        let mut members = Vec::from_iter(&self.0);
+        members.sort_by_key(|(_, label)| *label);
+        for (name, label) in members {
             if finished.contains(name) {
                 report.finished.push(label);
             } else {
                 report.lost.push(label);
             }
         }
-        encode(path, &Json(report))
+        serde_json::to_vec(&report).map_err(|reason| Error::Payload {
+            path: path.to_owned(),
+            reason: Arc::new(reason),
+        })
     }
 }
