@@ -66,8 +66,9 @@ use crate::internal::writes::cleanup::Cleanup;
 ///
 /// A member sends five or six requests to enter, and six to leave. One member reads all others to
 /// open the round, and one to close it. So does each late arrival, whose record stays until the round
-/// ends. The report of [`leave`](Inside::leave) grows with the number of members;
-/// [`leave_without_report`](Inside::leave_without_report) does not read it. The members that open a
+/// ends. With [`leave`](Inside::leave), every member reads a report that has about 30 bytes for each
+/// member, or its data. A round of 5,000 thus transfers about 800 MB, which
+/// [`leave_without_report`](Inside::leave_without_report) avoids. The members that open a
 /// round must fit in one request: about 13,000 by default, or half as many beside another library.
 ///
 /// # Failures
@@ -152,7 +153,8 @@ impl DoubleBarrier {
         })
     }
 
-    /// Like [`enter`](Self::enter), but times out after `time`.
+    /// Like [`enter`](Self::enter), but times out after `time`. Use one long timeout: members that
+    /// retry a short one may never all be present together.
     ///
     /// # Errors
     ///

@@ -123,7 +123,8 @@ impl Lock {
     }
 
     /// Like [`acquire`](Self::acquire), but times out after `time`. Even a timeout of zero acquires a
-    /// free lock; see [timeouts](crate#timeouts).
+    /// free lock, and so does a waiter that proves to be first when its time is up. The call can
+    /// therefore end slightly late; see [timeouts](crate#timeouts).
     ///
     /// # Examples
     ///

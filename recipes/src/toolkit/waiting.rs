@@ -110,6 +110,7 @@ impl Requests<'_> {
     /// An attempt that is still running after both `time` and one second is cancelled, even during
     /// a write or the work of [`Lock::run`](crate::Lock::run). To limit only the wait for a lock,
     /// put the acquisition in `attempt`, and [run](crate::Guard::run) the work on its guard.
+    /// An acquisition leaves its queue when the time is up, and has up to one more second for that.
     ///
     /// # Examples
     ///
