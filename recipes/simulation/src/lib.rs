@@ -13,11 +13,11 @@
 //!
 //! ```toml
 //! [dependencies]
-//! quorate-recipes = "0.4"
+//! quorate-recipes = "0.7"
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //!
 //! [dev-dependencies]
-//! quorate-simulation = "0.4"
+//! quorate-simulation = "0.7"
 //!
 //! # Without this, each seed takes a few tenths of a second. The first build takes longer with it.
 //! [profile.dev.package."*"]

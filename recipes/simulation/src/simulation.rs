@@ -1,5 +1,6 @@
 //! Runs a test under many seeds, and shrinks and reports a failing one.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::env;
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -93,9 +94,10 @@ impl Simulation {
     ///
     /// Panics if a seed fails. The message shows the violation, a minimal set of faults that causes
     /// it, the end of the trace, and the command that replays the seed. Also panics if two runs of
-    /// a seed differ.
+    /// a seed differ, or if it is called from async code, as in a `#[tokio::test]`.
     #[track_caller]
     pub fn check(&self, test: impl Fn(&mut Setup)) {
+        assert_can_block();
         let only = variable("QUORATE_SEED");
         let seeds = match only {
             Some(seed) => seed..seed.saturating_add(1),
@@ -264,4 +266,18 @@ fn report(seed: u64, plan: &Plan, fewest: &Plan, outcome: &Outcome, lines: usize
         test.unwrap_or_default()
     );
     text
+}
+
+/// Panics with advice in async code, where a simulation could not run its own runtime.
+#[track_caller]
+fn assert_can_block() {
+    // `spawn_blocking` has a current runtime too, but may block. Only an attempt tells them apart.
+    let can_block = tokio::runtime::Handle::try_current().map_or(true, |runtime| {
+        catch_unwind(AssertUnwindSafe(|| runtime.block_on(async {}))).is_ok()
+    });
+    assert!(
+        can_block,
+        "cannot run a simulation in async code, because it has its own runtime; \
+         use `#[test]` instead of `#[tokio::test]`"
+    );
 }

@@ -184,3 +184,16 @@ fn faults_are_limited_to_the_selected_kinds() {
         .faults([FaultKind::Depose])
         .check(|sim| outlive(sim, 3));
 }
+
+#[tokio::test]
+#[should_panic(expected = "use `#[test]` instead of `#[tokio::test]`")]
+async fn simulation_in_async_code_names_the_remedy() {
+    Simulation::new().seeds(1).check(|_| {});
+}
+
+#[tokio::test]
+async fn simulation_runs_on_a_blocking_thread() {
+    let simulation = Simulation::new().seeds(1).faults([FaultKind::Depose]);
+    let check = move || simulation.check(|sim| outlive(sim, 1));
+    tokio::task::spawn_blocking(check).await.expect("no panic");
+}
