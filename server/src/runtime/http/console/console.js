@@ -72,8 +72,8 @@ async function arrive(view) {
       link.removeAttribute('aria-current');
     }
   }
-  const { server } = await ask('ensemble').catch(() => ({ server: { mode: '' } }));
-  element('summary').textContent = server.id ? `server ${server.id}, ${server.mode}` : server.mode;
+  const { server } = await ask('ensemble').catch(() => ({ server: { id: 0 } }));
+  element('summary').textContent = server.id ? `server ${server.id}` : '';
 }
 
 /** Scrolls the outline to the selected znode, if that is out of sight. */
