@@ -10,12 +10,18 @@ use quorate_examples::Failure;
 use quorate_recipes::{Client, CreateMode, Election, Error, Leadership, Replica, Security};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
+use tracing_subscriber::filter::LevelFilter;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
 #[tokio::main]
 pub(crate) async fn run(id: u8, members: &[String], home: &Path) -> Result<(), Failure> {
     let terminated = end_of_input();
+    // The demo's kills cause warnings, which would bury its own output.
+    tracing_subscriber::fmt()
+        .with_max_level(LevelFilter::ERROR)
+        .with_writer(io::stderr)
+        .init();
     let data_dir = home.join(format!("replica-{id}"));
     // The demo listens only on loopback addresses. All its replicas share a host.
     let builder = Replica::builder(members, data_dir, Security::none())

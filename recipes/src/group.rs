@@ -432,6 +432,8 @@ impl<T: Payload> Membership<T> {
 
     /// Leaves the group, and waits until the change is visible to other clients.
     ///
+    /// If no server responds, this eventually returns `Ok`, so that a shutdown can continue.
+    ///
     /// # Errors
     ///
     /// [`Error::Client`] if a server rejects the request.

@@ -1,8 +1,14 @@
 //! A guide to using the recipes in production.
 //!
-//! The [table of recipes](crate#recipes) links to the reference of each, and
+//! The [list of recipes](crate#recipes) links to the reference of each, and
 //! [`Guard`](crate::Guard) describes loss and fencing in detail.
-// The manual includes the same chapters, so they cannot contain rustdoc links.
+//!
+// The chapters link to each other's files. These definitions come first, so in rustdoc they win.
+//! [Using the recipes]: #using-the-recipes
+//! [session file]: #failover-after-a-crash
+//! [session timeout]: #choosing-the-session-timeout
+//! [simulation]: #deterministic-simulation
+//! [timeline]: #timeline-of-a-guard
 //!
 #![doc = include_str!("guide/choosing.md")]
 //!
@@ -16,7 +22,7 @@
 //!
 #![doc = include_str!("guide/workers.md")]
 //!
-#![doc = include_str!("guide/testing.md")]
+// These examples need the simulator, which depends on this crate. `quorate-guide-tests` runs them.
+#![cfg_attr(not(doctest), doc = include_str!("guide/testing.md"))]
 //!
-// `quorate-system-tests` runs its example, which needs the simulator that depends on this crate.
 #![cfg_attr(not(doctest), doc = include_str!("guide/own_recipe.md"))]

@@ -233,6 +233,7 @@ impl Job {
     }
 
     /// Like [`every`](Self::every), but for an async closure that keeps state between its runs.
+    /// Inside `tokio::spawn`, the closure must own its captures.
     pub async fn every_mut(&self, interval: Duration, work: impl AsyncFnMut(JobRun)) -> Error {
         // Runs never overlap; the mutex only lends the closure to each of them.
         let work = &Mutex::new(work);

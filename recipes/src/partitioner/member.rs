@@ -196,6 +196,8 @@ impl Share {
     /// A guard that is still in use is [revoked](Guard::revoked), and stays valid so that work in
     /// progress can finish. Its item moves when it is dropped; this method does not wait for that.
     ///
+    /// If no server responds, this eventually returns `Ok`, so that a shutdown can continue.
+    ///
     /// # Errors
     ///
     /// [`Error::Client`] if a server rejects the request.

@@ -6,16 +6,6 @@
     reason = "support of tests: a step that fails is a test that fails, and says where"
 )]
 
-// Compiles and runs the examples of the project's README.
-#[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct Readme;
-
-// Runs the simulation test of the guide's chapter on writing a recipe.
-#[cfg(doctest)]
-#[doc = include_str!("../../../recipes/src/guide/own_recipe.md")]
-struct OwnRecipe;
-
 pub mod differential;
 pub mod foreign;
 pub mod history;

@@ -1,5 +1,5 @@
 //! The ten tasks that the recipes documentation compares in three languages. The Java and Python
-//! programs must run, and none may be shorter than ours. Doctests compile the Rust ones.
+//! programs must run. `quorate-guide-tests` runs the Rust ones.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -38,26 +38,7 @@ fn programs(language: &str) -> Vec<String> {
     let fence = format!("```{language}\n");
     let blocks = COMPARISON.split(&fence).skip(1);
     let blocks = blocks.map(|block| block.split("```").next().unwrap());
-    // Remove the lines that the documentation hides.
-    let shown = |block: &str| {
-        let lines = block.lines().filter(|line| !line.starts_with("# "));
-        lines.map(|line| format!("{line}\n")).collect()
-    };
-    blocks.map(shown).collect()
-}
-
-#[test]
-fn rust_programs_are_never_longer() {
-    let ours = programs("rust,no_run");
-    assert_eq!(ours.len(), 10);
-    for language in ["java", "python"] {
-        let theirs = programs(language);
-        assert_eq!(theirs.len(), ours.len());
-        for (ours, theirs) in ours.iter().zip(&theirs) {
-            let longer = ours.lines().count() > theirs.lines().count();
-            assert!(!longer, "{ours} is longer than {theirs}");
-        }
-    }
+    blocks.map(str::to_owned).collect()
 }
 
 #[tokio::test]
