@@ -1,8 +1,8 @@
 //! Runs a test under many seeds, and shrinks and reports a failing one.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::env;
 use std::fmt::Write as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
