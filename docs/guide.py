@@ -1,25 +1,53 @@
-"""An mdBook preprocessor that places the guide of the recipes crate inside the book.
+"""An mdBook preprocessor that places the pages of the crates inside the book.
 
-Pages link to the guide's own files, so that the links work on a Git host. These files are outside
-the book's directory, and mdBook would write their HTML outside its output directory.
+Pages link to each other's files, so that the links work on a Git host. Some of these files are
+outside the book's directory, and mdBook would write their HTML outside its output directory.
 """
 
 import json
+import posixpath
+import re
 import sys
 from typing import Any
 
-SOURCE = "../recipes/src/guide/"
-IN_BOOK = "guide/"
+# Prefixes of paths in the repository, and their replacements in the book.
+PLACES = {
+    "docs/README.md": "index.md",
+    "docs/": "",
+    "recipes/src/guide/": "guide/",
+    "client/cli/README.md": "manual/shell.md",
+    "server/packaging/README.md": "manual/packaging.md",
+}
+LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+
+
+def in_book(path: str) -> str:
+    """Returns the place in the book of a path that is relative to `docs`."""
+    path = posixpath.normpath(posixpath.join("docs", path))
+    for prefix, place in PLACES.items():
+        if path.startswith(prefix):
+            return place + path.removeprefix(prefix)
+    sys.exit(f"{path} is not in the book")
+
+
+def relink(source: str, content: str) -> str:
+    """Updates the links of the page `source`."""
+
+    def moved(link: re.Match[str]) -> str:
+        target = in_book(posixpath.join(posixpath.dirname(source), link[0]))
+        return posixpath.relpath(target, posixpath.dirname(in_book(source)) or ".")
+
+    return LINK.sub(moved, content)
 
 
 def relocate(items: list[Any]) -> None:
-    """Moves the guide's chapters to `IN_BOOK`, and updates the links to them."""
+    """Moves the chapters to their places, and updates their links."""
     for item in items:
         if "Chapter" not in item:
             continue
         chapter = item["Chapter"]
-        chapter["path"] = chapter["path"].replace(SOURCE, IN_BOOK)
-        chapter["content"] = chapter["content"].replace(SOURCE, IN_BOOK)
+        chapter["path"] = in_book(chapter["source_path"])
+        chapter["content"] = relink(chapter["source_path"], chapter["content"])
         relocate(chapter["sub_items"])
 
 

@@ -16,7 +16,7 @@ _BROKERS = {1: "localhost:9091", 2: "localhost:9092", 3: "localhost:9093"}
 _BOOTSTRAP = ",".join(_BROKERS.values())
 _EPHEMERALS = ("/brokers/ids/", "/controller")
 _WHAT = (
-    "Three brokers in ZooKeeper mode: [migration](manual/migration-kafka.md), a controller "
+    "Three brokers in ZooKeeper mode: [migration](manual/migration.md#kafka), a controller "
     "failover and a rollback, under load"
 )
 

@@ -19,7 +19,7 @@ _HERE = Path(__file__).parent
 _POM = _HERE / "pom.xml"
 _PORTS = (8983, 8984)
 _WHAT = (
-    "Two SolrCloud nodes: [migration](manual/migration-solr.md), a shard leader failover and a "
+    "Two SolrCloud nodes: [migration](manual/migration.md#solr), a shard leader failover and a "
     "rollback, under load; the ZK Status page with healthy, stopped and isolated servers"
 )
 

@@ -145,7 +145,7 @@ fn missing<'a>(expected: &'a str, printed: &str) -> Option<&'a str> {
 
 #[test]
 fn manual_commands_work_in_sequence() {
-    // The quick start lists these as prerequisites.
+    // The pages on security and monitoring use these.
     for (program, argument) in [("openssl", "version"), ("curl", "--version")] {
         if or_skip(program, Command::new(program).arg(argument).output()).is_none() {
             return;

@@ -50,7 +50,7 @@ procedures! {
     "recovery", "Server of another ensemble" => server_of_another_ensemble,
     "recovery", "Member with a newer epoch" => member_with_a_newer_epoch,
     "recovery", "Replaced data" => replaced_data,
-    "maintenance", "Restoring host by host" => restoring_host_by_host,
+    "backup", "Restoring host by host" => restoring_host_by_host,
     "maintenance", "Growing a standalone server" => growing_a_standalone_server,
     "maintenance", "Adding a server without reconfig" => adding_a_server,
     "maintenance", "Moving or copying an ensemble" => moving_an_ensemble,
@@ -125,14 +125,15 @@ impl Hosts {
         }
     }
 
-    /// Follows steps 4 to 6 of "Majority of disks lost", with the file `backup` of server 3.
-    fn restore_everywhere(&self, procedure: &mut Procedure) {
+    /// Follows steps 3 to 5 of "Restoring host by host", with the file `backup` of server 3.
+    fn restore_everywhere(&self) {
+        let mut procedure = Procedure::find("backup", "Restoring host by host");
         self.on(&[1, 2], "cp ../server-3/backup backup");
-        let first = self.run(1, procedure.block(3));
+        let first = self.run(1, procedure.block(1));
         let (_, rest) = first.ends_with(0).out.split_once("--epoch ").unwrap();
         procedure.substitute("499231", rest.split(',').next().unwrap());
-        self.on(&[2, 3], procedure.block(4));
-        self.on(&self.ids, procedure.block(5));
+        self.on(&[2, 3], procedure.block(2));
+        self.on(&self.ids, procedure.block(3));
     }
 
     /// Follows "Lost quorum" on `survivors`, and creates `/after` there.
@@ -309,13 +310,13 @@ fn majority_of_disks_lost(procedure: &mut Procedure) {
         .has("zxid=0x")
         .has("epoch=");
     hosts.on(&[3], procedure.block(2));
-    hosts.restore_everywhere(procedure);
-    hosts.confirm(&hosts.ids, procedure.block(6), "before");
+    hosts.restore_everywhere();
+    hosts.confirm(&hosts.ids, procedure.block(3), "before");
     drop(hosts);
 
     let hosts = with_two_disks_lost();
     hosts
-        .run_in(&hosts.root, 1, procedure.block(7))
+        .run_in(&hosts.root, 1, procedure.block(4))
         .ends_with(0);
     hosts.assert_have(&[1, 2, 3], "/before");
 }
@@ -336,7 +337,7 @@ fn empty_ensemble(procedure: &mut Procedure) {
 
     hosts.on(&[3, 1, 2], procedure.block(0));
     hosts.run(3, procedure.block(1)).ends_with(0).has("before");
-    hosts.restore_everywhere(&mut Procedure::find("recovery", "Majority of disks lost"));
+    hosts.restore_everywhere();
     hosts.confirm(&hosts.ids, procedure.block(2), "before");
     hosts.assert_have(&hosts.ids, "/last");
     assert!(!hosts.has(1, "/stray"));

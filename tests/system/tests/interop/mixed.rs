@@ -111,7 +111,7 @@ fn commands() -> [Vec<String>; 2] {
     let blocks = page.split("```sh,no_run\n").skip(1);
     let blocks: Vec<Vec<String>> = blocks
         .map(|block| block.split_once("```").unwrap().0)
-        .filter(|commands| !commands.contains("systemctl"))
+        .filter(|commands| commands.contains("zkServer.sh"))
         .map(|commands| commands.lines().map(str::to_owned).collect())
         .collect();
     blocks.try_into().expect("two blocks: there, and back")
