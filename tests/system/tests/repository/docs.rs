@@ -267,3 +267,15 @@ fn ci_runs_the_test_command_of_the_readme() {
     let gate = gate.replace(" --locked", "");
     assert!(commands.iter().all(|command| gate.contains(command)));
 }
+
+#[test]
+fn pages_with_rust_examples_are_tested() {
+    let tested = fs::read_to_string(root().join("tests/guide/build.rs")).unwrap();
+    for (path, page) in texts(&root(), "md") {
+        let path = path.strip_prefix(root()).unwrap();
+        assert!(
+            !page.contains("\n```rust") || tested.contains(&format!("{path:?}")),
+            "tests/guide/build.rs lacks {path:?}"
+        );
+    }
+}

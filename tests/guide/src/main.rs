@@ -1,0 +1,38 @@
+//! Runs the example that the variable `EXAMPLE` names by its heading. All share one binary, which
+//! compiles much faster than one for each.
+#![allow(clippy::print_stdout, reason = "the examples print their progress")]
+
+use std::process::{ExitCode, Termination};
+
+macro_rules! programs {
+    ($($page:literal: $($heading:ident),+;)+) => {
+        $($(mod $heading {
+            include!(concat!(env!("OUT_DIR"), "/", $page, "/", stringify!($heading), ".rs"));
+
+            pub(crate) fn start() -> impl std::process::Termination {
+                main()
+            }
+        })+)+
+
+        fn main() -> ExitCode {
+            match std::env::var("EXAMPLE").as_deref() {
+                $($(Ok(stringify!($heading)) => $heading::start().report(),)+)+
+                other => panic!("EXAMPLE names no example: {other:?}"),
+            }
+        }
+    };
+}
+
+programs! {
+    "choosing": synchronous_programs;
+    "client": quorate_client, rolling_restarts;
+    "embedding": embedding_the_ensemble;
+    "quick_start": write_a_program;
+    "readme": your_first_lock;
+    "recipes": quorate_recipes;
+    "security": connect_from_rust;
+    "service": writing_a_service, session_expiry;
+    "tasks": running_the_examples, lock, running_a_migration_once, blocking_work, read_write_lock,
+        barrier, double_barrier, election, group, config, semaphore, queue, scheduled_job;
+    "workers": masters_and_workers;
+}

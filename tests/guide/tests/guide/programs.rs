@@ -1,0 +1,253 @@
+//! The programs do what their pages say, also when a participant is killed or stopped.
+
+use std::process::Command;
+
+use quorate_recipes::{Barrier, Config};
+use quorate_testkit::ports::free_port;
+use quorate_testkit::process::Home;
+use quorate_testkit::program::CommandOutput;
+use quorate_testkit::{manual, or_skip};
+use rustix::process::Signal;
+
+use crate::lab::{Lab, Program};
+
+#[test]
+fn short_programs_succeed() {
+    let lab = Lab::new();
+    for heading in [
+        "quorate_recipes",
+        "rolling_restarts",
+        "running_the_examples",
+        "session_expiry",
+        "synchronous_programs",
+        "your_first_lock",
+    ] {
+        lab.start(heading, heading).exits_with(0);
+    }
+}
+
+#[test]
+fn client_reports_a_change() {
+    let lab = Lab::new();
+    let program = lab.start("quorate_client", "a").prints("in version 0");
+    let client = lab.client();
+    client
+        .block_on(client.set_data("/motd", "bye", None))
+        .unwrap();
+    program.exits_with(0);
+}
+
+/// Starts a holder of `path`, which prints `work`, and a waiter.
+fn contenders(lab: &Lab, heading: &str, path: &str, work: &str) -> (Program, Program) {
+    let holder = lab.start(heading, "a").prints(work);
+    let waiter = lab.start(heading, "b");
+    lab.await_children(path, 2);
+    assert!(!waiter.has_printed(work));
+    (holder, waiter)
+}
+
+#[test]
+fn quick_start_has_a_holder_and_a_waiter() {
+    contenders(
+        &Lab::new(),
+        "write_a_program",
+        "/locks/report",
+        "holds the lock",
+    );
+}
+
+#[test]
+fn lock_passes_on_after_a_kill() {
+    let lab = Lab::new();
+    lab.start("lock", "a").prints("sending").kill();
+    lab.start("lock", "b").prints("sending").stop();
+}
+
+#[test]
+fn interrupted_migration_is_repeated() {
+    let lab = Lab::new();
+    lab.start("running_a_migration_once", "a")
+        .prints("migrating")
+        .stop();
+    lab.start("running_a_migration_once", "b")
+        .prints("migrating")
+        .exits_with(0);
+}
+
+#[test]
+fn blocking_work_keeps_its_lock_after_sigterm() {
+    let lab = Lab::new();
+    let holder = lab.start("blocking_work", "a").prints("writing page 1");
+    holder.signal(Signal::TERM);
+    let _next = lab.start("blocking_work", "b").prints("writing page 1");
+    assert!(holder.has_printed("wrote page 1"));
+    holder.exits_with(0);
+}
+
+#[test]
+fn readers_proceed_after_the_writer_is_killed() {
+    let lab = Lab::new();
+    lab.start("read_write_lock", "indexer")
+        .prints("rebuilding")
+        .kill();
+    let readers = ["a", "b"].map(|name| lab.start("read_write_lock", name));
+    let _readers = readers.map(|reader| reader.prints("searching"));
+    lab.await_children("/locks/index", 2);
+}
+
+#[test]
+fn barrier_stays_closed_if_the_loader_is_killed() {
+    let lab = Lab::new();
+    lab.start("barrier", "setup").exits_with(0);
+    let worker = lab.start("barrier", "a");
+    lab.start("barrier", "loader").prints("loading").kill();
+    let client = lab.client();
+    assert!(
+        client
+            .block_on(Barrier::new(&client, "/barriers/input").is_closed())
+            .unwrap()
+    );
+    assert!(!worker.has_printed("processing"));
+    lab.start("barrier", "loader").exits_with(0);
+    worker.prints("processing").exits_with(0);
+}
+
+#[test]
+fn double_barrier_reports_a_killed_member() {
+    let lab = Lab::new();
+    let [a, b, c] = ["a", "b", "c"].map(|name| lab.start("double_barrier", name));
+    c.prints("exporting").kill();
+    for member in [a, b] {
+        member.prints("lacks the parts of c").exits_with(1);
+    }
+}
+
+#[test]
+fn election_replaces_a_killed_primary() {
+    let lab = Lab::new();
+    let (leader, standby) = contenders(&lab, "election", "/database/election", "serving");
+    leader.kill();
+    standby.prints("serving").stop();
+    let client = lab.client();
+    let primary = Config::<String>::new(&client, "/database/primary");
+    assert_eq!(client.block_on(primary.get()).unwrap().unwrap().value, "b");
+}
+
+#[test]
+fn group_drops_a_killed_member() {
+    let lab = Lab::new();
+    let a = lab.start("group", "a").prints(r#"["a:8080"]"#);
+    let b = lab.start("group", "b").prints(r#"["a:8080", "b:8080"]"#);
+    a.kill();
+    b.prints(r#"["b:8080"]"#).stop();
+}
+
+#[test]
+fn config_outlives_its_participants() {
+    let lab = Lab::new();
+    let follower = lab.start("config", "a").prints("allowing 8");
+    for admin in ["admin"; 2].map(|name| lab.start("config", name)) {
+        admin.exits_with(0);
+    }
+    follower.prints("allowing 10").kill();
+    lab.start("config", "a").prints("allowing 10").stop();
+}
+
+#[test]
+fn semaphore_admits_a_download() {
+    Lab::new()
+        .start("semaphore", "a")
+        .prints("downloading")
+        .stop();
+}
+
+#[test]
+fn queue_redelivers_the_item_of_a_killed_consumer() {
+    let lab = Lab::new();
+    lab.start("queue", "producer").exits_with(0);
+    lab.start("queue", "a").prints("encoding intro.mp4").kill();
+    lab.start("queue", "b").prints("encoding intro.mp4").stop();
+}
+
+#[test]
+fn scheduled_job_runs() {
+    Lab::new()
+        .start("scheduled_job", "a")
+        .prints("cleaning up")
+        .stop();
+}
+
+#[test]
+fn service_gives_up_its_leadership_before_it_exits() {
+    let lab = Lab::new();
+    let (leader, standby) = contenders(&lab, "writing_a_service", "/cleaner/leader", "deleting");
+    leader.stop();
+    let client = lab.client();
+    let candidates = client.block_on(client.get_children("/cleaner/leader"));
+    assert_eq!(candidates.unwrap().len(), 1);
+    standby.prints("deleting").stop();
+}
+
+#[test]
+fn embedded_service_leads_and_stops() {
+    Lab::new()
+        .start("embedding_the_ensemble", "a")
+        .prints("leading with token")
+        .stop();
+}
+
+#[test]
+fn worker_flushes_before_it_exits() {
+    let lab = Lab::new();
+    let worker = lab
+        .start("masters_and_workers", "a")
+        .prints("loading shard-3");
+    worker.signal(Signal::INT);
+    worker.prints("flushing shard-3").exits_with(0);
+}
+
+/// Returns the code block of a page that contains `text`.
+fn block<'a>(page: &'a str, text: &str) -> &'a str {
+    let mut blocks = page.split("```").skip(1).step_by(2);
+    let block = blocks.find(|block| block.contains(text)).unwrap();
+    block.split_once('\n').unwrap().1
+}
+
+#[test]
+fn secure_client_connects_with_the_files_of_its_page() {
+    if or_skip("openssl", Command::new("openssl").arg("version").output()).is_none() {
+        return;
+    }
+    let (home, page) = (Home::temporary(), manual::page("security"));
+    let script = [
+        "umask 077\n",
+        block(&page, "mkdir tls"),
+        block(&page, "> users"),
+    ];
+    CommandOutput::succeed(home.command("bash", "-ec").arg(script.concat()));
+    let (dir, port) = (home.dir().display(), free_port());
+    let settings = format!(
+        "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\nssl.clientAuth=none\n\
+         ssl.keyStore.location={dir}/tls/server.pem\nsasl.users.path={dir}/users\n\
+         sessionRequireClientSASLAuth=true\n"
+    );
+    let lab = Lab::with_settings(home, &settings);
+    lab.start("connect_from_rust", "a").exits_with(0);
+}
+
+#[test]
+fn sql_update_rejects_only_a_stale_token() {
+    const SCRIPT: &str = "
+import sqlite3, sys
+db = sqlite3.connect(':memory:')
+db.execute('CREATE TABLE invoices (id, state, token BIGINT NOT NULL DEFAULT 0)')
+db.execute('INSERT INTO invoices (id) VALUES (7)')
+print([db.execute(sys.argv[1], {'1': t, '2': 'sent', '3': 7}).rowcount for t in (41, 42, 41, 42)])
+";
+    let page = include_str!("../../../../recipes/src/guide/tasks.md");
+    let mut python = Command::new("python3");
+    python.args(["-c", SCRIPT, block(page, "UPDATE invoices")]);
+    if let Some(output) = or_skip("python3", python.output()) {
+        assert_eq!(output.stdout, b"[1, 1, 0, 1]\n", "{output:?}");
+    }
+}
