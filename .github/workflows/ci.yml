@@ -4,15 +4,16 @@ on:
   push:
     branches: [main]
   pull_request:
-  # Advisories appear without a commit.
+  merge_group:
+  workflow_dispatch:
   schedule:
-    - cron: "17 4 * * 1"
+    - cron: "17 4 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 defaults:
@@ -20,7 +21,38 @@ defaults:
     shell: bash
 
 jobs:
+  # The short checks of a pull request. They also run on `main`, which fills their caches.
+  check:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: clippy
+            command: .ci/run format clippy
+          - name: rustdoc
+            command: .ci/run rustdoc
+          - name: interface
+            command: .ci/run interface
+          # With `CI`, a test fails if it lacks root or a package that only the gate installs.
+          - name: test
+            command: env -u CI cargo test --locked --workspace --no-fail-fast
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt --no-self-update
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.name }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: ${{ matrix.command }}
+
+  # Runs in the merge queue, nightly and on request.
   gate:
+    if: github.event_name != 'pull_request' && github.event_name != 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     # The gate installs Debian packages. Its tests create namespaces and mounts, and orphan processes.
@@ -54,6 +86,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install 1.95 --profile minimal --no-self-update
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo +1.95 run --locked -p quorate-examples --example lock
       - run: 'cargo +1.95 test --locked -p quorate-examples --lib embedded_tests::'
       - run: cargo +1.95 build --locked
@@ -65,15 +100,22 @@ jobs:
       matrix:
         include:
           - rust: "1.89"
-            packages: -p quorate-proto -p quorate-kerberos -p quorate-client -p quorate-recipes
+            packages: -p quorate-proto -p quorate-kerberos -p quorate-client --all-features
+          # Without the feature `replica`, which depends on the server.
+          - rust: "1.89"
+            packages: -p quorate-recipes --features tls,metrics,simulation
           - rust: "1.93"
-            packages: -p quorate-server -p quorate-simulation
+            packages: -p quorate-server -p quorate-simulation -p quorate-recipes --all-features
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install ${{ matrix.rust }} --profile minimal --no-self-update
-      - run: cargo +${{ matrix.rust }} check --locked --all-features ${{ matrix.packages }}
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.rust }}-${{ strategy.job-index }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo +${{ matrix.rust }} check --locked ${{ matrix.packages }}
 
   advisories:
     runs-on: ubuntu-24.04
