@@ -1,5 +1,7 @@
 //! Listings that omit the children which cannot matter to the caller (spec: extensions, section 8).
 
+use std::collections::BTreeSet;
+
 use crate::jute::{Decode, DecodeError, Encode, Reader};
 
 /// The flag of this feature among the [`Extensions`](crate::Extensions).
@@ -15,7 +17,8 @@ const DIGITS: usize = 10;
 /// The children that a caller needs. It follows the fields of a `getChildren` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Abridgement<'a> {
-    /// For each kind of sequential child, the text that precedes the sequence number.
+    /// For each kind of sequential child, the text that precedes the sequence number. None may be a
+    /// suffix of another.
     pub kinds: Vec<&'a str>,
     /// The names of the caller's own children, without their sequence numbers.
     pub stems: Vec<&'a str>,
@@ -29,28 +32,29 @@ type Numbered<'n> = (i32, &'n [u8]);
 impl Abridgement<'_> {
     /// Returns the names to list; `None` if their order is in doubt, so that all must be listed.
     pub fn select<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Option<Vec<&'n [u8]>> {
-        let mut stems: Vec<_> = self.stems.iter().map(|stem| stem.as_bytes()).collect();
-        stems.sort_unstable();
+        let stems = Stems::new(&self.stems);
         let mut selected = Vec::new();
         let mut own = Vec::new();
-        let mut by_kind = vec![Vec::new(); self.kinds.len()];
+        let mut by_kind =
+            Vec::from_iter(self.kinds.iter().map(|kind| (kind.as_bytes(), Vec::new())));
         for name in names {
             if !name.last().is_some_and(u8::is_ascii_digit) {
                 selected.push(name);
                 continue;
             }
             let (stem, number) = split_number(name)?;
-            let kind = self
-                .kinds
-                .iter()
-                .position(|kind| stem.ends_with(kind.as_bytes()))?;
-            by_kind[kind].push((number, name));
-            if stems.binary_search(&stem).is_ok() {
+            let kind = by_kind.iter().position(|(kind, _)| stem.ends_with(kind))?;
+            by_kind[kind].1.push((number, name));
+            // The next child is probably of the same kind.
+            if kind > 0 {
+                by_kind.swap(0, kind);
+            }
+            if stems.contains(stem) {
                 own.push(number);
             }
         }
         own.sort_unstable();
-        for mut children in by_kind {
+        for (_, mut children) in by_kind {
             children.sort_unstable_by_key(|(number, _)| *number);
             if children.windows(2).any(|pair| pair[0].0 == pair[1].0) {
                 return None;
@@ -79,7 +83,32 @@ impl Abridgement<'_> {
     }
 }
 
+/// A set of stems. Every child is looked up in it, so the first bytes rule out most of them.
+struct Stems<'a> {
+    starts: Vec<u64>,
+    whole: BTreeSet<&'a [u8]>,
+}
+
+impl<'a> Stems<'a> {
+    fn new(stems: &[&'a str]) -> Self {
+        let whole = BTreeSet::from_iter(stems.iter().map(|stem| stem.as_bytes()));
+        let mut starts = Vec::from_iter(whole.iter().map(|stem| Stems::start(stem)));
+        starts.sort_unstable();
+        Stems { starts, whole }
+    }
+
+    #[inline]
+    fn contains(&self, stem: &[u8]) -> bool {
+        self.starts.binary_search(&Stems::start(stem)).is_ok() && self.whole.contains(stem)
+    }
+
+    fn start(stem: &[u8]) -> u64 {
+        stem.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+    }
+}
+
 /// Splits a name into its stem and a sequence number from a counter that is not exhausted.
+#[inline]
 fn split_number(name: &[u8]) -> Option<(&[u8], i32)> {
     let (stem, digits) = name.split_last_chunk::<DIGITS>()?;
     let number = digits.iter().try_fold(0_u64, |number, digit| {
@@ -146,7 +175,8 @@ mod tests {
         let numbered = stems.iter().enumerate().rev();
         let mut names: Vec<_> = numbered.map(|(n, stem)| format!("{stem}{n:010}")).collect();
         names.push(extra.to_owned());
-        let selected = abridgement().select(names.iter().map(String::as_bytes))?;
+        let mut selected = abridgement().select(names.iter().map(String::as_bytes))?;
+        selected.sort_unstable();
         Some(
             selected
                 .iter()
@@ -159,11 +189,11 @@ mod tests {
     fn selection_has_the_first_and_the_preceding_child_of_each_kind() {
         let expected = [
             "notes",
+            "own-w-0000000006",
             "r-0000000001",
             "r-0000000004",
             "w-0000000000",
             "w-0000000005",
-            "own-w-0000000006",
         ];
         assert_eq!(select("notes").unwrap(), expected);
     }
