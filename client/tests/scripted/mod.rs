@@ -7,6 +7,7 @@
     reason = "a panic in a helper fails the test that called it"
 )]
 
+mod abandoned;
 mod closing;
 mod connecting;
 mod credentials;
@@ -15,6 +16,7 @@ mod failover;
 mod framing;
 mod heartbeats;
 mod linearizable;
+mod listings;
 mod lost_replies;
 mod network;
 mod only_address;

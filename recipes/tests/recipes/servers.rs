@@ -113,6 +113,11 @@ impl Servers {
         !matches!(self.kind, Kind::Apache { .. })
     }
 
+    /// Returns whether these servers abridge the listings of wait queues.
+    pub(crate) fn abridges_listings(&self) -> bool {
+        !matches!(self.kind, Kind::Apache { .. })
+    }
+
     /// Returns whether these servers send values with their events.
     pub(crate) fn sends_values(&self) -> bool {
         !matches!(self.kind, Kind::Apache { .. })

@@ -12,6 +12,7 @@ mod advisories;
 mod event_replay;
 mod file_limit;
 mod limits;
+mod listings;
 mod members;
 mod metrics;
 mod monitoring;

@@ -9,6 +9,7 @@
 //! Apache-specific behaviour is emulated by rewriting bytes, packets or connections in transit.
 
 mod connections;
+mod full_listings;
 pub mod interceptor;
 mod members;
 mod mistakes;

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_proto::SessionId;
 
+use super::full_listings::erase_abridgements;
 use super::old_watches;
 use super::{Conn, ConnId, Ensemble, Event, Millis};
 use crate::executor::ProcessId;
@@ -69,12 +70,22 @@ impl Ensemble {
             let server = conn.server;
             self.note(|| format!("c{id} {process} to server {server}: {}", Requests(bytes)));
         }
-        let bytes = if self.profile.replaces_watches {
-            old_watches::ask(bytes).into()
+        let mut bytes = if self.profile.replaces_watches {
+            old_watches::ask(bytes)
         } else {
-            Bytes::copy_from_slice(bytes)
+            bytes.to_vec()
         };
-        self.pass(id, UP, bytes, Event::Up);
+        if !self.abridges_listings(id) {
+            erase_abridgements(&mut bytes);
+        }
+        self.pass(id, UP, bytes.into(), Event::Up);
+    }
+
+    /// Returns whether the server of a connection abridges listings. Only every other Quorate server
+    /// does, so that waiters fail over between both kinds, as during an upgrade.
+    fn abridges_listings(&self, id: ConnId) -> bool {
+        let server = self.conns.get(&id).map_or(0, |conn| conn.server);
+        self.profile.repeats_replies && server.is_multiple_of(2)
     }
 
     /// Sends bytes from the server's end.

@@ -1,12 +1,14 @@
 //! The costs of the locks, the semaphore and the election.
 
+use std::time::Duration;
+
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{EphemeralSequential, Persistent};
-use quorate_recipes::{Client, Election, Layout, Lock, RwLock, Semaphore, SimpleLock};
+use quorate_recipes::{Client, Election, Error, Layout, Lock, RwLock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{soon, spawn, spawn_with};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
 use tokio::task::unconstrained;
 
 use super::Cost;
@@ -219,4 +221,31 @@ async fn different_locks_at_once_take_three_requests_each() {
     let all = try_join_all(locks.iter().map(Lock::acquire));
     let _guards = soon("all grants", all).await.unwrap();
     assert_eq!(start.since(&relay, &clients).await.requests, 3 * LOCKS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_on_a_long_queue_receive_only_a_few_names() {
+    const QUEUE: usize = 1000;
+    let (server, relay, client) = relayed().await;
+    create_paths(&client, &["/queue"]).await;
+    let first = pad(&client, "/queue/lock-", QUEUE).await;
+    let before = relay.traffic().response_bytes();
+
+    let lock = Lock::new(&client, "/queue");
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    let election = Election::new(&client, "/queue").like_selector();
+    assert_eq!(election.leader().await.unwrap().unwrap().node, first);
+    let observed = next(&mut Box::pin(election.observe())).await;
+    assert_eq!(observed.unwrap().unwrap().node, first);
+    let waited = lock.acquire_timeout(Duration::from_millis(50)).await;
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
+
+    let received = relay.traffic().response_bytes() - before;
+    let one_listing = QUEUE * "lock-0000000000".len();
+    assert_eq!(
+        received < one_listing,
+        server.abridges_listings(),
+        "{received} bytes"
+    );
+    assert_eq!(lock.contenders().await.unwrap().len(), QUEUE);
 }
