@@ -216,7 +216,7 @@ pub(crate) struct UnreadableResult(pub(crate) String);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LostReason {
-    /// The leader has not confirmed the session for so long that the session may soon expire.
+    /// The ensemble has not confirmed the session for so long that the session may soon expire.
     Unconfirmed,
     /// The ensemble has expired the session.
     SessionExpired,
@@ -243,7 +243,7 @@ impl fmt::Display for LostReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LostReason::Unconfirmed => {
-                f.write_str("the leader has not confirmed the session in time")
+                f.write_str("the ensemble has not confirmed the session in time")
             }
             LostReason::SessionExpired => f.write_str("the session has expired"),
             LostReason::NodeDeleted => f.write_str("its znode was deleted"),

@@ -16,6 +16,8 @@
 //!
 #![doc = include_str!("guide/guarantees.md")]
 //!
+#![doc = include_str!("guide/capacity.md")]
+//!
 #![doc = include_str!("guide/service.md")]
 //!
 #![doc = include_str!("guide/embedding.md")]

@@ -58,14 +58,8 @@
 //! disconnected, waiters keep their position and guards are [suspect](HoldState::Suspect). Streams
 //! resume with the current state.
 //!
-//! When the session expires, the [`Client`] starts a new one automatically:
-//!
-//! | Value | After session expiry |
-//! |---|---|
-//! | Guards: locks, permits, leaderships, claimed queue items, a worker's tasks | are permanently [lost](HoldState::Lost) |
-//! | Waiters for a guard or a barrier | re-queue at the back |
-//! | [`Candidacy`], [`Membership`], [`PersistentNode`], registrations, [`Share`], [`Job`], [`coordination::Master`], [`coordination::Worker`] | restart once the old session's znode is gone |
-//! | [`Cache`], [`ConfigTree`], [`Resolver`], [`Config::follow`], streams | resume with the current state |
+//! When the session expires, the [`Client`] starts a new one automatically. Guards are then
+//! [lost](HoldState::Lost), and waiters and background tasks [resume](guide#session-expiry).
 //!
 //! Background tasks also survive other transient errors, such as a stray znode, a revoked
 //! permission or a read-only server: they log the error and retry. Streams yield the error and end.
