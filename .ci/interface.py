@@ -2,8 +2,9 @@
 """Checks that the libraries still have the public API of earlier releases.
 
 `.ci/interface.py` fails if an entry of `.ci/interface/CRATE.txt` is missing from the API, unless
-`.ci/interface/breaks.txt` lists it. `.ci/interface.py --update` records new entries and removes those
-in `breaks.txt`; run it for each release.
+`.ci/interface/breaks.txt` lists it. It also fails if the API has an item that is not recorded, because
+nothing would protect that item. `.ci/interface.py --update` records new entries and removes those in
+`breaks.txt`; run it with each addition to the API.
 
 It reads rustdoc's JSON output, whose format depends on the toolchain version.
 """
@@ -20,13 +21,25 @@ LISTS = ROOT / ".ci" / "interface"
 CRATES = ["quorate-proto", "quorate-client", "quorate-recipes", "quorate-server", "quorate-simulation"]
 # The package and library name of an internal crate, whose items count where another re-exports them.
 INTERNAL_PACKAGE, INTERNAL_LIBRARY = "quorate-zab", "zab"
-# The optional features that are part of the stable API.
-FEATURES = "quorate-client/tls,quorate-client/metrics"
+# Every other feature is part of the stable API, so a new feature is checked by default.
+PRIVATE_FEATURES = {"quorate-proto/key-stores", "quorate-client/simulation", "quorate-recipes/simulation"}
+
+
+def public_features() -> list[str]:
+    """Returns the public features of all crates, in the form `CRATE/FEATURE`."""
+    command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
+    metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
+    features = set()
+    for package in metadata["packages"]:
+        if package["name"] in CRATES:
+            features.update(f"{package['name']}/{feature}" for feature in package["features"])
+    return sorted(features - PRIVATE_FEATURES)
 
 
 def document():
     """Runs rustdoc once for all crates, so that they share one build of their dependencies."""
-    command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps", "--features", FEATURES]
+    command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps"]
+    command += [f"--features={feature}" for feature in public_features()]
     command += [f"--package={crate}" for crate in [*CRATES, INTERNAL_PACKAGE]]
     flags = "-Z unstable-options --output-format json"
     json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-unstable"), "RUSTDOCFLAGS": flags}
@@ -324,24 +337,34 @@ def as_async(lines):
     return {f"async {match[1]} -> {match[2]}" for match in found if match}
 
 
-def main():
-    accepted, failed = accepted_breaks(), False
+def check(crate: str, must_update: bool) -> bool:
+    """Prints how a crate's API differs from its list, and returns whether the two agree."""
+    list_file = LISTS / f"{crate}.txt"
+    promised = set(list_file.read_text().splitlines()) if list_file.exists() else set()
+    offered = Interface(documented(crate)).lines
+    accepted = accepted_breaks()
+    if must_update:
+        promised = (promised - accepted) | offered
+        list_file.write_text("".join(f"{line}\n" for line in sorted(promised)))
+
+    broken = promised - offered - as_async(offered) - accepted
+    unrecorded = offered - promised
+    print(f"{crate}: {len(promised)} lines promised, {len(unrecorded)} unrecorded, {len(broken)} broken")
+    for line in sorted(broken):
+        print(f"  no longer offered: {line}")
+    for line in sorted(unrecorded):
+        print(f"  not recorded: {line}")
+    return not broken and not unrecorded
+
+
+def main() -> None:
     document()
-    for crate in CRATES:
-        list_file = LISTS / f"{crate}.txt"
-        promised = set(list_file.read_text().splitlines()) if list_file.exists() else set()
-        offered = Interface(documented(crate)).lines
-        broken, new = promised - offered - as_async(offered) - accepted, offered - promised
-        if "--update" in sys.argv[1:]:
-            lines = sorted((promised - accepted) | offered)
-            list_file.write_text("".join(f"{line}\n" for line in lines))
-        print(f"{crate}: {len(promised)} lines promised, {len(new)} new, {len(broken)} broken")
-        for line in sorted(broken):
-            print(f"  no longer offered: {line}")
-        failed |= bool(broken)
-    if failed:
+    must_update = "--update" in sys.argv[1:]
+    results = [check(crate, must_update) for crate in CRATES]
+    if not all(results):
         sys.exit(
-            "Offer them again. What cannot stay goes into .ci/interface/breaks.txt with the reason, and "
+            "The API differs from its lists. Record new items with `.ci/interface.py --update`, and offer "
+            "missing items again. What cannot stay goes into .ci/interface/breaks.txt with the reason, and "
             "what programs have to change into docs/manual/upgrading.md."
         )
 
