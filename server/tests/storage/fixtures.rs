@@ -126,6 +126,7 @@ fn data_of_earlier_releases_recovers() {
         "0.3.0",
         "0.4.0",
         "0.5.0",
+        "0.6.0",
     ] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.

@@ -87,7 +87,7 @@ fn copy_of_member(id: u8) -> TempDir {
 }
 
 /// Returns the line of `ensembleId` that has the id.
-fn ensemble_id(data_dir: &Path) -> String {
+pub(super) fn ensemble_id(data_dir: &Path) -> String {
     let file = fs::read_to_string(data_dir.join("version-2/ensembleId")).unwrap();
     let line = file.lines().find(|line| line.starts_with("id="));
     line.unwrap().to_owned()

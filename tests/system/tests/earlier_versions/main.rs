@@ -13,12 +13,14 @@ mod data_0_2;
 mod data_0_3;
 mod data_0_4;
 mod data_0_5;
+mod data_0_6;
 mod program_0_1_first;
 mod program_0_1_second;
 mod program_0_2;
 mod program_0_3;
 mod program_0_4;
 mod program_0_5;
+mod program_0_6;
 
 use quorate_server::Ensemble;
 

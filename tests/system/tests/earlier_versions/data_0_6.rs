@@ -1,0 +1,131 @@
+//! The recipes, replicas and a client with a session file continue from the files that release
+//! 0.6.0 left when it was killed.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use futures::future::join_all;
+use quorate_recipes::coordination::{BackoffStage, Cause, Cluster};
+use quorate_recipes::toolkit::Ephemeral;
+use quorate_recipes::{Client, Counter, Lock, Replica, Security};
+use quorate_testkit::network::Network;
+use quorate_testkit::{files, or_skip, soon};
+use rustix::fs::{major, minor};
+use tempfile::tempdir;
+
+use super::data_0_3::{continue_recipes, serve};
+use super::data_0_5::ensemble_id;
+
+const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.6.0";
+/// The server that the session file names.
+const RECORDED_SERVER: &str = "127.0.0.1:2181";
+const REPLICAS: [&str; 3] = [
+    "127.0.0.1:2881:3881;2181",
+    "127.0.0.1:2882:3882;2182",
+    "127.0.0.1:2883:3883;2183",
+];
+const PASSWORD: &str = "the password of the fixture";
+
+/// The application was that of release 0.3.0, with a znode of the toolkit and a worker that crashed
+/// twice.
+#[tokio::test]
+async fn recipes_continue_from_stored_znodes() {
+    let (_server, client) = serve(&fixture("data/version-2")).await;
+    let stored = Cluster::new(&client, "/cluster").overview().await.unwrap();
+    let backoff = &stored.backoffs["looping"];
+    assert_eq!(backoff.crashes, 2);
+    assert_eq!(backoff.stage, Some(BackoffStage::BackedOff));
+    let failure = stored.tasks["failed"].failure.as_ref().unwrap();
+    assert_eq!(failure.cause(), Cause::Handler);
+
+    continue_recipes(&client).await;
+    let own = Ephemeral::builder(&client).try_create("/own").await;
+    assert!(own.unwrap().is_some());
+}
+
+/// The recorded session has a timeout of an hour, so its lock does not pass on by expiry.
+#[tokio::test]
+async fn client_closes_the_session_in_a_stored_session_file() {
+    let (server, client) = serve(&fixture("data/version-2")).await;
+    let lock = Lock::new(&client, "/recorded");
+    assert!(lock.try_acquire().await.unwrap().is_none());
+
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("session");
+    let address = server.connect_string();
+    restore_session_file(&file, &address);
+    let builder = Client::builder().session_file(file);
+    let _successor = builder.connect(&address).await.unwrap();
+    drop(soon("the lock", lock.acquire()).await.unwrap());
+}
+
+#[tokio::test]
+async fn replicas_continue_with_their_ids_and_data() {
+    // The log has the replicas' addresses, and only a new network is sure to have those ports free.
+    let Some(_network) = or_skip("netns", Network::new(1)) else {
+        return;
+    };
+    let copy = tempdir().unwrap();
+    files::copy(&fixture("replicas"), copy.path());
+    let starts = (1..=3).map(|number| start_replica(copy.path(), number));
+    let replicas = soon("the replicas", join_all(starts)).await;
+
+    let client = replicas[0].client();
+    assert_eq!(Counter::new(client, "/starts").add(1).await.unwrap(), 4);
+    let lock = Lock::new(client, "/lock-1");
+    drop(soon("the lock", lock.acquire()).await.unwrap());
+    for result in join_all(replicas.iter().map(Replica::shutdown)).await {
+        result.unwrap();
+    }
+    for name in ["1", "2", "3"] {
+        let before = fixture("replicas").join(name);
+        let after = copy.path().join(name);
+        assert_eq!(ensemble_id(&after), ensemble_id(&before));
+        assert_eq!(server_id(&after), server_id(&before));
+    }
+}
+
+fn fixture(path: &str) -> PathBuf {
+    Path::new(FIXTURE).join(path)
+}
+
+async fn start_replica(parent: &Path, number: usize) -> Replica {
+    let data_dir = parent.join(number.to_string());
+    let builder = Replica::builder(REPLICAS, data_dir, Security::password(PASSWORD));
+    builder.address(REPLICAS[number - 1]).start().await.unwrap()
+}
+
+fn server_id(data_dir: &Path) -> String {
+    fs::read_to_string(data_dir.join("myid")).unwrap()
+}
+
+/// Writes the stored session file as if its owner had used `file` and `server`. A client ignores a
+/// plain copy.
+fn restore_session_file(file: &Path, server: &str) {
+    fs::write(file, "").unwrap();
+    let stored = fs::read_to_string(fixture("session")).unwrap();
+    let stored_identity = stored.lines().find_map(|line| line.strip_prefix("file "));
+    let text = stored
+        .replace(stored_identity.unwrap(), &identity(file))
+        .replace(RECORDED_SERVER, server);
+    fs::write(file, text).unwrap();
+}
+
+/// Returns the identity of a file in the format of release 0.6.0.
+fn identity(file: &Path) -> String {
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+    let metadata = fs::metadata(file).unwrap();
+    let created = metadata.created().unwrap();
+    let created = created.duration_since(UNIX_EPOCH).unwrap();
+    format!(
+        "{} {}:{} {} {}.{:09}",
+        boot_id.trim(),
+        major(metadata.dev()),
+        minor(metadata.dev()),
+        metadata.ino(),
+        created.as_secs(),
+        created.subsec_nanos(),
+    )
+}
