@@ -3,6 +3,7 @@
 use std::iter::successors;
 use std::path::Path;
 
+use crate::chart::{self, Chart};
 use crate::crowd;
 use crate::table::{rounded, thousands};
 use crate::zookeeper::ZooKeeper;
@@ -25,13 +26,17 @@ impl Curve {
             points,
         }
     }
+
+    fn into_chart(self) -> Chart {
+        let mut chart = Chart::new(format!("{} for each", self.unit), self.things);
+        for (count, each) in self.points {
+            chart.add("Quorate", count, each);
+        }
+        chart
+    }
 }
 
 /// Measures each size on a new server, prints the results, and plots them to a file.
-#[cfg_attr(
-    not(feature = "plot"),
-    expect(unused_variables, reason = "only plots use `file`")
-)]
 pub(crate) fn report(quorate: &ZooKeeper, file: Option<&Path>) {
     let most = u64::from(quorate.effort.znodes) * 10;
     let mut znodes = Curve::new("znodes", "bytes");
@@ -68,11 +73,7 @@ pub(crate) fn report(quorate: &ZooKeeper, file: Option<&Path>) {
             );
         }
     }
-    #[cfg(feature = "plot")]
-    if let Some(file) = file {
-        crate::plot::draw(&curves, file)
-            .unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    }
+    chart::plot(&curves.map(Curve::into_chart), file);
 }
 
 /// Returns `first`, its multiples by powers of ten, and finally `last`.

@@ -7,6 +7,7 @@
     reason = "a benchmark panics on failure and prints its results"
 )]
 
+mod chart;
 mod crowd;
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -60,11 +61,15 @@ enum Instead {
     },
     /// Measures how memory and restart time scale, with up to ten times --znodes znodes and
     /// watches, in one round.
-    Growth {
-        /// Also plots the results to this SVG file. Needs the Cargo feature `plot`.
-        #[arg(long, value_name = "FILE")]
-        plot: Option<PathBuf>,
-    },
+    Growth(Plot),
+    /// Measures the grants of one lock beside Curator's, at up to twice --clients requests per
+    /// second, in one round.
+    #[cfg(feature = "experiments")]
+    Demand(Plot),
+    /// Measures what a waiter costs in a crowd of up to five times --clients sessions, and with
+    /// Curator of up to --clients. Needs `ss`.
+    #[cfg(feature = "experiments")]
+    Crowds(Plot),
     /// Measures what clients notice when the leader, its disk or the network stalls, in one round.
     /// Needs root.
     #[cfg(feature = "experiments")]
@@ -79,6 +84,21 @@ enum Instead {
     Victim(recipes::Victim),
 }
 
+#[derive(Debug, Args)]
+struct Plot {
+    /// Also plots the results to this SVG file. Needs the Cargo feature `plot`.
+    #[arg(long = "plot", value_name = "FILE", value_parser = plot_file)]
+    file: Option<PathBuf>,
+}
+
+fn plot_file(path: &str) -> Result<PathBuf, &'static str> {
+    if cfg!(feature = "plot") {
+        Ok(path.into())
+    } else {
+        Err("plots are not built in; add `--features plot` to the cargo command")
+    }
+}
+
 /// The size and duration of the benchmark.
 #[derive(Debug, Clone, Copy, Args)]
 struct Effort {
@@ -91,7 +111,8 @@ struct Effort {
     /// Number of znodes in the large tree.
     #[arg(long, global = true, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000))]
     znodes: u32,
-    /// Largest number of contenders and watchers in the scenario `recipes`.
+    /// Largest number of contenders and watchers in the scenario `recipes`. It also scales `demand`
+    /// and `crowds`.
     #[cfg(feature = "experiments")]
     #[arg(long, global = true, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1000))]
     clients: u16,
@@ -133,10 +154,6 @@ fn main() -> ExitCode {
         victim.lead();
         return ExitCode::SUCCESS;
     }
-    if matches!(cli.instead, Some(Instead::Growth { plot: Some(_) })) && !cfg!(feature = "plot") {
-        eprintln!("--plot is not built in; add `--features plot` to the cargo command");
-        return ExitCode::from(2);
-    }
     let programs = cli.programs.unwrap_or_else(release_programs);
     let mut needed = vec![
         programs.join("quorate-server"),
@@ -162,7 +179,11 @@ fn main() -> ExitCode {
                 compare(&[&ours, &other], &cli.only, cli.effort.rounds)
             );
         }
-        Some(Instead::Growth { plot }) => growth::report(&ours, plot.as_deref()),
+        Some(Instead::Growth(plot)) => growth::report(&ours, plot.file.as_deref()),
+        #[cfg(feature = "experiments")]
+        Some(Instead::Demand(plot)) => recipes::scaling::demand(&ours, plot.file.as_deref()),
+        #[cfg(feature = "experiments")]
+        Some(Instead::Crowds(plot)) => recipes::scaling::crowds(&ours, plot.file.as_deref()),
         #[cfg(feature = "experiments")]
         Some(Instead::Stalls) => {
             if let Err(error) = stalls::report(&ours) {

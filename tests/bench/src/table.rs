@@ -73,7 +73,8 @@ impl fmt::Display for Table {
     }
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+/// Returns the median, unless there are no values.
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let upper = values.get(values.len() / 2)?;
     Some(values[(values.len() - 1) / 2].midpoint(*upper))

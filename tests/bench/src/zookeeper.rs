@@ -34,7 +34,7 @@ const SMALL_VALUE_BYTES: usize = 100;
 pub(crate) struct ZooKeeper {
     name: String,
     pub(crate) program: Arc<dyn Program>,
-    is_java: bool,
+    pub(crate) is_java: bool,
     /// `quorate-cli`.
     pub(crate) cli: PathBuf,
     pub(crate) effort: Effort,

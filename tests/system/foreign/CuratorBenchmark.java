@@ -6,9 +6,15 @@ import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import org.apache.curator.RetryPolicy;
 import org.apache.curator.framework.CuratorFramework;
@@ -24,7 +30,7 @@ import org.apache.curator.retry.ExponentialBackoffRetry;
 import org.apache.curator.retry.RetryForever;
 
 /**
- * Runs the workloads of {@code tests/bench/src/recipes/workload.rs} with Curator: {@code
+ * Runs the workloads of {@code tests/bench/src/recipes} with Curator: {@code
  * CuratorBenchmark HOST:PORT,... PATH}.
  *
  * <p>The line {@code connect} on standard input opens one more session. The lines {@code lead} and
@@ -36,10 +42,13 @@ import org.apache.curator.retry.RetryForever;
  * acquires NANOS
  * failovers SAMPLES
  * changes WATCHERS SAMPLES
+ * crowd OPERATION SESSIONS
  * </pre>
  *
+ * <p>The response to {@code demand RATE NANOS} is the number of grants.
+ *
  * <p>Filling and draining a long queue is slow, so {@code rate} prints {@code running} between its
- * phases, which restarts the caller's timeout.
+ * phases, which restarts the caller's timeout. {@code crowd} and {@code demand} print it too.
  */
 public final class CuratorBenchmark {
     private static final int SESSION_MILLIS = 60_000;
@@ -48,6 +57,7 @@ public final class CuratorBenchmark {
     private static final int VALUE_BYTES = 100;
 
     private static final List<CuratorFramework> clients = new ArrayList<>();
+    private static final ExecutorService threads = Executors.newCachedThreadPool();
     private static String[] servers;
     private static String path;
 
@@ -84,6 +94,10 @@ public final class CuratorBenchmark {
         switch (words[0]) {
             case "rate":
                 return rate(words[1], Integer.parseInt(words[2]), Integer.parseInt(words[3]), Long.parseLong(words[4]));
+            case "crowd":
+                return List.of(crowd(words[1], Integer.parseInt(words[2])));
+            case "demand":
+                return List.of(new Demand(Long.parseLong(words[2])).countGrants(Integer.parseInt(words[1])));
             case "acquires":
                 return acquires(Long.parseLong(words[1]));
             case "failovers":
@@ -144,6 +158,82 @@ public final class CuratorBenchmark {
             intervals.add(ends.get(n) - ends.get(n - 1));
         }
         return intervals;
+    }
+
+    /** Starts the operation in all sessions concurrently, and returns the time until all are done. */
+    private static long crowd(String operation, int sessions) throws Exception {
+        CountDownLatch gate = new CountDownLatch(1);
+        List<Future<?>> participants = new ArrayList<>();
+        for (int task = 0; task < sessions; task++) {
+            Callable<?> perform = prepare(operation, clients.get(task), task);
+            participants.add(threads.submit(() -> {
+                gate.await();
+                return perform.call();
+            }));
+        }
+        System.out.println("running");
+        long start = System.nanoTime();
+        gate.countDown();
+        for (Future<?> participant : participants) {
+            participant.get();
+        }
+        return System.nanoTime() - start;
+    }
+
+    /** Requests for one lock that arrive at a fixed rate, as in {@code arrivals.rs}. */
+    private static final class Demand {
+        private static final long SECOND_NANOS = 1_000_000_000;
+        private static final long RAMP_UP_NANOS = SECOND_NANOS;
+        private static final int TIMEOUT_MILLIS = 250;
+        private static final int WORK_MILLIS = 5;
+        private static final int MAX_IN_FLIGHT = 1000;
+
+        private final Semaphore slots = new Semaphore(MAX_IN_FLIGHT);
+        private final long start = System.nanoTime();
+        private final long end;
+
+        Demand(long time) {
+            end = start + RAMP_UP_NANOS + time;
+        }
+
+        long countGrants(int rate) throws Exception {
+            List<Future<Boolean>> requests = new ArrayList<>();
+            int arrivals = 0;
+            for (long due = start; due < end; due += SECOND_NANOS / rate) {
+                LockSupport.parkNanos(due - System.nanoTime());
+                CuratorFramework client = clients.get(arrivals % clients.size());
+                if (slots.tryAcquire()) {
+                    requests.add(threads.submit(() -> request(client)));
+                }
+                arrivals++;
+                if (arrivals % rate == 0) {
+                    System.out.println("running");
+                }
+            }
+            long grants = 0;
+            for (Future<Boolean> request : requests) {
+                if (request.get()) {
+                    grants++;
+                }
+            }
+            return grants;
+        }
+
+        /** Returns whether the lock was granted between the ramp-up and the end. */
+        private boolean request(CuratorFramework client) throws Exception {
+            InterProcessMutex mutex = new InterProcessMutex(client, path + "/lock");
+            try {
+                if (!mutex.acquire(TIMEOUT_MILLIS, TimeUnit.MILLISECONDS)) {
+                    return false;
+                }
+                long granted = System.nanoTime();
+                Thread.sleep(WORK_MILLIS);
+                mutex.release();
+                return granted >= start + RAMP_UP_NANOS && granted < end;
+            } finally {
+                slots.release();
+            }
+        }
     }
 
     /** Returns the function with which task number {@code task} performs the operation. */

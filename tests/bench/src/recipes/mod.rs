@@ -3,6 +3,7 @@
 mod etcd;
 mod kill;
 mod ours;
+pub(crate) mod scaling;
 mod workload;
 
 use std::net::SocketAddr;
@@ -260,12 +261,18 @@ async fn ask(curator: &mut Foreigner, workload: Workload) -> Vec<Duration> {
         Workload::Failovers { samples } => format!("failovers {samples}"),
         Workload::Changes { watchers, samples } => format!("changes {watchers} {samples}"),
     };
-    let mut samples = curator.ask(&line).await;
-    while samples == "running" {
-        samples = curator.told().await;
-    }
+    let samples = response(curator, &line).await;
     let sample = |nanos: &str| Duration::from_nanos(nanos.parse().unwrap());
     samples.split(' ').map(sample).collect()
+}
+
+/// Sends a line to `CuratorBenchmark.java`, and skips its reports of progress.
+async fn response(curator: &mut Foreigner, line: &str) -> String {
+    let mut response = curator.ask(line).await;
+    while response == "running" {
+        response = curator.told().await;
+    }
+    response
 }
 
 fn followers_first(cluster: &Cluster) -> Vec<SocketAddr> {

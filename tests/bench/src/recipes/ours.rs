@@ -14,7 +14,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Session {
     client: Client,
-    lock: Lock,
+    pub(super) lock: Lock,
     config: Config<Vec<u8>>,
 }
 
