@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_client::Client;
 use tracing::instrument;
 
@@ -13,7 +14,7 @@ use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::paths::server_path;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::within_or_try;
+use crate::internal::runtime::timeout::{give_up_if, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::multi_guard::MultiGuard;
 
@@ -339,8 +340,13 @@ impl MultiLock {
 
     async fn acquire_each(&self) -> Result<MultiGuard, Error> {
         let mut guards: Vec<Guard> = Vec::with_capacity(self.locks.len());
-        for lock in &self.locks {
-            guards.push(lock.acquire().await?);
+        for (index, lock) in self.locks.iter().enumerate() {
+            let further = &self.locks[index + 1..];
+            tokio::select! {
+                biased;
+                never = Box::pin(give_up_if(is_any_taken(further))) => match never {},
+                guard = lock.acquire() => guards.push(guard?),
+            }
             for guard in &guards {
                 guard.check()?;
             }
@@ -387,4 +393,11 @@ impl MultiLock {
         }
         Ok(Some(MultiGuard::new(guards)))
     }
+}
+
+/// Returns whether one of `locks` is known to have a holder or a waiter.
+async fn is_any_taken(locks: &[Lock]) -> bool {
+    let reads: Vec<_> = locks.iter().map(|it| it.wait_queue().is_free()).collect();
+    let are_free = join_all(reads).await;
+    are_free.iter().any(|is_free| matches!(is_free, Ok(false)))
 }

@@ -1,6 +1,5 @@
 //! The counting semaphore (spec: recipes, section 3.3).
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::{Overdue, Progress, overtime, within_or_try};
+use crate::internal::runtime::timeout::{Progress, give_up_if, overtime, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::if_version::set_data_if;
@@ -292,7 +291,7 @@ impl Semaphore {
             semaphore.check_request(number).await?;
             let mut backoff = Backoff::default();
             loop {
-                let mut timed_out = Box::pin(semaphore.time_out_if_full(number));
+                let mut timed_out = Box::pin(give_up_if(semaphore.lacks_permits(number)));
                 let next = tokio::select! {
                     biased;
                     next = semaphore.next_turn() => next?,
@@ -320,18 +319,14 @@ impl Semaphore {
         })
     }
 
-    /// Ends the overtime of a call if fewer than `number` permits are free when its time is up.
-    /// Becoming the first waiter would then only make the call late.
-    async fn time_out_if_full(&self, number: usize) -> Infallible {
-        let overdue = Overdue::wait().await;
+    /// Returns whether fewer than `number` permits are known to be free. The waiter's create
+    /// precedes this read, and so serves as its sync.
+    async fn lacks_permits(&self, number: usize) -> bool {
         let path = self.permits().path;
-        let permits = self.settings.requests().synced_stat(&path).err_into();
-        if let Ok((permits, (limit, _))) = try_join(permits, self.limit()).await
-            && number > limit.saturating_sub(child_count(permits))
-        {
-            overdue.give_up().await;
-        }
-        pending().await
+        after_cleanups(&self.settings.client, &path).await;
+        let permits = self.settings.requests().stat(&path).err_into();
+        let found = try_join(permits, self.limit()).await;
+        found.is_ok_and(|(permits, (limit, _))| number > limit.saturating_sub(child_count(permits)))
     }
 
     /// Waits for the turn. Checks the layout and counts the permits in the first round trip.

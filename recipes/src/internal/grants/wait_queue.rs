@@ -122,7 +122,7 @@ impl<'a> WaitQueue<'a> {
     }
 
     /// Returns whether a new contender would be first. Syncs with the leader before reading.
-    async fn is_free(self) -> Result<bool, Error> {
+    pub(crate) async fn is_free(self) -> Result<bool, Error> {
         require_writable(self.spec.client, self.spec.path)?;
         let listing = self.synced_listing(1).await?;
         Ok(self.view(&listing)?.is_free())

@@ -5,6 +5,7 @@
 //! wait. Nor must it reject a resource that has just become free, so a waiter in a queue gets
 //! [overtime] to find out whether it is first.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::iter::successors;
 use std::pin::pin;
@@ -160,6 +161,16 @@ impl Overdue {
         let _blocked = blocked();
         while self.0.changed().await.is_ok() {}
     }
+}
+
+/// Runs `is_hopeless` when the current future's time is up, and ends its overtime if that returns
+/// `true`. This is for a waiter that needs more than the first place in its queue.
+pub(crate) async fn give_up_if(is_hopeless: impl Future<Output = bool>) -> Infallible {
+    let overdue = Overdue::wait().await;
+    if is_hopeless.await {
+        overdue.give_up().await;
+    }
+    pending().await
 }
 
 /// Defers the current future's timeout until the result is dropped, as long as the servers respond.
