@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::{join, join_all};
-use futures::stream::LocalBoxStream;
+use futures::stream::{LocalBoxStream, select_all};
 use tokio::time::sleep;
 
 pub(super) const LOCK: &str = "/recipes/lock";
@@ -167,19 +167,25 @@ impl<S: Recipes> Sessions<S> {
     async fn changes(&self, watchers: usize, samples: usize) -> Vec<Duration> {
         let writer = &self.all[0];
         writer.set_config(vec![0; VALUE_BYTES]).await;
-        let mut watches = join_all(self.all[..watchers].iter().map(S::watch_config)).await;
+        let watches = join_all(self.all[..watchers].iter().map(S::watch_config)).await;
+        // As in an application, a watcher waits for the next value as soon as it has taken one.
+        let mut values = select_all(watches);
         let mut all_notified = async || {
-            let seen = join_all(watches.iter_mut().map(StreamExt::next)).await;
-            assert!(seen.iter().all(Option::is_some), "a watch has ended");
+            let seen = values.by_ref().take(watchers).count().await;
+            assert_eq!(seen, watchers, "the watches have ended");
             Instant::now()
         };
         all_notified().await;
         let mut took = Vec::new();
         for sample in 1..=samples {
-            sleep(SETTLE).await;
-            let began = Instant::now();
-            let write = writer.set_config(vec![sample as u8; VALUE_BYTES]);
-            took.push(join(write, all_notified()).await.1 - began);
+            let write = async {
+                sleep(SETTLE).await;
+                let began = Instant::now();
+                writer.set_config(vec![sample as u8; VALUE_BYTES]).await;
+                began
+            };
+            let (began, ended) = join(write, all_notified()).await;
+            took.push(ended - began);
         }
         took
     }
