@@ -100,9 +100,9 @@
 //!
 //! A waiter for a lock, a permit or the leadership leaves its queue only if another contender is
 //! still ahead of it, and takes the grant otherwise. Behind a holder that stays, the call therefore
-//! ends one commit after its timeout. If the queue has moved meanwhile, or a [`MultiLock`] has to
-//! try its next lock, that takes a few commits. The call is never more than a second late, and is
-//! not late while the client is disconnected.
+//! ends one commit after its timeout. If the queue has moved during the wait, that can take a few
+//! commits. The call is never more than a second late, and is not late while the client is
+//! disconnected.
 //!
 //! `tokio::time::timeout` gives a strict limit, but a dropped future cannot take a grant. If demand
 //! exceeds the [capacity](guide#capacity), such calls can all time out while the resource is free.
