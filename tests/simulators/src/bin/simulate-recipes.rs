@@ -2,7 +2,8 @@
 //!
 //! `--seed S --recipe R` replays one run, and prints the end of its trace if it fails. `--bypasses`
 //! disables each safeguard in turn, and reports how many seeds it took to detect that.
-//! `--sweep-workers` measures the policy of `coordination` instead.
+//! `--sweep-workers` measures the policy of `coordination` instead, and `--sweep-demand` the
+//! recipes under too much demand.
 
 mod seeds;
 
@@ -11,6 +12,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
+use quorate_simulators::recipe_simulator::demand_sweep::{self, Resource};
 use quorate_simulators::recipe_simulator::run;
 use quorate_simulators::recipe_simulator::scenarios::{Bypass, RECIPES, Recipe};
 use quorate_simulators::recipe_simulator::worker_sweep::{Cell, measure};
@@ -42,6 +44,9 @@ struct Options {
     /// these words.
     #[arg(long, num_args = 0.., value_name = "WORD")]
     sweep_workers: Option<Vec<String>>,
+    /// Check and print the grants under each kind of demand whose name contains all these words.
+    #[arg(long, num_args = 0.., value_name = "WORD")]
+    sweep_demand: Option<Vec<String>>,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -74,6 +79,9 @@ fn main() -> io::Result<ExitCode> {
     if let Some(words) = &options.sweep_workers {
         sweep_workers(words, options.seed.unwrap_or(0))?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(words) = &options.sweep_demand {
+        return sweep_demand(words, options.seed.unwrap_or(0));
     }
     let wanted = |recipe: &&Recipe| {
         let name = options.recipe.as_deref();
@@ -181,6 +189,52 @@ fn all_bypasses(options: &Options, recipe: &Recipe) -> io::Result<bool> {
         writeln!(out, "{:<16} {bypass:<24} {seeds:>5}  {what}", recipe.name)?;
     }
     Ok(all_noticed)
+}
+
+fn sweep_demand(words: &[String], seed: u64) -> io::Result<ExitCode> {
+    writeln!(
+        io::stdout(),
+        "cell\tcapacity per s\tgranted %\tlate ms\tresult"
+    )?;
+    let mut status = ExitCode::SUCCESS;
+    for resource in Resource::ALL {
+        let mut cells = demand_sweep::Cell::all(resource);
+        cells.retain(|cell| words.iter().all(|word| cell.to_string().contains(word)));
+        if cells.is_empty() {
+            continue;
+        }
+        let capacity = demand_sweep::capacity(resource, seed)
+            .map_err(|violation| io::Error::other(format!("{resource:?}: {violation}")))?;
+        for cell in cells {
+            if !check_demand(cell, capacity, seed)? {
+                status = ExitCode::FAILURE;
+            }
+        }
+    }
+    Ok(status)
+}
+
+/// Runs a cell, prints its row, and returns whether it has passed.
+fn check_demand(cell: demand_sweep::Cell, capacity: f64, seed: u64) -> io::Result<bool> {
+    let mut out = io::stdout();
+    write!(out, "{cell}\t{capacity:.1}\t")?;
+    let figures = match demand_sweep::measure(cell, capacity, seed) {
+        Ok(figures) => figures,
+        Err(violation) => {
+            writeln!(out, "\t\tFAILED: {violation}")?;
+            return Ok(false);
+        }
+    };
+    let passed = figures.granted >= cell.goal();
+    let result = if passed {
+        "ok"
+    } else {
+        "FAILED: too few grants"
+    };
+    let percent = 100.0 * figures.granted;
+    let late = figures.lateness.as_millis();
+    writeln!(out, "{percent:.0}\t{late}\t{result}")?;
+    Ok(passed)
 }
 
 fn sweep_workers(words: &[String], seed: u64) -> io::Result<()> {

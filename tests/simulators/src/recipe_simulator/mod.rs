@@ -3,9 +3,11 @@
 //!
 //! Each seed is one run of one recipe. The processes use the recipe and check its guarantees.
 
+pub mod demand_sweep;
 mod longer_timeouts;
 mod replay_bug;
 pub mod scenarios;
+pub mod script;
 pub mod worker_sweep;
 
 use quorate_simulation::faults::Plan;

@@ -1,0 +1,107 @@
+//! The recipes that have a wait queue, behind one interface.
+
+use std::any::Any;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use quorate_recipes::{Client, Election, Error, Lock, MultiLock, ReentrantLock, RwLock, Semaphore};
+
+const PATH: &str = "/resource";
+/// The second lock of the multi-lock.
+const SECOND: &str = "/second";
+
+/// A recipe, and the way in which it is used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    /// A lock.
+    Lock,
+    /// A reentrant lock, with a new owner for each call.
+    ReentrantLock,
+    /// A read/write lock that has only writers.
+    Writers,
+    /// A read/write lock with 80 % readers.
+    MostlyReaders,
+    /// An election.
+    Election,
+    /// A semaphore with this number of permits.
+    Semaphore(usize),
+    /// A multi-lock of two locks.
+    MultiLock,
+}
+
+/// An acquired resource, released when dropped.
+pub struct Grant {
+    pub(super) is_reader: bool,
+    _guard: Box<dyn Any>,
+}
+
+impl Resource {
+    /// The resources of the sweep. The queue limits the grants of the larger semaphore, and the
+    /// permit those of the smaller one.
+    pub const ALL: [Resource; 8] = [
+        Resource::Lock,
+        Resource::ReentrantLock,
+        Resource::Writers,
+        Resource::MostlyReaders,
+        Resource::Election,
+        Resource::Semaphore(1),
+        Resource::Semaphore(10),
+        Resource::MultiLock,
+    ];
+
+    /// Returns how many callers other than readers may hold the resource concurrently.
+    pub fn permits(self) -> usize {
+        match self {
+            Resource::Semaphore(permits) => permits,
+            _ => 1,
+        }
+    }
+
+    /// Acquires the resource with a timeout.
+    pub fn acquire(
+        self,
+        client: &Client,
+        time: Duration,
+    ) -> LocalBoxFuture<'_, Result<Grant, Error>> {
+        Box::pin(async move {
+            let is_reader = self == Resource::MostlyReaders && fastrand::u32(..5) > 0;
+            let lock = Lock::new(client, PATH);
+            let guard: Box<dyn Any> = match self {
+                Resource::Lock => Box::new(lock.acquire_timeout(time).await?),
+                Resource::ReentrantLock => {
+                    Box::new(ReentrantLock::new(lock).acquire_timeout("me", time).await?)
+                }
+                Resource::MostlyReaders if is_reader => {
+                    Box::new(RwLock::new(client, PATH).read_timeout(time).await?)
+                }
+                Resource::Writers | Resource::MostlyReaders => {
+                    Box::new(RwLock::new(client, PATH).write_timeout(time).await?)
+                }
+                Resource::Election => {
+                    Box::new(Election::new(client, PATH).campaign_timeout(time).await?)
+                }
+                Resource::Semaphore(permits) => {
+                    let semaphore = Semaphore::new(client, PATH, permits);
+                    Box::new(semaphore.acquire_timeout(time).await?)
+                }
+                Resource::MultiLock => {
+                    let both = MultiLock::new([lock, Lock::new(client, SECOND)]);
+                    Box::new(both.acquire_timeout(time).await?)
+                }
+            };
+            Ok(Grant {
+                is_reader,
+                _guard: guard,
+            })
+        })
+    }
+
+    /// Returns the znodes below which the recipe creates its own, parents first.
+    pub fn parents(self) -> &'static [&'static str] {
+        match self {
+            Resource::Semaphore(_) => &[PATH, "/resource/locks", "/resource/leases"],
+            Resource::MultiLock => &[PATH, SECOND],
+            _ => &[PATH],
+        }
+    }
+}
