@@ -18,13 +18,6 @@ fn registration_waits_for_the_cleanups_of_all_earlier_ones() {
     assert_eq!(run(names.unwrap(), None, 700_509, false).violation, None);
 }
 
-/// The machine is suspended while the response to a handshake is in flight.
-#[test]
-fn lease_counts_a_suspension_during_the_handshake() {
-    let lock = RECIPES.iter().find(|it| it.name == "kazoo-layout");
-    assert_eq!(run(lock.unwrap(), None, 8_000_116, false).violation, None);
-}
-
 /// Replays one seed of `life`, or the given number of seeds of every scenario.
 #[test]
 fn two_runs_of_a_seed_are_the_same() {

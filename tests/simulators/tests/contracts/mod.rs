@@ -1,23 +1,27 @@
-//! What the recipes document, checked without faults on the simulator's virtual time.
+//! What the recipes document, checked on the simulator's virtual time.
 #![allow(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
+mod abandoned_calls;
 mod cache_lag;
 mod current_state;
+mod load_shedding;
+mod meter;
 mod permissions;
 mod round_trips;
 mod slow_servers;
+mod suspension;
+mod timeouts;
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::fmt::Display;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::{Client, CreateMode, Error};
+use quorate_simulation::Checked;
 use quorate_simulation::executor::lock;
-use quorate_simulation::faults::{FaultProfile, Plan};
-use quorate_simulation::world::{Host, broken};
-use quorate_simulation::{Checked, Scenario, run_plan};
+use quorate_simulation::world::Host;
+use quorate_simulators::recipe_simulator::script::{configure, run_script};
 use tokio::time::sleep;
 
 /// The path of the recipe under test.
@@ -43,52 +47,11 @@ use code;
 
 /// Runs `test` on three Quorate servers whose links and disks have no latency. `/app` exists.
 fn simulate<T: 'static>(test: impl AsyncFn(&Host) -> Result<T> + 'static) -> Checked<T> {
-    fastrand::seed(0);
-    let mut rng = fastrand::Rng::with_seed(0);
-    let mut plan = Plan::draw_with_session(&mut rng, 1, 30_000);
-    (plan.faults, plan.trouble) = (Vec::new(), 0);
-    plan.profile = FaultProfile {
-        report: 1_000,
-        counts_syncs: true,
-        repeats_replies: true,
-        numbers_events: true,
-        ..plan.profile.calm()
-    };
-    let process = Rc::new(Process {
-        test,
-        output: Cell::new(None),
-    });
-    let outcome = run_plan(plan, rng, Rc::clone(&process) as _, Box::new(()), false);
-    outcome
-        .violation
-        .map_or_else(|| Ok(process.output.take().unwrap()), Err)
-}
-
-struct Process<F, T> {
-    test: F,
-    output: Cell<Option<T>>,
-}
-
-impl<T: 'static, F: AsyncFn(&Host) -> Result<T> + 'static> Scenario for Process<F, T> {
-    fn slots(&self) -> usize {
-        1
-    }
-
-    fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
-        Box::pin(async move {
-            host.prepare(&host.client(), "/app").await.unwrap();
-            configure(&host, |profile| (profile.delay, profile.lag) = ((0, 0), 0));
-            match (self.test)(&host).await {
-                Ok(output) => self.output.set(Some(output)),
-                Err(error) => return broken("error", error.to_string()),
-            }
-            Ok(())
-        })
-    }
-}
-
-fn configure(host: &Host, change: impl FnOnce(&mut FaultProfile)) {
-    change(&mut lock(&host.world.ensemble).profile);
+    run_script(0, (), async move |host| {
+        host.prepare(&host.client(), "/app").await?;
+        configure(host, |profile| (profile.delay, profile.lag) = ((0, 0), 0));
+        test(host).await
+    })
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -141,7 +104,7 @@ async fn advance(millis: u64) {
 
 /// Fails with all rows of a table that have failed.
 #[track_caller]
-fn assert_rows<'a>(rows: impl Iterator<Item = (&'a str, Checked)>) {
+fn assert_rows(rows: impl Iterator<Item = (impl Display, Checked)>) {
     let failures = rows.filter_map(|(name, row)| Some(format!("{name}: {}", row.err()?)));
     let failures = Vec::from_iter(failures);
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
