@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::calls::{Period, maybe_cancel};
 use super::grants::{Grants, WORK};
 use super::lock_requests::Contention;
+use super::short_timeouts::after_short_timeouts;
 use super::{
     Bypass, Fail, LOOK, Main, Recipe, Round, Scenario, Through, any_layout, check_open, is_tired,
     participants, rounds,
@@ -102,7 +103,8 @@ impl Elections {
         let election = self.election(client);
         match fastrand::u32(..4) {
             0 => {
-                let leadership = election.campaign().await?;
+                let timed = |time| election.campaign_timeout(time);
+                let leadership = after_short_timeouts(host, timed, election.campaign()).await?;
                 self.govern(host, &leadership).await?;
                 Ok(leadership.release().await?)
             }

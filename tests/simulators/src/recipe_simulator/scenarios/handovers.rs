@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::calls::maybe_cancel;
 use super::grants::{Grants, WORK};
+use super::short_timeouts::after_short_timeouts;
 use super::{Fail, Main, Recipe, Round, Scenario, attempted, participants, rounds};
 
 pub(super) const HAND_OVER: Recipe = Recipe {
@@ -107,12 +108,16 @@ impl HandOvers {
         }
         if !self.is_read_write {
             let lock = Lock::new(client, PATH);
-            self.use_guard(host, client, || lock.acquire(), true).await
+            let timed = |time| lock.acquire_timeout(time);
+            let acquire = || after_short_timeouts(host, timed, lock.acquire());
+            self.use_guard(host, client, acquire, true).await
         } else if is_exclusive {
             self.write(host, client).await
         } else {
             let lock = RwLock::new(client, PATH);
-            self.use_guard(host, client, || lock.read(), false).await
+            let timed = |time| lock.read_timeout(time);
+            let read = || after_short_timeouts(host, timed, lock.read());
+            self.use_guard(host, client, read, false).await
         }
     }
 
@@ -162,7 +167,8 @@ impl HandOvers {
 
     async fn write(&self, host: &Host, client: &Client) -> Round {
         let lock = RwLock::new(client, PATH);
-        let acquired: Option<WriteGuard> = self.acquired(host, client, || lock.write()).await?;
+        let write = || after_short_timeouts(host, |time| lock.write_timeout(time), lock.write());
+        let acquired: Option<WriteGuard> = self.acquired(host, client, write).await?;
         let Some(guard) = acquired else {
             return Ok(());
         };

@@ -92,7 +92,10 @@ impl Kind {
             }
             Kind::Reentrant => {
                 let lock = ReentrantLock::new(lock);
-                let first = lock.acquire("me").await?;
+                let first = match wait {
+                    Wait::For(time) => lock.acquire_timeout("me", time).await?,
+                    Wait::Forever | Wait::Never => lock.acquire("me").await?,
+                };
                 let second = lock.acquire("me").await?;
                 Some(Held::Share(lock, first, second))
             }
@@ -103,7 +106,9 @@ impl Kind {
             Kind::ReadWrite => {
                 request!(wait, shared, write, try_write, write_timeout).map(Held::Writing)
             }
-            Kind::Semaphore if fastrand::bool() => request!(wait, semaphore).map(Held::One),
+            Kind::Semaphore if matches!(wait, Wait::For(_)) || fastrand::bool() => {
+                request!(wait, semaphore).map(Held::One)
+            }
             Kind::Semaphore => Some(Held::Several(semaphore.acquire_many(PERMITS).await?)),
             Kind::Election => Some(Held::Leading(match wait {
                 Wait::For(time) => election.campaign_timeout(time).await?,

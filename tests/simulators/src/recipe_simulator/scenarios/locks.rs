@@ -18,6 +18,7 @@ use super::grants::{Grants, WORK};
 use super::lock_requests::{Contention, Held, Kind, OTHER, PATH, PERMITS, Wait};
 use super::permit_order::PermitOrder;
 use super::setups::{Place, Setup};
+use super::short_timeouts::after_short_timeouts;
 use super::{Bypass, Main, Recipe, Round, Scenario, participants, rounds};
 
 const EXCLUSIVE: &[&str] = &["waits-for-nobody", "ignores-loss"];
@@ -200,7 +201,7 @@ impl Locks {
                     .check(host, &place.client, request())
                     .await?
                 {
-                    return Ok(held);
+                    return Round::Ok(Some(held));
                 }
                 // Contenders of different layouts reject each other, so they have to back off.
                 host.work(if self.setup == Setup::Mixed {
@@ -211,7 +212,11 @@ impl Locks {
                 .await;
             }
         };
-        maybe_cancel(host, "acquire", retries).await.transpose()
+        let timed = async |time| attempt(Wait::For(time)).await;
+        let acquire = after_short_timeouts(host, timed, retries);
+        maybe_cancel(host, "acquire", acquire)
+            .await
+            .unwrap_or(Ok(None))
     }
 
     /// Returns whether the grant is exclusive.

@@ -11,6 +11,7 @@ use quorate_simulation::FaultKind;
 use quorate_simulation::world::{Host, broken};
 use tokio::time::{Instant, sleep_until};
 
+use super::short_timeouts::after_short_timeouts;
 use super::{Bypass, Fail, Main, Recipe, Round, Scenario};
 
 pub(super) const MARGIN: Recipe = Recipe {
@@ -52,7 +53,8 @@ impl Margins {
     async fn round(&self, host: &Host) -> Round {
         let client = self.connect(host).await?;
         let lock = Lock::new(&client, "/lock");
-        let guard = host.waits_in("acquire", lock.acquire()).await?;
+        let acquire = after_short_timeouts(host, |time| lock.acquire_timeout(time), lock.acquire());
+        let guard = host.waits_in("acquire", acquire).await?;
         // A process that was paused since its grant may already have a successor.
         if guard.state().is_lost() {
             return Ok(());

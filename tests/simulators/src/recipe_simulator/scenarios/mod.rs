@@ -28,6 +28,7 @@ mod presence;
 mod runs;
 mod setups;
 mod shares;
+mod short_timeouts;
 mod slow;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use super::calls::cancel;
 use super::grants::Grants;
 use super::lock_requests::{Held, Kind, PATH, Wait};
 use super::setups::Setup;
+use super::short_timeouts::after_short_timeouts;
 use super::{Bypass, Main, Recipe, Round, Scenario, participants, rounds};
 
 pub(super) const GUARD_RUN: Recipe = Recipe {
@@ -81,8 +82,10 @@ impl Scenario for Runs {
 impl Runs {
     async fn round(&self, host: &Host, client: &Client) -> Round {
         let place = Setup::Plain.place(host, client, self.bypass).await?;
-        let request = Box::pin(self.kind.request(&place, Layout::Curator, Wait::Forever));
-        let Some(held) = host.waits_in("acquire", request).await? else {
+        let request = |wait| Box::pin(self.kind.request(&place, Layout::Curator, wait));
+        let timed = |time| request(Wait::For(time));
+        let acquire = after_short_timeouts(host, timed, request(Wait::Forever));
+        let Some(held) = host.waits_in("acquire", acquire).await? else {
             return Ok(());
         };
         let is_exclusive = self.kind != Kind::ReadWrite || matches!(held, Held::Writing(_));

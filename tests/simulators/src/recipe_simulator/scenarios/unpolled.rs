@@ -12,6 +12,7 @@ use quorate_simulation::world::Host;
 use tokio::time::timeout;
 
 use super::calls::Period;
+use super::short_timeouts::after_short_timeouts;
 use super::{Bypass, Main, Recipe, Round, Scenario, Through, participants, rounds};
 
 pub(super) const UNPOLLED: Recipe = Recipe {
@@ -93,7 +94,8 @@ impl Held {
 impl Unpolled {
     async fn take_turn(&self, host: &Host, client: &Client) -> Round {
         self.put(client).await?;
-        let held = self.acquire(client).await?;
+        let timed = |time| self.acquire_timeout(client, time);
+        let held = after_short_timeouts(host, timed, Box::pin(self.acquire(client))).await?;
         host.work(50).await;
         Ok(held.release(host, client).await?)
     }
@@ -115,6 +117,30 @@ impl Unpolled {
         })
     }
 
+    async fn acquire_timeout(&self, client: &Client, time: Duration) -> Result<Held, Error> {
+        Ok(match self.kind {
+            Kind::Lock => Held::Guard(Lock::new(client, PATH).acquire_timeout(time).await?),
+            Kind::Semaphore => Held::Guard(
+                Semaphore::new(client, PATH, 1)
+                    .acquire_timeout(time)
+                    .await?,
+            ),
+            Kind::Election => {
+                Held::Leadership(Election::new(client, PATH).campaign_timeout(time).await?)
+            }
+            Kind::Queue => Held::Item(Queue::new(client, PATH).take_timeout(time).await?),
+        })
+    }
+
+    /// Waits for the resource. The first call may time out, also while it is not being polled.
+    async fn acquire_with_retry(&self, client: &Client) -> Result<Held, Error> {
+        let time = Duration::from_millis(fastrand::u64(1..600));
+        match self.acquire_timeout(client, time).await {
+            Err(Error::TimedOut { .. }) => self.acquire(client).await,
+            outcome => outcome,
+        }
+    }
+
     /// Starts waiting, but polls only at the start and after the others have finished.
     async fn idle(&self, host: &Host, client: &Client) -> Round {
         let is_last = host.is_over();
@@ -127,7 +153,7 @@ impl Unpolled {
             self.wait_for_others(host, is_last).await;
             return Ok(client.delete(&place.path, None).await?);
         }
-        let mut held = pin!(self.acquire(client));
+        let mut held = pin!(self.acquire_with_retry(client));
         let first = timeout(Duration::from_millis(fastrand::u64(..300)), &mut held).await;
         if let Ok(held) = first {
             // Another process put this item in order to take it.
