@@ -15,6 +15,7 @@ mod differential;
 mod kerberos;
 mod mixed;
 mod mixed_restarts;
+mod overload;
 mod random_use;
 mod recipes;
 mod rollback;
