@@ -11,6 +11,8 @@ use crate::topologies::{SESSION_TIMEOUT, Servers, Target};
 
 /// The duration of a fault that is a condition, such as a slow disk. It outlasts a session.
 const CONDITION: Duration = Duration::from_secs(13);
+/// The duration of an fsync under overload.
+const OVERLOAD_FSYNC: Duration = Duration::from_millis(30);
 /// The time between two outages.
 const RESPITE: Duration = Duration::from_secs(3);
 
@@ -43,6 +45,8 @@ pub(crate) enum Fault {
     SlowLink {
         kilobits: u32,
     },
+    /// Slow commits reduce the capacity of a lock, so that little CPU time is needed to exceed it.
+    Overload,
     /// The first process of each program is paused.
     ProgramPauses {
         percent: u32,
@@ -102,11 +106,9 @@ impl Fault {
                 sleep(CONDITION);
             }
             Fault::SlowDisk { target, percent } => {
-                let ids = servers.find(target);
-                servers.set_fsync_latency(&ids, of_timeout(percent));
-                sleep(CONDITION);
-                servers.set_fsync_latency(&ids, Duration::ZERO);
+                delay_fsyncs(servers, target, of_timeout(percent));
             }
+            Fault::Overload => delay_fsyncs(servers, Target::All, OVERLOAD_FSYNC),
             Fault::SlowLink { kilobits } => {
                 processes.limit_links(Some(kilobits));
                 sleep(CONDITION);
@@ -187,6 +189,13 @@ impl Ending {
     }
 }
 
+fn delay_fsyncs(servers: &Servers, target: Target, latency: Duration) {
+    let ids = servers.find(target);
+    servers.set_fsync_latency(&ids, latency);
+    sleep(CONDITION);
+    servers.set_fsync_latency(&ids, Duration::ZERO);
+}
+
 fn of_timeout(percent: u32) -> Duration {
     SESSION_TIMEOUT * percent / 100
 }
@@ -195,6 +204,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Fault::None => write!(f, "no fault"),
+            Fault::Overload => write!(f, "overload"),
             Fault::Outage {
                 kind,
                 target,

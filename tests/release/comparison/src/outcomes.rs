@@ -20,6 +20,12 @@ pub(crate) enum Outcome {
     TimeWithoutHolder,
     /// The share of the tasks that no worker served, over the whole trial.
     UnservedShare,
+    /// The inverse of the rate of grants.
+    TimePerGrant,
+    /// The mean time by which a call that times out exceeds its timeout.
+    MeanLateness,
+    /// The longest such time.
+    MaxLateness,
     /// The mean age of a watched value when the program uses it.
     Age,
     /// The bytes that the servers sent to the program.
@@ -49,6 +55,8 @@ impl Outcome {
             LostGuards | RepeatedItems => 1.0,
             FailedCalls => 2.0,
             SlowestCall | TimeWithoutService | TimeWithoutHolder => 1.0,
+            TimePerGrant | MeanLateness => 10.0,
+            MaxLateness => 200.0,
             Age => 0.5,
             UnservedShare => 3.0,
             Bytes => 20.0,
@@ -79,6 +87,9 @@ impl fmt::Display for Outcome {
             Outcome::TimeWithoutService => "time without service (s)",
             Outcome::TimeWithoutHolder => "time without a holder (s)",
             Outcome::UnservedShare => "tasks not served (%)",
+            Outcome::TimePerGrant => "time per grant (ms)",
+            Outcome::MeanLateness => "timeout late, mean (ms)",
+            Outcome::MaxLateness => "timeout late, max (ms)",
             Outcome::Age => "age of the value (s)",
             Outcome::Bytes => "sent to the client (KB)",
             Outcome::MissingZnodes => "missing znodes",

@@ -25,6 +25,14 @@ pub(crate) enum Program {
     Workers,
     /// Clients that connect, read and close.
     Visitor,
+    /// A service that requests a lock with a timeout, more often than it can be granted.
+    HotLock,
+    /// The same service with a semaphore.
+    HotSemaphore,
+    /// A caller that keeps timing out on a lock whose holder stays.
+    HeldLock,
+    /// The same caller with a semaphore.
+    HeldSemaphore,
     /// The operators of the servers, and their stories.
     Operators,
 }
@@ -41,6 +49,10 @@ impl Program {
             Program::SlowWatcher => &["slow-watcher"],
             Program::Workers => &["worker", "worker", "worker"],
             Program::Visitor => &["visitor"],
+            Program::HotLock => &["hot-lock"],
+            Program::HotSemaphore => &["hot-semaphore"],
+            Program::HeldLock => &["held-lock"],
+            Program::HeldSemaphore => &["held-semaphore"],
             Program::Operators => &[],
         }
     }
@@ -62,6 +74,9 @@ impl Program {
             Program::Workers => ("held", 12),
             Program::Queue | Program::Visitor => ("served", 1),
             Program::FastWatcher | Program::SlowWatcher => ("age", 1),
+            // A build may collapse before its first grant.
+            Program::HotLock | Program::HotSemaphore => ("started", 12),
+            Program::HeldLock | Program::HeldSemaphore => ("late", 1),
             Program::Operators => ("started", 0),
         }
     }
@@ -90,6 +105,12 @@ impl Program {
             Program::SlowWatcher => &[Exits, FailedCalls, Age, Bytes],
             Program::Workers => &[Exits, Overlaps, TimeWithoutHolder, UnservedShare],
             Program::Visitor => &[Exits, FailedCalls, SlowestCall, TimeWithoutService],
+            Program::HotLock | Program::HotSemaphore => {
+                &[Exits, FailedCalls, TimePerGrant, MeanLateness, MaxLateness]
+            }
+            Program::HeldLock | Program::HeldSemaphore => {
+                &[Exits, FailedCalls, MeanLateness, MaxLateness]
+            }
             Program::Operators => &[IdleServers],
         }
     }

@@ -66,7 +66,7 @@ fn print(finding: &Finding) {
     for row in finding.rows.worse() {
         let [base, new] = values(row);
         println!(
-            "    {:<12}  {:<25}  {base}  ->  {new}",
+            "    {:<14}  {:<25}  {base}  ->  {new}",
             row.program, row.outcome
         );
     }

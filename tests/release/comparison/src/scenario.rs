@@ -40,7 +40,10 @@ impl Scenario {
         let start = events::now();
         processes.take_bytes();
         self.fault.inject(&mut servers, &mut processes);
-        sleep(RECOVERY);
+        // The grants of a recovery would hide a collapse under overload.
+        if !matches!(self.fault, Fault::Overload) {
+            sleep(RECOVERY);
+        }
         let mut aftermath = Aftermath {
             window: start..events::now(),
             bytes: processes.take_bytes(),
@@ -97,6 +100,12 @@ impl Aftermath {
             Outcome::TimeWithoutService => events.longest_gap("served", window),
             Outcome::TimeWithoutHolder => events.longest_gap("held", window),
             Outcome::UnservedShare => events.unheld_share(window),
+            Outcome::TimePerGrant => {
+                let grants = events.within("granted", window).len();
+                1e3 * length / grants.max(1) as f64
+            }
+            Outcome::MeanLateness => mean(&events.numbers("late", window)).unwrap_or(1e3 * length),
+            Outcome::MaxLateness => max(&events.numbers("late", window)),
             Outcome::Age => mean(&events.numbers("age", window)).unwrap_or(length),
             Outcome::Bytes => self.bytes[&program] as f64 / 1e3,
             Outcome::MissingZnodes => {

@@ -78,6 +78,9 @@ fn settings() -> Vec<(Topology, Fault)> {
             settings.extend(faults.next().map(|fault| (*topology, fault)));
         }
     }
+    for topology in [Topology::Standalone, Topology::Three, Topology::Apache] {
+        settings.push((topology, Fault::Overload));
+    }
     settings
 }
 
@@ -132,9 +135,10 @@ fn program_faults() -> Vec<Fault> {
 
 /// Returns the programs that run under a fault.
 fn programs_under(fault: Fault) -> Vec<Program> {
-    use Program::{Election, FastWatcher, Lock, Queue, SlowWatcher, Visitor, Workers};
+    use Program::*;
     let mut programs = vec![Lock, Election, Queue, Workers];
     match fault {
+        Fault::Overload => programs = vec![HotLock, HotSemaphore, HeldLock, HeldSemaphore],
         Fault::ProgramEnds { is_stuck: true, .. } => programs = vec![Workers],
         Fault::ProgramEnds { .. } => {}
         Fault::ProgramPauses { .. } => programs.push(FastWatcher),

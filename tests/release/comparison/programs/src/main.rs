@@ -8,6 +8,7 @@ mod config;
 mod election;
 mod events;
 mod lock;
+mod overload;
 mod queue;
 mod sessions;
 mod visitor;
@@ -48,6 +49,10 @@ async fn run(role: &str, servers: &str, name: &str) -> Result {
         "worker" => Box::pin(worker::work(servers, name, worker::serve)).await,
         "stuck-worker" => Box::pin(worker::work(servers, name, worker::load_forever)).await,
         "visitor" => Box::pin(visitor::visit_regularly(servers)).await,
+        "hot-lock" => Box::pin(overload::request_lock(servers)).await,
+        "hot-semaphore" => Box::pin(overload::request_permit(servers)).await,
+        "held-lock" => Box::pin(overload::request_held_lock(servers)).await,
+        "held-semaphore" => Box::pin(overload::request_held_permit(servers)).await,
         _ => Err(format!("unknown role {role:?}").into()),
     }
 }
