@@ -396,9 +396,11 @@ impl MultiLock {
     }
 }
 
-/// Returns whether one of `locks` is known to have a holder or a waiter.
+/// Returns whether one of `locks` has a holder or a waiter, according to its connected server.
 async fn is_any_taken(locks: &[Lock]) -> bool {
-    let reads: Vec<_> = locks.iter().map(|it| it.wait_queue().is_free()).collect();
-    let are_free = join_all(reads).await;
-    are_free.iter().any(|is_free| matches!(is_free, Ok(false)))
+    let reads: Vec<_> = locks
+        .iter()
+        .map(|it| it.wait_queue().seems_taken())
+        .collect();
+    join_all(reads).await.contains(&true)
 }

@@ -319,11 +319,9 @@ impl Semaphore {
         })
     }
 
-    /// Returns whether fewer than `number` permits are known to be free. The waiter's create
-    /// precedes this read, and so serves as its sync.
+    /// Returns whether fewer than `number` permits are free, according to the connected server.
     async fn lacks_permits(&self, number: usize) -> bool {
         let path = self.permits().path;
-        after_cleanups(&self.settings.client, &path).await;
         let permits = self.settings.requests().stat(&path).err_into();
         let found = try_join(permits, self.limit()).await;
         found.is_ok_and(|(permits, (limit, _))| number > limit.saturating_sub(child_count(permits)))

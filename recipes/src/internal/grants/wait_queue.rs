@@ -122,10 +122,16 @@ impl<'a> WaitQueue<'a> {
     }
 
     /// Returns whether a new contender would be first. Syncs with the leader before reading.
-    pub(crate) async fn is_free(self) -> Result<bool, Error> {
+    async fn is_free(self) -> Result<bool, Error> {
         require_writable(self.spec.client, self.spec.path)?;
         let listing = self.synced_listing(1).await?;
         Ok(self.view(&listing)?.is_free())
+    }
+
+    /// Returns whether the connected server lists a contender that a new one would wait for.
+    pub(crate) async fn seems_taken(self) -> bool {
+        let listing = shared_listing(self.spec.client, self.spec.path, None, 1).await;
+        listing.is_ok_and(|listing| self.view(&listing).is_ok_and(|view| !view.is_free()))
     }
 
     /// Joins the queue once, and waits for the grant if it `stays` at its initial position. Returns

@@ -163,10 +163,14 @@ impl Overdue {
     }
 }
 
-/// Runs `is_hopeless` when the current future's time is up, and ends its overtime if that returns
-/// `true`. This is for a waiter that needs more than the first place in its queue.
+/// Runs `is_hopeless` when the current future's overtime begins, and ends the overtime if that returns
+/// `true`. This is for a waiter that needs more than the first place in its queue. It has been
+/// blocked for its whole time, so a slightly stale read suffices.
 pub(crate) async fn give_up_if(is_hopeless: impl Future<Output = bool>) -> Infallible {
     let overdue = Overdue::wait().await;
+    if let Some(progress) = Progress::current() {
+        progress.until_blocked().await;
+    }
     if is_hopeless.await {
         overdue.give_up().await;
     }
