@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use quorate_client::__private::Listing;
 use quorate_client::{Client, Error as ClientError, SessionId};
 use tokio::sync::watch;
+use tokio::task::yield_now;
 
 use crate::internal::paths::server_path;
 use crate::internal::requests::Requests;
@@ -166,6 +167,9 @@ impl SharedListing {
         loop {
             let names = self.list_for_all(client, path).await;
             drop(self.latest.send_replace((number, names)));
+            // A requester that lists again immediately would otherwise just miss the next listing,
+            // and wait for two round trips.
+            yield_now().await;
             let next = self.shared.lock().on_reply();
             match next {
                 Some(next) => number = next,
