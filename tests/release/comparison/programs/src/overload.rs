@@ -42,9 +42,9 @@ pub(crate) async fn request_permit(servers: &str) -> Result {
 pub(crate) async fn request_held_lock(servers: &str) -> Result {
     sessions::run(servers, 1, async |client, _| {
         let lock = Lock::new(client, "/held-lock");
-        let _holder = lock.acquire().await?;
         loop {
-            handle(lock.acquire_timeout(TIMEOUT)).await;
+            let holder = lock.acquire().await?;
+            wait_behind(holder, async || lock.acquire_timeout(TIMEOUT).await).await;
         }
     })
     .await
@@ -54,12 +54,20 @@ pub(crate) async fn request_held_lock(servers: &str) -> Result {
 pub(crate) async fn request_held_permit(servers: &str) -> Result {
     sessions::run(servers, 1, async |client, _| {
         let semaphore = Semaphore::new(client, "/held-semaphore", 1);
-        let _holder = semaphore.acquire().await?;
         loop {
-            handle(semaphore.acquire_timeout(TIMEOUT)).await;
+            let holder = semaphore.acquire().await?;
+            wait_behind(holder, async || semaphore.acquire_timeout(TIMEOUT).await).await;
         }
     })
     .await
+}
+
+/// Repeats a request until the holder loses its grant, as it can on a server that is still warming up.
+async fn wait_behind(holder: Guard, acquire: impl AsyncFn() -> Acquired) {
+    while !holder.state().is_lost() {
+        handle(acquire()).await;
+    }
+    report("lost", holder.path());
 }
 
 /// Starts requests at a fixed rate, whether or not the earlier ones have ended.
