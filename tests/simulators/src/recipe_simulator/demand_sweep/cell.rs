@@ -73,6 +73,11 @@ impl Cell {
         f64::min(0.5, 0.8 * self.load)
     }
 
+    /// Returns the time in which the demand and the queue reach their full size.
+    pub(super) fn warm_up(self) -> Duration {
+        2 * self.timeout
+    }
+
     /// Returns the number of windows to measure. Retries take long to build up.
     pub(super) fn windows(self) -> u32 {
         match self.callers {

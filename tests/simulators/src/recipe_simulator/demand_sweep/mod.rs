@@ -18,8 +18,6 @@ pub use cell::{Callers, Cell};
 pub use resource::{Grant, Resource};
 use service::Service;
 
-/// The time in which the queue reaches its full length.
-const WARM_UP: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(3);
 /// The period over which grants are counted. The first follows the warm-up and the pause directly.
 const WINDOW: Duration = Duration::from_secs(4);
@@ -35,6 +33,7 @@ pub struct Figures {
 
 /// Returns the grants per second of a resource that always has waiters, none of which times out.
 pub fn capacity(resource: Resource, seed: u64) -> Checked<f64> {
+    const WARM_UP: Duration = Duration::from_secs(2);
     const DURATION: Duration = Duration::from_secs(12);
     run_script(seed, (), async move |host| {
         let service = Service::start(host, resource, DURATION, 3).await?;
@@ -51,7 +50,7 @@ pub fn measure(cell: Cell, capacity: f64, seed: u64) -> Checked<Figures> {
     run_script(seed, (), async move |host| {
         let service = Service::start(host, cell.resource, cell.timeout, cell.sessions).await?;
         let pause = PAUSE * u32::from(cell.has_pause);
-        let duration = WARM_UP + pause + WINDOW * cell.windows();
+        let duration = cell.warm_up() + pause + WINDOW * cell.windows();
         let demand = serve(&service, cell, cell.load * capacity, duration);
         let (served, rate) = join(demand, lowest_rate(&service, cell)).await;
         served?;
@@ -77,7 +76,7 @@ async fn serve(service: &Service, cell: Cell, rate: f64, duration: Duration) -> 
 
 /// Injects the cell's pause, and returns the grants per second in the worst window after it.
 async fn lowest_rate(service: &Service, cell: Cell) -> f64 {
-    sleep(WARM_UP).await;
+    sleep(cell.warm_up()).await;
     if cell.has_pause {
         service.pause(PAUSE);
         sleep(PAUSE).await;

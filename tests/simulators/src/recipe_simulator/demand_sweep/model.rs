@@ -7,6 +7,8 @@ use quorate_simulation::Checked;
 use quorate_simulation::world::broken;
 use tokio::time::Instant;
 
+use super::resource::Grant;
+
 /// How long after its timeout a call may return.
 const MAX_LATENESS: Duration = Duration::from_secs(1);
 /// Calls that are sent within this time may reach the leader in either order.
@@ -26,6 +28,22 @@ struct Holders {
     count: usize,
     /// When the latest call was sent that has been granted so far.
     latest: Option<Instant>,
+    /// The highest token so far.
+    token: i64,
+}
+
+impl Holders {
+    /// Checks that none of these holders has overtaken a call that conflicts with them.
+    fn check_order(&self, sent: Instant, token: i64) -> Checked {
+        if self.token > token {
+            return broken("order", format!("{token:x} follows {:x}", self.token));
+        }
+        if let Some(latest) = self.latest.filter(|latest| *latest > sent + JITTER) {
+            let what = format!("a call overtook one sent {:?} earlier", latest - sent);
+            return broken("order", what);
+        }
+        Ok(())
+    }
 }
 
 impl Model {
@@ -41,25 +59,22 @@ impl Model {
     }
 
     /// Checks mutual exclusion and FIFO order for the grant of a call that was `sent` at that time.
-    pub(super) fn grant(&mut self, sent: Instant, is_reader: bool, permits: usize) -> Checked {
+    pub(super) fn grant(&mut self, sent: Instant, grant: &Grant, permits: usize) -> Checked {
         self.grants.push(Instant::now());
-        let holders = self.holders(is_reader);
+        let holders = self.holders(grant.is_reader);
         holders.count += 1;
         holders.latest = holders.latest.max(Some(sent));
+        holders.token = holders.token.max(grant.token);
         let readers = self.readers.count;
         let others = self.others.count;
         if others > permits || (others > 0 && readers > 0) {
             let what = format!("the holders are {readers} readers and {others} others");
             return broken("exclusion", what);
         }
-        let conflicting_reader = self.readers.latest.filter(|_| !is_reader);
-        match self.others.latest.max(conflicting_reader) {
-            Some(latest) if latest > sent + JITTER => {
-                let what = format!("a call overtook one sent {:?} earlier", latest - sent);
-                broken("order", what)
-            }
-            _ => Ok(()),
+        if !grant.is_reader {
+            self.readers.check_order(sent, grant.token)?;
         }
+        self.others.check_order(sent, grant.token)
     }
 
     pub(super) fn release(&mut self, is_reader: bool) {

@@ -4,7 +4,9 @@ use std::any::Any;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use quorate_recipes::{Client, Election, Error, Lock, MultiLock, ReentrantLock, RwLock, Semaphore};
+use quorate_recipes::{
+    Client, Election, Error, Guard, Lock, MultiLock, ReentrantLock, RwLock, Semaphore,
+};
 
 const PATH: &str = "/resource";
 /// The second lock of the multi-lock.
@@ -32,7 +34,19 @@ pub enum Resource {
 /// An acquired resource, released when dropped.
 pub struct Grant {
     pub(super) is_reader: bool,
-    _guard: Box<dyn Any>,
+    /// The zxid that created the holder's znode.
+    pub(super) token: i64,
+    _held: Box<dyn Any>,
+}
+
+impl Grant {
+    fn new<T: 'static>(held: T, guard: fn(&T) -> &Guard) -> Self {
+        Grant {
+            is_reader: false,
+            token: guard(&held).fencing_token().get(),
+            _held: Box::new(held),
+        }
+    }
 }
 
 impl Resource {
@@ -66,33 +80,33 @@ impl Resource {
         Box::pin(async move {
             let is_reader = self == Resource::MostlyReaders && fastrand::u32(..5) > 0;
             let lock = Lock::new(client, PATH);
-            let guard: Box<dyn Any> = match self {
-                Resource::Lock => Box::new(lock.acquire_timeout(time).await?),
+            let shared = RwLock::new(client, PATH);
+            let grant = match self {
+                Resource::Lock => Grant::new(lock.acquire_timeout(time).await?, |it| it),
                 Resource::ReentrantLock => {
-                    Box::new(ReentrantLock::new(lock).acquire_timeout("me", time).await?)
+                    let lock = ReentrantLock::new(lock);
+                    Grant::new(lock.acquire_timeout("me", time).await?, |it| it)
                 }
                 Resource::MostlyReaders if is_reader => {
-                    Box::new(RwLock::new(client, PATH).read_timeout(time).await?)
+                    Grant::new(shared.read_timeout(time).await?, |it| it)
                 }
                 Resource::Writers | Resource::MostlyReaders => {
-                    Box::new(RwLock::new(client, PATH).write_timeout(time).await?)
+                    Grant::new(shared.write_timeout(time).await?, |it| it)
                 }
                 Resource::Election => {
-                    Box::new(Election::new(client, PATH).campaign_timeout(time).await?)
+                    let election = Election::new(client, PATH);
+                    Grant::new(election.campaign_timeout(time).await?, |it| it)
                 }
                 Resource::Semaphore(permits) => {
                     let semaphore = Semaphore::new(client, PATH, permits);
-                    Box::new(semaphore.acquire_timeout(time).await?)
+                    Grant::new(semaphore.acquire_timeout(time).await?, |it| it)
                 }
                 Resource::MultiLock => {
                     let both = MultiLock::new([lock, Lock::new(client, SECOND)]);
-                    Box::new(both.acquire_timeout(time).await?)
+                    Grant::new(both.acquire_timeout(time).await?, |it| &it.guards()[0])
                 }
             };
-            Ok(Grant {
-                is_reader,
-                _guard: guard,
-            })
+            Ok(Grant { is_reader, ..grant })
         })
     }
 

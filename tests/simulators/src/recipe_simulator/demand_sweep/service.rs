@@ -18,13 +18,15 @@ use super::resource::Resource;
 const WORK: Duration = Duration::from_millis(20);
 /// The time for the deletes that are in flight when the last call returns.
 const CLEANUP: Duration = Duration::from_millis(500);
+/// The time after a pause in which each session works off its requests at its own pace.
+const BACKLOG: Duration = Duration::from_millis(250);
 
 pub(super) struct Service {
     host: Host,
     resource: Resource,
     timeout: Duration,
     clients: Vec<Client>,
-    /// The end of the pause. The calls during a pause all count as sent at that time.
+    /// The end of the pause and its backlog. Calls in that period all count as sent at its end.
     resumes: Cell<Instant>,
     pub(super) model: RefCell<Model>,
 }
@@ -58,8 +60,8 @@ impl Service {
         })
     }
 
-    /// Serves `rate` requests per second. Each is delayed at random by up to a second, which gives
-    /// bursts, but about the same demand in every window.
+    /// Serves `rate` requests per second. Each is delayed at random by up to the timeout, which
+    /// gives bursts, but about the same demand in every window.
     pub(super) async fn serve_arrivals(
         &self,
         rate: f64,
@@ -68,7 +70,7 @@ impl Service {
     ) -> Result<(), Error> {
         let count = (rate * duration.as_secs_f64()) as usize;
         let requests = (0..count).map(async |number| {
-            let arrival = number as f64 / rate + fastrand::f64();
+            let arrival = number as f64 / rate + fastrand::f64() * self.timeout.as_secs_f64();
             sleep(Duration::from_secs_f64(arrival)).await;
             for _ in 0..attempts {
                 if self.call().await? {
@@ -99,7 +101,7 @@ impl Service {
 
     pub(super) fn pause(&self, duration: Duration) {
         pause_connections(&self.host, duration.as_secs() * 1000);
-        self.resumes.set(Instant::now() + duration);
+        self.resumes.set(Instant::now() + duration + BACKLOG);
     }
 
     /// Checks that the calls have left no znodes, while their sessions are still open.
@@ -124,7 +126,7 @@ impl Service {
         let Some(grant) = grant else {
             return Ok(false);
         };
-        self.check(|model| model.grant(sent, grant.is_reader, self.resource.permits()));
+        self.check(|model| model.grant(sent, &grant, self.resource.permits()));
         sleep(WORK).await;
         self.model.borrow_mut().release(grant.is_reader);
         Ok(true)
