@@ -235,7 +235,7 @@ pub(crate) async fn within<T>(
     tokio::select! {
         biased;
         outcome = acquire => return outcome,
-        () = expired(client, within, &progress) => {}
+        () = Box::pin(expired(client, within, &progress)) => {}
     }
     Err(Error::TimedOut {
         path: path.to_owned(),
