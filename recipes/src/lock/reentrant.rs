@@ -41,11 +41,31 @@ use crate::internal::runtime::timeout::within;
 #[doc(alias = "InterProcessMutex")]
 pub struct ReentrantLock {
     lock: Lock,
-    owners: Arc<Mutex<HashMap<String, Slot>>>,
+    owners: Arc<Mutex<HashMap<String, Arc<Slot>>>>,
 }
 
-/// The guard of one owner. The mutex serializes acquisitions by that owner's tasks.
-type Slot = Arc<tokio::sync::Mutex<Weak<Hold>>>;
+/// The state of one owner.
+#[derive(Debug, Default)]
+struct Slot {
+    held: Mutex<Weak<Hold>>,
+    /// Serializes the acquisitions by the owner's tasks.
+    acquiring: tokio::sync::Mutex<()>,
+}
+
+impl Slot {
+    fn is_held(&self) -> bool {
+        self.held.lock().strong_count() > 0
+    }
+
+    /// Returns another guard if the owner has one. Fails if that is lost.
+    fn reenter(&self) -> Result<Option<ReentrantGuard>, Error> {
+        let Some(guard) = Guard::upgrade(&self.held.lock()) else {
+            return Ok(None);
+        };
+        guard.check()?;
+        Ok(Some(ReentrantGuard(guard)))
+    }
+}
 
 impl ReentrantLock {
     /// Makes `lock` reentrant.
@@ -104,25 +124,27 @@ impl ReentrantLock {
     ) -> Result<ReentrantGuard, Error> {
         let slot = {
             let mut owners = self.owners.lock();
-            owners.retain(|_, slot| Arc::strong_count(slot) > 1 || is_held(slot));
+            owners.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.is_held());
             Arc::clone(owners.entry(owner.to_owned()).or_default())
         };
-        let mut held = match slot.try_lock() {
-            Ok(held) => held,
-            Err(_) => Requests::new(self.lock.client()).wait(slot.lock()).await,
+        if let Some(guard) = slot.reenter()? {
+            return Ok(guard);
+        }
+        let _acquiring = match slot.acquiring.try_lock() {
+            Ok(acquiring) => acquiring,
+            Err(_) => {
+                Requests::new(self.lock.client())
+                    .wait(slot.acquiring.lock())
+                    .await
+            }
         };
-        if let Some(guard) = Guard::upgrade(&held) {
-            guard.check()?;
-            return Ok(ReentrantGuard(guard));
+        if let Some(guard) = slot.reenter()? {
+            return Ok(guard);
         }
         let guard = acquire.await?;
-        *held = Arc::downgrade(&guard.hold);
+        *slot.held.lock() = Arc::downgrade(&guard.hold);
         Ok(ReentrantGuard(guard))
     }
-}
-
-fn is_held(slot: &Slot) -> bool {
-    slot.try_lock().is_ok_and(|held| held.strong_count() > 0)
 }
 
 /// A guard of a [`ReentrantLock`]. The lock is released when the owner's last guard is dropped.

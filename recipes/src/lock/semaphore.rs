@@ -19,6 +19,7 @@ use crate::guard::Guard;
 use crate::internal::grants::role::Role;
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
+use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
@@ -230,7 +231,9 @@ impl Semaphore {
             // In this order, a waiter that becomes a holder is not counted twice.
             let reads = try_join3(self.count(), requests.stat(&turns).err_into(), self.limit());
             let (taken, queue, (limit, _)) = reads.await?;
-            Ok::<_, Error>((taken + child_count(queue) < limit).then_some(limit))
+            // The first waiter may already have its permit, as Curator takes two commits for a grant.
+            let waiting = child_count(queue).saturating_sub(1);
+            Ok::<_, Error>((taken + waiting < limit).then_some(limit))
         };
         if let Some(limit) = read().await? {
             return Ok(Some(limit));
@@ -417,11 +420,18 @@ impl Semaphore {
     /// count that was already made in this turn.
     async fn has_room(&self, number: usize, taken: Option<usize>) -> Result<bool, Error> {
         // In this order, both hold when the limit is read: only the turn's holder adds permits.
-        let taken = match taken {
-            Some(taken) => taken,
-            None => self.count().await?,
+        let connection = self.settings.client.watch_state();
+        let count = async {
+            match taken {
+                Some(taken) => Ok(taken),
+                None => self.count().await,
+            }
         };
-        let (limit, _) = self.limit().await?;
+        let (taken, (mut limit, _)) = try_join(count, self.limit()).await?;
+        // Retries may have reversed the order.
+        if !is_unbroken(&connection) {
+            (limit, _) = self.limit().await?;
+        }
         Ok(number <= limit.saturating_sub(taken))
     }
 

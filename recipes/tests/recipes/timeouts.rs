@@ -1,14 +1,16 @@
 //! Timeouts that are shorter than a round trip.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use quorate_recipes::toolkit::Requests;
 use quorate_recipes::{
-    Barrier, Election, Error, Lock, MultiLock, RwLock, Semaphore, SimpleLock, State,
+    Barrier, Election, Error, Lock, MultiLock, ReentrantLock, RwLock, Semaphore, SimpleLock, State,
 };
 use quorate_testkit::{assert_matches, becomes, soon};
 
 use crate::clock::with_stopped_clock;
-use crate::support::{LONG, lock, nothing_left, relayed, server};
+use crate::support::{LONG, lock, nothing_left, one_client, relayed, server};
 
 const ZERO: Duration = Duration::ZERO;
 
@@ -71,5 +73,38 @@ async fn short_timeout_expires_without_a_response() {
             connected: false,
             ..
         }))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reentrant_timeout_fails_only_for_another_owner() {
+    let (_server, client) = one_client().await;
+    let lock = ReentrantLock::new(lock(&client));
+    let _outer = lock.acquire("a").await.unwrap();
+    for time in [ZERO, Duration::from_millis(10)] {
+        drop(lock.acquire_timeout("a", time).await.unwrap());
+        assert_matches!(
+            lock.acquire_timeout("b", time).await,
+            Err(Error::TimedOut { .. })
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn borrowed_acquisition_stays_queued_through_repeated_timeouts() {
+    let (_server, client) = one_client().await;
+    let lock = lock(&client);
+    let holder = lock.acquire().await.unwrap();
+    let mut acquire = pin!(lock.acquire());
+    let time = Duration::from_millis(20);
+    for _ in 0..3 {
+        let waited = Requests::new(&client).timeout(lock.path(), time, &mut acquire);
+        assert_matches!(waited.await, Err(Error::TimedOut { .. }));
+    }
+    let waiter = lock.contenders().await.unwrap().remove(1);
+    drop(holder);
+    assert_eq!(
+        soon("the grant", acquire).await.unwrap().node(),
+        waiter.node
     );
 }

@@ -25,7 +25,7 @@ use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::{detaching, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::overtime;
+use crate::internal::runtime::timeout::{Timeouts, overtime};
 use crate::internal::session::require_writable;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::{NodeSpec, delete_planned};
@@ -62,13 +62,16 @@ impl<'a> WaitQueue<'a> {
         Box::pin(async move {
             let client = self.spec.client.this_session();
             let queue = self.with_client(&client);
+            // A future that outlives its timeout was only borrowed. It must not withdraw for each
+            // later one, or it could starve.
+            let timeouts = Timeouts::current();
             let stays = |_: &Position| {
                 entered();
                 true
             };
             let mut backoff = Backoff::default();
             loop {
-                if let Some(guard) = queue.contend(1, stays).await? {
+                if let Some(guard) = queue.contend(1, stays, &timeouts).await? {
                     return Ok(guard);
                 }
                 backoff.wait().await;
@@ -88,7 +91,7 @@ impl<'a> WaitQueue<'a> {
             let mut backoff = Backoff::default();
             while queue.is_free().await? {
                 let stays = |position: &Position| *position == Position::First;
-                if let Some(guard) = queue.contend(1, stays).await? {
+                if let Some(guard) = queue.contend(1, stays, &Timeouts::default()).await? {
                     granted_after(self.role, started);
                     return Ok(Some(guard));
                 }
@@ -112,7 +115,7 @@ impl<'a> WaitQueue<'a> {
                     is_too_far = matches!(position, Position::Behind(it) if it.count >= limit);
                     !is_too_far
                 };
-                let guard = self.contend(limit, stays).await?;
+                let guard = self.contend(limit, stays, &Timeouts::default()).await?;
                 if guard.is_some() || is_too_far {
                     return Ok(guard);
                 }
@@ -141,6 +144,7 @@ impl<'a> WaitQueue<'a> {
         self,
         counted: usize,
         stays: impl FnOnce(&Position) -> bool,
+        timeouts: &Timeouts,
     ) -> Result<Option<Guard>, Error> {
         let client = self.spec.client;
         let prefix = self.spec.naming.prefix(unique(client));
@@ -158,7 +162,7 @@ impl<'a> WaitQueue<'a> {
             if position != Position::First {
                 cleanups.await;
             }
-            let granted = waiter.wait(position).await?;
+            let granted = waiter.wait(position, timeouts).await?;
             Ok(name.lock().take().and(granted))
         };
         let acquired = pin!(acquired);

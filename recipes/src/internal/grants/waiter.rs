@@ -21,7 +21,7 @@ use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::timeout::{Overdue, blocked};
+use crate::internal::runtime::timeout::{Overdue, Timeouts, blocked};
 use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::Sequence;
 
@@ -175,10 +175,14 @@ impl<'a> Waiter<'a> {
 
     /// Waits until no conflicting predecessor remains, and converts the waiter into a guard; `None`
     /// if it has lost its place. Watches one contender at a time, so a release wakes one waiter.
-    pub(super) async fn wait(mut self, mut position: Position) -> Result<Option<Guard>, Error> {
+    pub(super) async fn wait(
+        mut self,
+        mut position: Position,
+        timeouts: &Timeouts,
+    ) -> Result<Option<Guard>, Error> {
         let mut own = None;
         let has_waited = position != Position::First;
-        let mut overdue = pin!(Overdue::wait());
+        let mut overdue = pin!(timeouts.elapsed());
         loop {
             let blockers = match position {
                 Position::First => break,

@@ -131,25 +131,36 @@ pub(crate) fn overtime() -> Option<Activity> {
     Activity::begin(|reports| &mut reports.acquisitions)
 }
 
+/// The timeouts that enclosed a future at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Timeouts(Vec<watch::Receiver<bool>>);
+
+impl Timeouts {
+    /// Returns those of the current future.
+    pub(crate) fn current() -> Self {
+        let innermost = Progress::current();
+        let all = innermost.iter().flat_map(Progress::outwards);
+        Timeouts(all.filter_map(|it| it.is_due.clone()).collect())
+    }
+
+    /// Waits until one of them elapses. One that has already returned does not count.
+    pub(crate) async fn elapsed(&self) -> Overdue {
+        if self.0.is_empty() {
+            return pending().await;
+        }
+        let waits = select_all(self.0.iter().cloned().map(Overdue::wait).map(Box::pin));
+        waits.await.0
+    }
+}
+
 /// A timeout of the current future that has elapsed.
 pub(crate) struct Overdue(watch::Receiver<bool>);
 
 impl Overdue {
-    /// Waits until a timeout of the current future elapses; forever if it has none.
-    pub(crate) async fn wait() -> Self {
-        let Some(progress) = Progress::current() else {
-            return pending().await;
-        };
-        let timeouts = progress.outwards().filter_map(|it| it.is_due.clone());
-        let waits: Vec<_> = timeouts.map(|it| Box::pin(Overdue::of(it))).collect();
-        if waits.is_empty() {
-            return pending().await;
-        }
-        select_all(waits).await.0
-    }
-
-    async fn of(mut is_due: watch::Receiver<bool>) -> Self {
-        if is_due.wait_for(|is_due| *is_due).await.is_err() {
+    async fn wait(mut is_due: watch::Receiver<bool>) -> Self {
+        let _ = is_due.wait_for(|is_due| *is_due).await;
+        let has_returned = is_due.has_changed().is_err();
+        if has_returned {
             return pending().await;
         }
         Overdue(is_due)
@@ -167,7 +178,7 @@ impl Overdue {
 /// `true`. This is for a waiter that needs more than the first place in its queue. It has been
 /// blocked for its whole time, so a slightly stale read suffices.
 pub(crate) async fn give_up_if(is_hopeless: impl Future<Output = bool>) -> Infallible {
-    let overdue = Overdue::wait().await;
+    let overdue = Timeouts::current().elapsed().await;
     if let Some(progress) = Progress::current() {
         progress.until_blocked().await;
     }
