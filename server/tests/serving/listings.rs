@@ -79,3 +79,15 @@ fn abridged_listing_needs_the_read_permission() {
     let listed = client.ask(OpCode::GetChildren, &Listing(&abridgement()));
     assert_eq!(listed, ErrorCode::NO_AUTH);
 }
+
+#[test]
+fn large_selection_gets_the_full_listing() {
+    let (_server, address) = server(|_| {});
+    let mut client = connect(address);
+    create_queue(&mut client);
+    let long = format!("{PATH}/{}", "x".repeat(70_000));
+    assert_eq!(client.create(&long, b"", 0), OK);
+    let (_, body) = client.call(OpCode::GetChildren2, &Listing(&abridgement()));
+    let listed = GetChildren2Response::from_slice(&body).unwrap();
+    assert_eq!(listed.children.len(), 6);
+}

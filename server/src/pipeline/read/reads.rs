@@ -32,6 +32,8 @@ const SHARED_DATA_BYTES: usize = 64 << 10;
 const SHARED_CHILDREN: usize = 1024;
 /// The listing of more children than this is not abridged, because the scan blocks all writes.
 const MAX_SCANNED_CHILDREN: usize = 65_536;
+/// A larger abridged listing is replaced by the full one, whose memory is estimated and shared.
+const MAX_ABRIDGED_BYTES: usize = 64 << 10;
 /// Any other response of at least this size is moved out of the connection's private buffer, whose
 /// limits are meant for watch events.
 const DETACHED_BYTES: usize = 1 << 20;
@@ -384,7 +386,9 @@ impl<'a> ReadHandler<'a> {
             return None;
         }
         self.scanned_children.set(children);
-        abridgement.select(self.tree.raw_child_names(node))
+        let names = abridgement.select(self.tree.raw_child_names(node))?;
+        let bytes: usize = names.iter().map(|name| size_of::<i32>() + name.len()).sum();
+        (bytes <= MAX_ABRIDGED_BYTES).then_some(names)
     }
 
     fn get_acl(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
