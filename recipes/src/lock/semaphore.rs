@@ -340,7 +340,7 @@ impl Semaphore {
         };
         // Until the layout is checked, a new path could land among the permits of another layout.
         let turn = pin!(acquire(CreatePath::Never));
-        let count = self.count_for_sole_waiter(&turns.path).map(Ok);
+        let count = self.count_for_sole_waiter(&turns).map(Ok);
         let reads = pin!(try_join(self.check_layout(), count));
         let (turn, ((), count)) = match select(turn, reads).await {
             Either::Left((Ok(turn), reads)) => {
@@ -372,14 +372,14 @@ impl Semaphore {
     /// Counts the permits if the queue at `turns` has only one waiter. Also returns the zxid of the
     /// queue's last change. If that created the waiter's znode, the waiter had the turn before the
     /// count.
-    async fn count_for_sole_waiter(&self, turns: &str) -> Option<(i64, usize)> {
-        if self.was_contended.load(Ordering::Relaxed) {
+    async fn count_for_sole_waiter(&self, turns: &Settings) -> Option<(i64, usize)> {
+        if self.was_contended.load(Ordering::Relaxed) || turn_queue(turns).is_crowded() {
             return None;
         }
         let client = &self.settings.client;
         let path = self.permits().path;
         // No retries, which could reverse the order.
-        let queue = client.exists(turns);
+        let queue = client.exists(&turns.path);
         let names = client.get_children(&path);
         let queue = queue.await.ok()?.filter(|stat| stat.num_children == 1)?;
         Some((

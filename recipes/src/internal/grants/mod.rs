@@ -2,6 +2,7 @@
 
 pub(crate) mod handover;
 pub(crate) mod hold;
+mod parking;
 pub(crate) mod poll_watchdog;
 mod queue_view;
 pub(crate) mod role;

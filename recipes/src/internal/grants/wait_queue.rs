@@ -13,6 +13,7 @@ use tracing::warn;
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::grants::parking::Parking;
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::queue_view::QueueView;
 use crate::internal::grants::role::Role;
@@ -131,6 +132,11 @@ impl<'a> WaitQueue<'a> {
         Ok(self.view(&listing)?.is_free())
     }
 
+    /// Returns whether this session has so many waiters in the queue that a new one parks.
+    pub(crate) fn is_crowded(self) -> bool {
+        Parking::new(self.spec.client, self.spec.path).is_crowded()
+    }
+
     /// Returns whether the connected server lists a contender that a new one would wait for.
     pub(crate) async fn seems_taken(self) -> bool {
         let listing = shared_listing(self.spec.client, self.spec.path, None, 1).await;
@@ -151,9 +157,13 @@ impl<'a> WaitQueue<'a> {
         // The waiter and the watchdog race to take the name, and the winner decides whether the
         // znode becomes a guard or is deleted.
         let name = Arc::new(Mutex::new(Some(prefix.clone())));
+        let parking =
+            (!timeouts.is_empty()).then(|| Arc::new(Parking::new(client, self.spec.path)));
+        let stalled_parking = parking.as_ref().map(Arc::downgrade).unwrap_or_default();
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
-            let (waiter, position) = Waiter::enter(self, prefix, counted).await?;
+            let (waiter, position) =
+                Waiter::enter(self, prefix, counted, parking.as_deref()).await?;
             if !stays(&position) {
                 return Ok(None);
             }
@@ -178,6 +188,9 @@ impl<'a> WaitQueue<'a> {
                     "acquire future not polled for 5s after wake-up; removing the waiter from the queue"
                 );
                 delete_planned(&owner, &path, &name, naming.mode());
+            }
+            if let Some(parking) = stalled_parking.upgrade() {
+                parking.leave();
             }
         };
         tokio::select! {

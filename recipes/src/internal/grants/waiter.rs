@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 
+use futures::future::OptionFuture;
 use quorate_client::__private::Listing;
 use quorate_client::{SessionHold, State};
 use tokio::sync::watch;
@@ -14,7 +15,9 @@ use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, is_announced, proof,
 };
 use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
+use crate::internal::grants::parking::Parking;
 use crate::internal::grants::queue_view::Conflicts;
+use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::grants::withdrawal::{Withdrawal, withdraw_behind};
 use crate::internal::paths::join;
@@ -64,47 +67,48 @@ pub(super) struct Blockers {
 
 impl<'a> Waiter<'a> {
     /// Joins the back of the queue with a znode whose name starts with `prefix`, and determines its
-    /// position, in which the contenders ahead are counted at least up to `counted`.
+    /// position, in which the contenders ahead are counted at least up to `counted`. In a crowd, a
+    /// waiter with `parking` first waits until it is near the front.
     pub(super) async fn enter(
         queue: WaitQueue<'a>,
         prefix: String,
         counted: usize,
+        parking: Option<&Parking>,
     ) -> Result<(Self, Position), Error> {
+        let spec = queue.spec;
         // The guard needs a confirmed session; starting now overlaps that latency.
-        let session = queue.spec.client.hold_session();
-        let connection = queue.spec.client.watch_state();
+        let session = spec.client.hold_session();
+        let connection = spec.client.watch_state();
+        let parks = parking.is_some_and(Parking::is_crowded);
         // The list is requested right after the create, so it includes the new znode.
-        let planned = queue
-            .spec
-            .plan_named(prefix.clone(), queue.spec.naming.mode());
-        let list = || shared_listing(queue.spec.client, queue.spec.path, Some(&prefix), counted);
-        let (node, czxid, listing) = planned.create_and_read(queue.spec, list).await?;
-        let listing = listing?;
-        let Some(sequence) = queue.spec.naming.sequence(node.name()) else {
-            let path = node.path().to_owned();
-            return Err(Error::ForeignChild { path });
-        };
-        if sequence.is_soon_exhausted() {
-            warn!(
-                path = queue.spec.path,
-                ?sequence,
-                "sequence numbers are nearly exhausted; switch to another path"
-            );
-        }
+        let list = || shared_listing(spec.client, spec.path, Some(&prefix), counted);
+        let list_unless_parked = || OptionFuture::from((!parks).then(list));
+        let planned = spec.plan_named(prefix.clone(), spec.naming.mode());
+        let (node, czxid, listing) = planned.create_and_read(spec, list_unless_parked).await?;
+        // If the name was taken, the listing was abridged for another znode.
+        let listing = listing.transpose()?.filter(|_| node.prefix() == prefix);
         let mut waiter = Waiter {
             queue,
+            sequence: sequence_of(&node, spec)?,
             node,
             czxid,
-            sequence,
             connection,
             _session: session,
         };
-        let position = match waiter.position(&listing).await? {
-            // The name was taken, so the listing was abridged for another znode.
-            _ if waiter.node.prefix() != prefix => waiter.refresh().await?,
-            // The create was sent more than once.
-            Position::Vanished => waiter.refresh().await?,
-            position => position,
+        if let Some(parking) = parking.filter(|_| !waiter.sequence.is_ambiguous()) {
+            let near_front = parking.join(czxid, queue.role != Role::Reader);
+            if parks {
+                let _ = Requests::new(spec.client).wait(near_front).await;
+            }
+        }
+        let listed = match listing {
+            Some(listing) => Some(waiter.position(&listing).await?),
+            None => None,
+        };
+        let position = match listed {
+            // A listing can lack the znode if the create was sent more than once.
+            None | Some(Position::Vanished) => waiter.refresh().await?,
+            Some(position) => position,
         };
         Ok((waiter, position))
     }
@@ -286,4 +290,20 @@ impl<'a> Waiter<'a> {
         let release = announced_release(self.node.client(), self.node.path(), self.queue.spec.acl);
         self.node.set_release(Some(release));
     }
+}
+
+/// Returns the sequence number of a new contender, and warns if the numbers are running out.
+fn sequence_of(node: &Protected, spec: NodeSpec<'_>) -> Result<Sequence, Error> {
+    let Some(sequence) = spec.naming.sequence(node.name()) else {
+        let path = node.path().to_owned();
+        return Err(Error::ForeignChild { path });
+    };
+    if sequence.is_soon_exhausted() {
+        warn!(
+            path = spec.path,
+            ?sequence,
+            "sequence numbers are nearly exhausted; switch to another path"
+        );
+    }
+    Ok(sequence)
 }

@@ -143,9 +143,13 @@ impl Timeouts {
         Timeouts(all.filter_map(|it| it.is_due.clone()).collect())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Waits until one of them elapses. One that has already returned does not count.
     pub(crate) async fn elapsed(&self) -> Overdue {
-        if self.0.is_empty() {
+        if self.is_empty() {
             return pending().await;
         }
         let waits = select_all(self.0.iter().cloned().map(Overdue::wait).map(Box::pin));
@@ -180,7 +184,7 @@ impl Overdue {
 pub(crate) async fn give_up_if(is_hopeless: impl Future<Output = bool>) -> Infallible {
     let overdue = Timeouts::current().elapsed().await;
     if let Some(progress) = Progress::current() {
-        progress.until_blocked().await;
+        progress.until(Reports::needs_overtime).await;
     }
     if is_hopeless.await {
         overdue.give_up().await;

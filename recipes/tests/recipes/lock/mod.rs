@@ -6,4 +6,5 @@ mod exclusion;
 mod handover;
 mod holding;
 mod parents;
+mod parking;
 mod queueing;
