@@ -1,6 +1,8 @@
 //! Listings that omit the children which cannot matter to the caller (spec: extensions, section 8).
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
 
 use crate::jute::{Decode, DecodeError, Encode, Reader};
 
@@ -11,14 +13,16 @@ pub const MAX_KINDS: usize = 8;
 /// The maximum number of [`Abridgement::stems`].
 pub const MAX_STEMS: usize = 1024;
 
+/// The maximum length of a kind or a stem, in bytes.
+const MAX_LENGTH: usize = 255;
 /// The length of a sequence number that is not negative.
 const DIGITS: usize = 10;
 
 /// The children that a caller needs. It follows the fields of a `getChildren` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Abridgement<'a> {
-    /// For each kind of sequential child, the text that precedes the sequence number. None may be a
-    /// suffix of another.
+    /// For each kind of sequential child, the text that precedes the sequence number. The first
+    /// match counts.
     pub kinds: Vec<&'a str>,
     /// The names of the caller's own children, without their sequence numbers.
     pub stems: Vec<&'a str>,
@@ -26,89 +30,112 @@ pub struct Abridgement<'a> {
     pub count: usize,
 }
 
-/// A sequence number, and the name that ends with it.
-type Numbered<'n> = (i32, &'n [u8]);
+/// The children of one znode, arranged for abridged listings. A `T` identifies a child.
+#[derive(Debug)]
+pub struct ChildIndex<T> {
+    /// Each kind, with its children by number.
+    kinds: Vec<(String, BTreeMap<i32, T>)>,
+    /// The hash of the stem and the number of each of those children.
+    stems: BTreeSet<(u64, i32)>,
+    /// The children whose names do not end with a digit.
+    unnumbered: BTreeSet<T>,
+    /// The children that put the order in doubt.
+    unusual: BTreeSet<T>,
+}
 
-impl Abridgement<'_> {
-    /// Returns the names to list; `None` if their order is in doubt, so that all must be listed.
-    pub fn select<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Option<Vec<&'n [u8]>> {
-        let stems = Stems::new(&self.stems);
-        let mut selected = Vec::new();
-        let mut own = Vec::new();
-        let mut by_kind =
-            Vec::from_iter(self.kinds.iter().map(|kind| (kind.as_bytes(), Vec::new())));
-        for name in names {
-            if !name.last().is_some_and(u8::is_ascii_digit) {
-                selected.push(name);
-                continue;
-            }
-            let (stem, number) = split_number(name)?;
-            let kind = by_kind.iter().position(|(kind, _)| stem.ends_with(kind))?;
-            by_kind[kind].1.push((number, name));
-            // The next child is probably of the same kind.
-            if kind > 0 {
-                by_kind.swap(0, kind);
-            }
-            if stems.contains(stem) {
-                own.push(number);
-            }
+impl<T: Copy + Ord> ChildIndex<T> {
+    /// Indexes `children`, which are given with their names.
+    pub fn new<'n>(kinds: &[&str], children: impl Iterator<Item = (T, &'n [u8])>) -> Self {
+        let kinds = kinds.iter().map(|&kind| (kind.to_owned(), BTreeMap::new()));
+        let mut index = ChildIndex {
+            kinds: kinds.collect(),
+            stems: BTreeSet::new(),
+            unnumbered: BTreeSet::new(),
+            unusual: BTreeSet::new(),
+        };
+        children.for_each(|(child, name)| index.insert(child, name));
+        index
+    }
+
+    /// Returns whether the index was created for these kinds.
+    pub fn has_kinds(&self, kinds: &[&str]) -> bool {
+        self.kinds.iter().map(|(kind, _)| kind).eq(kinds)
+    }
+
+    /// Adds a child.
+    pub fn insert(&mut self, child: T, name: &[u8]) {
+        if !name.last().is_some_and(u8::is_ascii_digit) {
+            self.unnumbered.insert(child);
+        } else if let Some((stem, number)) = split_number(name)
+            && let Some(kind) = self.kind_of(stem)
+            && let Entry::Vacant(entry) = kind.entry(number)
+        {
+            entry.insert(child);
+            self.stems.insert((hash(stem), number));
+        } else {
+            self.unusual.insert(child);
         }
-        own.sort_unstable();
-        for (_, mut children) in by_kind {
-            children.sort_unstable_by_key(|(number, _)| *number);
-            if children.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-                return None;
+    }
+
+    /// Removes a child that was added with this name.
+    pub fn remove(&mut self, child: T, name: &[u8]) {
+        if self.unnumbered.remove(&child) || self.unusual.remove(&child) {
+            return;
+        }
+        if let Some((stem, number)) = split_number(name)
+            && let Some(kind) = self.kind_of(stem)
+        {
+            kind.remove(&number);
+            self.stems.remove(&(hash(stem), number));
+        }
+    }
+
+    /// Returns the children to list; `None` if their order is in doubt, so that all must be listed.
+    pub fn select(&self, wanted: &Abridgement<'_>) -> Option<Vec<T>> {
+        debug_assert!(self.has_kinds(&wanted.kinds));
+        if !self.unusual.is_empty() {
+            return None;
+        }
+        let own = self.numbers_of(&wanted.stems);
+        let mut selected = Vec::from_iter(self.unnumbered.iter().copied());
+        for (_, children) in &self.kinds {
+            // The children from this number on are not selected yet.
+            let mut next = 0;
+            for (number, child) in children.iter().take(wanted.count) {
+                selected.push(*child);
+                next = number + 1;
             }
-            self.select_of_kind(&children, &own, &mut selected);
+            for &own in own.range(next..) {
+                let earlier = children.range(next..own).rev().take(wanted.count);
+                selected.extend(earlier.map(|(_, child)| child));
+                selected.extend(children.get(&own));
+                next = own + 1;
+            }
         }
         Some(selected)
     }
 
-    /// Selects among the sorted `children` of one kind, given the sorted numbers of the `own` ones.
-    fn select_of_kind<'n>(
-        &self,
-        children: &[Numbered<'n>],
-        own: &[i32],
-        selected: &mut Vec<&'n [u8]>,
-    ) {
-        let (front, mut rest) = children.split_at(self.count.min(children.len()));
-        selected.extend(front.iter().map(|(_, name)| name));
-        for own in own {
-            let earlier = rest.partition_point(|(number, _)| number < own);
-            let start = earlier.saturating_sub(self.count);
-            let end = rest.partition_point(|(number, _)| number <= own);
-            selected.extend(rest[start..end].iter().map(|(_, name)| name));
-            rest = &rest[end..];
-        }
+    /// Returns the numbers of the children with these stems. A collision only adds a number.
+    fn numbers_of(&self, stems: &[&str]) -> BTreeSet<i32> {
+        let hashes = BTreeSet::from_iter(stems.iter().map(|stem| hash(stem.as_bytes())));
+        let with_hash = |hash| self.stems.range((hash, 0)..(hash, i32::MAX));
+        let found = hashes.into_iter().flat_map(with_hash);
+        found.map(|(_, number)| *number).collect()
+    }
+
+    fn kind_of(&mut self, stem: &[u8]) -> Option<&mut BTreeMap<i32, T>> {
+        let mut kinds = self.kinds.iter_mut();
+        kinds.find_map(|(kind, children)| stem.ends_with(kind.as_bytes()).then_some(children))
     }
 }
 
-/// A set of stems. Every child is looked up in it, so the first bytes rule out most of them.
-struct Stems<'a> {
-    starts: Vec<u64>,
-    whole: BTreeSet<&'a [u8]>,
-}
-
-impl<'a> Stems<'a> {
-    fn new(stems: &[&'a str]) -> Self {
-        let whole = BTreeSet::from_iter(stems.iter().map(|stem| stem.as_bytes()));
-        let mut starts = Vec::from_iter(whole.iter().map(|stem| Stems::start(stem)));
-        starts.sort_unstable();
-        Stems { starts, whole }
-    }
-
-    #[inline]
-    fn contains(&self, stem: &[u8]) -> bool {
-        self.starts.binary_search(&Stems::start(stem)).is_ok() && self.whole.contains(stem)
-    }
-
-    fn start(stem: &[u8]) -> u64 {
-        stem.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
-    }
+fn hash(stem: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(stem);
+    hasher.finish()
 }
 
 /// Splits a name into its stem and a sequence number from a counter that is not exhausted.
-#[inline]
 fn split_number(name: &[u8]) -> Option<(&[u8], i32)> {
     let (stem, digits) = name.split_last_chunk::<DIGITS>()?;
     let number = digits.iter().try_fold(0_u64, |number, digit| {
@@ -149,7 +176,11 @@ impl<'a> Decode<'a> for Abridgement<'a> {
 
 fn read_strings<'a>(reader: &mut Reader<'a>, max: usize) -> Result<Vec<&'a str>, DecodeError> {
     let count = read_count(reader, max)?;
-    (0..count).map(|_| reader.read()).collect()
+    let read = |_| {
+        let length = read_count(reader, MAX_LENGTH)?;
+        str::from_utf8(reader.take(length)?).map_err(|_| DecodeError::InvalidUtf8)
+    };
+    (0..count).map(read).collect()
 }
 
 fn read_count(reader: &mut Reader<'_>, max: usize) -> Result<usize, DecodeError> {
@@ -175,7 +206,9 @@ mod tests {
         let numbered = stems.iter().enumerate().rev();
         let mut names: Vec<_> = numbered.map(|(n, stem)| format!("{stem}{n:010}")).collect();
         names.push(extra.to_owned());
-        let mut selected = abridgement().select(names.iter().map(String::as_bytes))?;
+        let wanted = abridgement();
+        let children = names.iter().map(|name| (name.as_bytes(), name.as_bytes()));
+        let mut selected = ChildIndex::new(&wanted.kinds, children).select(&wanted)?;
         selected.sort_unstable();
         Some(
             selected

@@ -1,6 +1,7 @@
 //! The data tree: reads, and the application of transactions.
 
 use hashbrown::{HashMap, HashSet};
+use quorate_proto::abridgement::Abridgement;
 use quorate_proto::jute::Encode;
 use quorate_proto::{
     Acl, ErrorCode, EventType, Perms, PersistedStat, SessionId, SetAclTxn, SetDataTxn, Stat, Txn,
@@ -239,11 +240,26 @@ impl Tree {
     }
 
     /// Returns the names of a znode's children, without searching or validating their paths.
-    pub(crate) fn raw_child_names<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a [u8]> {
+    fn raw_child_names<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a [u8]> {
         let parent = node.path_bytes();
         let start = parent.strip_suffix(b"/").unwrap_or(parent).len() + 1;
         self.children(node)
             .map(move |child| &child.path_bytes()[start..])
+    }
+
+    /// Returns the names of the children that are `wanted`; `None` if all must be listed.
+    pub(crate) fn abridged_children(
+        &self,
+        node: &Node,
+        wanted: &Abridgement<'_>,
+    ) -> Option<Vec<&[u8]>> {
+        let name = |id| path::name(self.nodes.expect(id).path()).as_bytes();
+        let children = node.child_ids().iter().map(|&id| (id, name(id)));
+        let selected = self
+            .nodes
+            .child_indexes
+            .select(self.id(node), children, wanted)?;
+        Some(selected.into_iter().map(name).collect())
     }
 
     /// Returns the number of bytes that [`encode_children`](Self::encode_children) appends.

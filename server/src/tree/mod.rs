@@ -9,6 +9,7 @@
 
 mod acl;
 mod changes;
+mod child_indexes;
 mod children;
 mod data_tree;
 mod index;

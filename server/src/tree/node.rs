@@ -3,6 +3,7 @@
 use quorate_proto::{PersistedStat, SessionId, Stat, Zxid, path};
 
 use super::acl::AclId;
+use super::child_indexes::ChildIndexes;
 use super::children::{Children, SubtreeSize};
 use super::index::PathIndex;
 use super::node_id::NodeId;
@@ -336,6 +337,7 @@ pub(crate) struct Nodes {
     len: usize,
     /// The total size of the cached child names, in bytes.
     pub(super) name_bytes: usize,
+    pub(super) child_indexes: ChildIndexes,
 }
 
 impl Nodes {
@@ -415,6 +417,10 @@ impl Nodes {
             if children.has_names() {
                 self.name_bytes += size_of::<i32>() + path::name(body.path()).len();
             }
+        }
+        if let Some(index) = parent.and_then(|it| self.child_indexes.for_change(it, rank as usize))
+        {
+            index.insert(id, path::name(body.path()).as_bytes());
         }
         let (path, data) = body.split();
         let bytes = data.len() as i64;
@@ -533,8 +539,12 @@ impl Nodes {
         };
         let freed = children.swap_remove(rank);
         let moved = children.ids().get(rank).copied();
-        if children.ids().is_empty() {
+        let siblings = children.ids().len();
+        if siblings == 0 {
             parent.children = None;
+        }
+        if let Some(index) = self.child_indexes.for_change(node.parent, siblings) {
+            index.remove(id, path::name(node.path()).as_bytes());
         }
         self.name_bytes -= freed;
         if let Some(moved) = moved {
@@ -550,7 +560,10 @@ fn missing(id: NodeId) -> ! {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::abridgement::{Abridgement, ChildIndex};
+
     use super::*;
+    use crate::tree::child_indexes::MIN_INDEXED;
 
     fn insert(nodes: &mut Nodes, parent: Option<NodeId>, path: &str) -> NodeId {
         let stat = PersistedStat::default();
@@ -562,6 +575,46 @@ mod tests {
         let mut paths: Vec<_> = ids.iter().map(|id| nodes.at(*id).unwrap().path()).collect();
         paths.sort_unstable();
         paths
+    }
+
+    #[test]
+    fn kept_child_index_selects_as_a_new_one_does() {
+        let mut seed = 1;
+        let mut draw = |bound: usize| {
+            seed = seed * 48271 % 0x7fff_ffff;
+            seed % bound
+        };
+        let mut nodes = Nodes::default();
+        let root = insert(&mut nodes, None, "/");
+        let wanted = Abridgement {
+            kinds: vec!["r-", "w-"],
+            stems: vec!["own-w-"],
+            count: 2,
+        };
+        for step in 0..5000 {
+            // The number of children hovers around the threshold of the index.
+            let ids = nodes.expect(root).child_ids();
+            if ids.len() > draw(2 * MIN_INDEXED + 4) {
+                nodes.remove(ids[draw(ids.len())]);
+            } else {
+                let path = match draw(200) {
+                    0 => format!("/unknown-{step:010}"),
+                    1..10 => format!("/{step}-unnumbered"),
+                    10..30 => format!("/own-w-{step:010}"),
+                    30..100 => format!("/w-{step:010}"),
+                    _ => format!("/r-{step:010}"),
+                };
+                insert(&mut nodes, Some(root), &path);
+            }
+            let ids = nodes.expect(root).child_ids().iter();
+            let named = ids.map(|id| (*id, &nodes.expect(*id).path_bytes()[1..]));
+            let expected = ChildIndex::new(&wanted.kinds, named.clone()).select(&wanted);
+            assert_eq!(
+                nodes.child_indexes.select(root, named, &wanted),
+                expected,
+                "step {step}"
+            );
+        }
     }
 
     #[test]

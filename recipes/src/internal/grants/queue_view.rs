@@ -106,6 +106,7 @@ mod tests {
     use std::ops::Range;
 
     use fastrand::Rng;
+    use quorate_proto::abridgement::ChildIndex;
     use uuid::Uuid;
 
     use super::*;
@@ -200,10 +201,12 @@ mod tests {
 
         fn abridged(&self) -> Vec<&str> {
             let wanted = abridgement(self.stems.iter().map(String::as_str).collect(), self.count);
-            match wanted.select(self.names.iter().map(String::as_bytes)) {
-                Some(names) => names.iter().map(|it| str::from_utf8(it).unwrap()).collect(),
-                None => self.full(),
-            }
+            let children = self
+                .names
+                .iter()
+                .map(|name| (name.as_str(), name.as_bytes()));
+            let selected = ChildIndex::new(&wanted.kinds, children).select(&wanted);
+            selected.unwrap_or_else(|| self.full())
         }
 
         /// Returns `None` if the listing has a foreign name.

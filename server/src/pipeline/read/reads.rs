@@ -30,8 +30,6 @@ use crate::watches::Watches;
 const SHARED_DATA_BYTES: usize = 64 << 10;
 /// The listing of at least this many children is shared too.
 const SHARED_CHILDREN: usize = 1024;
-/// The listing of more children than this is not abridged, because the scan blocks all writes.
-const MAX_SCANNED_CHILDREN: usize = 65_536;
 /// A larger abridged listing is replaced by the full one, whose memory is estimated and shared.
 const MAX_ABRIDGED_BYTES: usize = 64 << 10;
 /// Any other response of at least this size is moved out of the connection's private buffer, whose
@@ -188,7 +186,7 @@ struct ReadHandler<'a> {
     request: &'a ReadRequest<'a>,
     /// The length of the ACL that the read has checked.
     acl_entries: Cell<usize>,
-    /// The number of children that the read has scanned.
+    /// The number of children that the read may have scanned.
     scanned_children: Cell<usize>,
 }
 
@@ -382,11 +380,11 @@ impl<'a> ReadHandler<'a> {
     fn abridged_children(&self, path: &str, node: &'a Node) -> Option<Vec<&'a [u8]>> {
         let abridgement = Abridgement::from_slice(self.extension_fields(path)).ok()?;
         let children = node.child_count();
-        if children <= abridgement.count || children > MAX_SCANNED_CHILDREN {
+        if children <= abridgement.count {
             return None;
         }
         self.scanned_children.set(children);
-        let names = abridgement.select(self.tree.raw_child_names(node))?;
+        let names = self.tree.abridged_children(node, &abridgement)?;
         let bytes: usize = names.iter().map(|name| size_of::<i32>() + name.len()).sum();
         (bytes <= MAX_ABRIDGED_BYTES).then_some(names)
     }

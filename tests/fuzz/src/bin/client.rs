@@ -2,7 +2,7 @@
 #![no_main]
 
 use quorate_fuzz::round_trip;
-use quorate_proto::abridgement::Abridgement;
+use quorate_proto::abridgement::{Abridgement, ChildIndex};
 use quorate_proto::jute::{Decode, Encode, Reader};
 use quorate_proto::{OpCode, SessionId, frame, path};
 use quorate_server::tree::Tree;
@@ -34,7 +34,8 @@ fn abridge(input: &[u8]) {
     };
     assert_eq!(Abridgement::from_slice(&request.to_vec()).unwrap(), request);
     let names = reader.remaining().split(|byte| *byte == b'/');
-    if let Some(selected) = request.select(names.clone()) {
+    let index = ChildIndex::new(&request.kinds, names.clone().enumerate());
+    if let Some(selected) = index.select(&request) {
         assert!(selected.len() <= names.count());
     }
 }
