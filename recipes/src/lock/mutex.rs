@@ -1,5 +1,6 @@
 //! The exclusive lock and the multi-lock.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -341,11 +342,16 @@ impl MultiLock {
 
     async fn acquire_each(&self) -> Result<MultiGuard, Error> {
         let mut guards: Vec<Guard> = Vec::with_capacity(self.locks.len());
-        for (index, lock) in self.locks.iter().enumerate() {
-            let further = &self.locks[index + 1..];
+        let requested = AtomicUsize::new(0);
+        // Its reply may arrive after the next grant, so one check spans all locks.
+        let mut timed_out = Box::pin(give_up_if(async {
+            is_any_taken(&self.locks[requested.load(Ordering::Relaxed)..]).await
+        }));
+        for lock in &self.locks {
+            requested.fetch_add(1, Ordering::Relaxed);
             tokio::select! {
                 biased;
-                never = Box::pin(give_up_if(is_any_taken(further))) => match never {},
+                never = &mut timed_out => match never {},
                 guard = lock.acquire() => guards.push(guard?),
             }
             for guard in &guards {
