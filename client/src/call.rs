@@ -1,8 +1,10 @@
 //! Validates, encodes and queues operations, and decodes the replies that several of them share.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use quorate_proto::jute::Encode;
-use quorate_proto::{GetDataResponse, OpCode, Stat, WatchedRequest, path};
+use quorate_proto::{CreateMode, GetDataResponse, OpCode, Stat, WatchedRequest, path};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -16,6 +18,24 @@ use crate::watch::mailbox::Subscription;
 pub(crate) const FRAME_OVERHEAD: usize = 64;
 
 impl Client {
+    /// Returns the server-side path. A delete of `/` is not prefixed, so that the server rejects it
+    /// instead of deleting the chroot.
+    pub(crate) fn server_path<'p>(&self, operation: OpCode, path: &'p str) -> Cow<'p, str> {
+        if operation == OpCode::Delete && path == "/" {
+            return path.into();
+        }
+        self.chroot.apply(path)
+    }
+
+    /// Returns the server-side path of a znode to create, or its prefix in sequential modes.
+    pub(crate) fn path_to_create<'p>(&self, path: &'p str, mode: CreateMode) -> Cow<'p, str> {
+        if mode.is_sequential() {
+            self.chroot.apply_sequential(path)
+        } else {
+            self.chroot.apply(path)
+        }
+    }
+
     pub(crate) fn refuse<T>(
         &self,
         operation: OpCode,

@@ -1,11 +1,10 @@
 //! The [`Client`] handle: its variants, its retry logic, and the queueing of requests.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use quorate_proto::frame::LENGTH_SIZE;
-use quorate_proto::{CreateMode, OpCode, SessionId, path};
+use quorate_proto::{OpCode, SessionId, path};
 
 use crate::chroot::Chroot;
 use crate::error::{Error, is_read};
@@ -395,24 +394,6 @@ impl Client {
 
 /// Queueing requests.
 impl Client {
-    /// Returns the server-side path. A delete of `/` is not prefixed, so that the server rejects it
-    /// instead of deleting the chroot.
-    pub(crate) fn server_path<'p>(&self, operation: OpCode, path: &'p str) -> Cow<'p, str> {
-        if operation == OpCode::Delete && path == "/" {
-            return path.into();
-        }
-        self.chroot.apply(path)
-    }
-
-    /// Returns the server-side path of a znode to create, or its prefix in sequential modes.
-    pub(crate) fn path_to_create<'p>(&self, path: &'p str, mode: CreateMode) -> Cow<'p, str> {
-        if mode.is_sequential() {
-            self.chroot.apply_sequential(path)
-        } else {
-            self.chroot.apply(path)
-        }
-    }
-
     /// Returns the context for an operation in `session`.
     pub(crate) fn context(
         &self,

@@ -2,6 +2,7 @@
 
 mod lease;
 mod mutex;
+mod permit_agreement;
 mod permit_holders;
 mod reentrant;
 mod revocation;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select, select_all, try_join, try_join3};
 use futures::{FutureExt, TryFutureExt};
-use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, OneshotWatch, Stat};
+use quorate_client::{Client, Error as ClientError, OneshotWatch, Stat};
 use quorate_proto::recipes::names;
 use tokio::time::{Instant, sleep};
 use tracing::instrument;
@@ -27,10 +27,9 @@ use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::timeout::{Progress, give_up_if, overtime, within_or_try};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
-use crate::internal::writes::if_version::set_data_if;
 use crate::internal::writes::path_creation::CreatePath;
 use crate::internal::writes::protect::NodeSpec;
-use crate::layout::{Layout, is_unique, reject_foreign};
+use crate::layout::{Layout, reject_foreign};
 use crate::multi_guard::MultiGuard;
 use crate::payload::excerpt;
 
@@ -67,15 +66,15 @@ const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 #[must_use = "a semaphore does nothing until it is acquired"]
 #[doc(alias = "InterProcessSemaphoreV2")]
 pub struct Semaphore {
-    settings: Settings,
-    limit: Limit,
+    pub(super) settings: Settings,
+    pub(super) limit: Limit,
     /// Whether the last request had to wait for its turn, so that an early count would be wasted.
     was_contended: Arc<AtomicBool>,
 }
 
 /// Where the number of permits comes from.
 #[derive(Debug, Clone)]
-enum Limit {
+pub(super) enum Limit {
     Fixed(usize),
     /// The number is stored in the znode at this path.
     At(String),
@@ -502,7 +501,7 @@ impl Semaphore {
     }
 
     /// Returns how many permits are taken, according to the connected server.
-    async fn count(&self) -> Result<usize, Error> {
+    pub(super) async fn count(&self) -> Result<usize, Error> {
         let path = self.permits().path;
         let names = self.settings.requests().names(&path).await?;
         self.count_names(&path, &names)
@@ -544,17 +543,6 @@ impl Semaphore {
         }
     }
 
-    /// Checks that other clients use the same layout and, in kazoo's, the same limit.
-    async fn check_layout(&self) -> Result<(), Error> {
-        let Limit::Fixed(limit) = self.limit else {
-            return Ok(());
-        };
-        match self.settings.layout {
-            Layout::Curator => self.reject_kazoo_permits().await,
-            Layout::Kazoo => self.agree_on_limit(&limit.to_string()).await,
-        }
-    }
-
     /// Fails for a request that no release can satisfy, which would block all later ones.
     fn check_size(&self, number: usize, limit: usize) -> Result<(), Error> {
         let is_paused = limit == 0 && matches!(self.limit, Limit::At(_));
@@ -562,51 +550,6 @@ impl Semaphore {
             return Err(self.too_many(number, limit));
         }
         Ok(())
-    }
-
-    /// Fails if the path has kazoo permits alongside Curator's `locks` and `leases`.
-    async fn reject_kazoo_permits(&self) -> Result<(), Error> {
-        let Settings { client, path, .. } = &self.settings;
-        let names = Requests::new(client).names(path).await?;
-        reject_foreign(path, &names, |name| !is_unique(name))
-    }
-
-    /// Writes the number of permits where kazoo expects it, or checks it against the stored number.
-    async fn agree_on_limit(&self, limit: &str) -> Result<(), Error> {
-        let Settings {
-            client, path, acl, ..
-        } = &self.settings;
-        let requests = Requests::new(client);
-        let mut backoff = Backoff::default();
-        loop {
-            let Some((data, stat)) = requests.data(path).await? else {
-                let options = CreateOptions::new(CreateMode::Persistent).acl(acl);
-                let create = || client.create_with_parents(path, limit, options);
-                match requests.retry_idempotent(create).await {
-                    Err(ClientError::NodeExists { .. }) => backoff.wait().await,
-                    created => return Ok(created.map(drop)?),
-                }
-                continue;
-            };
-            if data.trim_ascii() == limit.as_bytes() {
-                return Ok(());
-            }
-            // The path may belong to another recipe or layout.
-            self.count().await?;
-            if !data.is_empty() {
-                return Err(Error::Mismatch {
-                    path: path.clone(),
-                    expected: format!("{limit} permits"),
-                    found: excerpt(&data),
-                });
-            }
-            let set = || set_data_if(client, path, limit.as_bytes(), stat.version);
-            match requests.retry_idempotent(set).await {
-                Ok(()) | Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-            backoff.wait().await;
-        }
     }
 
     fn too_many(&self, asked: usize, limit: usize) -> Error {

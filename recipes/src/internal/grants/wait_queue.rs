@@ -163,7 +163,7 @@ impl<'a> WaitQueue<'a> {
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
             let (waiter, position) =
-                Waiter::enter(self, prefix, counted, parking.as_deref()).await?;
+                Waiter::enter(self.spec, self.role, prefix, counted, parking.as_deref()).await?;
             if !stays(&position) {
                 return Ok(None);
             }
@@ -222,7 +222,7 @@ impl<'a> WaitQueue<'a> {
         Requests::new(client).synced(path, read).await
     }
 
-    pub(super) fn view(self, listing: &Listing) -> Result<QueueView<'_>, Error> {
+    fn view(self, listing: &Listing) -> Result<QueueView<'_>, Error> {
         QueueView::new(self.spec.path, self.spec.naming, listing.names())
     }
 

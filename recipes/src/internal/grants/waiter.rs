@@ -16,9 +16,8 @@ use crate::internal::grants::handover::{
 };
 use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
 use crate::internal::grants::parking::Parking;
-use crate::internal::grants::queue_view::Conflicts;
+use crate::internal::grants::queue_view::{Conflicts, QueueView};
 use crate::internal::grants::role::Role;
-use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::grants::withdrawal::{Withdrawal, withdraw_behind};
 use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
@@ -31,7 +30,8 @@ use crate::layout::Sequence;
 /// An entry in a wait queue, removed when dropped.
 #[derive(Debug)]
 pub(super) struct Waiter<'a> {
-    queue: WaitQueue<'a>,
+    spec: NodeSpec<'a>,
+    role: Role,
     node: Protected,
     /// The zxid that created the znode.
     czxid: i64,
@@ -70,12 +70,12 @@ impl<'a> Waiter<'a> {
     /// position, in which the contenders ahead are counted at least up to `counted`. In a crowd, a
     /// waiter with `parking` first waits until it is near the front.
     pub(super) async fn enter(
-        queue: WaitQueue<'a>,
+        spec: NodeSpec<'a>,
+        role: Role,
         prefix: String,
         counted: usize,
         parking: Option<&Parking>,
     ) -> Result<(Self, Position), Error> {
-        let spec = queue.spec;
         // The guard needs a confirmed session; starting now overlaps that latency.
         let session = spec.client.hold_session();
         let connection = spec.client.watch_state();
@@ -88,7 +88,8 @@ impl<'a> Waiter<'a> {
         // If the name was taken, the listing was abridged for another znode.
         let listing = listing.transpose()?.filter(|_| node.prefix() == prefix);
         let mut waiter = Waiter {
-            queue,
+            spec,
+            role,
             sequence: sequence_of(&node, spec)?,
             node,
             czxid,
@@ -96,7 +97,7 @@ impl<'a> Waiter<'a> {
             _session: session,
         };
         if let Some(parking) = parking.filter(|_| !waiter.sequence.is_ambiguous()) {
-            let near_front = parking.join(czxid, queue.role != Role::Reader);
+            let near_front = parking.join(czxid, role != Role::Reader);
             if parks {
                 let _ = Requests::new(spec.client).wait(near_front).await;
             }
@@ -116,17 +117,15 @@ impl<'a> Waiter<'a> {
     /// Lists the contenders and returns this waiter's position.
     async fn refresh(&mut self) -> Result<Position, Error> {
         self.connection.mark_unchanged();
-        let NodeSpec { client, path, .. } = self.queue.spec;
+        let NodeSpec { client, path, .. } = self.spec;
         let listing = shared_listing(client, path, Some(self.node.prefix()), 1).await?;
         self.position(&listing).await
     }
 
     /// Returns this waiter's position in a listing.
     async fn position(&self, listing: &Listing) -> Result<Position, Error> {
-        let conflicts = self
-            .queue
-            .view(listing)?
-            .conflicts_of(self.node.name(), self.sequence);
+        let view = QueueView::new(self.spec.path, self.spec.naming, listing.names())?;
+        let conflicts = view.conflicts_of(self.node.name(), self.sequence);
         let Some(Conflicts {
             mut ahead,
             undecided,
@@ -147,7 +146,7 @@ impl<'a> Waiter<'a> {
             return Ok(Position::First);
         };
         Ok(Position::Behind(Blockers {
-            first: join(self.queue.spec.path, first),
+            first: join(self.spec.path, first),
             nearest: self.predecessor(nearest, ahead.len() == 1),
             count: ahead.len(),
         }))
@@ -155,7 +154,7 @@ impl<'a> Waiter<'a> {
 
     /// Describes the nearest conflicting contender ahead, which may be the only one.
     fn predecessor(&self, name: &str, is_only: bool) -> Predecessor {
-        let WaitQueue { spec, role } = self.queue;
+        let Waiter { spec, role, .. } = *self;
         let has_same_role = spec.naming.own_sequence(name).is_some();
         let ahead = Ahead {
             is_only,
@@ -170,7 +169,7 @@ impl<'a> Waiter<'a> {
     /// Returns whether this contender was created after `name`. This breaks ties between equal
     /// sequence numbers, which servers assign once their counter is exhausted.
     async fn is_younger_than(&self, name: &str) -> Result<bool, Error> {
-        let NodeSpec { client, path, .. } = self.queue.spec;
+        let NodeSpec { client, path, .. } = self.spec;
         let path = join(path, name);
         let stat = Requests::new(client).stat(&path).await?;
         // If one transaction created both, compare names.
@@ -203,7 +202,7 @@ impl<'a> Waiter<'a> {
                 position = self.advance(&blockers.nearest, &mut own) => position?,
             };
         }
-        let confirmed = if has_waited && self.queue.role.is_watched() {
+        let confirmed = if has_waited && self.role.is_watched() {
             reconfirm(&self.node, own).await?
         } else {
             confirm_created(&self.node, self.connection.clone()).await?
@@ -219,12 +218,12 @@ impl<'a> Waiter<'a> {
         own: &mut Option<Confirmed>,
     ) -> Result<Position, Error> {
         let confirmed = async {
-            if self.queue.role.is_watched() {
+            if self.role.is_watched() {
                 *own = reconfirm(&self.node, own.take()).await?;
             }
             Ok(())
         };
-        let departure = predecessor.departure(self.queue.spec.client);
+        let departure = predecessor.departure(self.spec.client);
         let ((), is_first) = tokio::try_join!(biased; confirmed, departure)?;
         // Another server may have reported the deletion only because it is behind.
         if is_first && is_unbroken(&self.connection) {
@@ -275,7 +274,7 @@ impl<'a> Waiter<'a> {
     }
 
     fn into_guard(mut self, mut confirmed: Confirmed, has_waited: bool) -> Guard {
-        let WaitQueue { spec, role } = self.queue;
+        let Waiter { spec, role, .. } = self;
         if is_announced(role, self.sequence, has_waited) {
             self.announce_release();
         }
@@ -287,7 +286,7 @@ impl<'a> Waiter<'a> {
 
     /// Makes the deletion of the znode tell the successors that they are first.
     fn announce_release(&mut self) {
-        let release = announced_release(self.node.client(), self.node.path(), self.queue.spec.acl);
+        let release = announced_release(self.node.client(), self.node.path(), self.spec.acl);
         self.node.set_release(Some(release));
     }
 }
