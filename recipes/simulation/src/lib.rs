@@ -120,6 +120,7 @@
 //! |---|---|
 //! | `std::time::Instant`, `SystemTime::now()`, `thread::sleep` | `tokio::time`, which is simulated |
 //! | `tokio::select!` | `tokio::select!` with `biased;`, because it otherwise starts with a random branch |
+//! | `FuturesUnordered`, `buffer_unordered` | `tokio::join!` or tasks, because Tokio wakes some futures in a random order |
 //! | the iteration order of a `HashMap` or `HashSet` | a `BTreeMap`, or sorted keys |
 //! | `rand::rng()`, `Uuid::new_v4()` | `fastrand`, which is seeded |
 //! | `tokio::spawn` | [`Process::spawn`], so that tasks are paused and killed with their process |

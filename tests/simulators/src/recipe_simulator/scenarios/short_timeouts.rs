@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
+use futures::future::select_all;
 use quorate_recipes::Error;
 use quorate_simulation::ensemble::Millis;
 use quorate_simulation::executor::lock;
@@ -44,8 +43,11 @@ async fn attempt<T>(
     sleep(Duration::from_millis(PERIOD - now % PERIOD)).await;
     let start = Instant::now();
     let calls = (0..fastrand::u32(1..=3)).map(|_| acquire_timeout(timeout));
-    let mut calls = FuturesUnordered::from_iter(calls);
-    while let Some(outcome) = calls.next().await {
+    // `FuturesUnordered` would poll the calls in the order of their wake-ups, which is random.
+    let mut calls: Vec<_> = calls.map(Box::pin).collect();
+    while !calls.is_empty() {
+        let (outcome, _, remaining) = select_all(calls).await;
+        calls = remaining;
         match outcome {
             Err(Error::TimedOut { .. }) if start.elapsed() >= timeout => {
                 host.note(|| format!("times out after {timeout:?}"));
