@@ -340,19 +340,19 @@ impl Election {
         out: &mut Vec<Output>,
     ) -> Option<Decision> {
         match self.reaction_to(from, notification) {
-            Reaction::Keep => {
+            None | Some((Reaction::Keep, _)) => {
                 let decision = self.count(now, from, notification, out);
                 decision.or_else(|| self.join_foreign_quorum(now))
             }
-            Reaction::Reply => {
+            Some((Reaction::Reply, _)) => {
                 self.notify(from, out);
                 None
             }
-            Reaction::Adopt(config) => {
+            Some((Reaction::Adopt, config)) => {
                 self.view.evidence.has_history |= !notification.is_founding;
                 Some(self.adopt(now, config))
             }
-            Reaction::Stop(cause, config) => {
+            Some((Reaction::Stop(cause), config)) => {
                 let superseded = Superseded { by: from, cause };
                 event!(ERROR, "server {}: {superseded}", self.view.id);
                 self.view.superseded = Some((superseded, config));
@@ -415,17 +415,24 @@ impl Election {
         }
     }
 
-    fn reaction_to(&self, from: ServerId, vote: &Notification) -> Reaction {
-        let Some(theirs) = self.view.other_config(from, &vote.config) else {
-            return Reaction::Keep;
-        };
-        react(Encounter {
+    /// Returns the reaction to the configuration in a vote, and that configuration, unless it is the
+    /// member's own.
+    fn reaction_to(&self, from: ServerId, vote: &Notification) -> Option<(Reaction, Membership)> {
+        let encounter = Encounter {
             view: &self.view,
             leader: self.leader(),
             from,
             vote,
-            theirs,
-        })
+            theirs: self.view.other_config(from, &vote.config)?,
+        };
+        let reaction = react(
+            encounter.sender(),
+            encounter.recovery(),
+            encounter.conflict(),
+            encounter.offer(),
+            encounter.receiver(),
+        );
+        Some((reaction, encounter.theirs))
     }
 
     fn adopt(&mut self, now: Millis, config: Membership) -> Decision {
