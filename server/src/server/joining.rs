@@ -1,4 +1,4 @@
-//! What a replica does before its member starts: it finds its own address, and its seat.
+//! What a replica does before its member starts: it finds its own address, and its identity.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,7 +6,9 @@ use super::waiting::Waiting;
 use crate::config::{Config, ConfigError, Embedding, ProblemKind};
 use crate::error::ServerError;
 use crate::platform;
-use crate::replica::{Address, Credentials, Directory, Entry, List, Seat, Status, enter};
+use crate::replica::{
+    Address, Credentials, Directory, Entry, List, ReplicaIdentity, Status, enter,
+};
 use crate::runtime::listener::Listener;
 use crate::runtime::quorum::Inquirer;
 use crate::runtime::quorum::names::{loopback_obstacle, resolve_own};
@@ -22,15 +24,18 @@ pub(super) struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// Returns the recorded seat, or waits for a new one.
-    pub(super) async fn seat(&self, waiting: &mut Waiting) -> Result<Seat, ServerError> {
+    /// Returns the recorded identity, or waits for a new one.
+    pub(super) async fn identity(
+        &self,
+        waiting: &mut Waiting,
+    ) -> Result<ReplicaIdentity, ServerError> {
         let directory = self.directory.clone();
-        let read = move || Ok((Seat::read(&directory)?, directory.has_data()?));
-        let (seat, has_data) = run_blocking(read).await?;
-        if let Some(seat) = seat {
-            self.check_owner(&seat.address).await?;
-            self.check_takeover(&seat).await?;
-            return Ok(seat);
+        let read = move || Ok((ReplicaIdentity::read(&directory)?, directory.has_data()?));
+        let (identity, has_data) = run_blocking(read).await?;
+        if let Some(identity) = identity {
+            self.check_owner(&identity.address).await?;
+            self.check_takeover(&identity).await?;
+            return Ok(identity);
         }
         let own = self.own_address(waiting).await?;
         if has_data && self.list.iter().next() != Some(&own) {
@@ -43,7 +48,7 @@ impl Joining<'_> {
             Entry::Join(id, _) => tracing::info!(address = %own, %id, "joining the ensemble"),
         }
         let directory = self.directory.clone();
-        run_blocking(move || Ok(Seat::take(&directory, own, entry)?)).await
+        run_blocking(move || Ok(ReplicaIdentity::record(&directory, own, entry)?)).await
     }
 
     /// Fails if the directory is known to be that of another replica.
@@ -68,18 +73,18 @@ impl Joining<'_> {
 
     /// Fails if a directory of `Config::embedded` has the id of another replica. Those ids were
     /// positions in a list, so a host that was replaced has the same one as its successor.
-    async fn check_takeover(&self, seat: &Seat) -> Result<(), ServerError> {
+    async fn check_takeover(&self, identity: &ReplicaIdentity) -> Result<(), ServerError> {
         let directory = self.directory.clone();
         let Some((_, Embedding::Fixed)) = run_blocking(move || Ok(directory.lines()?)).await?
         else {
             return Ok(());
         };
-        let inquirer = self.inquirer(&seat.address).await?;
-        if seat.is_contested(&inquirer.ask_all(self.others(&seat.address)).await) {
+        let inquirer = self.inquirer(&identity.address).await?;
+        if identity.is_contested(&inquirer.ask_all(self.others(&identity.address)).await) {
             let path = self.directory.path().display();
             let what = format!(
                 "{path} has the id {}, which the ensemble has given to another host",
-                seat.id
+                identity.id
             );
             return Err(invalid(what, "give this replica an empty directory"));
         }

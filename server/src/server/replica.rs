@@ -15,7 +15,7 @@ use crate::config::{Config, Embedding};
 use crate::error::ServerError;
 use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
-use crate::replica::{Address, Credentials, Directory, List, Steward};
+use crate::replica::{Address, Credentials, Directory, List, Reconciler};
 use crate::runtime::startup::run_blocking;
 use crate::storage::disk::{LatchedDisk, RealDisk};
 use crate::storage::{DataLock, Storage, StorageError, backup};
@@ -32,7 +32,7 @@ pub struct ReplicaMember {
     pub server: Server,
     /// Reads its state.
     pub view: ReplicaView,
-    steward: Steward,
+    reconciler: Reconciler,
     /// Why a deploy must wait for this replica.
     blocker: watch::Receiver<Option<String>>,
     waiting: Waiting,
@@ -55,11 +55,11 @@ impl ReplicaMember {
             directory: &directory,
             credentials,
         };
-        let seat = Box::pin(joining.seat(&mut waiting)).await?;
-        let address = seat.address.clone();
+        let identity = Box::pin(joining.identity(&mut waiting)).await?;
+        let address = identity.address.clone();
         waiting.for_own_name(address.host()).await?;
         let mut config = run_blocking(move || {
-            seat.store(&directory)?;
+            identity.store(&directory)?;
             directory.load(Embedding::Replica)
         })
         .await?;
@@ -68,15 +68,15 @@ impl ReplicaMember {
         let Some(quorum) = &server.quorum else {
             unreachable!("the settings of a replica rule out a standalone server");
         };
-        let steward = Steward { address, list };
+        let reconciler = Reconciler { address, list };
         Ok(ReplicaMember {
-            blocker: quorum.start_steward(steward.clone()),
+            blocker: quorum.start_reconciler(reconciler.clone()),
             view: ReplicaView {
                 service: Arc::clone(&server.service),
                 storage: quorum.storage().clone(),
             },
             server,
-            steward,
+            reconciler,
             waiting,
         })
     }
@@ -100,8 +100,8 @@ impl ReplicaMember {
 
     /// Returns the client addresses of this replica, and then those of the other listed ones.
     pub fn connect_string(&self) -> String {
-        let own = &self.steward.address;
-        let others = self.steward.list.iter().filter(|it| *it != own);
+        let own = &self.reconciler.address;
+        let others = self.reconciler.list.iter().filter(|it| *it != own);
         let all = [own].into_iter().chain(others);
         Vec::from_iter(all.map(|it| it.client_address().to_string())).join(",")
     }

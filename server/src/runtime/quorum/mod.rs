@@ -18,12 +18,12 @@ mod logger;
 pub(crate) mod names;
 mod port;
 mod ports;
+mod reconciler;
 mod refusal_log;
 pub(super) mod resolver;
 mod sasl;
 mod security;
 mod snapshot_transfer;
-mod steward;
 mod tcp;
 #[cfg(test)]
 mod tests;

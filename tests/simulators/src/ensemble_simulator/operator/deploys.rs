@@ -153,7 +153,7 @@ impl Service<'_> {
             self.replicas.stop(host, Death::Killed);
             self.pass_among_faults();
             // A new replica refuses to start with a list that omits it.
-            if hosts.contains(&host) || self.replicas.seat(host).is_some() {
+            if hosts.contains(&host) || self.replicas.identity(host).is_some() {
                 self.replicas.start(host, &list(hosts));
             }
             self.pass_among_faults();

@@ -8,7 +8,8 @@ use std::task::{Context, Waker};
 
 use futures::future::LocalBoxFuture;
 use quorate_server::replica::{
-    Address, Directory, List, Replies, Reply, Review, Seat, Status, Steward, Write, enter,
+    Address, Directory, List, Reconciler, ReplicaIdentity, Replies, Reply, Review, Status, Write,
+    enter,
 };
 
 use super::{Operator, require};
@@ -22,7 +23,7 @@ pub(super) struct Replicas<'a> {
 }
 
 struct Replica {
-    steward: Steward,
+    reconciler: Reconciler,
     /// The replies that it has collected. It acts on them in its next step, when they may be stale.
     replies: Option<Replies>,
     writes: Vec<LocalBoxFuture<'static, ()>>,
@@ -56,7 +57,7 @@ impl<'a> Replicas<'a> {
             .world
             .note(|| format!("! start m{host} with {list}"));
         let replica = Replica {
-            steward: Steward {
+            reconciler: Reconciler {
                 address: format!("m{host}").parse().unwrap(),
                 list: list.clone(),
             },
@@ -66,23 +67,23 @@ impl<'a> Replicas<'a> {
             verdict: String::new(),
         };
         self.running.insert(host, replica);
-        if let Some(seat) = self.seat(host) {
-            self.start_member(host, seat);
+        if let Some(identity) = self.identity(host) {
+            self.start_member(host, identity);
         }
     }
 
     /// Ends a replica, and returns the list that it had.
     pub(super) fn stop(&mut self, host: usize, death: Death) -> Option<List> {
         self.operator.crash(&[host], death);
-        Some(self.running.remove(&host)?.steward.list)
+        Some(self.running.remove(&host)?.reconciler.list)
     }
 
     pub(super) fn is_ready(&self, host: usize) -> bool {
         self.running[&host].has_started && self.operator.is_serving(host)
     }
 
-    pub(super) fn seat(&self, host: usize) -> Option<Seat> {
-        Seat::read(&self.directory(host)).unwrap()
+    pub(super) fn identity(&self, host: usize) -> Option<ReplicaIdentity> {
+        ReplicaIdentity::read(&self.directory(host)).unwrap()
     }
 
     /// Lets some replicas take a step, and advances the time by up to a quarter of a second.
@@ -102,13 +103,13 @@ impl<'a> Replicas<'a> {
 
     pub(super) fn describe(&self) -> String {
         let line = |(host, it): (&usize, &Replica)| {
-            format!("\n  m{host} with {}: {}", it.steward.list, it.verdict)
+            format!("\n  m{host} with {}: {}", it.reconciler.list, it.verdict)
         };
         self.operator.describe() + &String::from_iter(self.running.iter().map(line))
     }
 
     fn inquire(&mut self, host: usize) {
-        let own = self.replica(host).steward.clone();
+        let own = self.replica(host).reconciler.clone();
         let others = match self.process(host) {
             Some(process) => own.consulted(&process.member),
             None => own
@@ -133,37 +134,38 @@ impl<'a> Replicas<'a> {
             .world
             .net
             .votes_are_cut(from, self.operator.at(host));
-        let Some(Replica { steward, .. }) = self.running.get(&host).filter(|_| !is_cut) else {
+        let Some(Replica { reconciler, .. }) = self.running.get(&host).filter(|_| !is_cut) else {
             return Reply::Unreachable("down or partitioned".to_owned());
         };
         let Some(process) = self.process(host) else {
             return Reply::Status(Status {
-                address: steward.address.clone(),
-                list: steward.list.clone(),
+                address: reconciler.address.clone(),
+                list: reconciler.list.clone(),
                 member: None,
             });
         };
         let service = &process.service.service;
-        let status = steward.status(service, &process.member, asker);
-        if let Some(write) = Steward::admission(service, &process.member, asker) {
+        let status = reconciler.status(service, &process.member, asker);
+        if let Some(write) = Reconciler::admission(service, &process.member, asker) {
             self.submit(host, write);
         }
         Reply::Status(status)
     }
 
     fn decide(&mut self, host: usize, replies: Replies) {
-        let own = self.replica(host).steward.clone();
+        let own = self.replica(host).reconciler.clone();
         let Some(process) = self.process(host) else {
             match enter(&own.address, &own.list, &replies) {
                 Ok(entry) => {
-                    let seat = Seat::take(&self.directory(host), own.address, entry);
-                    self.start_member(host, seat.unwrap());
+                    let identity =
+                        ReplicaIdentity::record(&self.directory(host), own.address, entry);
+                    self.start_member(host, identity.unwrap());
                 }
                 Err(reasons) => self.replica(host).verdict = reasons.join("; "),
             }
             return;
         };
-        let contact = Steward::unknown_member(&process.member, &replies).map(|(id, _)| id);
+        let contact = Reconciler::unknown_member(&process.member, &replies).map(|(id, _)| id);
         let review = own.review(&process.service.service, &process.member, replies);
         self.operator
             .member(host)
@@ -192,21 +194,21 @@ impl<'a> Replicas<'a> {
         }));
     }
 
-    fn start_member(&mut self, host: usize, seat: Seat) {
-        seat.store(&self.directory(host)).unwrap();
+    fn start_member(&mut self, host: usize, identity: ReplicaIdentity) {
+        identity.store(&self.directory(host)).unwrap();
         let at = self.operator.at(host);
         let ids = &mut self.operator.world.net.assigned;
-        let owner = *ids.entry(seat.id).or_insert(at);
-        assert!(owner == at, "one id on two hosts: {seat:?}");
+        let owner = *ids.entry(identity.id).or_insert(at);
+        assert!(owner == at, "one id on two hosts: {identity:?}");
         self.operator
             .world
-            .note(|| format!("! m{host} has the id {}", seat.id));
+            .note(|| format!("! m{host} has the id {}", identity.id));
         let member = self.operator.member(host);
-        member.id = seat.id;
+        member.id = identity.id;
         member.is_replica = true;
         // With a replica's settings, a sole voter needs the file `initialize`.
-        member.blank = seat.lines.servers.len() == 1;
-        member.configured.members = seat.lines;
+        member.blank = identity.lines.servers.len() == 1;
+        member.configured.members = identity.lines;
         self.operator.start(&[host]);
     }
 

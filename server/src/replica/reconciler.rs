@@ -12,7 +12,7 @@ use crate::pipeline::Service;
 
 /// Answers for a replica that has a member, and moves the voters toward its list.
 #[derive(Debug, Clone)]
-pub struct Steward {
+pub struct Reconciler {
     /// The replica's address.
     pub address: Address,
     /// The list that it was started with.
@@ -32,7 +32,7 @@ pub enum Review {
     Change(Write),
 }
 
-impl Steward {
+impl Reconciler {
     /// Returns the write that gives `asker` an id, if it has none.
     pub fn admission<S: Socket>(
         service: &Service,
@@ -106,7 +106,7 @@ impl Steward {
         })
     }
 
-    /// Decides on the replies of the [consulted](Steward::consulted) replicas.
+    /// Decides on the replies of the [consulted](Reconciler::consulted) replicas.
     pub fn review<S: Socket>(
         &self,
         service: &Service,
@@ -131,19 +131,19 @@ impl Steward {
         }
         let own = self.status(service, member, &self.address);
         replies.insert(self.address.clone(), Reply::Status(own));
-        let poll = Poll {
+        let survey = Survey {
             list: &self.list,
             membership: &membership,
             replies: &replies,
         };
-        let obstacles = match poll.agreed_voters() {
+        let obstacles = match survey.agreed_voters() {
             Ok(voters) => return change(service, &membership, &voters),
             Err(obstacles) => obstacles,
         };
-        match poll.replacement(service.config.server_id(), &self.address) {
-            Ok(Some(voters)) => change(service, &membership, &voters),
-            Ok(None) => Review::Pending(obstacles),
-            Err(reason) => Review::Blocked(reason),
+        match survey.replacement(service.config.server_id(), &self.address) {
+            Replacement::Due(voters) => change(service, &membership, &voters),
+            Replacement::Unneeded => Review::Pending(obstacles),
+            Replacement::Undecided(reason) => Review::Blocked(reason),
         }
     }
 
@@ -165,13 +165,13 @@ impl Steward {
 }
 
 /// The replies of all voters and listed replicas.
-struct Poll<'a> {
+struct Survey<'a> {
     list: &'a List,
     membership: &'a Membership,
     replies: &'a Replies,
 }
 
-impl Poll<'_> {
+impl Survey<'_> {
     /// Rule `agree`: returns the listed replicas if all of them, and a quorum of the voters, serve
     /// with this list. Otherwise describes those that do not.
     fn agreed_voters(&self) -> Result<Members, Vec<String>> {
@@ -213,38 +213,50 @@ impl Poll<'_> {
         }
     }
 
-    /// Rule `replace`: returns the voters after a listed replica without a vote has taken the place
-    /// of a lost voter that its list omits. Fails while it is unclear whether that voter is lost.
-    fn replacement(&self, id: ServerId, address: &Address) -> Result<Option<Members>, String> {
+    /// Rule `replace`: decides whether a listed replica without a vote takes the place of a lost
+    /// voter that its list omits.
+    fn replacement(&self, id: ServerId, address: &Address) -> Replacement {
         if self.membership.is_voter(id) || !self.list.contains(address) {
-            return Ok(None);
+            return Replacement::Unneeded;
         }
         let members = &self.membership.members;
         let mut voters = members.voters().map(|(id, it)| (id, Address::of(it)));
         let is_missing =
             |it: &Address| !self.list.contains(it) && status_of(self.replies, it).is_err();
         let Some((lost_id, lost)) = voters.find(|(_, it)| is_missing(it)) else {
-            return Ok(None);
+            return Replacement::Unneeded;
         };
         // A voter that accepts connections is running, and may be a program that ignores changes.
         for voter in List::of_voters(members).iter() {
-            if !matches!(self.replies.get(voter), Some(Reply::Unreachable(_))) {
-                status_of(self.replies, voter)?;
+            if !matches!(self.replies.get(voter), Some(Reply::Unreachable(_)))
+                && let Err(reason) = status_of(self.replies, voter)
+            {
+                return Replacement::Undecided(reason);
             }
         }
         let mut states = self.replies.values().filter_map(Reply::member);
         let leader =
             states.find(|it| it.membership == *self.membership && it.connected.contains(&id));
         if leader.is_none_or(|leader| leader.connected.contains(&lost_id)) {
-            return Err(format!(
+            return Replacement::Undecided(format!(
                 "it cannot reach {lost}, but the leader has not lost that voter"
             ));
         }
         let mut next = members.clone();
         next.servers.remove(&lost_id);
         next.servers.insert(id, address.to_member());
-        Ok(Some(next))
+        Replacement::Due(next)
     }
+}
+
+/// The outcome of the rule `replace`.
+enum Replacement {
+    /// There is no voter that this replica could replace.
+    Unneeded,
+    /// It is unclear whether a voter is lost, for this reason.
+    Undecided(String),
+    /// These are the voters, with this replica in place of the lost one.
+    Due(Members),
 }
 
 /// A membership has no version until a leader has accepted reconfigurations.

@@ -1,4 +1,4 @@
-//! The tasks of a replica's [`Steward`]: one answers inquiries, and one reviews the voters.
+//! The tasks of a replica's [`Reconciler`]: one answers inquiries, and one reviews the voters.
 
 use std::io;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use tokio::time::{sleep, timeout};
 
 use super::MemberRuntime;
 use super::election::inquiry::{EXCHANGE_TIMEOUT, Inquirer, Inquiry};
-use crate::replica::{List, Review, Steward};
+use crate::replica::{List, Reconciler, Review};
 use crate::runtime::stop_on_panic;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the steward waits for a write. The next review shows whether it has taken effect.
+/// How long the reconciler waits for a write. The next review shows whether it has taken effect.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a deploy must wait for the replica, according to the last review.
@@ -23,11 +23,14 @@ type Blocker = Option<String>;
 
 impl MemberRuntime {
     /// Starts the tasks, which end with the member.
-    pub(crate) fn start_steward(self: &Arc<Self>, steward: Steward) -> watch::Receiver<Blocker> {
-        let (inquirer, inquiries) = self.election.open_inquiries(steward.address.clone());
+    pub(crate) fn start_reconciler(
+        self: &Arc<Self>,
+        reconciler: Reconciler,
+    ) -> watch::Receiver<Blocker> {
+        let (inquirer, inquiries) = self.election.open_inquiries(reconciler.address.clone());
         let (blocker, reviews) = watch::channel(Some("its member is starting".to_owned()));
-        let answers = Arc::clone(self).answer_all(steward.clone(), inquiries);
-        let review = Arc::clone(self).keep_reviewing(steward, inquirer, blocker);
+        let answers = Arc::clone(self).answer_all(reconciler.clone(), inquiries);
+        let review = Arc::clone(self).keep_reviewing(reconciler, inquirer, blocker);
         let service = || Arc::clone(&self.service);
         let mut tasks = self.tasks.lock();
         tasks.spawn_on(stop_on_panic(service(), answers), &self.runtime);
@@ -35,39 +38,47 @@ impl MemberRuntime {
         reviews
     }
 
-    async fn answer_all(self: Arc<Self>, steward: Steward, mut inquiries: mpsc::Receiver<Inquiry>) {
+    async fn answer_all(
+        self: Arc<Self>,
+        reconciler: Reconciler,
+        mut inquiries: mpsc::Receiver<Inquiry>,
+    ) {
         let mut answers = JoinSet::new();
         while let Some(inquiry) = inquiries.recv().await {
             // The asker reports a failure.
             while answers.try_join_next().is_some() {}
-            let answer = Arc::clone(&self).answer(steward.clone(), inquiry);
+            let answer = Arc::clone(&self).answer(reconciler.clone(), inquiry);
             answers.spawn(timeout(EXCHANGE_TIMEOUT, answer));
         }
     }
 
-    async fn answer(self: Arc<Self>, steward: Steward, mut inquiry: Inquiry) -> io::Result<()> {
+    async fn answer(
+        self: Arc<Self>,
+        reconciler: Reconciler,
+        mut inquiry: Inquiry,
+    ) -> io::Result<()> {
         let asker = inquiry.asker().await?;
-        if let Some(write) = Steward::admission(&self.service, &self.member, &asker) {
+        if let Some(write) = Reconciler::admission(&self.service, &self.member, &asker) {
             let _ = timeout(WRITE_TIMEOUT, write.submit(&self.service)).await;
         }
-        let status = steward.status(&self.service, &self.member, &asker);
+        let status = reconciler.status(&self.service, &self.member, &asker);
         inquiry.answer(&status).await
     }
 
     async fn keep_reviewing(
         self: Arc<Self>,
-        steward: Steward,
+        reconciler: Reconciler,
         inquirer: Inquirer,
         blocker: watch::Sender<Blocker>,
     ) {
         let mut mode = self.service.status.subscribe_mode();
         let mut logged = None;
         loop {
-            let replies = inquirer.ask_all(steward.consulted(&self.member)).await;
-            if let Some((id, address)) = Steward::unknown_member(&self.member, &replies) {
+            let replies = inquirer.ask_all(reconciler.consulted(&self.member)).await;
+            if let Some((id, address)) = Reconciler::unknown_member(&self.member, &replies) {
                 self.election.contact(id, address.election_address());
             }
-            let outcome = match steward.review(&self.service, &self.member, replies) {
+            let outcome = match reconciler.review(&self.service, &self.member, replies) {
                 Review::Settled => Ok(Vec::new()),
                 Review::Pending(obstacles) => Ok(obstacles),
                 Review::Blocked(reason) => Err(reason),
@@ -86,7 +97,7 @@ impl MemberRuntime {
             if let Ok(obstacles) = &outcome
                 && logged.as_ref() != Some(obstacles)
             {
-                self.log_review(&steward.list, obstacles);
+                self.log_review(&reconciler.list, obstacles);
                 logged = Some(obstacles.clone());
             }
             blocker.send_replace(outcome.err());

@@ -11,7 +11,7 @@ use crate::storage::StorageError;
 
 /// The identity with which a replica's member starts. It never depends on the list.
 #[derive(Debug, Clone)]
-pub struct Seat {
+pub struct ReplicaIdentity {
     /// The member's id.
     pub id: ServerId,
     /// The replica's address.
@@ -20,9 +20,9 @@ pub struct Seat {
     pub lines: Members,
 }
 
-impl Seat {
-    /// Reads the seat from a directory; `None` if the replica is new.
-    pub fn read(directory: &Directory) -> Result<Option<Seat>, StorageError> {
+impl ReplicaIdentity {
+    /// Reads the identity from a directory; `None` if the replica is new.
+    pub fn read(directory: &Directory) -> Result<Option<ReplicaIdentity>, StorageError> {
         let Some((lines, embedding)) = directory.lines()? else {
             return Ok(None);
         };
@@ -40,31 +40,31 @@ impl Seat {
         };
         let address = Address::of(own);
         let members = directory.membership(id)?.map_or(lines, |it| it.members);
-        Ok(Some(Seat::among(members, id, address)))
+        Ok(Some(Self::among(members, id, address)))
     }
 
     /// Records the entry of a new replica. After a crash during this call, it is still new.
-    pub fn take(
+    pub fn record(
         directory: &Directory,
         address: Address,
         entry: Entry,
-    ) -> Result<Seat, StorageError> {
+    ) -> Result<ReplicaIdentity, StorageError> {
         directory.clear_membership()?;
-        let seat = match entry {
+        let identity = match entry {
             Entry::Found => {
                 if !directory.has_data()? {
                     directory.allow_new_database()?;
                 }
-                Seat::among(Members::default(), FIRST_ID, address)
+                Self::among(Members::default(), FIRST_ID, address)
             }
             Entry::Join(id, membership) => {
                 // This overrides the lines, in which the replica would count itself as a voter.
                 directory.dynamic_files(id).activate(&membership)?;
-                Seat::among(membership.members, id, address)
+                Self::among(membership.members, id, address)
             }
         };
-        seat.store(directory)?;
-        Ok(seat)
+        identity.store(directory)?;
+        Ok(identity)
     }
 
     /// Writes the settings for the member's start.
@@ -72,17 +72,17 @@ impl Seat {
         directory.store(self.id, &self.lines, Embedding::Replica)
     }
 
-    /// Returns whether another replica has this seat's id or address for someone else.
+    /// Returns whether another replica has this id or address for someone else.
     pub(crate) fn is_contested(&self, replies: &Replies) -> bool {
         let mut members = replies.values().filter_map(Reply::member);
         members.any(|it| it.contradicts(self.id, &self.address))
     }
 
-    fn among(mut lines: Members, id: ServerId, address: Address) -> Seat {
+    fn among(mut lines: Members, id: ServerId, address: Address) -> ReplicaIdentity {
         lines
             .servers
             .entry(id)
             .or_insert_with(|| address.to_member());
-        Seat { id, address, lines }
+        ReplicaIdentity { id, address, lines }
     }
 }
