@@ -103,7 +103,7 @@ async fn waiting_watcher_is_sent_each_value_once_and_needs_no_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_of_one_znode_on_one_client_are_independent() {
-    let (_server, client) = one_client().await;
+    let (server, client) = one_client().await;
     create(&client).await;
     let mut fast = watch(&client).await;
     let mut busy = watch(&client).await;
@@ -115,7 +115,12 @@ async fn watches_of_one_znode_on_one_client_are_independent() {
         assert_eq!(next_value(&mut fast).await, value);
         let event = soon("the event", oneshot).await.unwrap();
         assert_eq!(event.kind, EventKind::DataChanged);
-        assert_eq!(next(&mut events).await.unwrap(), event);
+        let streamed = next(&mut events).await.unwrap();
+        // Before ZooKeeper 3.9, each one-shot watch briefly replaces the persistent one, and any write
+        // in that gap causes `Missed` (spec: client behaviour, section 6.5).
+        if server.numbers_events() || streamed.kind != EventKind::Missed {
+            assert_eq!(streamed, event);
+        }
     }
     assert_eq!(next_value(&mut busy).await, "c");
     drop(fast);
