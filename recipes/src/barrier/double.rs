@@ -67,8 +67,9 @@ use crate::internal::writes::cleanup::Cleanup;
 /// A member sends five or six requests to enter, and six to leave. One member reads all others to
 /// open the round, and one to close it. So does each late arrival, whose record stays until the round
 /// ends. With [`leave`](Inside::leave), every member reads a report that has about 30 bytes for each
-/// member, or its data. A round of 5,000 thus transfers about 800 MB, which
-/// [`leave_without_report`](Inside::leave_without_report) avoids. The members that open a
+/// member, or its data. A round of 5,000 thus transfers about 800 MB, and each member spends about
+/// 4 ms of CPU time, much of it to allocate the names. A member that needs no names avoids both with
+/// [`leave_without_report`](Inside::leave_without_report). The members that open a
 /// round must fit in one request: about 13,000 by default, or half as many beside another library.
 ///
 /// # Failures
