@@ -13,7 +13,7 @@ use super::database::LazyTree;
 use super::request::{RequestKind, RequestOrigin, requester_now};
 use super::write::request_queue::{RequestQueue, timeout_in};
 use crate::clock::{Clock, millis};
-use crate::config::Config;
+use crate::config::{Config, Embedding};
 use crate::membership::ServerId;
 use crate::session::{Session, SessionIds, Sessions};
 use crate::storage::epoch::is_across_recovery;
@@ -49,7 +49,12 @@ impl SessionManager {
         let ensemble = config.ensemble.as_ref();
         // The session ids of a standalone server contain the server id 1.
         let id_prefix = ensemble.map_or(ServerId(1), |ensemble| ensemble.my_id);
-        let ids = SessionIds::new(id_prefix, clock.time_of_day().cast_unsigned());
+        let started = clock.time_of_day().cast_unsigned();
+        let ids = if config.embedding == Some(Embedding::Replica) {
+            SessionIds::for_replica(id_prefix, started)
+        } else {
+            SessionIds::new(id_prefix, started)
+        };
         SessionManager {
             table: Sessions::new(me, ids, millis(config.tick_time)),
             last_report: AtomicU64::new(0),

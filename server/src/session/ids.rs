@@ -11,29 +11,66 @@ use crate::membership::ServerId;
 #[derive(Debug)]
 pub struct SessionIds {
     next: AtomicI64,
+    /// The difference between consecutive ids.
+    step: i64,
 }
 
 impl SessionIds {
+    /// The largest server id that [`SessionIds::for_replica`] keeps apart from all others.
+    pub(crate) const LAST_REPLICA: ServerId = ServerId(0xffff);
+
     /// Creates a generator for `server_id`. `millis` must come from a clock that does not go
     /// backwards between restarts.
     pub fn new(server_id: ServerId, millis: u64) -> Self {
-        let first = ((millis << 24) >> 8) | (server_id.0.cast_unsigned() << 56);
+        Self::starting_at(first_id(server_id, millis), 1)
+    }
+
+    /// Creates a generator for a replica, whose id may exceed one byte. The lowest byte of each
+    /// session id is the second byte of `server_id` (spec: replicas, section 5).
+    pub(crate) fn for_replica(server_id: ServerId, millis: u64) -> Self {
+        let second_byte = (server_id.0 >> 8) & 0xff;
+        Self::starting_at(first_id(server_id, millis) | second_byte, 1 << 8)
+    }
+
+    fn starting_at(first: i64, step: i64) -> Self {
         // As an `ephemeralOwner`, this value marks a container.
-        let first = if first == 1 << 63 { first + 1 } else { first };
+        let first = if first == i64::MIN {
+            first + step
+        } else {
+            first
+        };
         SessionIds {
-            next: AtomicI64::new(first.cast_signed()),
+            next: AtomicI64::new(first),
+            step,
         }
     }
 
     /// Returns a new, unique session id.
     pub fn next(&self) -> SessionId {
-        SessionId(self.next.fetch_add(1, Ordering::Relaxed))
+        SessionId(self.next.fetch_add(self.step, Ordering::Relaxed))
     }
+}
+
+fn first_id(server_id: ServerId, millis: u64) -> i64 {
+    ((millis << 24) >> 8).cast_signed() | (server_id.0 << 56)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    #[test]
+    fn replicas_that_start_together_share_no_session_id() {
+        let mut seen = BTreeSet::from([SessionId(i64::MIN)]);
+        for server in (0x80..=SessionIds::LAST_REPLICA.0).step_by(0x80) {
+            let ids = SessionIds::for_replica(ServerId(server), 0);
+            for _ in 0..300 {
+                assert!(seen.insert(ids.next()), "server {server}");
+            }
+        }
+    }
 
     #[test]
     fn session_ids_contain_server_id_and_start_time() {
