@@ -24,9 +24,8 @@ pub enum ServerError {
     Storage(#[from] StorageError),
     /// The client port could not be bound.
     #[error(
-        "failed to bind the client port {address}: {source}; \
-         check whether another server is using it or the address does not belong to this host, \
-         or choose another port with clientPort or --client-port"
+        "failed to bind the client port {address}: {source}; {}",
+        advice(source, CLIENT_PORT_ADVICE)
     )]
     Listen {
         /// The address.
@@ -48,7 +47,8 @@ pub enum ServerError {
     Panicked,
     /// This server's host name in the ensemble configuration could not be resolved.
     #[error(
-        "failed to resolve this server's host name {host:?}: {source}; fix its server line or DNS"
+        "failed to resolve this server's host name {host:?}: {source}; {}",
+        advice(source, "fix DNS, or its server line")
     )]
     OwnHost {
         /// The host name.
@@ -58,9 +58,8 @@ pub enum ServerError {
     },
     /// The quorum port or the election port could not be bound.
     #[error(
-        "failed to bind the quorum or election port {address}: {source}; check whether another \
-         server with the same myid is running or the address does not belong to this host \
-         (quorumListenOnAllIPs=true binds all addresses)"
+        "failed to bind the quorum or election port {address}: {source}; {}",
+        advice(source, QUORUM_PORT_ADVICE)
     )]
     QuorumPort {
         /// The address.
@@ -88,6 +87,61 @@ pub enum ServerError {
     /// A transaction that this server wrote could not be decoded.
     #[error("failed to decode a transaction written by this server: {0}")]
     OwnRecord(#[source] DecodeError),
+}
+
+const CLIENT_PORT_ADVICE: &str = "\
+    check whether another server is using it or the address does not belong to this host, or \
+    choose another port with clientPort or --client-port";
+const QUORUM_PORT_ADVICE: &str = "\
+    check whether another server with the same myid is running or the address does not belong to \
+    this host (quorumListenOnAllIPs=true binds all addresses)";
+const REPLICA_PORT_ADVICE: &str = "\
+    check whether another program is using it. A replica that has never run can get other ports \
+    instead: write its entry in the list, or its address, as \
+    host:quorumPort:electionPort;clientPort, for example localhost:2889:3889;2182";
+
+impl ServerError {
+    /// Replaces advice about settings that a `Replica` lacks. The variant stays the same.
+    pub(crate) fn for_replica(self) -> Self {
+        match self {
+            ServerError::Listen { address, source } => {
+                let source = with_advice(source, REPLICA_PORT_ADVICE);
+                ServerError::Listen { address, source }
+            }
+            ServerError::QuorumPort { address, source } => {
+                let source = with_advice(source, REPLICA_PORT_ADVICE);
+                ServerError::QuorumPort { address, source }
+            }
+            ServerError::OwnHost { host, source } => {
+                let source = with_advice(source, "fix DNS");
+                ServerError::OwnHost { host, source }
+            }
+            ServerError::Tls(mut error) => {
+                if let Some((_key, file)) = error.at.split_once('=') {
+                    error.at = format!("the file {file} of `Security::tls`");
+                }
+                ServerError::Tls(error)
+            }
+            other => other,
+        }
+    }
+}
+
+/// An I/O error that carries its own advice, because a public variant cannot gain a field.
+#[derive(Debug, Error)]
+#[error("{cause}")]
+struct Advised {
+    cause: std::io::Error,
+    advice: &'static str,
+}
+
+fn with_advice(cause: std::io::Error, advice: &'static str) -> std::io::Error {
+    std::io::Error::new(cause.kind(), Advised { cause, advice })
+}
+
+fn advice(error: &std::io::Error, default: &'static str) -> &'static str {
+    let advised = error.get_ref().and_then(|it| it.downcast_ref::<Advised>());
+    advised.map_or(default, |it| it.advice)
 }
 
 fn explain(reasons: &[String]) -> String {

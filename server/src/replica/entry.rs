@@ -15,6 +15,9 @@ pub enum Entry {
 
 /// Decides from the `replies` of the other listed replicas. The error says what is missing.
 pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec<String>> {
+    if !list.contains(own) {
+        require_none(aliases(own, replies))?;
+    }
     let members = replies.values().filter_map(Reply::member);
     let newest = members.max_by_key(|it| (it.membership.version, it.is_serving));
     // Rule `join`.
@@ -40,7 +43,7 @@ pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec
         )]);
     }
 
-    // Rule `found`.
+    // Rule `found`. An unlisted replica is never the first.
     require_none(
         statuses
             .flatten()
@@ -52,10 +55,23 @@ pub fn enter(own: &Address, list: &List, replies: &Replies) -> Result<Entry, Vec
     }
 }
 
+/// Describes the entries that lead to this replica, which would occupy a voter's ports without its
+/// vote.
+fn aliases(own: &Address, replies: &Replies) -> impl Iterator<Item = String> {
+    replies.iter().filter_map(move |(entry, reply)| match reply {
+        Reply::Misdirected(reached) if reached == own => Some(format!(
+            "the entry {entry} of the list leads to this replica: unless DNS is out of date, pass \
+             that entry to `ReplicaBuilder::address`"
+        )),
+        _ => None,
+    })
+}
+
 fn offer(member: &MemberState, id: ServerId) -> Result<Entry, Vec<String>> {
     // Only a voter can lead, so no other replica could pass the data on to this one.
     if member.membership.is_quorum(|voter| voter == id) {
-        let reason = "this replica was the only voter, and has lost its data. Back up another \
+        let reason = "this replica was the only voter, and has lost its data. Check that its \
+                      volume is mounted at the data directory. If the data is gone, back up another \
                       replica, and restore that onto new disks, as the guide describes";
         return Err(vec![reason.to_owned()]);
     }
@@ -68,5 +84,41 @@ fn require_none(obstacles: impl Iterator<Item = String>) -> Result<(), Vec<Strin
         Ok(())
     } else {
         Err(obstacles)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn enter_as_a(replies: [Reply; 2]) -> Result<Entry, Vec<String>> {
+        let list = List::new(["b", "c"]).unwrap();
+        let replies = list.iter().cloned().zip(replies).collect();
+        enter(&"a".parse().unwrap(), &list, &replies)
+    }
+
+    fn status(address: &str, member: &str) -> Reply {
+        let text = format!("address={address}\nlist=b,c\n{member}");
+        Reply::Status(text.parse().unwrap())
+    }
+
+    #[test]
+    fn unlisted_replica_founds_no_ensemble() {
+        let reasons = enter_as_a([status("b", ""), status("c", "")]).unwrap_err();
+        assert_eq!(reasons, ["b has yet to found the ensemble"]);
+    }
+
+    #[test]
+    fn unlisted_replica_joins_unless_an_entry_leads_to_it() {
+        let member = "id=101\nensemble=none\nserving=true\nconnected=101\nasker=103\n\n\
+                      server.101=b:2888:3888:participant;b:2181\nversion=100000000";
+        let enter_if_c_is =
+            |it: &str| enter_as_a([status("b", member), Reply::Misdirected(it.parse().unwrap())]);
+        assert!(matches!(
+            enter_if_c_is("d"),
+            Ok(Entry::Join(ServerId(103), _))
+        ));
+        let reasons = enter_if_c_is("a").unwrap_err();
+        assert!(reasons[0].contains("the entry c"), "{reasons:?}");
     }
 }

@@ -53,6 +53,11 @@ impl Address {
         &self.host
     }
 
+    pub(crate) fn quorum_address(&self) -> HostPort {
+        let [quorum, ..] = self.ports;
+        HostPort::new(&self.host, quorum)
+    }
+
     pub(crate) fn election_address(&self) -> HostPort {
         let [_, election, _] = self.ports;
         HostPort::new(&self.host, election)

@@ -42,7 +42,7 @@ impl Reconciler {
         let membership = member.config();
         let registry = Registry::read(&service.tree(), &membership.members);
         let is_due = can_change(service, &membership) && registry.id_of(asker).is_none();
-        is_due.then(|| registry.admit(asker))?
+        is_due.then(|| registry.admit(asker, &service.tree()))?
     }
 
     /// Returns the answer to an inquiry of `asker`.
@@ -126,7 +126,8 @@ impl Reconciler {
         if let Some(other) = self.foreign_replica(member, &replies) {
             return Review::Blocked(format!(
                 "{other} belongs to another ensemble than this replica, whose voters are {voters}. \
-                 Correct the list, or give the replicas of the wrong ensemble empty directories"
+                 Correct the list. If it is right, back up both ensembles, and then give new \
+                 directories to the replicas of the one whose data you do not need"
             ));
         }
         let own = self.status(service, member, &self.address);
@@ -228,8 +229,10 @@ impl Survey<'_> {
         };
         // A voter that accepts connections is running, and may be a program that ignores changes.
         for voter in List::of_voters(members).iter() {
-            if !matches!(self.replies.get(voter), Some(Reply::Unreachable(_)))
-                && let Err(reason) = status_of(self.replies, voter)
+            if !matches!(
+                self.replies.get(voter),
+                Some(Reply::Unreachable(_) | Reply::Misdirected(_))
+            ) && let Err(reason) = status_of(self.replies, voter)
             {
                 return Replacement::Undecided(reason);
             }

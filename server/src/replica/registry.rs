@@ -1,11 +1,14 @@
 //! The znode that records the id of every replica that an ensemble has ever admitted. Two hosts with
 //! one id could vote for different leaders, so an id is never given to another address.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::{Acl, CreateRequest, OpCode, Perms, SetDataRequest};
 
 use super::list::Address;
 use super::write::Write;
 use crate::membership::{Members, ServerId};
+use crate::session::SessionIds;
 use crate::tree::Tree;
 
 /// The ACL of its parent keeps clients from creating or deleting it.
@@ -42,14 +45,15 @@ impl<'a> Registry<'a> {
     }
 
     /// Returns the write that gives a new id to `address`.
-    pub(super) fn admit(&self, address: &Address) -> Option<Write> {
+    pub(super) fn admit(&self, address: &Address, tree: &Tree) -> Option<Write> {
         let mut all = self.all();
         let last = all.servers.keys().next_back()?.0.max(FIRST_ID.0 - 1);
-        // A session id contains only the lowest byte of its server's id.
-        let is_free = |id: &i64| self.members.servers.keys().all(|it| it.0 % 256 != id % 256);
-        let id = (1..=256)
-            .filter_map(|step| last.checked_add(step))
-            .find(is_free)?;
+        // A replica of version 0.6 puts only the lowest byte of its id into its session ids.
+        let of_members = self.members.servers.keys().map(|id| id.0);
+        let of_sessions = tree.sessions().map(|(session, _)| session.0 >> 56);
+        let used_bytes = BTreeSet::from_iter(of_members.chain(of_sessions).map(|id| id & 0xff));
+        let mut unassigned = last.checked_add(1)?..=SessionIds::LAST_REPLICA.0;
+        let id = unassigned.find(|id| !used_bytes.contains(&(id & 0xff)))?;
         all.servers.insert(ServerId(id), address.to_member());
         Some(self.write(&all))
     }

@@ -19,6 +19,8 @@ pub enum Reply {
     Status(Status),
     /// No connection reached the replica, for this reason.
     Unreachable(String),
+    /// The replica at this other address has answered: the name is stale, or spelled differently.
+    Misdirected(Address),
     /// Something accepted the connection, but sent no status, for this reason.
     Unusable(String),
 }
@@ -59,7 +61,7 @@ impl Reply {
     pub(super) fn member(&self) -> Option<&MemberState> {
         match self {
             Reply::Status(status) => status.member.as_deref(),
-            Reply::Unreachable(_) | Reply::Unusable(_) => None,
+            Reply::Unreachable(_) | Reply::Misdirected(_) | Reply::Unusable(_) => None,
         }
     }
 }
@@ -69,6 +71,10 @@ pub(super) fn status_of<'a>(replies: &'a Replies, replica: &Address) -> Result<&
     match replies.get(replica) {
         Some(Reply::Status(status)) => Ok(status),
         Some(Reply::Unreachable(why)) => Err(format!("{replica} is unreachable ({why})")),
+        Some(Reply::Misdirected(other)) => Err(format!(
+            "{replica} is unreachable (its name leads to {other}; unless DNS is out of date, write \
+             that entry as {other} in the list)"
+        )),
         Some(Reply::Unusable(why)) => Err(format!(
             "{replica} does not answer as a `Replica` with the same password or CA ({why})"
         )),

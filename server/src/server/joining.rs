@@ -33,7 +33,7 @@ impl Joining<'_> {
         let read = move || Ok((ReplicaIdentity::read(&directory)?, directory.has_data()?));
         let (identity, has_data) = run_blocking(read).await?;
         if let Some(identity) = identity {
-            self.check_owner(&identity.address).await?;
+            self.check_owner(&identity.address, has_data).await?;
             self.check_takeover(&identity).await?;
             return Ok(identity);
         }
@@ -52,7 +52,7 @@ impl Joining<'_> {
     }
 
     /// Fails if the directory is known to be that of another replica.
-    async fn check_owner(&self, owner: &Address) -> Result<(), ServerError> {
+    async fn check_owner(&self, owner: &Address, has_data: bool) -> Result<(), ServerError> {
         // A stale name may lead to this host, so DNS does not count against a listed owner.
         let candidates = if self.list.contains(owner) {
             self.named_addresses()
@@ -60,15 +60,29 @@ impl Joining<'_> {
             self.candidates().await.unwrap_or_default()
         };
         match &candidates[..] {
-            [own] if own != owner => Err(invalid(
-                format!(
-                    "{} belongs to the replica {owner}, not to {own}",
-                    self.directory.path().display()
-                ),
-                "give this replica its own directory, or an empty one. A backup can move the data",
-            )),
+            [own] if own != owner => Err(self.other_owner(owner, own, has_data)),
             _ => Ok(()),
         }
+    }
+
+    fn other_owner(&self, owner: &Address, own: &Address, has_data: bool) -> ServerError {
+        let path = self.directory.path().display();
+        let what = format!("{path} belongs to the replica {owner}, not to {own}");
+        let places = match self.address {
+            Some(_) => "the list and in `ReplicaBuilder::address`",
+            None => "the list",
+        };
+        let renaming = if has_data {
+            "Keep the directory: changing the names or ports of all replicas takes a backup and a \
+             restore"
+        } else {
+            "The directory has no data yet, so you can also remove it"
+        };
+        let advice = format!(
+            "if both are the same replica, write it as {owner} in {places}. {renaming}. If they \
+             are different replicas, give each its own directory"
+        );
+        invalid(what, &advice)
     }
 
     /// Fails if a directory of `Config::embedded` has the id of another replica. Those ids were
@@ -86,7 +100,9 @@ impl Joining<'_> {
                 "{path} has the id {}, which the ensemble has given to another host",
                 identity.id
             );
-            return Err(invalid(what, "give this replica an empty directory"));
+            let advice = "check that the list names the replicas of this service. If it does, this \
+                          host was replaced: move its directory away, and it joins as a new replica";
+            return Err(invalid(what, advice));
         }
         Ok(())
     }
@@ -110,11 +126,7 @@ impl Joining<'_> {
             }
         };
         match &candidates[..] {
-            [own] if self.list.contains(own) => Ok(own.clone()),
-            [own] => Err(invalid(
-                format!("the new replica {own} is not in its list {}", self.list),
-                "add it to the list",
-            )),
+            [own] => Ok(own.clone()),
             _ => Err(invalid(
                 format!(
                     "several replicas of the list {} are on this host",
@@ -140,7 +152,8 @@ impl Joining<'_> {
         }
         if candidates.is_empty() {
             return Err(format!(
-                "this host is not in the list: {}",
+                "this host is not in the list: {}. To run a replica without a vote, pass its address \
+                 to `ReplicaBuilder::address`",
                 reasons.join("; ")
             ));
         }
@@ -164,18 +177,20 @@ impl Joining<'_> {
     async fn entry(&self, own: &Address, waiting: &mut Waiting) -> Result<Entry, ServerError> {
         let inquirer = self.inquirer(own).await?;
         let ip = waiting.for_own_name(own.host()).await?;
-        let address = SocketAddr::new(ip, own.election_address().port);
-        let listener = Listener::bind(address, None);
-        let listener = listener.map_err(|source| ServerError::QuorumPort { address, source })?;
+        let listener = bind_peer_port(ip, own.election_address().port)?;
+        check_other_ports(ip, own)?;
         let status = Status {
             address: own.clone(),
             list: self.list.clone(),
             member: None,
         };
-        tokio::select! {
-            entry = self.ask_for_entry(own, &inquirer, waiting) => entry,
+        let entry = tokio::select! {
+            entry = self.ask_for_entry(own, &inquirer, waiting) => entry?,
             never = inquirer.stand_in(listener, status) => never,
-        }
+        };
+        // The wait may have taken minutes.
+        check_other_ports(ip, own)?;
+        Ok(entry)
     }
 
     async fn ask_for_entry(
@@ -191,10 +206,16 @@ impl Joining<'_> {
                 Some(obstacle) => Err(vec![obstacle]),
                 None => enter(own, self.list, &replies),
             };
-            match decision {
+            let mut reasons = match decision {
                 Ok(entry) => return Ok(entry),
-                Err(reasons) => waiting.pause(reasons).await?,
+                Err(reasons) => reasons,
+            };
+            if !self.list.contains(own) {
+                reasons.push(format!(
+                    "the new replica {own} is not in its list, so it can only join a running ensemble"
+                ));
             }
+            waiting.pause(reasons).await?;
         }
     }
 
@@ -204,10 +225,25 @@ impl Joining<'_> {
                 "{} has data that belongs to no replica",
                 self.directory.path().display()
             ),
-            "restore a backup only on the first replica in alphabetical order, and start all others \
-             with empty directories. To join a running ensemble, use an empty directory",
+            "check that this is the intended directory. To join a running ensemble, move that data \
+             away. Restore a backup only on the first replica of the list in alphabetical order, and \
+             start all others with new directories",
         )
     }
+}
+
+fn bind_peer_port(ip: IpAddr, port: u16) -> Result<Listener, ServerError> {
+    let address = SocketAddr::new(ip, port);
+    Listener::bind(address, None).map_err(|source| ServerError::QuorumPort { address, source })
+}
+
+/// Fails if the quorum or client port is taken. Once the identity is recorded, the replica cannot
+/// move to other ports.
+fn check_other_ports(ip: IpAddr, own: &Address) -> Result<(), ServerError> {
+    bind_peer_port(ip, own.quorum_address().port)?;
+    let address = SocketAddr::new(ip, own.client_address().port);
+    Listener::bind(address, None).map_err(|source| ServerError::Listen { address, source })?;
+    Ok(())
 }
 
 fn invalid(what: String, advice: &str) -> ServerError {

@@ -55,8 +55,13 @@ impl ReplicaMember {
             directory: &directory,
             credentials,
         };
-        let identity = Box::pin(joining.identity(&mut waiting)).await?;
+        let identity = Box::pin(joining.identity(&mut waiting))
+            .await
+            .map_err(ServerError::for_replica)?;
         let address = identity.address.clone();
+        if !list.contains(&address) {
+            tracing::info!(%address, %list, "this replica is not in its list, and takes no vote");
+        }
         waiting.for_own_name(address.host()).await?;
         let mut config = run_blocking(move || {
             identity.store(&directory)?;
@@ -114,7 +119,7 @@ async fn start_server(config: Config) -> Result<Server, ServerError> {
         // If this replica is already running, that is the cause to report.
         run_blocking(move || Ok(DataLock::acquire_or_create(&options).map(drop)?)).await?;
     }
-    started
+    started.map_err(ServerError::for_replica)
 }
 
 /// The state of a [`ReplicaMember`], which stays readable after it has stopped.

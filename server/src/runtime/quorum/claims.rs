@@ -70,7 +70,8 @@ impl Claims {
         if self.refusals.is_new(*claim, sid) {
             tracing::error!(
                 "connection refused: duplicate server id {sid}: {claim} uses the same id as {holder}, \
-                 whose connection has not timed out. If both are running, stop one, or correct its myid"
+                 whose connection has not timed out. If both are running, stop one. Then correct its \
+                 myid, or give it a new directory if it is a replica"
             );
         }
         None

@@ -11,7 +11,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::{MemberRuntime, resolver};
-use crate::config::{Config, HostPort, Member, PeerAddress};
+use crate::config::{Config, Embedding, HostPort, Member, PeerAddress};
 use crate::error::ServerError;
 use crate::pipeline::ClientPort;
 use crate::platform;
@@ -243,6 +243,7 @@ impl Ports {
     pub(crate) async fn bind(config: &Config) -> Result<Self, ServerError> {
         let mut ports = Ports::default();
         let own = config.own_member();
+        let is_replica = config.embedding == Some(Embedding::Replica);
         let mut bound = Vec::new();
         for peer in own.into_iter().flat_map(|own| &own.addresses) {
             for (number, listeners) in [
@@ -259,6 +260,7 @@ impl Ports {
                 let listener = loop {
                     let address = address_of(config, &peer.host, number).await;
                     match address.and_then(listen_at) {
+                        Err(error) if is_replica => retries.pause(error.for_replica()).await?,
                         Err(error) => retries.pause(error).await?,
                         opened => break opened?,
                     }

@@ -92,8 +92,8 @@ pub(super) async fn admit(
     if let Some(other) = addressee.filter(|other| *other != me.to_string()) {
         send(stream, Status::Error, &[]).await?;
         return Err(denied(format!(
-            "the login is for server {other}: it may have been relayed, or myid or the addresses \
-             in a zoo.cfg are wrong"
+            "the login is for server {other}: it may have been relayed, DNS may be out of date, or \
+             the id or address of a member is wrong"
         )));
     }
     let hash_of = |user: &str| users.hash_of(user);
@@ -140,7 +140,8 @@ pub(super) async fn receive_up_to(
     stream.read_exact(&mut magic).await?;
     if magic != MAGIC {
         return Err(denied(
-            "the peer did not respond with SASL; does it have quorum.auth.enableSasl=true?",
+            "the peer did not respond with SASL; does it have quorum.auth.enableSasl=true, or a \
+             password if it is a replica?",
         ));
     }
     let status = match stream.read_i32().await? {

@@ -1,5 +1,7 @@
 //! The API of `Replica`, with all replicas in this process.
 
+mod identity;
+
 use std::fs;
 use std::future::pending;
 use std::time::Duration;
@@ -180,6 +182,10 @@ async fn replicas_with_tls_form_an_ensemble_and_reject_other_clients() {
     let replicas = service.start_all().await;
     assert_eq!(count(replicas[2].client()).await, 1);
     service.assert_rejects(Client::builder()).await;
+
+    let keyless = Service::new(1, Security::tls(&authority.file, &own.chain, "missing"));
+    let error = keyless.builder(0).start().await.unwrap_err().to_string();
+    assert!(error.contains("missing of `Security::tls`"), "{error}");
 }
 
 #[tokio::test]
@@ -284,10 +290,6 @@ async fn invalid_arguments_are_rejected_with_their_cause() {
             "is not the address of a replica",
         ),
         (builder(&[first, second], "new"), "ReplicaBuilder::address"),
-        (
-            builder(&[first], "new").address(second),
-            "is not in its list",
-        ),
         (builder(&[second], "used"), "belongs to the replica"),
         (
             Replica::builder([first], service.home.path("new"), Security::password("")),

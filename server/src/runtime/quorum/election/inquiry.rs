@@ -91,7 +91,7 @@ impl Inquirer {
         };
         match timeout(EXCHANGE_TIMEOUT, self.exchange(tcp, replica.host())).await {
             Ok(Ok(status)) if status.address == *replica => Reply::Status(status),
-            Ok(Ok(status)) => Reply::Unreachable(format!("its name leads to {}", status.address)),
+            Ok(Ok(status)) => Reply::Misdirected(status.address),
             Ok(Err(error)) => Reply::Unusable(error.to_string()),
             Err(_) => Reply::Unusable("timed out".to_owned()),
         }
