@@ -36,7 +36,7 @@ struct Args {
     /// Number of times that the service's leader is killed
     #[arg(long, default_value_t = 1)]
     kills: u16,
-    /// Run one replica of the service in kubernetes.yaml, with the variables HOSTS, DATA and PASSWORD
+    /// Run one replica of the service in kubernetes.yaml, with the variables HOSTS, DATA, PASSWORD and optionally ADDRESS
     #[arg(long, exclusive = true)]
     serve: bool,
     #[arg(long, hide = true, requires = "home")]

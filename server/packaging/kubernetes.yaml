@@ -2,6 +2,9 @@
 # Quorate's client connects to quorate:2181. Give other clients the three pods, because they can spend a whole session
 # timeout on the pod of a dead node behind that one address:
 # quorate-1.quorate-servers:2181,quorate-2.quorate-servers:2181,quorate-3.quorate-servers:2181
+#
+# Apply a change, or roll one back, only while all pods are ready. A rolling update ignores the disruption budget and
+# can stop a pod while another is down, which leaves no quorum.
 apiVersion: v1
 kind: Service
 metadata:

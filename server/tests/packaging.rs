@@ -251,6 +251,38 @@ fn manifest_routes_to_pods_before_they_are_ready_and_bounds_their_data() {
 }
 
 #[test]
+fn both_manifests_protect_their_rolling_updates_names_and_volumes() {
+    const DNS_CACHE_SECONDS: u32 = 30;
+    for file in [
+        "server/packaging/kubernetes.yaml",
+        "examples/embedded/kubernetes.yaml",
+    ] {
+        let manifest = text(file);
+        assert!(manifest.contains("only while all pods are ready"), "{file}");
+        let lines = manifest.lines().filter(|it| !it.trim().starts_with('#'));
+        let manifest = Vec::from_iter(lines).join("\n");
+        let value = |section: &str, key: &str| {
+            let (_, rest) = manifest.split_once(section).expect(section);
+            let (_, rest) = rest.split_once(key).expect(key);
+            rest.split([' ', '\n', '}']).next().unwrap()
+        };
+        let delay = value("readinessProbe:", "initialDelaySeconds: ");
+        assert!(delay.parse::<u32>().unwrap() > DNS_CACHE_SECONDS, "{file}");
+        assert_eq!(value("securityContext:", "fsGroup: "), "1000", "{file}");
+
+        // Kubernetes expands only the variables that are defined earlier.
+        let definition = "name: POD_NAMESPACE";
+        assert_eq!(value(definition, "fieldPath: "), "metadata.namespace");
+        let (_, later) = manifest.split_once(definition).unwrap();
+        let domain = format!(".{}", value("kind: StatefulSet", "serviceName: "));
+        let full_domain = format!("{domain}.$(POD_NAMESPACE).svc");
+        // These are the three voters and the pod itself.
+        assert_eq!(later.matches(&full_domain).count(), 4, "{file}");
+        assert_eq!(manifest.matches(&domain).count(), 4, "{file}");
+    }
+}
+
+#[test]
 fn image_is_built_once_and_from_unconverted_scripts() {
     let compose = text("server/packaging/docker/compose.yaml");
     let (shared, services) = compose.split_once("\nservices:").unwrap();

@@ -26,7 +26,10 @@ pub(crate) async fn run() -> Result<(), Failure> {
     let terminated = platform::termination()?;
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let security = Security::password(variable("PASSWORD")?);
-    let replica = Replica::builder(variable("HOSTS")?.split(','), variable("DATA")?, security);
+    let mut replica = Replica::builder(variable("HOSTS")?.split(','), variable("DATA")?, security);
+    if let Ok(address) = env::var("ADDRESS") {
+        replica = replica.address(address);
+    }
     Ok(replica.run(terminated, work).await?)
 }
 

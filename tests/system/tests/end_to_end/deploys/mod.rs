@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_recipes::{Client, CreateMode};
 use quorate_testkit::{scaled, soon, until};
 
-use self::site::{PASSWORD, Site, manifest, names};
+use self::site::{NAMESPACE, PASSWORD, Site, manifest, names};
 
 const THREE: [usize; 3] = [0, 1, 2];
 const FIVE: [usize; 5] = [0, 1, 2, 3, 4];
@@ -50,6 +50,21 @@ fn service_grows_from_one_to_five_and_shrinks_again() {
             site.stop(&old[new.len()..]);
             site.check_runs(&format!("{} to {}", old.len(), new.len()));
         }
+    });
+}
+
+#[test]
+fn unlisted_replicas_serve_through_a_deploy_and_leave_the_voters_alone() {
+    tell(|site, midway| {
+        let list = [2, 3, 4];
+        site.start(&FIVE, &list);
+        site.await_voters(&list);
+        site.roll(&[4, 3], &list);
+        midway(site);
+        site.roll(&[2, 1], &list);
+        site.await_voters(&list);
+        site.stop(&[0, 1, 2]);
+        site.check_runs("deploy with unlisted replicas");
     });
 }
 
@@ -153,7 +168,10 @@ fn replica_that_has_founded_a_second_ensemble_says_so_instead_of_starting() {
     site.await_readiness();
     site.stop(&[1]);
     site.start(&[1], &[0, 1]);
-    site.await_log(1, "not serving yet: app-0.app belongs to another ensemble");
+    site.await_log(
+        1,
+        "not serving yet: app-0.app.default.svc belongs to another ensemble",
+    );
 }
 
 #[test]
@@ -171,7 +189,12 @@ fn sole_voter_with_a_new_disk_leaves_the_data_of_the_others_alone() {
 #[test]
 fn pods_of_the_manifest_wait_for_their_names_and_stop_while_they_wait() {
     let pods = Vec::from_iter(0..manifest(&["replicas:"]).parse().unwrap());
-    assert_eq!(manifest(&["name: HOSTS", "value:"]), names(&pods));
+    let variable = |name| manifest(&[name, "value:"]).replace("$(POD_NAMESPACE)", NAMESPACE);
+    assert_eq!(variable("name: HOSTS"), names(&pods));
+    assert_eq!(
+        variable("name: ADDRESS").replace("$(POD_NAME)", "app-4"),
+        names(&[4])
+    );
     assert_eq!(
         manifest(&["name: DATA", "value:"]),
         manifest(&["mountPath:"])

@@ -15,6 +15,7 @@ use quorate_testkit::{PATIENCE, eventually, or_skip, wait_until};
 
 pub(super) const MANIFEST: &str = include_str!("../../../../../examples/embedded/kubernetes.yaml");
 pub(super) const PASSWORD: &str = "secret";
+pub(super) const NAMESPACE: &str = "default";
 const HOSTS: usize = 5;
 
 /// Returns the value that follows these keys in the manifest, each after the previous one.
@@ -29,7 +30,12 @@ pub(super) fn manifest(keys: &[&str]) -> &'static str {
 pub(super) fn names(hosts: &[usize]) -> String {
     let set = manifest(&["kind: StatefulSet", "name:"]);
     let service = manifest(&["serviceName:"]);
-    Vec::from_iter(hosts.iter().map(|host| format!("{set}-{host}.{service}"))).join(",")
+    Vec::from_iter(
+        hosts
+            .iter()
+            .map(|host| format!("{set}-{host}.{service}.{NAMESPACE}.svc")),
+    )
+    .join(",")
 }
 
 /// An acknowledged run of the job.
@@ -95,6 +101,10 @@ impl Site {
         ] {
             assert!(MANIFEST.contains(&format!("- name: {name}\n")));
             command.env(name, value);
+        }
+        // A listed replica finds its own entry.
+        if !list.contains(&host) {
+            command.env("ADDRESS", names(&[host]));
         }
         command.current_dir(self.home.dir()).env("NO_COLOR", "1");
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
