@@ -296,7 +296,10 @@ impl Guard {
     /// is lost if the future is not polled after a wake-up.
     pub(crate) async fn with_watchdog<T>(&self, future: impl Future<Output = T>) -> T {
         let hold = Arc::clone(&self.hold);
-        let on_stall = move || hold.lose(LostReason::Released);
+        let on_stall = move || {
+            let hold = Arc::clone(&hold);
+            async move { hold.lose(LostReason::Released) }
+        };
         with_watchdog(self.client(), on_stall, Box::pin(future)).await
     }
 

@@ -1,5 +1,6 @@
 //! How a contender waits for a resource, holds it, and hands it over.
 
+mod eviction;
 pub(crate) mod handover;
 pub(crate) mod hold;
 mod parking;

@@ -2,6 +2,7 @@
 //! (spec: recipes, section 3.1.3). An overloaded lock's excess calls then cost two requests each.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -36,6 +37,7 @@ pub(super) struct Parking {
     registry: Arc<Registry>,
     key: Key,
     czxid: OnceLock<i64>,
+    has_parked: AtomicBool,
 }
 
 impl Parking {
@@ -44,6 +46,7 @@ impl Parking {
         Parking {
             registry: client.attachment(),
             key: (session, server_path(client, path)),
+            has_parked: AtomicBool::new(false),
             czxid: OnceLock::new(),
         }
     }
@@ -66,6 +69,23 @@ impl Parking {
             queue.parked.insert(czxid, sender);
         });
         receiver
+    }
+
+    /// Waits for the channel of [`join`](Self::join), or until the session of `client` has ended.
+    /// The waiters ahead would report that end only if they are polled.
+    pub(super) async fn park(&self, client: &Client, near_front: oneshot::Receiver<()>) {
+        self.has_parked.store(true, Ordering::Relaxed);
+        let mut state = client.watch_state();
+        tokio::select! {
+            biased;
+            _ = near_front => {}
+            _ = state.wait_for(|state| state.is_over()) => {}
+        }
+    }
+
+    /// Returns whether the waiter is or was parked.
+    pub(super) fn has_parked(&self) -> bool {
+        self.has_parked.load(Ordering::Relaxed)
     }
 
     /// Stops keeping later waiters parked.
@@ -116,6 +136,7 @@ mod tests {
         let entries = [(); 6].map(|()| Parking {
             registry: Arc::clone(&registry),
             key: (None, "/a".into()),
+            has_parked: AtomicBool::new(false),
             czxid: OnceLock::new(),
         });
         // The oldest waiter is the last to process its reply.

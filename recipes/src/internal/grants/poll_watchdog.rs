@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How soon after a wake-up a future must be polled.
-const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time after the timeout: when the whole process has stalled, every task runs late.
 const GRACE: Duration = Duration::from_millis(500);
 
@@ -66,11 +66,11 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// Runs `future`, and calls `on_stall` whenever it is not polled within [`POLL_TIMEOUT`] of a
-/// wake-up. The future may be polled again, or complete, concurrently with `on_stall`.
-pub(crate) async fn with_watchdog<T>(
+/// Runs `future`, and starts `on_stall` whenever it is not polled within [`POLL_TIMEOUT`] of a
+/// wake-up. The next poll cancels `on_stall`, but may be concurrent with its last step.
+pub(crate) async fn with_watchdog<T, S: Future<Output = ()> + Send + 'static>(
     client: &Client,
-    on_stall: impl FnMut() + Send + 'static,
+    on_stall: impl FnMut() -> S + Send + 'static,
     mut future: impl Future<Output = T> + Unpin,
 ) -> T {
     let (stage, stages) = watch::channel(Stage::Polled);
@@ -88,7 +88,10 @@ pub(crate) async fn with_watchdog<T>(
 }
 
 /// Calls `on_stall` each time the future stalls, until it completes or is dropped.
-async fn run_watchdog(mut stages: watch::Receiver<Stage>, mut on_stall: impl FnMut()) {
+async fn run_watchdog<S: Future<Output = ()>>(
+    mut stages: watch::Receiver<Stage>,
+    mut on_stall: impl FnMut() -> S,
+) {
     loop {
         let woken = stages.wait_for(|stage| *stage != Stage::Polled).await;
         if woken.map_or(Stage::Finished, |stage| *stage) == Stage::Finished {
@@ -99,8 +102,12 @@ async fn run_watchdog(mut stages: watch::Receiver<Stage>, mut on_stall: impl FnM
         if timeout(POLL_TIMEOUT, &mut polled).await.is_err()
             && timeout(GRACE, &mut polled).await.is_err()
         {
-            on_stall();
-            polled.await;
+            tokio::select! {
+                biased;
+                () = &mut polled => {}
+                // Stalls are rare, so their state must not enlarge every watchdog.
+                () = Box::pin(on_stall()) => polled.await,
+            }
         }
     }
 }

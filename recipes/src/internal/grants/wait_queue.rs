@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use quorate_client::__private::Listing;
 use quorate_client::{Client, Error as ClientError, path};
 use tokio::time::Instant;
-use tracing::warn;
 
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::grants::eviction::Eviction;
 use crate::internal::grants::parking::Parking;
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::queue_view::QueueView;
@@ -29,7 +29,7 @@ use crate::internal::runtime::env::unique;
 use crate::internal::runtime::timeout::{Timeouts, overtime};
 use crate::internal::session::require_writable;
 use crate::internal::writes::cleanup::after_cleanups;
-use crate::internal::writes::protect::{NodeSpec, delete_planned};
+use crate::internal::writes::protect::NodeSpec;
 use crate::layout::Sequence;
 
 /// The queue of contenders below one path, as seen by contenders in one role.
@@ -154,12 +154,9 @@ impl<'a> WaitQueue<'a> {
     ) -> Result<Option<Guard>, Error> {
         let client = self.spec.client;
         let prefix = self.spec.naming.prefix(unique(client));
-        // The waiter and the watchdog race to take the name, and the winner decides whether the
-        // znode becomes a guard or is deleted.
-        let name = Arc::new(Mutex::new(Some(prefix.clone())));
         let parking =
             (!timeouts.is_empty()).then(|| Arc::new(Parking::new(client, self.spec.path)));
-        let stalled_parking = parking.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let eviction = Arc::new(Eviction::new(self.spec, &prefix, parking.as_ref()));
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
             let (waiter, position) =
@@ -173,26 +170,11 @@ impl<'a> WaitQueue<'a> {
                 cleanups.await;
             }
             let granted = waiter.wait(position, timeouts).await?;
-            Ok(name.lock().take().and(granted))
+            Ok(granted.filter(|_| eviction.claim()))
         };
         let acquired = pin!(acquired);
-        let owner = client.clone();
-        let path = self.spec.path.to_owned();
-        let naming = self.spec.naming;
-        let stalled = Arc::clone(&name);
-        let on_stall = move || {
-            let name: Option<String> = stalled.lock().take();
-            if let Some(name) = name {
-                warn!(
-                    path,
-                    "acquire future not polled for 5s after wake-up; removing the waiter from the queue"
-                );
-                delete_planned(&owner, &path, &name, naming.mode());
-            }
-            if let Some(parking) = stalled_parking.upgrade() {
-                parking.leave();
-            }
-        };
+        let stalled = Arc::clone(&eviction);
+        let on_stall = move || Arc::clone(&stalled).run();
         tokio::select! {
             biased;
             () = detaching(client) => Err(ClientError::Closed.into()),

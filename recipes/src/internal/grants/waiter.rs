@@ -36,6 +36,7 @@ pub(super) struct Waiter<'a> {
     /// The zxid that created the znode.
     czxid: i64,
     sequence: Sequence,
+    parking: Option<&'a Parking>,
     /// The state of the connection, marked as seen before the latest listing.
     connection: watch::Receiver<State>,
     /// Keeps the session confirmed, so that the grant does not have to wait for that.
@@ -74,7 +75,7 @@ impl<'a> Waiter<'a> {
         role: Role,
         prefix: String,
         counted: usize,
-        parking: Option<&Parking>,
+        parking: Option<&'a Parking>,
     ) -> Result<(Self, Position), Error> {
         // The guard needs a confirmed session; starting now overlaps that latency.
         let session = spec.client.hold_session();
@@ -93,13 +94,15 @@ impl<'a> Waiter<'a> {
             sequence: sequence_of(&node, spec)?,
             node,
             czxid,
+            parking,
             connection,
             _session: session,
         };
         if let Some(parking) = parking.filter(|_| !waiter.sequence.is_ambiguous()) {
             let near_front = parking.join(czxid, role != Role::Reader);
             if parks {
-                let _ = Requests::new(spec.client).wait(near_front).await;
+                let parked = parking.park(spec.client, near_front);
+                Requests::new(spec.client).wait(parked).await;
             }
         }
         let listed = match listing {
@@ -236,8 +239,13 @@ impl<'a> Waiter<'a> {
     async fn time_out(self, overdue: Overdue, blockers: Blockers) -> Result<Option<Guard>, Error> {
         // The overtime is for waiters that have been blocked, however briefly.
         drop(blocked());
+        let parking = self.parking;
         let guard = self.withdraw_unless_first(blockers).await;
         if guard.is_none() {
+            // If the timeout has only borrowed this future, it is not dropped.
+            if let Some(parking) = parking {
+                parking.leave();
+            }
             overdue.give_up().await;
         }
         Ok(guard)

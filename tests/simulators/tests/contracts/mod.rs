@@ -6,6 +6,7 @@ mod cache_lag;
 mod current_state;
 mod load_shedding;
 mod meter;
+mod parking;
 mod permissions;
 mod round_trips;
 mod slow_servers;

@@ -1,0 +1,84 @@
+//! A crowd of waiters in one session behaves as a few do, even if it is not polled for a while.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{LocalBoxFuture, join, select_all};
+use quorate_recipes::toolkit::Requests;
+use quorate_recipes::{Error, Guard, Lock};
+use quorate_server::tree::Tree;
+use quorate_testkit::assert_matches;
+use tokio::time::{Instant, timeout};
+
+use super::{PATH, Result, Server, advance, connect, simulate};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+/// Later waiters park.
+const CROWD: usize = 16;
+
+type Waiter<'a> = LocalBoxFuture<'a, Result<Guard>>;
+
+#[test]
+fn parked_waiters_are_evicted_only_once_they_block_the_queue() {
+    simulate(async |host| {
+        let lock = Lock::new(&connect(host, Server::Follower).await?, PATH);
+        let mut holder = lock.acquire().await?;
+        let mut waiters = queue_up(&lock, CROWD + 4).await;
+        for waiter in waiters.drain(..=CROWD) {
+            drop(holder);
+            holder = waiter.await?;
+        }
+        advance(20_000).await;
+        assert_eq!(host.truth(Tree::ephemeral_count), 4);
+        drop(holder);
+        advance(25_000).await;
+        assert_eq!(host.truth(Tree::ephemeral_count), 0);
+        Ok(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn parked_waiter_notices_the_end_of_its_session() {
+    simulate(async |host| {
+        let client = connect(host, Server::Follower).await?;
+        let lock = Lock::new(&client, PATH);
+        let _holder = lock.acquire().await?;
+        let mut waiters = queue_up(&lock, CROWD + 8).await;
+        let start = Instant::now();
+        let (outcome, closed) = join(waiters.pop().unwrap(), client.close()).await;
+        closed?;
+        assert!(outcome.unwrap_err().is_session_over());
+        assert!(start.elapsed() < SECOND);
+        Ok(())
+    })
+    .unwrap();
+}
+
+#[test]
+fn waiters_that_have_timed_out_keep_no_other_parked() {
+    simulate(async |host| {
+        let client = connect(host, Server::Follower).await?;
+        let lock = Lock::new(&client, PATH);
+        let holder = lock.acquire().await?;
+        let mut waiters = Vec::from_iter((0..CROWD).map(|_| lock.acquire().boxed()));
+        let first = select_all(&mut waiters).map(|(outcome, ..)| outcome);
+        let outcome = Requests::new(&client).timeout(PATH, SECOND, first).await;
+        assert_matches!(outcome, Err(Error::TimedOut { .. }));
+        holder.release().await?;
+        lock.acquire_timeout(2 * SECOND).await.map(drop)
+    })
+    .unwrap();
+}
+
+/// Queues `count` waiters for a held lock, one after the other.
+async fn queue_up(lock: &Lock, count: usize) -> Vec<Waiter<'_>> {
+    let mut waiters = Vec::new();
+    for _ in 0..count {
+        waiters.push(lock.acquire_timeout(HOUR).boxed_local());
+        let waiting = timeout(SECOND / 10, select_all(&mut waiters));
+        assert!(waiting.await.is_err());
+    }
+    waiters
+}
