@@ -31,16 +31,12 @@ impl ChildIndexes {
             return ChildIndex::new(&wanted.kinds, children).select(wanted);
         }
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !all
-            .get(&parent)
-            .is_some_and(|it| it.has_kinds(&wanted.kinds))
-        {
-            if children.len() > MAX_SCANNED {
-                return None;
-            }
+        if !all.contains_key(&parent) && children.len() <= MAX_SCANNED {
             all.insert(parent, ChildIndex::new(&wanted.kinds, children));
         }
-        all.get(&parent)?.select(wanted)
+        // Replacing the index would let two clients with different kinds rebuild it with each request.
+        let index = all.get(&parent).filter(|it| it.has_kinds(&wanted.kinds))?;
+        index.select(wanted)
     }
 
     /// Returns the index that must record a change of a child with this many `siblings`, if there is

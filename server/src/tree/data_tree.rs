@@ -252,14 +252,14 @@ impl Tree {
         &self,
         node: &Node,
         wanted: &Abridgement<'_>,
-    ) -> Option<Vec<&[u8]>> {
-        let name = |id| path::name(self.nodes.expect(id).path()).as_bytes();
+    ) -> Option<impl Iterator<Item = &[u8]>> {
+        let name = move |id| path::name(self.nodes.expect(id).path()).as_bytes();
         let children = node.child_ids().iter().map(|&id| (id, name(id)));
         let selected = self
             .nodes
             .child_indexes
             .select(self.id(node), children, wanted)?;
-        Some(selected.into_iter().map(name).collect())
+        Some(selected.into_iter().map(name))
     }
 
     /// Returns the number of bytes that [`encode_children`](Self::encode_children) appends.

@@ -618,6 +618,28 @@ mod tests {
     }
 
     #[test]
+    fn child_index_is_not_rebuilt_for_other_kinds() {
+        let mut nodes = Nodes::default();
+        let root = insert(&mut nodes, None, "/");
+        for number in 0..MIN_INDEXED {
+            insert(&mut nodes, Some(root), &format!("/w-{number:010}"));
+        }
+        let is_abridged = |kinds| {
+            let wanted = Abridgement {
+                kinds,
+                stems: Vec::new(),
+                count: 1,
+            };
+            let ids = nodes.expect(root).child_ids().iter();
+            let named = ids.map(|id| (*id, &nodes.expect(*id).path_bytes()[1..]));
+            nodes.child_indexes.select(root, named, &wanted).is_some()
+        };
+        assert!(is_abridged(vec!["w-"]));
+        assert!(!is_abridged(vec!["r-", "w-"]));
+        assert!(is_abridged(vec!["w-"]));
+    }
+
+    #[test]
     fn arena_reuses_slots_and_keeps_siblings_linked() {
         let mut nodes = Nodes::default();
         let root = insert(&mut nodes, None, "/");

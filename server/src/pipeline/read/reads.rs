@@ -384,9 +384,13 @@ impl<'a> ReadHandler<'a> {
             return None;
         }
         self.scanned_children.set(children);
-        let names = self.tree.abridged_children(node, &abridgement)?;
-        let bytes: usize = names.iter().map(|name| size_of::<i32>() + name.len()).sum();
-        (bytes <= MAX_ABRIDGED_BYTES).then_some(names)
+        let mut names = Vec::new();
+        let mut room = MAX_ABRIDGED_BYTES;
+        for name in self.tree.abridged_children(node, &abridgement)? {
+            room = room.checked_sub(size_of::<i32>() + name.len())?;
+            names.push(name);
+        }
+        Some(names)
     }
 
     fn get_acl(&self, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
