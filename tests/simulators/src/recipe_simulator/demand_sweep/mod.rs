@@ -6,11 +6,13 @@ mod model;
 mod resource;
 mod service;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join;
 use quorate_recipes::Error;
 use quorate_simulation::Checked;
+use quorate_simulation::executor::lock;
 use tokio::time::{Instant, sleep};
 
 use super::script::run_script;
@@ -39,7 +41,7 @@ pub fn capacity(resource: Resource, seed: u64) -> Checked<f64> {
         let service = Service::start(host, resource, DURATION, 3).await?;
         let start = Instant::now();
         service.serve_loops(20, DURATION).await?;
-        let model = service.model.into_inner();
+        let model = lock(&service.model);
         Ok(model.rate(start + WARM_UP..start + DURATION))
     })
 }
@@ -57,13 +59,18 @@ pub fn measure(cell: Cell, capacity: f64, seed: u64) -> Checked<Figures> {
         host.world.check(service.check_cleanup().await);
         Ok(Figures {
             granted: rate / capacity,
-            lateness: service.model.into_inner().lateness,
+            lateness: lock(&service.model).lateness,
         })
     })
 }
 
 /// Serves a demand of `rate` requests per second.
-async fn serve(service: &Service, cell: Cell, rate: f64, duration: Duration) -> Result<(), Error> {
+async fn serve(
+    service: &Arc<Service>,
+    cell: Cell,
+    rate: f64,
+    duration: Duration,
+) -> Result<(), Error> {
     match cell.callers {
         Callers::Arrivals => service.serve_arrivals(rate, 1, duration).await,
         Callers::Retries => service.serve_arrivals(rate, 5, duration).await,
@@ -85,7 +92,7 @@ async fn lowest_rate(service: &Service, cell: Cell) -> f64 {
     for _ in 0..cell.windows() {
         let start = Instant::now();
         sleep(WINDOW).await;
-        lowest = lowest.min(service.model.borrow().rate(start..start + WINDOW));
+        lowest = lowest.min(lock(&service.model).rate(start..start + WINDOW));
     }
     lowest
 }

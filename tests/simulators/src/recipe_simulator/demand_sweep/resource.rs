@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
+use futures::future::BoxFuture;
 use quorate_recipes::{
     Client, Election, Error, Guard, Lock, MultiLock, ReentrantLock, RwLock, Semaphore,
 };
@@ -36,11 +36,11 @@ pub struct Grant {
     pub(super) is_reader: bool,
     /// The zxid that created the holder's znode.
     pub(super) token: i64,
-    _held: Box<dyn Any>,
+    _held: Box<dyn Any + Send>,
 }
 
 impl Grant {
-    fn new<T: 'static>(held: T, guard: fn(&T) -> &Guard) -> Self {
+    fn new<T: Send + 'static>(held: T, guard: fn(&T) -> &Guard) -> Self {
         Grant {
             is_reader: false,
             token: guard(&held).fencing_token().get(),
@@ -72,11 +72,7 @@ impl Resource {
     }
 
     /// Acquires the resource with a timeout.
-    pub fn acquire(
-        self,
-        client: &Client,
-        time: Duration,
-    ) -> LocalBoxFuture<'_, Result<Grant, Error>> {
+    pub fn acquire(self, client: &Client, time: Duration) -> BoxFuture<'_, Result<Grant, Error>> {
         Box::pin(async move {
             let is_reader = self == Resource::MostlyReaders && fastrand::u32(..5) > 0;
             let lock = Lock::new(client, PATH);

@@ -1,13 +1,16 @@
 //! A service that acquires a resource for each of its requests.
 
-use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use quorate_client::simulation::World as _;
 use quorate_recipes::{Client, Error};
 use quorate_server::tree::Tree;
 use quorate_simulation::Checked;
+use quorate_simulation::executor::lock;
 use quorate_simulation::world::{Host, broken};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::super::script::{configure, pause_connections};
@@ -27,8 +30,8 @@ pub(super) struct Service {
     timeout: Duration,
     clients: Vec<Client>,
     /// The end of the pause and its backlog. Calls in that period all count as sent at its end.
-    resumes: Cell<Instant>,
-    pub(super) model: RefCell<Model>,
+    resumes: Mutex<Instant>,
+    pub(super) model: Mutex<Model>,
 }
 
 impl Service {
@@ -38,7 +41,7 @@ impl Service {
         resource: Resource,
         timeout: Duration,
         sessions: usize,
-    ) -> Result<Self, Error> {
+    ) -> Result<Arc<Self>, Error> {
         let clients: Vec<_> = (0..sessions).map(|_| host.client()).collect();
         try_join_all(clients.iter().map(Client::connected)).await?;
         // A call that has to create a parent joins the queue late, which would look unfair.
@@ -50,58 +53,83 @@ impl Service {
             profile.delay = (0, 1);
             profile.lag = 0;
         });
-        Ok(Service {
+        Ok(Arc::new(Service {
             host: host.clone(),
             resource,
             timeout,
             clients,
-            resumes: Cell::new(Instant::now()),
-            model: RefCell::default(),
-        })
+            resumes: Mutex::new(Instant::now()),
+            model: Mutex::default(),
+        }))
     }
 
     /// Serves `rate` requests per second. Each is delayed at random by up to the timeout, which
     /// gives bursts, but about the same demand in every window.
     pub(super) async fn serve_arrivals(
-        &self,
+        self: &Arc<Self>,
         rate: f64,
         attempts: usize,
         duration: Duration,
     ) -> Result<(), Error> {
         let count = (rate * duration.as_secs_f64()) as usize;
-        let requests = (0..count).map(async |number| {
-            let arrival = number as f64 / rate + fastrand::f64() * self.timeout.as_secs_f64();
+        let request = |service: Arc<Self>, number| async move {
+            let arrival = number as f64 / rate + fastrand::f64() * service.timeout.as_secs_f64();
             sleep(Duration::from_secs_f64(arrival)).await;
             for _ in 0..attempts {
-                if self.call().await? {
+                if service.call().await? {
                     break;
                 }
             }
             Ok(())
-        });
-        try_join_all(requests).await.map(drop)
+        };
+        self.run_tasks(count, request).await
     }
 
     /// Runs callers that call again as soon as they have finished.
     pub(super) async fn serve_loops(
-        &self,
+        self: &Arc<Self>,
         callers: usize,
         duration: Duration,
     ) -> Result<(), Error> {
         let start = Instant::now();
-        let loops = (0..callers).map(async |_| {
-            self.host.work(100).await;
+        let caller = |service: Arc<Self>, _| async move {
+            service.host.work(100).await;
             while start.elapsed() < duration {
-                self.call().await?;
+                service.call().await?;
             }
             Ok(())
-        });
-        try_join_all(loops).await.map(drop)
+        };
+        self.run_tasks(callers, caller).await
+    }
+
+    /// Runs `count` numbered tasks, until all have ended or one has failed. The seed determines the
+    /// order of tasks, whereas `try_join_all` would poll many futures in a random order.
+    async fn run_tasks<F>(
+        self: &Arc<Self>,
+        count: usize,
+        task: impl Fn(Arc<Self>, usize) -> F,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>> + Send + 'static,
+    {
+        let (sender, mut errors) = mpsc::unbounded_channel();
+        for number in 0..count {
+            let task = task(Arc::clone(self), number);
+            let sender = sender.clone();
+            self.host.spawn(Box::pin(async move {
+                if let Err(error) = task.await {
+                    // Only the first error has a receiver.
+                    let _ = sender.send(error);
+                }
+            }));
+        }
+        drop(sender);
+        errors.recv().await.map_or(Ok(()), Err)
     }
 
     pub(super) fn pause(&self, duration: Duration) {
         pause_connections(&self.host, duration.as_secs() * 1000);
-        self.resumes.set(Instant::now() + duration + BACKLOG);
+        *lock(&self.resumes) = Instant::now() + duration + BACKLOG;
     }
 
     /// Checks that the calls have left no znodes, while their sessions are still open.
@@ -117,7 +145,7 @@ impl Service {
     async fn call(&self) -> Result<bool, Error> {
         let client = &self.clients[fastrand::usize(..self.clients.len())];
         let start = Instant::now();
-        let sent = start.max(self.resumes.get());
+        let sent = start.max(*lock(&self.resumes));
         let grant = match self.resource.acquire(client, self.timeout).await {
             Err(Error::TimedOut { .. }) => None,
             outcome => Some(outcome?),
@@ -128,11 +156,11 @@ impl Service {
         };
         self.check(|model| model.grant(sent, &grant, self.resource.permits()));
         sleep(WORK).await;
-        self.model.borrow_mut().release(grant.is_reader);
+        lock(&self.model).release(grant.is_reader);
         Ok(true)
     }
 
     fn check(&self, step: impl FnOnce(&mut Model) -> Checked) {
-        self.host.world.check(step(&mut self.model.borrow_mut()));
+        self.host.world.check(step(&mut lock(&self.model)));
     }
 }
