@@ -144,16 +144,6 @@ impl Network {
 
     /// Drops `percent` percent of the packets that `id` receives.
     pub fn lose(&self, id: usize, percent: u32) {
-        self.lose_some(id, &[], percent);
-    }
-
-    /// Drops `percent` percent of the packets from `from` to `to`.
-    pub fn lose_between(&self, from: usize, to: usize, percent: u32) {
-        let source = self.address(from).to_string();
-        self.lose_some(to, &["-s", &source], percent);
-    }
-
-    fn lose_some(&self, id: usize, which: &[&str], percent: u32) {
         let share = format!("0.{percent:02}");
         let at_random = [
             "-m",
@@ -165,7 +155,7 @@ impl Network {
         ];
         self.filter(
             id,
-            &[&["-A", "INPUT"], which, &at_random[..], &["-j", "DROP"]].concat(),
+            &[&["-A", "INPUT"], &at_random[..], &["-j", "DROP"]].concat(),
         );
     }
 

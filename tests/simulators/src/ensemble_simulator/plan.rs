@@ -505,11 +505,6 @@ impl Plan {
         }
     }
 
-    /// Returns whether clients must come to no harm.
-    pub fn is_mild(&self) -> bool {
-        self.severity == Severity::Mild
-    }
-
     /// Returns whether clients behave as in production: each keeps its session, and stays on its
     /// member for as long as it can.
     pub fn has_usual_clients(&self) -> bool {
