@@ -3,12 +3,14 @@
 use std::cell::Cell;
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_client::__private::{Reaped, Reaper, reaper};
 use quorate_client::{ClientBuilder, SessionId};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::output::console::{Console, note};
 use crate::output::result::CommandOutput;
@@ -19,11 +21,16 @@ The owner is a program that has set `ClientBuilder::session_file`. Its lock on t
 process does, which proves that its session can be closed. Run this on the same host, as the same user.
 It contacts the servers that the file names, with the TLS and SASL options that you give it.
 
-Without --follow, it tries to reach those servers for --timeout.
+Without --follow, it tries to reach those servers for --timeout. When it is told to stop, it continues
+for up to a second, in case the owner is killed at the same time.
 
 Exit codes: 0 nothing is left to close, or the program was told to stop; 1 the file is missing, is a copy
 or is half written, or no server closed the session.
 ";
+
+/// How long the command continues after a request to terminate. Kubernetes sends that request to a
+/// sidecar just as it kills a service that hangs, and kills the sidecar two seconds later.
+const STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// The arguments of `reap`.
 #[derive(Debug, Args)]
@@ -35,7 +42,7 @@ pub(crate) struct ReapArgs {
     file: PathBuf,
 }
 
-/// Runs the command until it is done, or receives a request to terminate.
+/// Runs the command until it is done, or shortly after a request to terminate.
 pub(crate) async fn run(
     args: &ReapArgs,
     client: ClientBuilder,
@@ -45,17 +52,21 @@ pub(crate) async fn run(
     let mut reaper = reaper(client, args.file.clone())?;
     // As the first process of a container, it would otherwise ignore SIGTERM.
     let terminated = terminated()?;
-    let reaping = async {
+    let mut reaping = pin!(async {
         if args.follow {
             follow(args, &mut reaper, console).await
         } else {
             reap_owner(&mut reaper, limit, console).await
         }
-    };
+    });
     tokio::select! {
-        () = terminated => Ok(()),
-        reaped = reaping => reaped.map_err(|error| explain(args, &error).into()),
+        () = terminated => {}
+        reaped = &mut reaping => return reaped.map_err(|error| explain(args, &error).into()),
     }
+    if let Ok(Err(error)) = timeout(STOP_DELAY, reaping).await {
+        note(format_args!("quorate-cli: {}", explain(args, &error)));
+    }
+    Ok(())
 }
 
 async fn follow(args: &ReapArgs, reaper: &mut Reaper, console: &Console) -> io::Result<()> {

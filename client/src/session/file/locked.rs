@@ -24,7 +24,7 @@ pub(super) enum Missing {
 
 /// What a locked file says about its previous owners.
 pub(super) enum Found {
-    /// The file is empty.
+    /// The file is empty, or lists no session.
     Nothing,
     /// The file lists sessions whose owners have ended.
     Proof(Contents),
@@ -71,6 +71,7 @@ impl LockedFile {
         Ok(match Contents::parse(&bytes) {
             None if bytes.is_empty() => Found::Nothing,
             None => Found::Doubt("it was not written completely"),
+            Some(contents) if contents.sessions.is_empty() => Found::Nothing,
             Some(contents) if contents.file == self.identity => Found::Proof(contents),
             Some(_) => Found::Doubt(
                 "it is a copy, or was written on another host or before the last reboot",

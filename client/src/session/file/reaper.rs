@@ -147,7 +147,7 @@ async fn replacement(path: &Path, mut watched: Option<u64>) -> io::Result<()> {
     }
 }
 
-/// Waits for the lock, and returns it with the contents, or `None` if the file is empty.
+/// Waits for the lock, and returns it with the contents, or `None` if the file lists no session.
 async fn lock_with_proof(path: &Path) -> io::Result<Option<(LockedFile, Contents)>> {
     let file = loop {
         match LockedFile::try_lock(path, Missing::Fail)? {

@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use quorate_client::Session;
 use quorate_recipes::blocking;
-use quorate_testkit::soon;
+use quorate_testkit::{soon, until};
 
 use self::harness::{Bed, exit_of};
 
@@ -58,6 +58,26 @@ async fn reap_follows_every_owner_and_ends_on_sigterm() {
     }
     harness::terminate(&reaper);
     exit_of(reaper).await.ends_with(0);
+}
+
+#[tokio::test]
+async fn reap_closes_the_session_of_an_owner_that_dies_just_after_its_sigterm() {
+    // On a busy machine, an attempt can miss the reaper's last second.
+    until("a close after SIGTERM", async || {
+        let bed = Bed::new().await;
+        let reaper = bed.reap(&["--follow"]);
+        // A reaper that has closed a session also handles signals.
+        let (first, session) = bed.holder().await;
+        first.kill().await;
+        bed.until_closed(session).await;
+
+        let (second, session) = bed.holder().await;
+        harness::terminate(&reaper);
+        second.kill().await;
+        exit_of(reaper).await.ends_with(0);
+        !bed.has_lock_node(session).await
+    })
+    .await;
 }
 
 #[tokio::test]

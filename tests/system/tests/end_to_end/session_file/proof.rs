@@ -102,6 +102,17 @@ async fn copy_proves_nothing() {
 }
 
 #[tokio::test]
+async fn file_without_a_session_needs_no_proof() {
+    let bed = Bed::new().await;
+    let builder = bed.builder().session_file(bed.path("original"));
+    let client = builder.connect(bed.servers()).await.unwrap();
+    client.close().await.unwrap();
+    fs::copy(bed.path("original"), bed.file()).unwrap();
+    let reaped = exit_of(bed.reap(&[])).await;
+    reaped.ends_with(0).has("no open session");
+}
+
+#[tokio::test]
 async fn replaced_or_deleted_file_proves_nothing() {
     let bed = Bed::new().await;
     let (_holder, session) = bed.holder().await;
