@@ -12,6 +12,7 @@ use crate::create::{CreateOptions, Created};
 use crate::error::Error;
 pub use crate::listing::Listing;
 use crate::reply::Reply;
+use crate::session::command::Control;
 pub use crate::session::file::reaper::{Reaped, Reaper};
 pub use crate::session::retraction::Retraction;
 pub use crate::session::status::ClientEnd;
@@ -41,6 +42,24 @@ pub fn commit_before(client: &Client, end: ClientEnd, transaction: &Arc<Transact
     let mut last = shared.status.on_close.lock();
     last.retain(|(_, earlier)| earlier.strong_count() > 0);
     last.push((end, Arc::<Transaction>::downgrade(transaction)));
+}
+
+/// Closes the client immediately, but its session only when the last [hold](crate::SessionHold) is
+/// dropped or [`Client::close`] is called. `end` selects the [last transactions](commit_before).
+pub fn close_after_holds(
+    client: &Client,
+    end: ClientEnd,
+) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    let shared = client.shared();
+    shared.status.commit_last_transactions(end);
+    shared.status.close_with(&shared.leaving);
+    client.request_close(Control::CloseAfterHolds)
+}
+
+/// Sets the session file, unless the application has chosen one.
+pub fn default_session_file(mut builder: ClientBuilder, file: PathBuf) -> ClientBuilder {
+    builder.session_file.get_or_insert(file);
+    builder
 }
 
 /// Like [`Client::create`], but the request can be taken back until it is sent.

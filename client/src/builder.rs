@@ -64,7 +64,7 @@ pub struct ClientBuilder {
     connect_timeout: Option<Duration>,
     fail_fast: bool,
     session: Option<Session>,
-    session_file: Option<PathBuf>,
+    pub(crate) session_file: Option<PathBuf>,
     credentials: Vec<Credential>,
     chroot: Option<String>,
     read_only: bool,

@@ -239,6 +239,10 @@ impl Client {
     /// Closes the session, which deletes its ephemeral znodes. Requests issued before this call are
     /// still executed; later ones fail with [`Error::Closed`].
     ///
+    /// **This does not wait for guards, their clones or other [holds](SessionHold).** Another client
+    /// can acquire a lock while a thread still works under it, so await such work first, or
+    /// [return from `main`](crate#shutdown) instead.
+    ///
     /// If the client is disconnected, it tries to reconnect for up to a third of the session
     /// timeout.
     ///
@@ -254,10 +258,19 @@ impl Client {
         self.shared()
             .status
             .commit_last_transactions(ClientEnd::Close);
+        let closed = self.request_close(|reply| Control::Close(Some(reply)));
+        self.shared().status.parking.close();
+        closed
+    }
+
+    /// Sends a request to close to the session's task, and returns a future for its result.
+    pub(crate) fn request_close(
+        &self,
+        request: fn(oneshot::Sender<Result<(), Error>>) -> Control,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (reply, closed) = oneshot::channel();
         let shared = self.scope.leave();
-        let sent = shared.control.send(Control::Close(Some(reply)));
-        shared.status.parking.close();
+        let sent = shared.control.send(request(reply));
         // After a failed authentication, the session's task has ended without releasing the file.
         if let Some(file) = shared
             .common

@@ -7,6 +7,7 @@
 //! [Using the recipes]: #using-the-recipes
 //! [session file]: #failover-after-a-crash
 //! [session timeout]: #choosing-the-session-timeout
+//! [shutdown]: #graceful-shutdown
 //! [simulation]: #deterministic-simulation
 //! [timeline]: #timeline-of-a-guard
 //!

@@ -40,6 +40,8 @@ impl SessionEnd {
 pub(super) struct Closing {
     /// The first request; later ones do not change it.
     requested: Option<Leave>,
+    /// Whether the requested close waits for the session's holds.
+    awaits_holds: bool,
     closers: Vec<oneshot::Sender<Result<(), Error>>>,
     detachers: Vec<oneshot::Sender<Result<Session, Error>>>,
     /// Whether `closeSession` was sent on the latest connection.
@@ -60,6 +62,33 @@ impl Closing {
     pub(super) fn request_close(&mut self, reply: Option<oneshot::Sender<Result<(), Error>>>) {
         self.closers.extend(reply);
         self.requested.get_or_insert(Leave::Close);
+        self.awaits_holds = false;
+    }
+
+    pub(super) fn request_close_after_holds(&mut self, reply: oneshot::Sender<Result<(), Error>>) {
+        self.closers.push(reply);
+        if self.requested.is_none() {
+            self.requested = Some(Leave::Close);
+            self.awaits_holds = true;
+        }
+    }
+
+    /// Returns whether a hold keeps the session open, so that `closeSession` must not be sent yet.
+    pub(super) fn is_held_open(&self, status: &Status) -> bool {
+        self.respects_holds() && status.has_holds()
+    }
+
+    /// Returns whether a hold would keep the session open.
+    pub(super) fn respects_holds(&self) -> bool {
+        self.requested.is_none() || (self.awaits_holds && !self.close_sent)
+    }
+
+    /// Records a new connection.
+    pub(super) fn connected(&mut self, status: &Status) {
+        self.close_sent = false;
+        if self.is_held_open(status) {
+            self.deadline = None;
+        }
     }
 
     pub(super) fn request_detach(&mut self, reply: oneshot::Sender<Result<Session, Error>>) {

@@ -25,6 +25,10 @@ pub(crate) enum Control {
     Hold,
     /// Close the session after all queued requests.
     Close(Option<oneshot::Sender<Result<(), Error>>>),
+    /// Like `Close`, but the session stays open for as long as it is held.
+    CloseAfterHolds(oneshot::Sender<Result<(), Error>>),
+    /// The last hold is gone, so a close that waits for it can continue.
+    Unheld,
     /// End the task after all queued requests, but leave the session open.
     Detach(oneshot::Sender<Result<Session, Error>>),
     /// Replace the server list.

@@ -64,10 +64,15 @@ impl SessionHold {
 
 impl Drop for SessionHold {
     fn drop(&mut self) {
-        let holds = self.shared.status.holds.fetch_sub(1, Ordering::Relaxed);
+        // Either the session's task sees this release, or this thread sees that the client is closed.
+        let holds = self.shared.status.holds.fetch_sub(1, Ordering::SeqCst);
         debug_assert!(holds > 0, "a hold was released twice");
         if holds == 1 {
             self.shared.status.parking.close();
+            if self.shared.leaving.load(Ordering::SeqCst) {
+                // Fails only if the session has ended.
+                let _ = self.shared.control.send(Control::Unheld);
+            }
         }
     }
 }

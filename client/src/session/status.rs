@@ -25,7 +25,8 @@ use crate::suspension::Suspension;
 pub enum ClientEnd {
     /// The application calls `close` or `detach`.
     Close,
-    /// The runtime drops the session's task, for example because `main` has returned.
+    /// The runtime drops the session's task, for example because `main` has returned, or the
+    /// program has failed.
     RuntimeShutdown,
 }
 
@@ -260,6 +261,19 @@ impl Status {
         });
     }
 
+    /// Reports [`State::Closed`] and sets `leaving` in one step. A holder that saw only the state
+    /// could still delete its znode, and one that saw only a rejected request would end its hold.
+    pub(crate) fn close_with(&self, leaving: &AtomicBool) {
+        self.state.send_if_modified(|current| {
+            leaving.store(true, Ordering::SeqCst);
+            let changes = !current.is_over();
+            if changes {
+                *current = State::Closed;
+            }
+            changes
+        });
+    }
+
     /// Returns the error for operations after the session has ended.
     pub(crate) fn end(&self) -> Error {
         match self.state() {
@@ -473,7 +487,7 @@ impl Status {
 
     /// Returns whether a [`SessionHold`](crate::SessionHold) exists.
     pub(crate) fn has_holds(&self) -> bool {
-        self.holds.load(Ordering::Relaxed) > 0
+        self.holds.load(Ordering::SeqCst) > 0
     }
 
     /// Returns whether the session is held, by a [`SessionHold`](crate::SessionHold) or implicitly.

@@ -80,6 +80,11 @@ impl Member {
             never = prove(&info) => match never {},
         };
         self.end_membership(outcome);
+        // A remaining handle of the worker must not keep a closed client's session open.
+        self.joined.send_if_modified(|joined| {
+            joined.guard = Arc::new(joined.guard.uncounted());
+            false
+        });
         // The handler may own a clone of the worker.
         drop(controls.delivery.send_replace(Delivery::Leaving));
     }

@@ -25,6 +25,7 @@ use crate::guard::Guard;
 use crate::internal::grants::hold::HoldState;
 use crate::internal::reads::watched_read::watch_children;
 use crate::internal::runtime::Boxed;
+use crate::internal::session::is_stop_planned;
 
 /// The minimum time between two listings of a draining worker's assignments.
 const LISTING_INTERVAL: Duration = Duration::from_millis(20);
@@ -258,7 +259,9 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        if self.clones.take().and_then(Arc::into_inner).is_some() {
+        let is_last = self.clones.take().and_then(Arc::into_inner).is_some();
+        // In a planned stop, the close ends the worker, and waits for the clones of its tasks.
+        if is_last && !is_stop_planned(self.cluster.client()) {
             self.depart(Departure::Dropped);
         }
     }

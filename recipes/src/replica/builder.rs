@@ -4,9 +4,11 @@ use std::error::Error;
 use std::future::poll_fn;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::task::Poll;
 use std::time::Duration;
 
+use quorate_client::__private::default_session_file;
 use quorate_client::{Client, ClientBuilder};
 use quorate_server::replica::{Address, List};
 use quorate_server::{ReplicaMember, ReplicaView, ServerError};
@@ -15,6 +17,8 @@ use tokio::sync::{oneshot, watch};
 use super::error::ReplicaError;
 use super::handle::{Control, Replica};
 use super::security::Security;
+use super::stop::{Stop, StopRequests, close, requested};
+use crate::internal::session::plan_stop;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the client's session file in the data directory.
@@ -34,7 +38,7 @@ pub struct ReplicaBuilder {
 impl Replica {
     /// Returns a builder for the replica on this host.
     ///
-    /// `hosts` lists all replicas, in any order. Each entry is a host, which then uses the ports
+    /// `hosts` lists the voters, in any order. Each entry is a host, which then uses the ports
     /// 2888, 3888 and 2181, or has the form `host:quorumPort:electionPort;clientPort`.
     ///
     /// The replica keeps its data in `data_dir`, and creates that directory if necessary.
@@ -58,12 +62,15 @@ impl Replica {
 impl ReplicaBuilder {
     /// Says which entry of the list is this replica's, for a host that runs several. By default, it
     /// is the entry that begins with this host's name, or else the one that resolves to this host.
+    ///
+    /// A replica whose address is not in the list joins without a vote.
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self
     }
 
-    /// Changes the settings of the client, whose session timeout is 10 seconds by default.
+    /// Changes the settings of the client. By default, its session timeout is 10 seconds, and its
+    /// [session file](ClientBuilder::session_file) is `session` in the data directory.
     pub fn client(mut self, configure: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Self {
         self.client = configure(self.client);
         self
@@ -81,13 +88,19 @@ impl ReplicaBuilder {
     ///
     /// This method is cancel safe. Dropping the future starts a shutdown.
     pub async fn start(self) -> Result<Replica, ReplicaError> {
-        let (control, parts) = self.spawn();
-        started(control, parts).await
+        let (control, parts, _) = self.spawn();
+        started(control, parts, Stop::Immediate).await
     }
 
     /// Starts the replica, and runs `work` until that returns, `stop` completes or the member fails.
-    /// It then drops the work, and [shuts down](Replica::shutdown). It does so too if `stop`
+    /// It then drops the work, closes the client, and stops the member. It does so too if `stop`
     /// completes during the start, or the work panics.
+    ///
+    /// A guard that outlives the work, such as a clone in `spawn_blocking`, reports its loss, but
+    /// **keeps its resource until it is dropped**, for at most 15 seconds.
+    ///
+    /// For a [`Worker`](crate::coordination::Worker), `stop` is a planned departure, which cancels
+    /// its handlers without a flush. An error or a panic counts as a crash.
     ///
     /// # Errors
     ///
@@ -105,44 +118,65 @@ impl ReplicaBuilder {
         F: Future<Output = Result<(), E>>,
         E: Into<Box<dyn Error + Send + Sync>>,
     {
-        let (control, parts) = self.spawn();
+        let (control, parts, closed) = self.spawn();
+        let client = OnceLock::new();
         let start_and_work = async {
-            let replica = started(control.clone(), parts).await?;
+            let replica = started(control.clone(), parts, Stop::Planned).await?;
+            client.get_or_init(|| replica.client.clone());
             let result = work(replica).await;
             result.map_err(|error| ReplicaError::Work(error.into().into()))
         };
+        let stop = async {
+            let mut shutdowns = control.stop.subscribe();
+            tokio::select! {
+                _ = stop => {}
+                _ = requested(&mut shutdowns) => {}
+            }
+            // This must precede the drop of the work, and so of its workers.
+            if let Some(client) = client.get() {
+                plan_stop(client);
+            }
+        };
         let outcome = tokio::select! {
+            biased;
+            () = stop => Ok(Ok(())),
+            _ = closed => Ok(Ok(())),
             outcome = catch_panic(start_and_work) => outcome,
-            _ = control.stopped() => Ok(Ok(())),
-            _ = stop => Ok(Ok(())),
+        };
+        let stop = match outcome {
+            Ok(Ok(())) => Stop::Planned,
+            _ => Stop::Failed,
         };
         // A failure of the member comes first, because it makes the work fail too.
-        let stopped = control.shutdown().await;
+        let stopped = control.shutdown(stop).await;
         stopped.and(outcome.unwrap_or_else(|payload| panic::resume_unwind(payload)))
     }
 
-    fn spawn(self) -> (Control, oneshot::Receiver<Parts>) {
-        let (stop, stop_signal) = watch::channel(false);
+    /// Spawns the task that owns the member. Returns its control, and the receivers of [`Progress`].
+    fn spawn(self) -> (Control, oneshot::Receiver<Parts>, oneshot::Receiver<()>) {
+        let (stop, stop_signal) = watch::channel(None);
         let (report, outcome) = watch::channel(None);
         let (on_ready, parts) = oneshot::channel();
+        let (open, closed) = oneshot::channel();
+        let progress = Progress { on_ready, open };
         tokio::spawn(async move {
-            let result = Box::pin(self.supervise(on_ready, stop_signal)).await;
+            let result = Box::pin(self.supervise(progress, stop_signal)).await;
             report.send_replace(Some(result));
         });
-        (Control { stop, outcome }, parts)
+        (Control { stop, outcome }, parts, closed)
     }
 
     /// Runs the member, and within its lifetime the session.
     async fn supervise(
         self,
-        on_ready: oneshot::Sender<Parts>,
-        mut stop: watch::Receiver<bool>,
+        progress: Progress,
+        mut stop: StopRequests,
     ) -> Result<(), ReplicaError> {
         let mut member = tokio::select! {
             member = self.start_member() => member.map_err(ReplicaError::of_member)?,
-            () = requested(&mut stop) => return Ok(()),
+            _ = requested(&mut stop) => return Ok(()),
         };
-        let session = self.run_session(&mut member, on_ready, stop).await;
+        let session = self.run_session(&mut member, progress, stop).await;
         let stopped = member.server.shutdown().await;
         stopped.map_err(ReplicaError::Member).and(session)
     }
@@ -156,15 +190,15 @@ impl ReplicaBuilder {
     async fn run_session(
         self,
         member: &mut ReplicaMember,
-        on_ready: oneshot::Sender<Parts>,
-        mut stop: watch::Receiver<bool>,
+        progress: Progress,
+        mut stop: StopRequests,
     ) -> Result<(), ReplicaError> {
         let builder = self.security.apply(self.client);
-        let builder = builder.session_file(self.data_dir.join(SESSION_FILE));
+        let builder = default_session_file(builder, self.data_dir.join(SESSION_FILE));
         let client = loop {
             tokio::select! {
                 biased;
-                () = requested(&mut stop) => return Ok(()),
+                _ = requested(&mut stop) => return Ok(()),
                 ready = member.ready() => ready.map_err(ReplicaError::Member)?,
             }
             // A cancelled connect would close its session in the background, after the member has gone.
@@ -177,16 +211,27 @@ impl ReplicaBuilder {
         };
         tracing::info!("the replica is ready");
         // This fails only if the caller has cancelled the start, which also requests a stop.
-        let _ = on_ready.send((client.clone(), member.view.clone()));
-        tokio::select! {
-            _ = member.server.stopped() => {}
-            () = requested(&mut stop) => {}
-        }
-        if let Err(error) = client.close().await {
+        let _ = progress
+            .on_ready
+            .send((client.clone(), member.view.clone()));
+        let kind = tokio::select! {
+            _ = member.server.stopped() => Stop::Failed,
+            kind = requested(&mut stop) => kind,
+        };
+        let closed = close(client, kind, stop);
+        drop(progress.open);
+        if let Err(error) = closed.await {
             tracing::warn!(%error, "failed to close the replica's session, which will expire");
         }
         Ok(())
     }
+}
+
+/// What the task that owns the member reports before it ends.
+struct Progress {
+    on_ready: oneshot::Sender<Parts>,
+    /// Dropped once the task has closed the client. `run` then drops the work, which may have guards.
+    open: oneshot::Sender<()>,
 }
 
 /// What the task that owns the member passes to the handle.
@@ -195,6 +240,7 @@ type Parts = (Client, ReplicaView);
 async fn started(
     control: Control,
     parts: oneshot::Receiver<Parts>,
+    on_shutdown: Stop,
 ) -> Result<Replica, ReplicaError> {
     let Ok((client, member)) = parts.await else {
         control.stopped().await?;
@@ -204,14 +250,11 @@ async fn started(
         client,
         member,
         control,
+        on_shutdown,
     })
 }
 
-/// Waits until a handle requests a stop, or the last handle is dropped.
-async fn requested(stop: &mut watch::Receiver<bool>) {
-    let _ = stop.wait_for(|is_requested| *is_requested).await;
-}
-
+/// Stands in for `FutureExt::catch_unwind`, which needs the feature `std` of `futures`.
 async fn catch_panic<T>(future: impl Future<Output = T>) -> std::thread::Result<T> {
     let mut future = Box::pin(future);
     poll_fn(|context| {

@@ -7,14 +7,16 @@ use quorate_server::{ReplicaView, ServerError};
 use tokio::sync::watch;
 
 use super::error::ReplicaError;
+use super::stop::Stop;
 
 /// One replica of a service: a member of the ensemble that runs in this process, and a client of it.
 /// This needs the feature `replica`.
 ///
-/// All replicas get the same list of hosts. To scale the service, deploy another list; the
-/// [guide](crate::guide#embedding-the-ensemble) describes that.
+/// All replicas get the same list of hosts. The listed ones vote, and further ones need an
+/// [address](crate::ReplicaBuilder::address); see the [guide](crate::guide#embedding-the-ensemble).
 ///
-/// Clones refer to the same replica. Dropping the last one starts a [shutdown](Replica::shutdown).
+/// Clones refer to the same replica. Dropping the last one starts a shutdown, which waits for
+/// the remaining guards as [`run`](crate::ReplicaBuilder::run) does. So does a failure of the member.
 ///
 /// # Examples
 ///
@@ -35,6 +37,7 @@ pub struct Replica {
     pub(super) client: Client,
     pub(super) member: ReplicaView,
     pub(super) control: Control,
+    pub(super) on_shutdown: Stop,
 }
 
 impl Replica {
@@ -45,7 +48,7 @@ impl Replica {
 
     /// Returns whether the member has a leader and is not stopping. Use this as the readiness check.
     pub fn is_ready(&self) -> bool {
-        self.member.is_serving() && !*self.control.stop.borrow()
+        self.member.is_serving() && self.control.stop.borrow().is_none()
     }
 
     /// Returns the member's metrics in the Prometheus text format. All names begin with
@@ -86,6 +89,9 @@ impl Replica {
     /// Closes the session, so that other replicas take over its locks at once, and then stops the
     /// member. Without a quorum, the session is left to expire.
     ///
+    /// Like [`Client::close`], this does not wait for guards or their clones, so end all work first.
+    /// Within [`run`](crate::ReplicaBuilder::run), it acts like the stop signal instead.
+    ///
     /// # Errors
     ///
     /// The same as [`stopped`](Replica::stopped).
@@ -94,15 +100,15 @@ impl Replica {
     ///
     /// This method is cancel safe. A shutdown that has begun is completed.
     pub async fn shutdown(&self) -> Result<(), ReplicaError> {
-        self.control.shutdown().await
+        self.control.shutdown(self.on_shutdown).await
     }
 }
 
 /// Controls the task that owns the member.
 #[derive(Debug, Clone)]
 pub(super) struct Control {
-    /// The task stops when this is true, or has been dropped.
-    pub(super) stop: watch::Sender<bool>,
+    /// The task stops when this is set, or has been dropped.
+    pub(super) stop: watch::Sender<Option<Stop>>,
     pub(super) outcome: watch::Receiver<Option<Result<(), ReplicaError>>>,
 }
 
@@ -114,8 +120,8 @@ impl Control {
         ended.unwrap_or_else(|| Err(ReplicaError::of_member(ServerError::Panicked)))
     }
 
-    pub(super) async fn shutdown(&self) -> Result<(), ReplicaError> {
-        self.stop.send_replace(true);
+    pub(super) async fn shutdown(&self, stop: Stop) -> Result<(), ReplicaError> {
+        self.stop.send_replace(Some(stop));
         self.stopped().await
     }
 }

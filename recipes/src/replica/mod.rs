@@ -4,6 +4,7 @@ mod builder;
 mod error;
 mod handle;
 mod security;
+mod stop;
 
 pub use builder::ReplicaBuilder;
 pub use error::ReplicaError;

@@ -290,7 +290,7 @@ impl Driver {
         while let Ok(control) = self.control.try_recv() {
             let _ = self.control(control);
         }
-        let parks = self.closing.requested().is_none() && self.status.has_holds();
+        let parks = self.closing.is_held_open(&self.status);
         if !parks {
             // This does not override a detach, which must leave the session open.
             self.closing.request_close(None);
@@ -305,7 +305,7 @@ impl Driver {
                 _ => break,
             }
         }
-        if parks && self.closing.requested().is_none() {
+        if parks && self.closing.respects_holds() {
             connection.park(&self.status, self.negotiated / 4);
         }
     }
@@ -344,7 +344,7 @@ impl Driver {
         if self.queue.credentials().len() == 0 {
             self.connector.auth_succeeded();
         }
-        self.closing.close_sent = false;
+        self.closing.connected(&self.status);
         handshake.wire.max_reply = self.settings.max_reply;
         let read_only = handshake.read_only;
         let heartbeat = (!read_only).then_some(handshake.sent_at);
@@ -383,8 +383,12 @@ impl Driver {
     fn control(&mut self, control: Control) -> Option<Removal> {
         match control {
             Control::DropWatch(mailbox) => return self.registry.release(&mailbox),
-            // The next connection checks for holds when it is first polled.
-            Control::Hold => {}
+            // The connection checks for holds when it is polled.
+            Control::Hold | Control::Unheld => {}
+            Control::CloseAfterHolds(reply) => {
+                self.closing.request_close_after_holds(reply);
+                self.queue.close();
+            }
             Control::Close(reply) => {
                 self.closing.request_close(reply);
                 self.queue.close();

@@ -11,6 +11,7 @@ use crate::session::closing::{Leave, SessionEnd};
 use crate::session::command::Control;
 use crate::session::connection::{Connection, Received};
 use crate::state::State;
+use crate::watch::registry::Registry;
 
 /// Requests are encoded only while fewer than this many bytes wait to be sent.
 const MAX_UNSENT_BYTES: usize = 256 * 1024;
@@ -72,6 +73,7 @@ impl Driver {
             if !progressed {
                 if connection.is_idle() {
                     connection.pipeline.wire.shrink();
+                    self.end_watches_if_closed();
                 }
                 connection.observe(&self.registry, &self.status.metrics);
                 return Poll::Pending;
@@ -80,6 +82,18 @@ impl Driver {
                 // Unlike a plain wake, this lets the `block_on` future run first.
                 ready!(std::pin::pin!(tokio::task::yield_now()).poll(cx));
             }
+        }
+    }
+
+    /// Ends the watches of a closed client whose session is held open, because a task that waits
+    /// for one may have a hold. The connection must be idle, so that no reply adds a watch later.
+    fn end_watches_if_closed(&mut self) {
+        if self.closing.requested().is_some()
+            && self.closing.is_held_open(&self.status)
+            && self.queue.is_empty()
+            && !self.registry.is_behind()
+        {
+            self.registry = Registry::default();
         }
     }
 
@@ -112,6 +126,7 @@ impl Driver {
                 Poll::Ready(0) => {
                     if self.closing.requested() == Some(Leave::Close)
                         && !self.closing.close_sent
+                        && !self.closing.is_held_open(&self.status)
                         && !connection.is_recovering()
                     {
                         self.closing.close_sent = true;

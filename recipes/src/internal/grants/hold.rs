@@ -28,7 +28,7 @@ use crate::internal::reads::node_watch::{Change, NodeWatch};
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::detaching;
-use crate::internal::session::is_own;
+use crate::internal::session::{is_own, is_stop_planned};
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
 
@@ -87,8 +87,8 @@ pub(crate) struct Hold {
     revoked: watch::Sender<bool>,
     /// `None` once the hold is lost.
     held: Mutex<Option<HeldNode>>,
-    /// Outlives `held` if the client has ended: after a runtime shutdown, it keeps the session open
-    /// until the guard is dropped.
+    /// Outlives `held` if the client has ended: after the shutdown of a runtime or a replica, it
+    /// keeps the session open until the guard is dropped.
     session: Mutex<Option<SessionHold>>,
 }
 
@@ -414,6 +414,9 @@ impl Hold {
             let node = &self.node;
             match reason {
                 LostReason::Released => debug!(path, node, "guard released"),
+                LostReason::Closed if is_stop_planned(&self.client) => {
+                    debug!(path, node, "guard lost in a planned stop");
+                }
                 _ => warn!(path, node, %reason, "guard lost"),
             }
         }

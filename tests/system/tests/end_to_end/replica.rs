@@ -1,6 +1,7 @@
 //! The API of `Replica`, with all replicas in this process.
 
 mod identity;
+mod stopping;
 
 use std::fs;
 use std::future::pending;

@@ -1,0 +1,59 @@
+//! Ends the session of a replica that stops.
+
+use std::time::Duration;
+
+use quorate_client::__private::{ClientEnd, close_after_holds};
+use quorate_client::{Client, Error};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::warn;
+
+/// The longest wait for the remaining guards. Together with a close that finds no quorum, it fits
+/// into the 30 seconds that Kubernetes gives a pod by default.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How a replica stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// The session is closed even if guards remain.
+    Immediate,
+    /// The session is closed once no guard remains.
+    Planned,
+    /// Like `Planned`, but the replica's workers count as crashed.
+    Failed,
+}
+
+/// The latest request to stop. The channel closes when the last handle is dropped.
+pub(super) type StopRequests = watch::Receiver<Option<Stop>>;
+
+/// Waits until a handle requests a stop, or the last handle is dropped.
+pub(super) async fn requested(requests: &mut StopRequests) -> Stop {
+    let request = requests.wait_for(Option::is_some).await;
+    request.ok().and_then(|it| *it).unwrap_or(Stop::Planned)
+}
+
+/// Closes the client in this call, so that its guards report their loss and its tasks end. The
+/// future then closes the session, as soon as the guards are dropped.
+pub(super) fn close(
+    client: Client,
+    stop: Stop,
+    mut requests: StopRequests,
+) -> impl Future<Output = Result<(), Error>> {
+    let end = match stop {
+        Stop::Immediate | Stop::Planned => ClientEnd::Close,
+        Stop::Failed => ClientEnd::RuntimeShutdown,
+    };
+    let closed = close_after_holds(&client, end);
+    async move {
+        tokio::select! {
+            biased;
+            closed = closed => return closed,
+            Ok(_) = requests.wait_for(|it| *it == Some(Stop::Immediate)) => {}
+            () = sleep(GUARD_TIMEOUT) => warn!(
+                "waiting for the replica's guards timed out after {GUARD_TIMEOUT:?}; closing the \
+                 session anyway. Drop each guard once it reports its loss"
+            ),
+        }
+        client.close().await
+    }
+}
