@@ -23,3 +23,4 @@ mod session_file;
 mod suspension;
 mod unauthenticated_peers;
 mod undo;
+mod whole_service;
