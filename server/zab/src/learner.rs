@@ -453,7 +453,7 @@ impl Learner {
                 "leader's epoch is older than this server's accepted epoch"
             } else {
                 "this server has accepted a newer epoch than the leader's; add it with `reconfig \
-                 -add`"
+                 -add`, or restart the leader if this is a replica"
             }));
         }
         self.epoch = epoch;
