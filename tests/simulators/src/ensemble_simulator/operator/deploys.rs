@@ -1,7 +1,8 @@
 //! Random deploys of embedded replicas, with a crash or a partition at any step (spec: replicas).
 //!
 //! No epoch may have two leaders, each acknowledged write must follow all earlier ones, and the
-//! voters must converge on the last list.
+//! voters must converge on the last list. An unlisted replica must come to serve, without founding
+//! an ensemble or taking a vote.
 
 use std::collections::BTreeMap;
 
@@ -24,15 +25,18 @@ pub(super) fn follow_random_deploys(operator: &mut Operator) {
         voters: first.clone(),
         leaders: BTreeMap::new(),
     };
-    service.restart_among_faults(&first, &first);
+    let all = [first.clone(), service.draw_unlisted()].concat();
+    let order = service.operator().draw(&all, all.len());
+    service.restart_among_faults(&order, &first);
     service.converge(&first);
     for _ in 0..3 {
-        match service.operator().world.rng.u8(..8) {
+        match service.operator().world.rng.u8(..10) {
             0..2 => service.deploy(),
             2 => service.roll_back(),
             3 => service.overlap_deploys(),
             4..6 => service.replace_host(),
             6 => service.replace_disk(),
+            7..9 => service.scale(),
             _ => service.mistake_a_list(),
         }
     }
@@ -51,6 +55,19 @@ impl Service<'_> {
         let hosts = self.draw_list();
         let order = self.affected_by(&hosts);
         self.restart_among_faults(&order, &hosts);
+        self.converge(&hosts);
+    }
+
+    /// Starts or restarts unlisted replicas, some of them with a new disk.
+    fn scale(&mut self) {
+        let hosts = self.voters.clone();
+        for host in self.draw_unlisted() {
+            if self.operator().world.rng.u8(..4) == 0 {
+                self.replicas.stop(host, Death::Power);
+                self.operator().replace_disks(&[host]);
+            }
+            self.restart_among_faults(&[host], &hosts);
+        }
         self.converge(&hosts);
     }
 
@@ -141,6 +158,12 @@ impl Service<'_> {
         hosts
     }
 
+    fn draw_unlisted(&mut self) -> Vec<usize> {
+        let spare = without(&ALL, &self.voters);
+        let count = self.operator().world.rng.usize(..=spare.len());
+        self.operator().draw(&spare, count)
+    }
+
     /// Returns the running and the listed hosts, in random order.
     fn affected_by(&mut self, hosts: &[usize]) -> Vec<usize> {
         let all = [&without(&self.replicas.hosts(), hosts), hosts].concat();
@@ -152,10 +175,7 @@ impl Service<'_> {
         for &host in order {
             self.replicas.stop(host, Death::Killed);
             self.pass_among_faults();
-            // A new replica refuses to start with a list that omits it.
-            if hosts.contains(&host) || self.replicas.identity(host).is_some() {
-                self.replicas.start(host, &list(hosts));
-            }
+            self.replicas.start(host, &list(hosts));
             self.pass_among_faults();
         }
     }
@@ -189,7 +209,8 @@ impl Service<'_> {
         }
     }
 
-    /// Requires that `hosts` become the voters, and then retires all other replicas.
+    /// Requires that `hosts` become the voters, and that all replicas with that list serve. It then
+    /// retires some of the unlisted ones, and all that have another list.
     fn converge(&mut self, hosts: &[usize]) {
         self.operator().heal();
         self.wait_for("the listed voters", |it| {
@@ -198,14 +219,24 @@ impl Service<'_> {
                 && it.write(hosts[0])
                 && it.have_voters(hosts)
         });
-        for host in without(&ALL, hosts) {
+        let mut unlisted = without(&ALL, hosts);
+        unlisted.retain(|host| self.replicas.has_list(*host, &list(hosts)));
+        for host in without(&without(&ALL, hosts), &unlisted) {
             self.replicas.stop(host, Death::Killed);
+        }
+        for host in unlisted {
+            self.wait_for("a write through an unlisted replica", |it| {
+                it.are_ready(&[host]) && it.write(host)
+            });
+            if self.operator().world.rng.bool() {
+                self.replicas.stop(host, Death::Killed);
+            }
         }
         self.wait_for("the data on all voters", |it| {
             it.are_ready(hosts) && it.have_voters(hosts) && it.operator().wrong_data().is_none()
         });
         self.voters = hosts.to_vec();
-        for host in without(&ALL, hosts) {
+        for host in without(&ALL, &self.replicas.hosts()) {
             if self.operator().world.rng.u8(..4) == 0 {
                 self.operator().replace_disks(&[host]);
             }

@@ -1,15 +1,15 @@
 //! Embedded replicas on the operator's hosts. They run the production rules and files; this module
 //! replaces only their timers and the connections of their inquiries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use futures::future::LocalBoxFuture;
 use quorate_server::replica::{
-    Address, Directory, List, Reconciler, ReplicaIdentity, Replies, Reply, Review, Status, Write,
-    enter,
+    Address, Directory, Entry, List, Reconciler, ReplicaIdentity, Replies, Reply, Review, Status,
+    Write, enter,
 };
 
 use super::{Operator, require};
@@ -20,6 +20,8 @@ use crate::ensemble_simulator::plan::{Death, MILLI};
 pub(super) struct Replicas<'a> {
     pub(super) operator: &'a mut Operator,
     running: BTreeMap<usize, Replica>,
+    /// The hosts that have ever run with a list that names them.
+    ever_listed: BTreeSet<usize>,
 }
 
 struct Replica {
@@ -40,10 +42,17 @@ fn host_of(address: &Address) -> usize {
     address.to_string()[1..].parse().unwrap()
 }
 
+fn is_listed(host: usize, list: &List) -> bool {
+    list.iter().any(|it| host_of(it) == host)
+}
+
 impl<'a> Replicas<'a> {
     pub(super) fn new(operator: &'a mut Operator) -> Self {
-        let running = BTreeMap::new();
-        Replicas { operator, running }
+        Replicas {
+            operator,
+            running: BTreeMap::new(),
+            ever_listed: BTreeSet::new(),
+        }
     }
 
     pub(super) fn hosts(&self) -> Vec<usize> {
@@ -67,6 +76,9 @@ impl<'a> Replicas<'a> {
             verdict: String::new(),
         };
         self.running.insert(host, replica);
+        if is_listed(host, list) {
+            self.ever_listed.insert(host);
+        }
         if let Some(identity) = self.identity(host) {
             self.start_member(host, identity);
         }
@@ -78,11 +90,18 @@ impl<'a> Replicas<'a> {
         Some(self.running.remove(&host)?.reconciler.list)
     }
 
+    /// Returns whether a replica is running with this list.
+    pub(super) fn has_list(&self, host: usize, list: &List) -> bool {
+        self.running
+            .get(&host)
+            .is_some_and(|it| it.reconciler.list == *list)
+    }
+
     pub(super) fn is_ready(&self, host: usize) -> bool {
         self.running[&host].has_started && self.operator.is_serving(host)
     }
 
-    pub(super) fn identity(&self, host: usize) -> Option<ReplicaIdentity> {
+    fn identity(&self, host: usize) -> Option<ReplicaIdentity> {
         ReplicaIdentity::read(&self.directory(host)).unwrap()
     }
 
@@ -99,6 +118,17 @@ impl<'a> Replicas<'a> {
         let longest = MILLI << self.operator.world.rng.u32(2..9);
         let time = self.operator.world.rng.u64(..longest);
         self.operator.pass(time);
+        self.expect_listed_voters();
+    }
+
+    /// Requires that no member counts the vote of a replica that has never listed itself.
+    fn expect_listed_voters(&self) {
+        for process in self.running.keys().filter_map(|host| self.process(*host)) {
+            for voter in List::of_voters(&process.member.config().members).iter() {
+                let is_entitled = self.ever_listed.contains(&host_of(voter));
+                assert!(is_entitled, "unlisted voter: {voter}{}", self.describe());
+            }
+        }
     }
 
     pub(super) fn describe(&self) -> String {
@@ -156,6 +186,9 @@ impl<'a> Replicas<'a> {
         let own = self.replica(host).reconciler.clone();
         let Some(process) = self.process(host) else {
             match enter(&own.address, &own.list, &replies) {
+                Ok(Entry::Found) if !is_listed(host, &own.list) => {
+                    panic!("unlisted founder: m{host}{}", self.describe());
+                }
                 Ok(entry) => {
                     let identity =
                         ReplicaIdentity::record(&self.directory(host), own.address, entry);
