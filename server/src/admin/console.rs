@@ -2,7 +2,6 @@
 //! are sent as strings. [`recipes`](super::recipes) detects which recipes the znodes belong to.
 
 mod health;
-pub(super) mod natural;
 mod page;
 mod search;
 pub(crate) mod sessions;
@@ -12,12 +11,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_proto::{Id, SessionId, Zxid, path};
 
 pub(crate) use self::health::health;
-use self::natural::Natural;
 use self::page::{PAGE_ROWS, first};
 pub(crate) use self::search::search;
 use super::access::may_read;
 use super::four_letter_words;
 use super::json::{Json, object};
+use super::natural::Natural;
 use crate::membership::{PeerType, ServerId};
 use crate::pipeline::{Mode, Service};
 use crate::tree::{Node, Tree, masked};

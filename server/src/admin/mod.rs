@@ -6,6 +6,8 @@
 #[cfg(feature = "http")]
 mod access;
 #[cfg(feature = "http")]
+pub(crate) mod clients;
+#[cfg(feature = "http")]
 pub(crate) mod commands;
 mod connections;
 #[cfg(feature = "http")]
@@ -15,6 +17,8 @@ pub(crate) mod four_letter_words;
 mod gauges;
 pub(crate) mod json;
 pub(crate) mod load;
+#[cfg(feature = "http")]
+mod natural;
 pub(crate) mod process;
 #[cfg(feature = "http")]
 pub(crate) mod recipes;

@@ -17,10 +17,10 @@ use self::readable::{
     MAX_RECIPES, MAX_SHOWN, MAX_ZNODES, Readable, ZNODES_PER_TREE_LOCK, is_internal,
 };
 pub(crate) use self::survey::clusters;
-use super::console::natural;
-use super::console::sessions::Clients;
+use super::clients::Clients;
 use super::four_letter_words;
 use super::json::{Json, object};
+use super::natural;
 use crate::pipeline::Service;
 use crate::tree::Tree;
 

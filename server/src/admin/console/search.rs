@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use quorate_proto::{Id, path};
 
-use super::natural::{self, Natural};
 use super::page::PAGE_ROWS;
 use crate::admin::access::may_read;
 use crate::admin::json::{Json, object};
+use crate::admin::natural::{self, Natural};
 use crate::pipeline::Service;
 
 /// The maximum number of znodes scanned per request, and per acquisition of the tree lock. The

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::{Metric, Service, Value};
+use crate::pipeline::Service;
+use crate::pipeline::monitoring::metrics::{Metric, Value};
 use crate::tree::{Limit, QuotaNumbers, namespace};
 
 /// The names and help texts of the limit and usage metrics.

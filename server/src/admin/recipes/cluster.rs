@@ -9,8 +9,8 @@ use quorate_proto::{Id, SessionId, path};
 use serde_json::Value;
 
 use super::readable::{MAX_SHOWN, Readable, ZNODES_PER_TREE_LOCK};
-use crate::admin::console::natural::Natural;
 use crate::admin::json::{Json, object};
+use crate::admin::natural::Natural;
 use crate::pipeline::Service;
 
 const STATES: [&str; 5] = ["offline", "opening", "open", "closing", "removing"];

@@ -8,8 +8,8 @@ use quorate_proto::{Id, SessionId, path};
 
 use super::budget::Budget;
 use super::readable::{Readable, is_internal};
-use crate::admin::console::natural::Natural;
 use crate::admin::json::{Json, object};
+use crate::admin::natural::Natural;
 use crate::pipeline::Service;
 
 /// The maximum number of ephemeral znodes examined, and of roles listed, per session.

@@ -10,8 +10,8 @@ use quorate_proto::{Id, path};
 use super::budget::Budget;
 use super::cluster;
 use super::readable::{MAX_RECIPES, Readable, is_internal};
-use crate::admin::console::natural;
 use crate::admin::json::{Json, object};
+use crate::admin::natural;
 use crate::pipeline::Service;
 
 /// The children of a cluster from which its state is read.
