@@ -15,8 +15,8 @@
 //! with a bad link finds that the others still follow the leader, and rejoins it.
 //!
 //! The timeout adapts. If a member responds soon after it timed out, it was only slow, and the
-//! timeout is extended. It also quadruples with each late PING, up to `syncLimit` ticks: under
-//! packet loss an election takes longer than the retransmission that it would preempt.
+//! timeout is extended. A late PING extends it too: under packet loss an election takes longer than
+//! the retransmission that it would preempt. Neither extension exceeds [`MAX_EXTENSION`].
 //!
 //! A PING may be queued behind a large packet, or unread because of disk backpressure. Drivers
 //! report that as [`Input::Busy`](super::Input::Busy), which suspends the timeout.
@@ -62,8 +62,8 @@ pub(super) struct FailureDetector {
     /// The time of the last packet before the most recent timeout, and before the previous one.
     suspect_heard: Option<Millis>,
     previous_suspect_heard: Option<Millis>,
-    /// The timeout that results from late packets, and when the last of them arrived.
-    late: Option<(Millis, Millis)>,
+    /// When the last late packet arrived.
+    late_at: Option<Millis>,
 }
 
 impl FailureDetector {
@@ -78,7 +78,7 @@ impl FailureDetector {
             suspect: None,
             suspect_heard: None,
             previous_suspect_heard: None,
-            late: None,
+            late_at: None,
         }
     }
 
@@ -97,26 +97,27 @@ impl FailureDetector {
 
     /// Returns the timeout for a member that sends frequent PINGs.
     pub(super) fn silence_limit(&self, now: Millis) -> Millis {
-        let after_timeouts = if now < self.extended_until {
+        let most = self.max_silence_limit();
+        // A stall that begins while packets are being lost gets the whole timeout.
+        if self.late_at.is_some_and(|at| now < at + most + LOSSY) {
+            most
+        } else if now < self.extended_until {
             self.extended
         } else {
             self.shortest
-        };
-        // A stall that begins while packets are being lost gets the whole timeout.
-        let recently_late = self.late.filter(|(limit, at)| now < at + limit + LOSSY);
-        recently_late.map_or(after_timeouts, |(limit, _)| limit.max(after_timeouts))
+        }
+    }
+
+    fn max_silence_limit(&self) -> Millis {
+        (self.shortest * MAX_EXTENSION).min(self.longest)
     }
 
     /// Records a packet from a member that sends frequent PINGs; the one before came at `previous`.
     pub(super) fn note_arrival(&mut self, previous: Millis, now: Millis) {
         let gap = now.saturating_sub(previous);
-        if gap < LATE_GAP {
-            return;
-        }
-        let limit = self.silence_limit(now);
-        // A gap beyond the limit, or one on several links together, is this member's own pause.
-        if gap < limit && self.late.is_none_or(|(_, at)| at <= previous) {
-            self.late = Some(((4 * limit).min(self.longest), now));
+        // A gap beyond the limit is this member's own pause.
+        if (LATE_GAP..self.silence_limit(now)).contains(&gap) {
+            self.late_at = Some(now);
         }
     }
 
@@ -157,8 +158,7 @@ impl FailureDetector {
             .previous_suspect_heard
             .is_some_and(|before| last_heard < before + LOSSY);
         if now < last_heard + if is_lossy { 2 * doubled } else { doubled } {
-            let most = self.shortest * MAX_EXTENSION;
-            self.extended = doubled.min(most).min(self.longest);
+            self.extended = doubled.min(self.max_silence_limit());
             self.extended_until = now + EXTENSION;
         }
     }
@@ -208,18 +208,30 @@ mod tests {
     }
 
     #[test]
-    fn silence_limit_grows_with_each_late_packet_and_recovers() {
+    fn silence_limit_is_bounded_after_late_packets_and_recovers() {
         let mut detector = FailureDetector::new(700, 10_000);
         detector.note_arrival(0, 200);
         assert_eq!(detector.silence_limit(200), 700, "one PING was lost");
         detector.note_arrival(200, 5_000);
         assert_eq!(detector.silence_limit(5_000), 700, "this member paused");
-        for (now, limit) in [(8_000, 2_800), (9_000, 10_000)] {
+        for now in [8_000, 9_000, 10_000] {
             detector.note_arrival(now - 400, now);
-            detector.note_arrival(now - 400, now);
-            assert_eq!(detector.silence_limit(now), limit);
+            assert_eq!(detector.silence_limit(now), 2_800);
         }
-        assert_eq!(detector.silence_limit(19_000 + LOSSY), 700);
+        assert_eq!(detector.silence_limit(12_799 + LOSSY), 2_800);
+        assert_eq!(detector.silence_limit(12_800 + LOSSY), 700);
+    }
+
+    #[test]
+    fn extensions_do_not_multiply() {
+        let mut detector = FailureDetector::new(700, 10_000);
+        detector.record_timeout(ServerId(3), 1_000);
+        detector.heard_from(ServerId(3), 1_900);
+        detector.note_arrival(2_000, 2_400);
+        assert_eq!(detector.silence_limit(2_400), 2_800);
+        detector.record_timeout(ServerId(3), 3_000);
+        detector.heard_from(ServerId(3), 6_000);
+        assert_eq!(detector.silence_limit(6_000), 2_800);
     }
 
     #[test]
@@ -228,6 +240,8 @@ mod tests {
         detector.record_timeout(ServerId(3), 0);
         detector.heard_from(ServerId(3), 800);
         assert_eq!(detector.silence_limit(800), 1_000);
+        detector.note_arrival(800, 1_200);
+        assert_eq!(detector.silence_limit(1_200), 1_000);
         assert!(!FailureDetector::new(700, 500).is_fast());
     }
 }
