@@ -4,12 +4,14 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_proto::certificate::{
     Shown, StoreReader, TrustStore, describe, identity, provider, readable, verify_host,
 };
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
@@ -240,17 +242,37 @@ impl Tls {
             let error = format!("{server} is not a valid TLS server name: {error}");
             io::Error::new(io::ErrorKind::InvalidInput, error)
         })?;
+        let begun = Instant::now();
         let connector = TlsConnector::from(self.config().await?);
         connector.connect(name, stream).await.map_err(|error| {
             use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
             match error.kind() {
-                // A plaintext server reads the first bytes as a request length and closes the
-                // connection.
-                UnexpectedEof | ConnectionReset | BrokenPipe => no_tls(server, &error),
+                UnexpectedEof | ConnectionReset | BrokenPipe => {
+                    closed(server, begun.elapsed(), &error)
+                }
                 _ => explain(server, error),
             }
         })
     }
+}
+
+/// Explains why a server has closed the connection during the handshake, `after` this time.
+fn closed(server: &Server, after: Duration, error: &io::Error) -> io::Error {
+    /// A plaintext server reads the first bytes as a request length, and closes the connection
+    /// immediately. By default, no server's handshake timeout is as short as this.
+    const PROMPTLY: Duration = Duration::from_secs(2);
+    if after < PROMPTLY {
+        let advice = format!(
+            "{server} does not speak TLS, or has too many connections; use its TLS port \
+             (secureClientPort), or check its log: {error}"
+        );
+        return io::Error::new(io::ErrorKind::InvalidData, advice);
+    }
+    let advice = format!(
+        "TLS handshake with {server} timed out: the server closed the connection after \
+         {after:.0?}; check the network and the load of both hosts"
+    );
+    io::Error::new(io::ErrorKind::TimedOut, advice)
 }
 
 fn no_tls(server: &Server, error: &dyn fmt::Display) -> io::Error {
@@ -362,5 +384,28 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.trust_store.algorithms().supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::error::is_permanent;
+
+    #[test]
+    fn handshake_that_the_server_times_out_is_transient_and_does_not_blame_the_port() {
+        let server = Server {
+            host: "zk1".to_owned(),
+            port: 2281,
+        };
+        let end = io::ErrorKind::UnexpectedEof.into();
+        for (millis, is_wrong_port) in [(300, true), (5_000, false), (10_000, false)] {
+            let error = closed(&server, Duration::from_millis(millis), &end);
+            assert_eq!(is_permanent(&error), is_wrong_port, "{error}");
+            assert_eq!(
+                error.to_string().contains("does not speak TLS"),
+                is_wrong_port
+            );
+        }
     }
 }
