@@ -113,6 +113,15 @@ fn log_verify_tolerates_a_torn_tail_but_not_a_bad_checksum() {
 }
 
 #[test]
+fn log_verify_prints_ok_only_for_intact_files() {
+    let (data, _) = fixture("crc-error");
+    let said = run(&["log", "verify", text(&data)]);
+    let intact = said.out.lines().filter(|line| line.starts_with("ok "));
+    let files = Vec::from_iter(intact.filter_map(|line| line.split_whitespace().nth(1)));
+    assert!(!files.is_empty() && !files.contains(&"log.190"), "{said:?}");
+}
+
+#[test]
 fn log_verify_reports_a_missing_file_as_a_gap() {
     let (data, _) = fixture("standalone-plain");
     let logs = ["log.1", "log.a6"].map(|name| data.join("version-2").join(name));

@@ -184,6 +184,13 @@ struct Span {
     count: u64,
 }
 
+impl Span {
+    fn is_intact(&self, findings: &[&Finding]) -> bool {
+        let mut errors = findings.iter().filter(|finding| is_corruption(finding));
+        !errors.any(|error| error.path.ends_with(&self.file))
+    }
+}
+
 /// Reads all records as at startup, but continues past corruption.
 fn verify(mut log: LogReader, out: &mut (impl Write + IsTerminal)) -> io::Result<bool> {
     let mut report = CheckReport::default();
@@ -209,14 +216,15 @@ fn verify(mut log: LogReader, out: &mut (impl Write + IsTerminal)) -> io::Result
             entry => drop(entry.map_err(io::Error::other)?),
         }
     }
-    for span in spans {
+    let findings = Vec::from_iter(log.findings().iter().chain(&unknown));
+    for span in spans.iter().filter(|span| span.is_intact(&findings)) {
         let count = span.count;
         let first = span.first;
         let last = span.last;
         let what = format!("{count} transactions, {first:#x} to {last:#x}");
-        report.about(span.file).ok(what);
+        report.about(&span.file).ok(what);
     }
-    for finding in log.findings().iter().chain(&unknown) {
+    for finding in findings {
         let name = finding.path.file_name().unwrap_or_default();
         let mut about = report.about(name.to_string_lossy());
         if is_corruption(finding) {
