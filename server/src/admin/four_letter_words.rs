@@ -143,8 +143,17 @@ fn not_serving(name: &str, service: &Service) -> String {
     let mut text = format!("{NOT_SERVING}\n");
     // Solr recognizes this response to `mntr` only if it is a single line.
     if name != "mntr" {
-        let reasons = service.quorum.obstacles().into_iter();
-        text.extend(reasons.map(|reason| format!("{}\n", Escaped(reason))));
+        let mut reasons = service.quorum.obstacles();
+        // An obstacle is the more precise cause. Only `status` and the shell need this one, so the
+        // other words respond to an ordinary outage exactly as in Apache ZooKeeper.
+        if reasons.is_empty() && name == "srvr" {
+            reasons.extend(service.quorum.missing_quorum());
+        }
+        text.extend(
+            reasons
+                .iter()
+                .map(|reason| format!("{}\n", Escaped(reason))),
+        );
     }
     text
 }

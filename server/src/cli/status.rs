@@ -127,11 +127,7 @@ fn mode_at_port(config: &Config, out: &mut dyn Write) -> io::Result<io::Result<S
         Ok(response) => match srvr::mode(&response) {
             Some(mode) => return Ok(Ok(mode.to_owned())),
             None if srvr::is_refusal(&response) => {
-                let why = format!(
-                    "The server is running but not serving.\n{}",
-                    response.trim()
-                );
-                return Ok(Err(io::Error::other(why)));
+                return Ok(Err(io::Error::other(explain_refusal(response.trim()))));
             }
             None if response.is_empty() => (
                 other,
@@ -150,6 +146,16 @@ fn mode_at_port(config: &Config, out: &mut dyn Write) -> io::Result<io::Result<S
     };
     let what = format!("Error contacting service. It is probably not running.\n{why}");
     Ok(Err(io::Error::new(kind, what)))
+}
+
+/// Describes a server that is not serving. Its reasons, if any, follow the first line of `response`.
+fn explain_refusal(response: &str) -> String {
+    let mut text = format!("The server is running but not serving.\n{response}");
+    if response.lines().count() == 1 {
+        text += "\nIt is starting, electing a leader, or synchronizing with one. If this persists, \
+                 run `quorate-server check`, which tests the other servers.";
+    }
+    text
 }
 
 /// Queries the ports that process `pid` listens on, for a server whose configuration has changed

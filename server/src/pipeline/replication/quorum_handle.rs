@@ -38,6 +38,11 @@ pub trait QuorumHandle: Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Describes the unreachable voters, if the others are not a quorum. Called with no lock held.
+    fn missing_quorum(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the number of servers of other ensembles that have recently contacted this member.
     fn foreign_servers(&self) -> usize {
         0

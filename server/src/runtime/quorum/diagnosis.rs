@@ -63,6 +63,21 @@ impl MemberRuntime {
             .collect()
     }
 
+    /// Describes the missing voters and the remedy, if those that respond are not a quorum.
+    pub(super) fn missing_quorum(&self) -> Option<String> {
+        let own_id = self.service.config.server_id();
+        let is_present = |sid| sid == own_id || self.member.peer().hears_from(sid);
+        let problems = self.voter_problems();
+        if problems.is_empty() || self.membership().is_quorum(is_present) {
+            return None;
+        }
+        Some(format!(
+            "too few voters are reachable for a quorum: {}. Start them, or restore the network \
+             connection. Only if they are lost for good, see \"Lost quorum\" in the manual",
+            problems.join(", and ")
+        ))
+    }
+
     fn problem_of(&self, sid: ServerId, members: &Members) -> Option<String> {
         let PeerAddress {
             host,

@@ -190,6 +190,10 @@ impl QuorumHandle for MemberIo {
         obstacles
     }
 
+    fn missing_quorum(&self) -> Option<String> {
+        self.quorum()?.missing_quorum()
+    }
+
     fn foreign_servers(&self) -> usize {
         let quorum = self.quorum();
         quorum.map_or(0, |quorum| quorum.election.foreign().reports().len())

@@ -1,6 +1,7 @@
 //! Establishes and configures TCP connections between members.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::resolver;
+use super::security::is_permanent;
 use crate::config::HostPort;
 use crate::platform;
 
@@ -29,7 +31,7 @@ pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
         let addresses = match resolver::SYSTEM.resolve(&host, port, time_limit).await {
             Ok(addresses) => addresses,
             Err(error) => {
-                failure = error;
+                failure = with_target(&host, error);
                 continue;
             }
         };
@@ -37,14 +39,24 @@ pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
             if !tried.insert(address) {
                 continue;
             }
-            match timeout(time_limit, connect(host.clone(), address)).await {
+            let error = match timeout(time_limit, connect(host.clone(), address)).await {
                 Ok(Ok(connected)) => return Ok(connected),
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::ErrorKind::TimedOut.into(),
-            }
+                Ok(Err(error)) => error,
+                Err(_) => io::ErrorKind::TimedOut.into(),
+            };
+            failure = with_target(&address, error);
         }
     }
     Err(failure)
+}
+
+/// Adds the name or the address to a network error. A rejected handshake keeps its text, by which
+/// callers recognize its repetitions.
+fn with_target(target: &dyn Display, error: io::Error) -> io::Error {
+    if error.get_ref().is_some() && is_permanent(&error) {
+        return error;
+    }
+    io::Error::new(error.kind(), format!("{target}: {error}"))
 }
 
 /// Configures a connection for low latency, and makes it fail when the other host has acknowledged
@@ -68,6 +80,15 @@ mod tests {
     use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn timeout_names_the_address() {
+        let server = vec![HostPort::new("127.0.0.1", 3888)];
+        let hang = |_, _| std::future::pending::<io::Result<()>>();
+        let error = dial(server, Duration::ZERO, hang).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(error.to_string(), "127.0.0.1:3888: timed out");
+    }
 
     /// A failure is only logged, and would leave the remaining options unset.
     #[test]

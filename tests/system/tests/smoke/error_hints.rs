@@ -149,7 +149,7 @@ fn common_mistakes_print_the_remedy() {
                 &format!("{widowed},127.0.0.1:{nobody}"),
                 "--timeout 1000 ls / 2>&1 | sed -n '/last error/,$p'",
             ),
-            &["there is no quorum", "A majority of the servers"],
+            &["too few voters are reachable", "A majority of the servers"],
         ),
         (
             "a typo in a port",

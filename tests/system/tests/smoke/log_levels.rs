@@ -2,7 +2,7 @@
 
 use quorate_proto::ErrorCode;
 use quorate_testkit::cluster::{Cluster, Seat};
-use quorate_testkit::ours::Quorate;
+use quorate_testkit::ours::{Quorate, run};
 use quorate_testkit::process::Settings;
 use quorate_testkit::raw::RawClient;
 use quorate_testkit::{scaled, wait_until};
@@ -63,5 +63,36 @@ fn lost_quorum_is_logged_as_a_warning_without_a_next_leader() {
     wait_until("the loss is logged", || {
         let is_loss = |line: &String| line.contains("lost its leadership reason=\"lost quorum");
         warnings(&cluster, leader).iter().any(is_loss)
+    });
+}
+
+#[test]
+fn unreachable_voters_are_named_by_the_log_and_by_status() {
+    let mut cluster = Cluster::start(Seat::voters(3, Quorate::from_env), settings());
+    wait_until("server 1 is connected to both", || {
+        let log = cluster.log(1);
+        let is_connected = |id| log.contains(&format!("connection established server={id}"));
+        is_connected(2) && is_connected(3)
+    });
+    for id in [2, 3] {
+        cluster.kill(id);
+        let connected = format!("connection established server={id}");
+        let failed = format!("unreachable on its election port server={id} error=127.");
+        wait_until("the address and the error are logged", || {
+            let log = cluster.log(1);
+            let (_, since) = log.rsplit_once(&connected).unwrap();
+            since
+                .lines()
+                .any(|line| line.contains(&failed) && line.contains("refused"))
+        });
+    }
+    let phrases = [
+        "too few voters are reachable for a quorum: server 2 does not respond at 127.",
+        "server 3 does not respond",
+        "Start them",
+    ];
+    wait_until("status names the cause", || {
+        let said = run(cluster.home(1), "quorate-server status ./zoo.cfg");
+        phrases.iter().all(|phrase| said.out.contains(phrase))
     });
 }

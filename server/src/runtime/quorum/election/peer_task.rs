@@ -1,5 +1,6 @@
 //! The task that maintains the election connection to one other server.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -65,6 +66,8 @@ pub(super) struct PeerTask {
     pause: Duration,
     /// The last reported reachability.
     reachable: Option<bool>,
+    /// The transient errors that have been logged since the last connection.
+    logged_errors: BTreeSet<String>,
 }
 
 impl PeerTask {
@@ -84,6 +87,7 @@ impl PeerTask {
             retry_at: Instant::now(),
             pause: MIN_RETRY_PAUSE,
             reachable: None,
+            logged_errors: BTreeSet::new(),
         }
     }
 
@@ -179,6 +183,7 @@ impl PeerTask {
         // The queued vote may be from an election that has ended. The report yields a current one.
         self.outbox.take();
         self.report(true);
+        self.logged_errors.clear();
         let port = Arc::clone(&self.port);
         let outbox = Arc::clone(&self.outbox);
         let mut conversation = pin!(exchange_votes(&port, self.sid, &outbox, stream));
@@ -225,8 +230,8 @@ impl PeerTask {
         None
     }
 
-    /// Logs a connection failure. A permanent error is logged once as a warning, unless the peer is
-    /// not a member but a probe, such as `quorate-server check`.
+    /// Logs each cause of a connection failure once, unless the peer is not a member but a probe,
+    /// such as `quorate-server check`. Only a permanent error is a warning: restarts are routine.
     fn explain(&mut self, error: &io::Error) {
         let server = self.sid;
         let is_new = || self.port.security.note_obstacle(server, &error.to_string());
@@ -234,6 +239,11 @@ impl PeerTask {
             let addresses = self.port.addresses.read().get(&server).cloned();
             let address = addresses.and_then(|known| known.first().map(HostPort::to_string));
             tracing::warn!(%server, address, %error, "election connection failed");
+        } else if !is_permanent(error)
+            && self.is_member()
+            && self.logged_errors.insert(error.to_string())
+        {
+            tracing::info!(%server, %error, "server is unreachable on its election port");
         } else {
             tracing::debug!(%server, %error, "election connection failed");
         }
@@ -249,16 +259,15 @@ impl PeerTask {
 
     fn report(&mut self, reachable: bool) {
         let sid = self.sid;
-        if self.reachable.replace(reachable) != Some(reachable) {
+        let was_reachable = self.reachable.replace(reachable) == Some(true);
+        if reachable != was_reachable {
             match reachable {
                 // A probe, such as `quorate-server check`.
                 _ if !self.is_member() => {
                     tracing::debug!(server = %sid, reachable, "election connection from a non-member");
                 }
                 true => tracing::info!(server = %sid, "election connection established"),
-                false => {
-                    tracing::info!(server = %sid, "server is unreachable on its election port");
-                }
+                false => tracing::info!(server = %sid, "election connection ended"),
             }
         }
         (self.port.on_event)(Input::Reachable { sid, reachable });
