@@ -188,8 +188,8 @@ fn verify(file: &Path, report: &mut CheckReport) {
         }
         Err(error @ StorageError::Snapshot { .. }) => about.error(
             error,
-            "the server falls back to the previous snapshot at startup; restore the file from a \
-             copy, or remove it",
+            "the server falls back to the previous snapshot at startup, if there is one; restore \
+             the file from a copy, and remove it only once a newer snapshot is intact",
         ),
         Err(error) => about.error(error, ""),
     }

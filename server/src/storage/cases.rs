@@ -63,9 +63,9 @@ cases! {
     /// The files end before the last transaction that the server is known to have written.
     EndMissing => Refuse, "end missing",
         "the files end too early: later transactions were written, and may have been acknowledged",
-        "if dataLogDir is on its own disk, check that it is mounted and that the path is \
-         correct. If the transactions are lost, start an ensemble member with empty directories \
-         (keep myid) and db.autocreate=false. Remove this file to accept the loss. Also remove it \
+        "if dataLogDir is on its own disk, check that it is mounted and that the path is correct. \
+         If the transactions are lost, a member can get them from a serving ensemble: see \
+         \"Corrupt or missing files\" in the manual. Remove this file only to accept the loss, or \
          if the error is spurious: another program has since written to this directory, or the \
          files were copied from a running server";
     /// Like [`Case::EndMissing`], but another program that does not update the watermarks has run
@@ -101,15 +101,15 @@ cases! {
     /// There are snapshots, and all are corrupt.
     NoSnapshotWhole => Refuse, "no valid snapshot",
         "no snapshot can be loaded",
-        "restore a backup, or start an ensemble member with an empty data directory (keep myid) \
-         and db.autocreate=false, so that it gets all data from its leader";
+        "a member can get all data from a serving ensemble: see \"Corrupt or missing files\" in \
+         the manual. If no other server has the data, restore a backup";
     /// Logs and no snapshot, which Apache ZooKeeper before 3.5 could leave behind.
     LogWithoutSnapshot => Refuse, "log without snapshot",
         "there are transaction logs but no snapshot",
-        "if no snapshot was ever lost, as after an upgrade from 3.4, start once with \
-         snapshot.trust.empty=true. Otherwise check that the disk of dataDir is mounted. If it is \
-         lost, start an ensemble member with the logs moved away too (keep myid) and \
-         db.autocreate=false, or restore a backup on a standalone server";
+        "check that the disk of dataDir is mounted. If the snapshots are lost, a member can get \
+         all data from a serving ensemble: see \"Corrupt or missing files\" in the manual. Only if \
+         there never was a snapshot, as after an upgrade from 3.4, start once with \
+         snapshot.trust.empty=true";
     /// Logs and no snapshot, but the configuration declares the logs complete.
     LogTrusted => Accept, "log without snapshot, trusted",
         "there are transaction logs but no snapshot, and snapshot.trust.empty is set",
@@ -121,9 +121,9 @@ cases! {
         "a new database is created with snapshot.0";
     /// Neither snapshot nor log, and the configuration forbids creating a new database.
     EmptyUnexpected => Accept, "empty, must not vote",
-        "the data directory is empty, and db.autocreate=false forbids creating a new database",
-        "an ensemble member gets all data from its leader; to create a new database, put an \
-         empty file named initialize into dataDir";
+        "the data directory is empty, and the settings forbid creating a new database",
+        "if it should have data, mount its disk. An ensemble member gets all data from its leader. \
+         Only to create a new database, put an empty file named initialize into dataDir";
     /// The newest log has no header yet.
     LogUnstarted => Repair, "log without records",
         "the newest log was created, but the server stopped before it had a complete record",
@@ -131,10 +131,10 @@ cases! {
     /// A log does not start with a valid header.
     LogHeaderDamaged => Refuse, "corrupt log header",
         "the file does not have a transaction log header",
-        "remove the file if it is not a log. If the machine failed while forceSync=no was set, \
-         start once with that setting, which keeps the readable transactions. Otherwise restore \
-         the file from a backup, or start an ensemble member with an empty data directory (keep \
-         myid) and db.autocreate=false";
+        "move the file away if it is not a log. Otherwise a member can get all data from a serving \
+         ensemble: see \"Corrupt or missing files\" in the manual. If the machine failed while \
+         forceSync=no was set, you can instead start once with that setting, which keeps the \
+         readable transactions";
     /// The newest log ends in a partially written record.
     TornTail => Repair, "torn tail",
         "the newest log ends in records that were being written when the server stopped",
@@ -163,10 +163,10 @@ cases! {
     /// A record does not match its checksum, and no crash explains it.
     RecordDamaged => Refuse, "corrupt record",
         "a record was corrupted after it was written",
-        "this and later transactions may have been acknowledged: restore the file from a \
-         backup, or start an ensemble member with an empty data directory (keep myid) and \
-         db.autocreate=false. To discard them, truncate the file at that offset (truncate --size), \
-         and remove later logs and highWatermarks";
+        "this and later transactions may have been acknowledged. A member can get them from a \
+         serving ensemble: see \"Corrupt or missing files\" in the manual. If no other server has \
+         them, restore the file from a backup. Only to discard them, copy the directory, truncate \
+         the file at that offset (truncate --size), and remove later logs and highWatermarks";
     /// A record matches its checksum, but has no valid content.
     RecordUnknown => Refuse, "unknown record",
         "a record has a valid checksum, but this version cannot decode its transaction",
@@ -174,9 +174,10 @@ cases! {
     /// A transaction is missing.
     Hole => Refuse, "hole",
         "transactions are missing in the log",
-        "restore the missing log file, or start an ensemble member with an empty data directory \
-         (keep myid) and db.autocreate=false. If the machine failed while forceSync=no was set, \
-         start once with that setting, which continues without them and all later ones";
+        "restore the missing log file, or let a member get all data from a serving ensemble: see \
+         \"Corrupt or missing files\" in the manual. If the machine failed while forceSync=no was \
+         set, you can instead start once with that setting, which continues without them and all \
+         later ones";
     /// A transaction is not newer than the one before it.
     Repeated => Accept, "repeated transaction",
         "a transaction's zxid is not higher than the previous one",
@@ -185,8 +186,9 @@ cases! {
     DigestDiffers => Accept, "digest differs",
         "digest mismatch: after this transaction the database differs from its state when the \
          transaction was logged",
-        "compare this server's data with the other members' (`quorate-server digest`); if it \
-         differs, start it with an empty data directory (keep myid) and db.autocreate=false";
+        "compare this server's data with the other members' (`quorate-server digest`). If it \
+         differs, back up each server, and only then repair the wrong one: see \"Corrupt or \
+         missing files\" in the manual";
 }
 
 /// A [`Case`] that was found.

@@ -141,8 +141,9 @@ pub fn read_both(disk: &LatchedDisk, dir: &Path, last_zxid: Zxid) -> Result<Epoc
         Err(StorageError::Content {
             path: dir.join(name_of(EpochFile::Current)),
             reason: format!(
-                "{reason}; the files in this directory are from different times: restore them \
-                 from one backup, or start with an empty data directory (keep myid)"
+                "{reason}; the files in this directory are from different times. A member can get \
+                 all data from a serving ensemble: see \"Corrupt or missing files\" in the manual. \
+                 If no other server has the data, restore all files from one backup"
             ),
         })
     };

@@ -775,7 +775,7 @@ impl Preparer {
                 memory,
                 limit,
                 "rejecting writes that add data: the tree's memory usage exceeds memoryLimit; \
-                 delete znodes, or raise the limit on all servers"
+                 raise the limit on all servers, or delete obsolete znodes"
             );
         }
         reserved

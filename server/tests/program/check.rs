@@ -257,7 +257,8 @@ fn check_validates_myid() {
     site.write("data/myid", "2\n");
     site.run("check")
         .has_ok("myid", "this is server 2, with 2 other members")
-        .has_warning("db.autocreate", "would vote with an empty database")
+        .has_warning("unanimousBootstrap", "would vote with an empty database")
+        .has("add unanimousBootstrap=true")
         .has_warning("server.1", "cannot reach");
     let _other = TcpListener::bind(("127.0.0.1", site.port)).unwrap();
     site.run("check").has("check the id in this server's myid");

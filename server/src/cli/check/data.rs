@@ -117,7 +117,7 @@ fn directory(key: &str, path: &Path, config: &Config, report: &mut CheckReport) 
     match state {
         Some(state) => about.ok(format!("{shown} {state}")),
         None => about.warning(
-            format!("{shown} is empty, which counts as data loss with db.autocreate=false"),
+            format!("{shown} is empty, which counts as data loss with these settings"),
             "if it should have data, mount the disk that holds it",
         ),
     }

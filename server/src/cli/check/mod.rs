@@ -206,11 +206,11 @@ fn risks(config: &Config, report: &mut CheckReport) {
         );
     }
     if config.ensemble.is_some() && config.db_autocreate && !config.unanimous_bootstrap {
-        report.about("db.autocreate").warning(
+        report.about("unanimousBootstrap").warning(
             "a member with an unmounted or replaced disk would vote with an empty database; a \
              majority of such members would discard all data",
-            "add db.autocreate=false; the first start of a new ensemble then needs an empty file named initialize in \
-             the dataDir of each member",
+            "add unanimousBootstrap=true on every server; the first start of a new ensemble then \
+             waits for all voters",
         );
     }
 }

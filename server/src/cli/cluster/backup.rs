@@ -119,8 +119,9 @@ pub(super) fn take(
     if !same {
         writeln!(
             out,
-            "the backup contains the majority's data. Restart the servers that have DIFFERENT \
-             data with an empty data directory (keep myid)"
+            "the backup contains the majority's data. A server with DIFFERENT data may have the \
+             only copy of some writes, so back it up with `quorate-server backup`. Only then \
+             repair it: see \"Corrupt or missing files\" in the manual"
         )?;
     }
     Ok(same)

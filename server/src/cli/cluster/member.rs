@@ -165,7 +165,7 @@ impl ManagedServer {
         }
         Err(io::Error::other(format!(
             "myid is missing in {}. Mount the disk that holds this directory. If the ensemble was \
-             moved, update dataDir in {}. If the data is permanently lost, set \
+             moved, update dataDir in {}. If the data is permanently lost, keep \
              db.autocreate=false in that file, so that the server synchronizes before it votes, \
              and write {} to myid",
             data.display(),

@@ -144,7 +144,8 @@ fn store_and_load(
     let path = directory.path().display();
     if let Some(owner) = directory.owner()?.filter(|it| *it != id.to_string()) {
         let what = format!("{path} belongs to member {owner:?}, not to {id}");
-        let advice = "give this replica its own directory, or an empty one";
+        let advice = "start it with its earlier id and order of the members. If the directory is \
+                      another member's, keep its files, and give this replica its own directory";
         return Err(ConfigError::in_code(ProblemKind::MyId, what, advice).into());
     }
     let earlier = directory.lines()?;

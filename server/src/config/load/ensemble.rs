@@ -197,8 +197,9 @@ impl Reader {
             );
             advice = format!(
                 "to readmit it, add its server.{id} line to {}, start it, and pass that line to \
-                 `reconfig -add` in quorate-cli. To run it standalone, replace dynamicConfigFile with \
-                 clientPort. If it was never removed, {advice}",
+                 `reconfig -add` in quorate-cli. To run it standalone, replace dynamicConfigFile \
+                 with clientPort, and remove any standaloneEnabled=false. If it was never removed, \
+                 {advice}",
                 list.display()
             );
         }

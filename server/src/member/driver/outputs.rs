@@ -166,11 +166,10 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
             %leader,
             zxid = %last_zxid,
             "not joining the leader: this server has transactions of a newer epoch than the \
-             leader's, and keeps its files. The leader's {theirs}. This server's {own}. To \
-             continue with this server's data, stop the other servers, start \
-             only as many as form a quorum with this one, and start the rest once it serves. To \
-             discard its data, stop this server and move its version-2 away. Until then it can win \
-             the next election, and the others then take its data"
+             leader's, and keeps its files. The leader's {theirs}. This server's {own}. Back up \
+             both sides with `quorate-server backup`, and then choose one: see \"Member with a \
+             newer epoch\" in the manual. Until then this server can win the next election, and \
+             the others then take its data"
         );
         self.role_state.is_ahead = true;
     }

@@ -131,19 +131,14 @@ impl ForeignServers {
 
 /// Describes both sides and the remedy, if they belong to different ensembles.
 fn describe(sid: ServerId, from: IpAddr, theirs: Side, own: Side) -> Option<String> {
-    let remedy = if own.outranks(theirs) || theirs.outranks(own) {
-        "The server that stays out has the data, so keep its files. To bring the data back, stop the \
-         other servers and start them again, before a client writes to them. See \"Empty ensemble\""
-    } else if own.is_foreign(theirs) {
-        "If that address is wrong, correct the server lines or the name service. Otherwise the side \
-         that serves may be the wrong one: before you remove any data, see \"Server of another \
-         ensemble\""
-    } else {
+    if !own.is_foreign(theirs) && !own.outranks(theirs) && !theirs.outranks(own) {
         return None;
-    };
+    }
     Some(format!(
         "ignoring server {sid} at {from}, which belongs to another ensemble: its {}. This server's \
-         {}. {remedy} in the manual",
+         {}. If that address is wrong, correct the list of members or the name service. Otherwise \
+         the side that serves may be the wrong one: before you remove any data, see \"Server of \
+         another ensemble\" in the manual",
         theirs.contents, own.contents
     ))
 }

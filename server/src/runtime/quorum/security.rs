@@ -205,8 +205,8 @@ impl MemberSecurity {
             });
         }
         if self.requires_login {
-            let reason =
-                "the peer does not authenticate; set quorum.auth.learnerRequireSasl=true on it";
+            let reason = "the peer does not authenticate; set quorum.auth.learnerRequireSasl=true \
+                          on it, or its password if it is a replica";
             return Err(match first {
                 Some(_) => sasl::denied(reason),
                 None => io::Error::new(io::ErrorKind::UnexpectedEof, reason),

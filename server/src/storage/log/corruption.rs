@@ -30,9 +30,9 @@ impl CorruptLogs {
             tracing::error!(
                 path = %record.path.display(),
                 offset = record.offset,
-                "corrupt record in the transaction log (invalid checksum or length); this server may \
-                 fail to restart. Check its disk. In an ensemble, stop it, move version-2 in dataDir \
-                 and dataLogDir away, and start it with db.autocreate=false"
+                "corrupt record in the transaction log (invalid checksum or length); this server \
+                 may fail to restart. Check its disk. Before you stop it, confirm that a quorum \
+                 serves without it, and see \"Corrupt or missing files\" in the manual"
             );
         }
     }

@@ -87,10 +87,12 @@ impl Abstention {
     pub fn remedy(&self) -> String {
         let step = match self.awaited_servers() {
             Some(servers) => format!("make {servers} reachable, with the same list of members"),
-            None => "if this is the first start of a new ensemble, create an empty file named \
-                     initialize in the dataDir of every server, and restart them. Otherwise start \
-                     the servers that have the data"
-                .to_owned(),
+            None => {
+                "start the servers that have the data. Only if this is the first start of a new \
+                     ensemble, create an empty file named initialize in the dataDir of every \
+                     server, and restart them"
+                    .to_owned()
+            }
         };
         format!("{step}. If that is impossible, see \"Abstaining member\" in the manual")
     }

@@ -321,8 +321,8 @@ fn majority_of_disks_lost(procedure: &mut Procedure) {
     hosts.assert_have(&[1, 2, 3], "/before");
 }
 
-/// Two servers lose their disks, and accept a write before the third is back.
-fn empty_ensemble(procedure: &mut Procedure) {
+/// Two servers lose their disks, and form an ensemble while the third is down.
+fn with_empty_ensemble() -> Hosts {
     let hosts = Hosts::running(3, "unanimousBootstrap=false");
     // The restart gives the data a later epoch than the empty ensemble will have.
     hosts.stop(&hosts.ids);
@@ -332,13 +332,35 @@ fn empty_ensemble(procedure: &mut Procedure) {
     hosts.home(1).wipe();
     hosts.home(2).wipe();
     hosts.start(&[1, 2]);
+    hosts.confirm(&[1, 2], "quorate-server status zoo.cfg", "Mode: ");
+    hosts
+}
+
+/// The procedure applies whether or not the empty ensemble has accepted a write.
+fn empty_ensemble(procedure: &mut Procedure) {
+    for is_used in [false, true] {
+        let hosts = with_empty_ensemble();
+        if is_used {
+            hosts.create(1, "/stray");
+        }
+        hosts.start(&[3]);
+        hosts.run(3, procedure.block(0)).ends_with(0).has("before");
+        hosts.on(&[1, 2], procedure.block(1));
+        hosts.on(&[1, 2], procedure.block(2));
+        hosts.confirm(&hosts.ids, procedure.block(3), "before");
+        hosts.assert_have(&hosts.ids, "/last");
+        assert!(!hosts.has(1, "/stray"));
+    }
+}
+
+#[test]
+fn empty_ensemble_is_also_replaced_by_a_restore() {
+    let hosts = with_empty_ensemble();
     hosts.create(1, "/stray");
     hosts.start(&[3]);
-
-    hosts.on(&[3, 1, 2], procedure.block(0));
-    hosts.run(3, procedure.block(1)).ends_with(0).has("before");
+    hosts.stop(&[3, 1, 2]);
+    hosts.on(&[3], Procedure::find("recovery", "Empty ensemble").block(0));
     hosts.restore_everywhere();
-    hosts.confirm(&hosts.ids, procedure.block(2), "before");
     hosts.assert_have(&hosts.ids, "/last");
     assert!(!hosts.has(1, "/stray"));
 }

@@ -105,7 +105,8 @@ pub(super) fn data(voters: Option<usize>, seen: &[Inspection], findings: &mut Fi
     {
         add(
             format!("the servers have different data, and no majority agrees: {differ}"),
-            "Then restore the correct one on all servers with `quorate-server cluster restore`.",
+            "Then restore the correct one on all servers: see \"Restoring host by host\" in the \
+             manual.",
         );
     }
     for one in seen {
@@ -117,10 +118,11 @@ pub(super) fn data(voters: Option<usize>, seen: &[Inspection], findings: &mut Fi
         if most.is_some() && data.is_some() && data != most {
             add(
                 format!("the data of {name} differs from that of the majority"),
-                "The majority is not necessarily right: this server may have the only copy of recent writes. If it \
-                 does, restore its backup on all servers with `quorate-server cluster restore`. Only if it has \
-                 nothing that you need, stop it, move `version-2` in its dataDir and dataLogDir away (keep myid), \
-                 and start it with `--set db.autocreate=false`.",
+                "The majority is not necessarily right: this server may have the only copy of \
+                 recent writes. If it does, restore its backup on all servers: see \"Restoring \
+                 host by host\" in the manual. Only if it has nothing that you need, stop it, and \
+                 move `version-2` in its dataDir and dataLogDir away, as \"Corrupt or missing \
+                 files\" describes.",
             );
         } else if data.is_none() && mismatches > Some(0.0) {
             add(
@@ -156,10 +158,14 @@ pub(super) fn foreign_servers(seen: &[Inspection], findings: &mut Findings) {
         if count > Some(0.0) {
             findings.add(
                 Severity::Warning,
-                format!("a server of another ensemble contacts {}, which ignores it", one.name()),
-                "`quorate-server status` there shows its IP address, and the id, last zxid and number of znodes of \
-                 both sides. The side that serves may be the wrong one, so remove no data before you have followed \
-                 \"Server of another ensemble\" in the manual.",
+                format!(
+                    "a server of another ensemble contacts {}, which ignores it",
+                    one.name()
+                ),
+                "The log of the contacted server shows the other's IP address, and the id, last \
+                 zxid and number of znodes of both sides. The side that serves may be the wrong \
+                 one, so remove no data before you have followed \"Server of another ensemble\" in \
+                 the manual.",
             );
         }
     }

@@ -125,8 +125,7 @@ pub(super) fn memory(seen: &[Inspection], findings: &mut Findings) {
         findings.add(
             severity,
             format!("{} uses {percent} % of its memoryLimit", one.name()),
-            "At the limit, the leader rejects writes that add data. Delete znodes, or raise \
-             memoryLimit on all servers.",
+            "At the limit, the leader rejects writes that add data. Raise memoryLimit on all servers, or delete obsolete znodes.",
         );
     }
 }
@@ -146,9 +145,11 @@ pub(super) fn disks(seen: &[Inspection], findings: &mut Findings) {
             findings.add(
                 Severity::Error,
                 format!("{} has a corrupt record in its transaction log", one.name()),
-                "It may fail to restart. Its log names the corrupt file; check that disk. In an ensemble, stop this \
-                 server, move `version-2` in its dataDir and dataLogDir away (keep myid), and start it with \
-                 `--set db.autocreate=false`. On a standalone server, take a snapshot through the admin server first.",
+                "It may fail to restart. Its log names the corrupt file; check that disk. In an \
+                 ensemble, confirm that a quorum serves without this server, and then follow \
+                 \"Corrupt or missing files\" in the manual. If it is the only server, save its \
+                 data with `quorate-cli export` before you stop it, and take a snapshot \
+                 if its admin server allows that.",
             );
         }
         let free = sample.number("disk_free_bytes").unwrap_or(f64::INFINITY);

@@ -168,7 +168,7 @@ pub(super) fn fault_tolerance(
         findings.add(
             Severity::Warning,
             format!("{left} of {voters} voters are left: one more failure loses the quorum"),
-            "Restore the missing voters before you stop any other.",
+            "Start or reconnect the missing voters before you stop any other.",
         );
     }
 }
@@ -278,8 +278,9 @@ pub(super) fn roles(seen: &[Inspection], findings: &mut Findings) {
             findings.add(
                 Severity::Error,
                 format!("{} is standalone, not a member of an ensemble", one.name()),
-                "Its data is unrelated to that of the others. Add the server.N=… lines to its \
-                 configuration; until then, remove it from the connect string.",
+                "Its data is unrelated to that of the others, so remove it from the connect \
+                 string. If it should be a member, back it up before you add the server.N=… lines \
+                 to its configuration, because joining replaces its data.",
             );
         }
     }

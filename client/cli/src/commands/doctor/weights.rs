@@ -58,7 +58,7 @@ impl Groups {
             return;
         }
         let advice = if self.critical(&[]).is_empty() {
-            "Restore the missing voters before you stop any other."
+            "Start or reconnect the missing voters before you stop any other."
         } else {
             "The weight.N and group.N lines create a single point of failure. Balance them so \
              that the other voters form a quorum."

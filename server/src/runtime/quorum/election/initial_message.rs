@@ -42,12 +42,13 @@ pub(super) enum Refusal {
     Stranger(#[source] io::Error),
     #[error(
         "the peer authenticates by SASL, but this server does not; set \
-         quorum.auth.enableSasl=true on all servers before quorum.auth.learnerRequireSasl=true"
+         quorum.auth.enableSasl=true on all servers before quorum.auth.learnerRequireSasl=true, \
+         or give all replicas a password"
     )]
     UnexpectedLogin,
     #[error(
         "the peer uses TLS, but this server does not; set portUnification=true on all servers \
-         before sslQuorum=true"
+         before sslQuorum=true, or give all replicas a certificate"
     )]
     UnexpectedTls,
     #[error("timed out waiting for the peer's server ID")]

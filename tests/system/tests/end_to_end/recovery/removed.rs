@@ -104,11 +104,16 @@ fn removed_server_restarts_and_is_added_again() {
 
 #[test]
 fn removed_server_can_be_made_standalone() {
-    let hosts = running(CLIENT_PORT);
+    let hosts = running(&format!(
+        "{CLIENT_PORT}; echo standaloneEnabled=false >> zoo.cfg"
+    ));
     reconfig(&hosts, 3, "-remove 1");
     hosts.await_output(1, "quorate-server check zoo.cfg", "is not a member");
     hosts.stop(&[1]);
-    hosts.on(&[1], "sed -i /^dynamicConfigFile/d zoo.cfg");
+    hosts.on(
+        &[1],
+        "sed -i '/^dynamicConfigFile/d; /^standaloneEnabled/d' zoo.cfg",
+    );
     hosts.start(&[1]);
     hosts.await_output(1, STATUS, "Mode: standalone");
     hosts.assert_have(&[1], "/before");
