@@ -28,11 +28,11 @@ pub(super) struct Eviction {
 
 impl Eviction {
     /// Prepares the removal of the waiter whose name starts with `prefix`.
-    pub(super) fn new(spec: NodeSpec<'_>, prefix: &str, parking: Option<&Arc<Parking>>) -> Self {
+    pub(super) fn new(node: NodeSpec<'_>, prefix: &str, parking: Option<&Arc<Parking>>) -> Self {
         Eviction {
-            client: spec.client.clone(),
-            path: spec.path.to_owned(),
-            naming: spec.naming,
+            client: node.client.clone(),
+            path: node.path.to_owned(),
+            naming: node.naming,
             prefix: prefix.to_owned(),
             parking: parking.map(Arc::downgrade).unwrap_or_default(),
             is_claimed: AtomicBool::new(false),
