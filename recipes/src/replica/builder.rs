@@ -88,7 +88,7 @@ impl ReplicaBuilder {
     ///
     /// This method is cancel safe. Dropping the future starts a shutdown.
     pub async fn start(self) -> Result<Replica, ReplicaError> {
-        let (control, parts, _) = self.spawn();
+        let (control, parts, _) = self.spawn(Stop::Immediate);
         started(control, parts, Stop::Immediate).await
     }
 
@@ -97,10 +97,12 @@ impl ReplicaBuilder {
     /// completes during the start, or the work panics.
     ///
     /// A guard that outlives the work, such as a clone in `spawn_blocking`, reports its loss, but
-    /// **keeps its resource until it is dropped**, for at most 15 seconds.
+    /// **keeps its resource until it is dropped**, for at most 15 seconds. The wait ends early if no
+    /// member is reachable for a third of the session timeout.
     ///
     /// For a [`Worker`](crate::coordination::Worker), `stop` is a planned departure, which cancels
-    /// its handlers without a flush. An error or a panic counts as a crash.
+    /// its handlers without a flush. An error or a panic counts as a crash. As with any client, a
+    /// worker that the work itself drops leaves immediately, even if clones of its tasks remain.
     ///
     /// # Errors
     ///
@@ -118,7 +120,7 @@ impl ReplicaBuilder {
         F: Future<Output = Result<(), E>>,
         E: Into<Box<dyn Error + Send + Sync>>,
     {
-        let (control, parts, closed) = self.spawn();
+        let (control, parts, closed) = self.spawn(Stop::Failed);
         let client = OnceLock::new();
         let start_and_work = async {
             let replica = started(control.clone(), parts, Stop::Planned).await?;
@@ -153,14 +155,15 @@ impl ReplicaBuilder {
     }
 
     /// Spawns the task that owns the member. Returns its control, and the receivers of [`Progress`].
-    fn spawn(self) -> (Control, oneshot::Receiver<Parts>, oneshot::Receiver<()>) {
+    /// If the member fails, the task stops as `on_failure` says.
+    fn spawn(self, on_failure: Stop) -> (Control, oneshot::Receiver<Parts>, oneshot::Receiver<()>) {
         let (stop, stop_signal) = watch::channel(None);
         let (report, outcome) = watch::channel(None);
         let (on_ready, parts) = oneshot::channel();
         let (open, closed) = oneshot::channel();
         let progress = Progress { on_ready, open };
         tokio::spawn(async move {
-            let result = Box::pin(self.supervise(progress, stop_signal)).await;
+            let result = Box::pin(self.supervise(progress, stop_signal, on_failure)).await;
             report.send_replace(Some(result));
         });
         (Control { stop, outcome }, parts, closed)
@@ -171,12 +174,15 @@ impl ReplicaBuilder {
         self,
         progress: Progress,
         mut stop: StopRequests,
+        on_failure: Stop,
     ) -> Result<(), ReplicaError> {
         let mut member = tokio::select! {
             member = self.start_member() => member.map_err(ReplicaError::of_member)?,
             _ = requested(&mut stop) => return Ok(()),
         };
-        let session = self.run_session(&mut member, progress, stop).await;
+        let session = self
+            .run_session(&mut member, progress, stop, on_failure)
+            .await;
         let stopped = member.server.shutdown().await;
         stopped.map_err(ReplicaError::Member).and(session)
     }
@@ -192,6 +198,7 @@ impl ReplicaBuilder {
         member: &mut ReplicaMember,
         progress: Progress,
         mut stop: StopRequests,
+        on_failure: Stop,
     ) -> Result<(), ReplicaError> {
         let builder = self.security.apply(self.client);
         let builder = default_session_file(builder, self.data_dir.join(SESSION_FILE));
@@ -215,10 +222,10 @@ impl ReplicaBuilder {
             .on_ready
             .send((client.clone(), member.view.clone()));
         let kind = tokio::select! {
-            _ = member.server.stopped() => Stop::Failed,
+            _ = member.server.stopped() => on_failure,
             kind = requested(&mut stop) => kind,
         };
-        let closed = close(client, kind, stop);
+        let closed = close(client, kind);
         drop(progress.open);
         if let Err(error) = closed.await {
             tracing::warn!(%error, "failed to close the replica's session, which will expire");

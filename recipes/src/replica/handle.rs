@@ -75,6 +75,9 @@ impl Replica {
     /// Waits until the replica has stopped, after a shutdown or a failure of its member. In either
     /// case, its client is closed.
     ///
+    /// Within [`run`](crate::ReplicaBuilder::run), the stop waits for guards. A spawned task that has
+    /// one should therefore wait for [`Guard::lost`](crate::Guard::lost) instead.
+    ///
     /// # Errors
     ///
     /// Returns the failure, such as a full disk.

@@ -34,21 +34,19 @@ pub(super) async fn requested(requests: &mut StopRequests) -> Stop {
 
 /// Closes the client in this call, so that its guards report their loss and its tasks end. The
 /// future then closes the session, as soon as the guards are dropped.
-pub(super) fn close(
-    client: Client,
-    stop: Stop,
-    mut requests: StopRequests,
-) -> impl Future<Output = Result<(), Error>> {
+pub(super) fn close(client: Client, stop: Stop) -> impl Future<Output = Result<(), Error>> {
     let end = match stop {
         Stop::Immediate | Stop::Planned => ClientEnd::Close,
         Stop::Failed => ClientEnd::RuntimeShutdown,
     };
     let closed = close_after_holds(&client, end);
     async move {
+        if stop == Stop::Immediate {
+            return client.close().await;
+        }
         tokio::select! {
             biased;
             closed = closed => return closed,
-            Ok(_) = requests.wait_for(|it| *it == Some(Stop::Immediate)) => {}
             () = sleep(GUARD_TIMEOUT) => warn!(
                 "waiting for the replica's guards timed out after {GUARD_TIMEOUT:?}; closing the \
                  session anyway. Drop each guard once it reports its loss"

@@ -1,8 +1,7 @@
 //! Ephemeral znodes that have an owner.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use futures::future::{FutureExt, select};
 use parking_lot::Mutex;
 use quorate_client::{Acl, Client, Error as ClientError, SessionHold, State, path};
 use tokio::sync::{oneshot, watch};
@@ -31,11 +30,13 @@ pub struct Ephemeral {
     path: String,
     /// `None` once the client detaches.
     node: Arc<Mutex<Option<Protected>>>,
-    /// Dropping this ends the task that waits for the detach.
+    /// Dropping this ends the task that waits for the detach or the close.
     _alive: oneshot::Sender<()>,
-    /// From before the create: the state of the connection, and a hold that keeps the session
-    /// confirmed. With these, a guard needs no further round trip.
-    session: (watch::Receiver<State>, SessionHold),
+    /// The state of the connection, from before the create.
+    connection: watch::Receiver<State>,
+    /// Keeps the session confirmed, so that a guard needs no further round trip. `None` once the
+    /// client is closed, because a stopping replica waits for all holds.
+    _hold: Arc<Mutex<Option<SessionHold>>>,
 }
 
 impl Ephemeral {
@@ -46,19 +47,31 @@ impl Ephemeral {
         EphemeralBuilder(settings)
     }
 
-    fn new(node: Protected, session: (watch::Receiver<State>, SessionHold)) -> Self {
+    fn new(node: Protected, (connection, hold): (watch::Receiver<State>, SessionHold)) -> Self {
         let client = node.client().clone();
         let path = node.path().to_owned();
         let node = Arc::new(Mutex::new(Some(node)));
-        let weak = Arc::downgrade(&node);
+        let hold = Arc::new(Mutex::new(Some(hold)));
+        let weak_node = Arc::downgrade(&node);
+        let weak_hold = Arc::downgrade(&hold);
         let (alive, dropped) = oneshot::channel();
-        let ended = select(dropped, Box::pin(detaching(&client)));
-        client.spawn(ended.map(move |_| drop(weak.upgrade().and_then(|it| it.lock().take()))));
+        let detaching = detaching(&client);
+        let mut state = connection.clone();
+        client.spawn(async move {
+            let closed = async { drop(state.wait_for(|state| state.is_over()).await) };
+            tokio::select! {
+                biased;
+                _ = dropped => {}
+                () = detaching => clear(&weak_node),
+                () = closed => clear(&weak_hold),
+            }
+        });
         Ephemeral {
             path,
             node,
             _alive: alive,
-            session,
+            connection,
+            _hold: hold,
         }
     }
 
@@ -100,9 +113,14 @@ impl Ephemeral {
         let path = self.path;
         let reason = LostReason::NodeDeleted;
         let node = self.node.lock().take().ok_or(ClientError::Closed)?;
-        let guard = Guard::of_created(None, &path, node, self.session.0).await?;
+        let guard = Guard::of_created(None, &path, node, self.connection).await?;
         guard.ok_or(Error::Lost { path, reason })
     }
+}
+
+/// Drops the content of a slot, if the slot still exists.
+fn clear<T>(slot: &Weak<Mutex<Option<T>>>) {
+    drop(slot.upgrade().and_then(|it| it.lock().take()));
 }
 
 /// Creates any number of [`Ephemeral`] znodes. Missing ancestors are created as persistent znodes.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::future::pending;
 
+use quorate_client::__private::{ClientEnd, close_after_holds};
 use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
+use quorate_recipes::toolkit::Ephemeral;
 use quorate_recipes::{Client, Error, Guard, Lock, Replica, ReplicaError, Security};
 use quorate_testkit::small_disk::SmallDisk;
 use quorate_testkit::{PATIENCE, assert_matches, soon, until};
@@ -163,6 +165,16 @@ async fn run_closes_the_session_although_a_guard_is_never_dropped() {
     let task = run.end(Ending::Signal, ());
     soon("the end", task).await.unwrap().unwrap();
     assert!(!service.home.read("0/session").contains("\nsession "));
+}
+
+#[tokio::test]
+async fn ephemeral_znode_that_is_no_guard_does_not_delay_the_close() {
+    let service = Service::new(1, Security::none());
+    let replica = service.start(0).await;
+    let builder = Ephemeral::builder(replica.client());
+    let _remaining = builder.create_in("/members").await.unwrap();
+    let closed = close_after_holds(replica.client(), ClientEnd::Close);
+    soon("the close", closed).await.unwrap();
 }
 
 async fn join(client: &Client, tasks: mpsc::UnboundedSender<ServedTask>) -> Worker {
