@@ -1,7 +1,7 @@
 //! The processes of the demo. The binary re-executes itself for each of them.
 
 use std::fs;
-use std::io::{Read, stdin};
+use std::io::{Read, stderr, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +17,7 @@ use quorate_server::Server;
 use quorate_server::config::Source;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use tracing_subscriber::filter::LevelFilter;
 
 use crate::platform::{Interruptions, exit_with_parent, restore_terminal};
 use crate::proof::{Entry, Journal, Moment, What, now};
@@ -86,6 +87,9 @@ pub(crate) fn run(role: Role) -> Result<(), Failure> {
     if let Role::Server(args) | Role::Master(args) | Role::RegionServer(args) = &role {
         exit_with_parent(args.parent)?;
     }
+    // The demo shows this log if the process exits unexpectedly.
+    let log = tracing_subscriber::fmt().with_writer(stderr);
+    log.with_max_level(LevelFilter::WARN).init();
     match role {
         Role::Server(args) => Runtime::new()?.block_on(run_server(&args)),
         Role::Master(args) => run_on_this_thread(run_master(&args)),
