@@ -182,6 +182,8 @@ mod replica;
 pub mod toolkit;
 
 pub use barrier::{Barrier, Departures, DoubleBarrier, Inside};
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use cache::{Cache, CacheEvent, CachedNode};
 pub use config::{Config, Versioned};
 pub use config_tree::ConfigTree;
@@ -211,7 +213,10 @@ pub use persistent_node::{NodeState, PersistentNode};
 pub use queue::{DelayQueue, Item, Items, PriorityQueue, Queue};
 pub use quorate_client as client;
 pub use quorate_client::{
-    Acl, Client, ClientBuilder, CreateMode, CreateOptions, Outcome, Perms, SessionId, State,
+    Acl, Client, ClientBuilder, CreateMode, CreateOptions, Outcome, Perms, SessionId, Stat, State,
+    Transaction, TransactionResult,
 };
+#[cfg(feature = "replica")]
+pub use quorate_server::ServerError;
 #[cfg(feature = "replica")]
 pub use replica::{Replica, ReplicaBuilder, ReplicaError, Security};
