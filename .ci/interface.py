@@ -23,6 +23,8 @@ CRATES = ["quorate-proto", "quorate-client", "quorate-recipes", "quorate-server"
 INTERNAL_PACKAGE, INTERNAL_LIBRARY = "quorate-zab", "zab"
 # Every other feature is part of the stable API, so a new feature is checked by default.
 PRIVATE_FEATURES = {"quorate-proto/key-stores", "quorate-client/simulation", "quorate-recipes/simulation"}
+# These are hidden from the documentation, but programs of earlier releases may use them.
+HIDDEN_BUT_STABLE = {f"::quorate_server::{module}" for module in ("session", "storage", "tree", "txn")}
 
 
 def public_features() -> list[str]:
@@ -41,7 +43,7 @@ def document():
     command = ["cargo", "doc", "--locked", "--quiet", "--lib", "--no-deps"]
     command += [f"--features={feature}" for feature in public_features()]
     command += [f"--package={crate}" for crate in [*CRATES, INTERNAL_PACKAGE]]
-    flags = "-Z unstable-options --output-format json"
+    flags = "-Z unstable-options --output-format json --document-hidden-items"
     json_output = {"RUSTDOC": str(ROOT / ".ci" / "rustdoc-unstable"), "RUSTDOCFLAGS": flags}
     subprocess.run(command, cwd=ROOT, env={**os.environ, **json_output}, check=True)
 
@@ -191,7 +193,17 @@ class Interface:
         internal.add(internal.item(id), parent, name, frozenset())
 
     def item(self, id):
-        return self.items.get(str(id)) if id is not None else None
+        """Returns an item of this crate, unless it is hidden."""
+        item = self.items.get(str(id))
+        return None if item is None or self.is_hidden(id) else item
+
+    def is_hidden(self, id: int) -> bool:
+        path = self.paths.get(str(id), {}).get("path", [])
+        is_stable = "::".join(["", *path]) in HIDDEN_BUT_STABLE
+        return "hidden" in attributes(self.items.get(str(id), {})) and not is_stable
+
+    def has_private_fields(self, shape: dict) -> bool:
+        return shape["has_stripped_fields"] or any(map(self.is_hidden, shape["fields"]))
 
     def add_all(self, ids, parent, within):
         for item in map(self.item, ids):
@@ -201,7 +213,7 @@ class Interface:
     def add(self, item, parent, name, within):
         """Adds an item that `parent` exports as `name`; `within` holds the enclosing modules."""
         kind, inner = only(item["inner"])
-        if "hidden" in attributes(item) or item["visibility"] not in ("public", "default"):
+        if item["visibility"] not in ("public", "default"):
             return
         path = f"{parent}::{name or ''}"
         match kind:
@@ -229,6 +241,8 @@ class Interface:
                 self.lines.add(f"macro {path}")
 
     def add_use(self, use, parent, within):
+        if self.is_hidden(use["id"]):
+            return
         target = self.item(use["id"])
         path = self.paths.get(str(use["id"]), {}).get("path", [""])
         if use["is_glob"]:
@@ -257,7 +271,7 @@ class Interface:
             if kind == "tuple":
                 content = f"({', '.join(self.field(id) or '_' for id in inner)})"
             else:
-                content = "" if inner["has_stripped_fields"] else " {all fields public}"
+                content = "" if self.has_private_fields(inner) else " {all fields public}"
                 for field in filter(None, map(self.item, inner["fields"])):
                     written = type_name(field["inner"]["struct_field"])
                     self.lines.add(f"field {path}.{field['name']}: {written}")
@@ -268,8 +282,6 @@ class Interface:
         parameters, conditions = generics(enum["generics"])
         self.lines.add(f"{marks(item)}enum {path}{parameters}{conditions}")
         for variant in filter(None, map(self.item, enum["variants"])):
-            if "hidden" in attributes(variant):
-                continue
             content, shape = "", variant["inner"]["variant"]["kind"]
             if isinstance(shape, dict):
                 kind, inner = only(shape)
@@ -278,7 +290,7 @@ class Interface:
                 else:
                     fields = filter(None, map(self.item, inner["fields"]))
                     fields = [f"{f['name']}: {type_name(f['inner']['struct_field'])}" for f in fields]
-                    more = ", .." if inner["has_stripped_fields"] else ""
+                    more = ", .." if self.has_private_fields(inner) else ""
                     content = f" {{ {', '.join(fields)}{more} }}"
             self.lines.add(f"{marks(variant)}variant {path}::{variant['name']}{content}")
         self.add_impls(enum["impls"], path)
@@ -299,7 +311,7 @@ class Interface:
     def add_impls(self, ids, path):
         for item in filter(None, map(self.item, ids)):
             block = item["inner"]["impl"]
-            if "hidden" in attributes(item) or block.get("blanket_impl"):
+            if block.get("blanket_impl"):
                 continue
             if not block["trait"]:
                 self.add_all(block["items"], path, frozenset())

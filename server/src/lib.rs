@@ -1,11 +1,14 @@
 //! An embeddable ZooKeeper-compatible server.
 //!
-//! [`Server`] is a running server, and [`config`] holds its settings. With
-//! [`Config::embedded`](config::Config::embedded), each replica of a service runs one member of the
+//! A service that embeds its ensemble should start with `Replica` of the crate `quorate-recipes`. It
+//! needs only a directory and the list of replicas, and includes a client.
+//!
+//! This crate gives access to every setting. [`Server`] is a running server, and [`config`] holds its
+//! settings. [`Config::embedded`](config::Config::embedded) configures one member of an embedded
 //! ensemble. For tests and demos, [`Ensemble`] runs one or more servers in the current process.
 //!
-//! The modules [`storage`], [`tree`], [`txn`] and [`session`] are the server's internals. They keep
-//! working for existing programs, but are not supported for new ones.
+//! The undocumented modules `storage`, `tree`, `txn` and `session` are the server's internals. They
+//! keep working for existing programs, but are not supported for new ones.
 
 // Compiles and runs the examples of the README.
 #[cfg(doctest)]
@@ -33,11 +36,15 @@ mod platform;
 pub mod replica;
 mod runtime;
 mod server;
+#[doc(hidden)]
 pub mod session;
+#[doc(hidden)]
 pub mod storage;
 #[cfg(test)]
 mod test_entries;
+#[doc(hidden)]
 pub mod tree;
+#[doc(hidden)]
 pub mod txn;
 mod watches;
 
