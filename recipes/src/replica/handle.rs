@@ -16,7 +16,7 @@ use super::stop::Stop;
 /// [address](crate::ReplicaBuilder::address); see the [guide](crate::guide#embedding-the-ensemble).
 ///
 /// Clones refer to the same replica. Dropping the last one starts a shutdown, which waits for
-/// the remaining guards as [`run`](crate::ReplicaBuilder::run) does. So does a failure of the member.
+/// the remaining guards as [`run`](crate::ReplicaBuilder::run) does.
 ///
 /// # Examples
 ///
