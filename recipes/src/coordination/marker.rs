@@ -22,7 +22,7 @@ const EXITED: &str = "exited";
 
 /// The kind of a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// The process was killed or partitioned.
     Vanished,
     /// The program dropped the worker, for example in a panic or by returning from `main`.

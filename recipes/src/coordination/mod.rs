@@ -60,37 +60,17 @@
 //! # }
 //! ```
 
-mod assignments;
 mod backoff;
-mod blame;
-mod board;
 mod cluster;
-mod controls;
-mod executor;
 mod failure;
-mod handler;
-mod legacy;
 mod marker;
 mod master;
-mod member;
 mod mirror;
 mod model;
-mod monitor;
+mod observers;
 mod operator;
 mod outcome;
-mod overview;
-mod owners;
-mod plan;
-mod roster;
-mod scheduler;
-mod served_task;
-mod shutdown;
-mod standing;
-mod step;
-mod task_table;
-mod tenure;
-mod verdicts;
-mod waits;
+mod policy;
 mod worker;
 
 pub use backoff::{BackoffStage, WorkerBackoff};
@@ -98,7 +78,6 @@ pub use cluster::Cluster;
 pub use failure::{Cause, Failure};
 pub use master::Master;
 pub use model::{Task, TaskState, WorkerInfo};
-pub use overview::Overview;
-pub use owners::{Owner, Owners};
-pub use served_task::ServedTask;
-pub use worker::{Reported, Worker};
+pub use observers::overview::Overview;
+pub use observers::owners::{Owner, Owners};
+pub use worker::{Reported, ServedTask, Worker};

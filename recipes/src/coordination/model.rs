@@ -22,7 +22,7 @@ pub(super) const STOP: &str = "stop";
 
 /// A child of the cluster's znode whose children the master follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Folder {
+pub(crate) enum Folder {
     Tasks,
     Workers,
     Drained,
@@ -183,7 +183,7 @@ pub struct WorkerInfo {
 
 /// The data of a worker's znode.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct WorkerRecord {
+pub(crate) struct WorkerRecord {
     #[serde(flatten)]
     pub(super) info: WorkerInfo,
     /// The names that the worker's process has lost recently, oldest first.

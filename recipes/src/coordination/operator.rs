@@ -4,7 +4,7 @@ use quorate_proto::recipes::names;
 
 use super::cluster::Cluster;
 use super::model::{Folder, WorkerInfo};
-use super::overview::Overview;
+use super::observers::overview::Overview;
 use crate::cache::values::read_values;
 use crate::error::Error;
 use crate::internal::paths::child;

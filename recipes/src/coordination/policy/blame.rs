@@ -1,0 +1,102 @@
+//! Finds the task that crashes its workers (spec: recipes, section 3.14).
+//!
+//! A crash is blamed on the tasks that were new on the worker. After their second crash, they are
+//! retried at different times and places, until a crash is blamed on only one: the poison task.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::board::Board;
+use super::step::{Action, Step};
+use super::task_table::{Blame, Entry, MAX_DELAY, STABLE_AFTER, TaskTable, Timer, fraction};
+use crate::coordination::backoff::backoff;
+use crate::coordination::failure::{Cause, Failure};
+use crate::coordination::marker::Ending;
+use crate::coordination::model::TaskState;
+
+/// An exit is blamed only on tasks that opened this recently. It may be part of a deploy, and it
+/// interrupts the other tasks only briefly, so a backoff would soon do more harm than the exits.
+const STABLE_AFTER_EXIT: Duration = Duration::from_secs(2);
+/// The number of crashes from which a task can be poison. It returns to its worker after the first,
+/// so only the third shows that the cause is not that worker.
+const POISON_CRASHES: u32 = 3;
+/// The longest backoff of a task that is not known to be poison.
+const MAX_SEPARATION: Duration = Duration::from_secs(30);
+
+/// Returns the steps that record the crash of `worker` in the tasks that may have caused it.
+pub(crate) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -> Vec<Step> {
+    let mut blamed = board.tasks.assigned_to(worker);
+    let bystanders = u32::try_from(blamed.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    blamed.retain(|(_, entry)| is_new(entry, ending, now));
+    keep_likeliest(&mut blamed);
+    let may_be_poison = blamed.len() == 1 && bystanders > 0 && has_room(&board.tasks);
+    let separation = match ending {
+        Ending::Vanished => MAX_SEPARATION,
+        Ending::Exited => STABLE_AFTER_EXIT,
+    };
+    let step = |(name, entry): (&Arc<str>, &Entry)| {
+        let crashes = entry.crashes().saturating_add(1);
+        let (cause, delay) = match crashes {
+            ..=1 => (Cause::Crash, Duration::ZERO),
+            POISON_CRASHES.. if may_be_poison => (
+                Cause::Poison,
+                poison_backoff(entry.task.state, crashes, bystanders),
+            ),
+            _ => {
+                let longest = separation.min(backoff(crashes - 1));
+                (Cause::Crash, longest.mul_f64(fraction((name, crashes))))
+            }
+        };
+        let crash = Failure::of_crash(cause, crashes, worker, delay, board.wall_millis);
+        Step {
+            task: Arc::clone(name),
+            action: Action::Blame(crash),
+        }
+    };
+    blamed.into_iter().map(step).collect()
+}
+
+/// Returns the backoff of a poison task, whose crash has interrupted this many other tasks. A retry
+/// may interrupt as many again, so the task waits once for each of them.
+fn poison_backoff(state: TaskState, crashes: u32, bystanders: u32) -> Duration {
+    // A task that crashes before it opens serves no request between two backoffs either.
+    let factor = if state == TaskState::Opening { 2 } else { 1 };
+    MAX_DELAY.min(backoff(crashes) * bystanders * factor)
+}
+
+/// Returns whether the worker had only recently started a task when it crashed.
+fn is_new(entry: &Entry, ending: Ending, now: Instant) -> bool {
+    // A worker stores the token before it starts a blamed task, so this one was already dead.
+    if entry.crashes() > 0 && entry.task.fencing_token.is_none() {
+        return false;
+    }
+    match (entry.task.state, ending) {
+        (TaskState::Removing, _) => false,
+        (TaskState::Opening, _) => true,
+        (_, Ending::Exited) => entry.is_since_exact && now - entry.since < STABLE_AFTER_EXIT,
+        (_, Ending::Vanished) => entry.crashes() > 0 || now - entry.since < STABLE_AFTER,
+    }
+}
+
+/// Keeps the tasks that were opening, and among those the ones that were blamed before, if any.
+fn keep_likeliest(tasks: &mut Vec<(&Arc<str>, &Entry)>) {
+    // A task that has opened while another was still opening is as new as that one.
+    let opening = tasks
+        .iter()
+        .filter(|(_, it)| it.task.state == TaskState::Opening);
+    let since = opening.map(|(_, it)| it.stat.mzxid).min().unwrap_or(0);
+    let rank = |it: &Entry| (it.stat.mzxid >= since, it.crashes() > 0);
+    let top = tasks.iter().map(|(_, it)| rank(it)).max();
+    tasks.retain(|(_, it)| Some(rank(it)) == top);
+}
+
+/// Returns whether another task may be backed off as poison. A build that crashes on every worker
+/// would otherwise leave all tasks offline after the rollback.
+fn has_room(tasks: &TaskTable) -> bool {
+    let waiting = tasks.cohorts().iter().filter(|(cohort, _)| {
+        cohort.blame == Some(Blame::Poison) && cohort.timer == Some(Timer::Backoff)
+    });
+    waiting.map(|(_, names)| names.len()).sum::<usize>() < (tasks.entries().len() / 10).max(2)
+}

@@ -1,0 +1,450 @@
+//! The assignment algorithm: a pure function from workers and tasks to the master's next steps.
+//!
+//! Each task claims a place on its home, or else on its current worker. A worker grants claims up to
+//! its share, strongest first, and the remaining tasks fill the places that are left. The cost
+//! depends on the number of workers, cohorts and steps, but not on the number of tasks.
+
+mod retries;
+mod seat;
+mod shares;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use self::retries::{retry_target, safest_worker};
+use self::seat::Seat;
+use self::shares::{Demand, shares};
+use super::standing::Standing;
+use super::step::{Action, Home, MAX_STEPS, Step};
+use super::task_table::{Blame, Cohort, Cohorts, Timer};
+use crate::coordination::model::{TaskState, id_of};
+
+/// The workers, as planning sees them.
+#[derive(Debug, Default)]
+pub(crate) struct Roster {
+    /// The standing of each worker that is live or has tasks, by name.
+    pub(super) standings: BTreeMap<String, Standing>,
+    /// The capacity of each live worker, by name.
+    pub(super) capacities: BTreeMap<String, u32>,
+    /// The homes that are no longer expected to return.
+    pub(super) retired: BTreeSet<String>,
+    /// The cluster has just started, so tasks only return to the workers that had them.
+    pub(super) expects_more_workers: bool,
+}
+
+impl Roster {
+    fn standing(&self, worker: &str) -> Standing {
+        self.standings
+            .get(worker)
+            .copied()
+            .unwrap_or(Standing::Gone)
+    }
+
+    /// Returns the standing of the worker to which a cohort is assigned.
+    fn owner(&self, cohort: &Cohort) -> Option<Standing> {
+        cohort.worker.as_deref().map(|name| self.standing(name))
+    }
+
+    /// Returns whether tasks may return to their home, which receives new tasks.
+    fn may_return(&self, cohort: &Cohort, home: Standing) -> bool {
+        match self.owner(cohort) {
+            _ if cohort.pinned => true,
+            Some(Standing::Restarting | Standing::Crashed | Standing::Gone) => true,
+            Some(Standing::Healthy | Standing::Draining) => home == Standing::Healthy,
+            // No task would be recalled to replace them there, so the home would be overloaded.
+            Some(_) => false,
+            // They may just have been recalled, which only a healthy worker may cause.
+            None => home == Standing::Healthy || self.expects_more_workers,
+        }
+    }
+}
+
+/// Returns the steps to take now, at most one per task. The master plans again afterwards.
+pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<Step> {
+    let mut planner = Planner::new(roster);
+    let groups = cohorts
+        .iter()
+        .filter_map(|(cohort, names)| planner.group(cohort, names));
+    let mut groups: Vec<_> = groups.collect();
+    groups.sort_by_key(|group| (group.rank, group.cohort.state != TaskState::Open));
+    planner.grant_claims(&mut groups);
+    planner.count_loads(&groups);
+    let mut budget = Budget::new(&groups, max_moves);
+    groups.retain(|group| !matches!(group.cohort.timer, Some(Timer::Backoff | Timer::Rejected)));
+    for group in groups.iter().filter(|group| !group.is_owned) {
+        planner.place(group);
+    }
+    groups.retain(|group| group.is_owned && !group.cohort.state.is_stopping());
+    for group in groups.extract_if(.., |group| is_innocent(group.cohort)) {
+        planner.add(group.names.iter(), &Action::Acquit);
+    }
+    if !roster.expects_more_workers && !planner.seats.is_empty() {
+        groups.sort_by_key(|group| planner.urgency(group));
+        for group in &groups {
+            planner.relocate(group, &mut budget);
+        }
+    }
+    planner.steps
+}
+
+struct Planner<'a> {
+    roster: &'a Roster,
+    seats: Vec<Seat<'a>>,
+    /// The workers that receive new tasks, by id.
+    by_id: BTreeMap<&'a str, usize>,
+    steps: Vec<Step>,
+}
+
+/// A cohort in relation to the workers.
+struct Group<'a> {
+    cohort: &'a Cohort,
+    names: &'a BTreeSet<Arc<str>>,
+    /// Whether the tasks are assigned to a live worker.
+    is_owned: bool,
+    /// That worker, if it is available.
+    host: Option<usize>,
+    claim: Option<usize>,
+    rank: Rank,
+    /// The number of tasks whose claim is granted.
+    granted: usize,
+}
+
+/// The strength of a claim, strongest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// An operator has chosen the home. The claim is granted even beyond the worker's share.
+    Pinned,
+    /// The task has just opened after a failure, and its home is not healthy. It claims its current
+    /// worker, so that the home's trial is another task.
+    Recovering,
+    AtHome,
+    Returning,
+    /// The task has failed on a live worker, or is blamed repeatedly. It keeps its place at home
+    /// wherever it is retried, so neither a broken task nor a broken worker moves healthy tasks.
+    Failed,
+    /// The home is unavailable, so the task claims its current worker.
+    Guest,
+    Unclaimed,
+}
+
+/// The number of recalls that the limit on moves still allows.
+struct Budget {
+    any: usize,
+    /// Those of open tasks, which also wait for the tasks that are offline or opening.
+    open: usize,
+}
+
+impl<'a> Planner<'a> {
+    fn new(roster: &'a Roster) -> Self {
+        let mut seats = Vec::new();
+        let mut by_id = BTreeMap::new();
+        for (name, &capacity) in &roster.capacities {
+            let standing = roster.standing(name);
+            if standing.receives_new_tasks() {
+                by_id.insert(id_of(name), seats.len());
+            }
+            if standing.is_available() {
+                seats.push(Seat::new(name, capacity, standing));
+            }
+        }
+        Planner {
+            roster,
+            seats,
+            by_id,
+            steps: Vec::new(),
+        }
+    }
+
+    /// Relates a cohort to the workers; `None` if the plan leaves it with an unavailable one.
+    fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
+        let owner = self.roster.owner(cohort);
+        let worker = cohort
+            .worker
+            .as_deref()
+            .filter(|_| !cohort.state.is_stopping());
+        let host = worker.and_then(|name| Seat::find(&self.seats, name));
+        let (claim, rank) = self.claim(cohort, worker, host);
+        let awaits_restart =
+            owner == Some(Standing::Restarting) && worker.is_some() && claim.is_none();
+        if awaits_restart || owner == Some(Standing::Duplicate) {
+            return None;
+        }
+        Some(Group {
+            cohort,
+            names,
+            is_owned: owner.is_some_and(Standing::is_live),
+            host,
+            claim,
+            rank,
+            granted: 0,
+        })
+    }
+
+    /// Returns the worker on which a cohort claims its places, and the strength of that claim.
+    fn claim(
+        &self,
+        cohort: &Cohort,
+        worker: Option<&str>,
+        host: Option<usize>,
+    ) -> (Option<usize>, Rank) {
+        if cohort.state == TaskState::Removing {
+            return (None, Rank::Unclaimed);
+        }
+        // Several workers may share an id.
+        let with_id = |id: &str| {
+            let own = host.filter(|host| id_of(self.seats[*host].name) == id);
+            own.or_else(|| self.by_id.get(id).copied())
+        };
+        let home = cohort.home.as_deref().and_then(with_id);
+        let current = worker.map(id_of).and_then(with_id);
+        let failed_on = cohort.failed_on.as_deref();
+        let has_failed = failed_on.is_some_and(|name| self.roster.standing(name).is_live());
+        let has_healthy_home = home.is_some_and(|at| self.seats[at].is_healthy());
+        if has_failed && cohort.state == TaskState::Open && !has_healthy_home {
+            return (current, Rank::Recovering);
+        }
+        if has_failed || is_blamed_repeatedly(cohort) {
+            return (home, Rank::Failed);
+        }
+        // Tasks that may not return remain guests, so they keep their homes and pins.
+        let home = home
+            .filter(|at| home == host || self.roster.may_return(cohort, self.seats[*at].standing));
+        match (home, current) {
+            (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
+            (Some(_), _) if home == host => (home, Rank::AtHome),
+            (Some(_), _) => (home, Rank::Returning),
+            (None, Some(_)) => (current, Rank::Guest),
+            (None, None) => (None, Rank::Unclaimed),
+        }
+    }
+
+    /// Gives out the places to groups that are sorted by rank.
+    fn grant_claims(&mut self, groups: &mut [Group<'_>]) {
+        if !self.roster.expects_more_workers {
+            let shares = self.shares(groups);
+            for (seat, share) in self.seats.iter_mut().zip(shares) {
+                seat.room = share;
+            }
+        }
+        for group in groups {
+            let wanted = group.names.len();
+            let granted = self.reserve(group.claim, wanted);
+            let is_pinned = group.cohort.pinned && group.rank < Rank::Guest;
+            let is_exempt = is_pinned || !group.needs_place() || is_blamed_repeatedly(group.cohort);
+            group.granted = if is_exempt { wanted } else { granted };
+        }
+    }
+
+    /// Returns the balanced shares that grant the strongest claims, and so move the fewest tasks.
+    fn shares(&self, groups: &[Group<'_>]) -> Vec<usize> {
+        let mut claims = vec![Vec::new(); self.seats.len()];
+        for group in groups {
+            if let Some(worker) = group.claim {
+                claims[worker].push(group);
+            }
+        }
+        let next_claim = |worker: usize, share| {
+            let mut claimed = 0;
+            let next = claims[worker].iter().find(|group| {
+                claimed += group.names.len();
+                claimed > share
+            });
+            next.map_or(Rank::Unclaimed, |group| group.rank)
+        };
+        let claimed = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
+        let is_unclaimed = |it: &Group<'_>| it.claim.is_none() && it.needs_place();
+        let has_crashed = |it: &Group<'_>| self.roster.owner(it.cohort) == Some(Standing::Crashed);
+        let demand = Demand {
+            claimed: claims.iter().map(claimed).collect(),
+            unclaimed: count(groups, is_unclaimed),
+            crashed: count(groups, |it| is_unclaimed(it) && has_crashed(it)),
+        };
+        shares(&self.seats, &demand, next_claim)
+    }
+
+    fn count_loads(&mut self, groups: &[Group<'_>]) {
+        for group in groups {
+            let is_opening = group.cohort.state == TaskState::Opening;
+            if let Some(host) = group.host {
+                self.seats[host].add(
+                    group.names.len(),
+                    is_opening && is_blamed_repeatedly(group.cohort),
+                );
+            }
+        }
+        let tasks = count(groups, |_| true) as u64;
+        let capacity: u64 = self.seats.iter().map(|it| u64::from(it.capacity)).sum();
+        for seat in &mut self.seats {
+            let fair_share = (tasks * u64::from(seat.capacity)).div_ceil(capacity);
+            seat.is_overloaded = seat.tasks as u64 > 2 * fair_share;
+        }
+    }
+
+    /// Takes up to `wanted` places of a worker, and returns their number.
+    fn reserve(&mut self, worker: Option<usize>, wanted: usize) -> usize {
+        worker.map_or(0, |worker| {
+            let taken = wanted.min(self.seats[worker].room);
+            self.seats[worker].room -= taken;
+            taken
+        })
+    }
+
+    /// Assigns tasks that have no live worker.
+    fn place(&mut self, group: &Group<'_>) {
+        let names = group.names.iter().take(MAX_STEPS - self.steps.len());
+        for (at, name) in names.enumerate() {
+            let (target, home) = match group.rank {
+                _ if group.cohort.state == TaskState::Removing => (None, Home::Keep),
+                _ if is_blamed_repeatedly(group.cohort) => {
+                    (safest_worker(&self.seats, group.cohort), Home::Keep)
+                }
+                Rank::Failed => (retry_target(&self.seats, name, group.cohort), Home::Keep),
+                _ if at < group.granted => (group.claim, Home::Keep),
+                _ if self.roster.expects_more_workers => (None, Home::Keep),
+                _ => (self.reserve_anywhere(), group.home_of_surplus()),
+            };
+            let action = match target {
+                Some(worker) => {
+                    self.seats[worker].add(1, is_blamed_repeatedly(group.cohort));
+                    Action::Assign(self.seats[worker].name.to_owned(), home)
+                }
+                None if group.cohort.worker.is_some() => Action::Free,
+                None => return,
+            };
+            self.steps.push(Step {
+                task: Arc::clone(name),
+                action,
+            });
+        }
+    }
+
+    /// Takes a place of the worker that has the most left.
+    fn reserve_anywhere(&mut self) -> Option<usize> {
+        let worker = (0..self.seats.len()).min_by_key(|at| Reverse(self.seats[*at].room));
+        self.reserve(worker, 1);
+        worker
+    }
+
+    /// Returns the order of recalls. Drains and requested moves come first. The busiest worker
+    /// follows, so that a limit on moves does not make it gain tasks before it has lost any.
+    fn urgency(&self, group: &Group<'_>) -> Option<Reverse<u64>> {
+        let host = group.host.filter(|_| group.rank != Rank::Pinned)?;
+        Some(Reverse(self.seats[host].load()))
+    }
+
+    /// Recalls the tasks that belong on another worker, and settles those that stay for good.
+    fn relocate(&mut self, group: &Group<'_>, budget: &mut Budget) {
+        let Group {
+            cohort,
+            names,
+            host,
+            ..
+        } = *group;
+        let is_open = cohort.state == TaskState::Open;
+        let is_retried = group.rank == Rank::Failed && host.is_some();
+        if is_retried && !is_open {
+            return;
+        }
+        // A failed task does not count towards its worker's share until it has settled there.
+        let is_overloaded = host.is_some_and(|at| self.seats[at].is_overloaded);
+        let has_recovered = cohort.failed_on.is_some() && (cohort.timer.is_none() || is_overloaded);
+        let is_homeless = cohort
+            .home
+            .as_ref()
+            .is_some_and(|id| self.roster.retired.contains(id));
+        if host.is_none() || (group.claim != host && !is_retried) {
+            let allowed = budget.take(group.granted, is_open);
+            self.add(
+                names.iter().rev().take(allowed),
+                &Action::Recall(Home::Keep),
+            );
+        } else if is_open && has_recovered && cohort.pinned {
+            // The task keeps its pin, and returns once its home has recovered too.
+            self.add(names.iter().rev().take(group.granted), &Action::Acquit);
+        } else if is_open && (has_recovered || is_homeless) {
+            self.add(names.iter().rev().take(group.granted), &Action::Rehome);
+        }
+        let surplus = names.len() - group.granted;
+        match self.reserve(host, surplus) {
+            0 => {
+                let allowed = budget.take(surplus, is_open);
+                self.add(
+                    names.iter().take(allowed),
+                    &Action::Recall(group.home_of_surplus()),
+                );
+            }
+            staying => self.add(names.iter().take(staying), &Action::Rehome),
+        }
+    }
+
+    fn add<'n>(&mut self, names: impl Iterator<Item = &'n Arc<str>>, action: &Action) {
+        let steps = names.take(MAX_STEPS - self.steps.len()).map(|name| Step {
+            task: Arc::clone(name),
+            action: action.clone(),
+        });
+        self.steps.extend(steps);
+    }
+}
+
+impl Group<'_> {
+    fn needs_place(&self) -> bool {
+        self.cohort.state != TaskState::Removing
+            && (self.rank != Rank::Failed || self.claim.is_some())
+    }
+
+    /// A task loses its home only if that worker is available and has no place for it.
+    fn home_of_surplus(&self) -> Home {
+        if self.rank < Rank::Guest {
+            Home::Replace
+        } else {
+            Home::Keep
+        }
+    }
+}
+
+impl Budget {
+    /// Failed and unassignable tasks do not count, or a few broken ones would block all moves.
+    fn new(groups: &[Group<'_>], max_moves: usize) -> Self {
+        let is_moving = |group: &Group<'_>| match group.cohort.state {
+            _ if group.cohort.failed_on.is_some() || is_blamed_repeatedly(group.cohort) => false,
+            _ if !group.is_owned => group.cohort.timer != Some(Timer::Rejected),
+            state => matches!(state, TaskState::Opening | TaskState::Closing),
+        };
+        let closing = count(groups, |it| {
+            is_moving(it) && it.cohort.state == TaskState::Closing
+        });
+        Budget {
+            any: max_moves.saturating_sub(closing),
+            open: max_moves.saturating_sub(count(groups, is_moving)),
+        }
+    }
+
+    /// Takes up to `wanted` recalls, and returns their number.
+    fn take(&mut self, wanted: usize, is_open: bool) -> usize {
+        let mut taken = wanted.min(self.any);
+        if is_open {
+            taken = taken.min(self.open);
+            self.open -= taken;
+        }
+        self.any -= taken;
+        taken
+    }
+}
+
+fn is_blamed_repeatedly(cohort: &Cohort) -> bool {
+    cohort.blame >= Some(Blame::Repeated)
+}
+
+/// Returns whether the tasks are blamed for a crash, but have stayed open for long enough.
+fn is_innocent(cohort: &Cohort) -> bool {
+    cohort.blame.is_some() && cohort.state == TaskState::Open && cohort.timer.is_none()
+}
+
+/// Returns the number of tasks in the matching groups.
+fn count<'a>(groups: &[Group<'a>], matches: impl Fn(&Group<'a>) -> bool) -> usize {
+    let matching = groups.iter().filter(|group| matches(group));
+    matching.map(|group| group.names.len()).sum()
+}

@@ -1,0 +1,49 @@
+//! An available worker during one plan.
+
+use crate::coordination::policy::standing::Standing;
+
+/// An available worker. The planner keeps them sorted by name, and refers to them by index.
+pub(super) struct Seat<'a> {
+    pub(super) name: &'a str,
+    pub(super) capacity: u32,
+    pub(super) standing: Standing,
+    /// The number of places that the worker has left.
+    pub(super) room: usize,
+    /// The number of tasks that its crash would take out of service.
+    pub(super) tasks: usize,
+    /// Whether it started the plan with more than twice its fair share.
+    pub(super) is_overloaded: bool,
+    pub(super) is_opening_blamed_task: bool,
+}
+
+impl<'a> Seat<'a> {
+    pub(super) fn new(name: &'a str, capacity: u32, standing: Standing) -> Self {
+        Seat {
+            name,
+            capacity,
+            standing,
+            room: usize::MAX,
+            tasks: 0,
+            is_overloaded: false,
+            is_opening_blamed_task: false,
+        }
+    }
+
+    pub(super) fn find(seats: &[Self], name: &str) -> Option<usize> {
+        seats.binary_search_by(|seat| seat.name.cmp(name)).ok()
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.standing == Standing::Healthy
+    }
+
+    /// Returns the number of tasks per unit of capacity, with 32 fractional bits.
+    pub(super) fn load(&self) -> u64 {
+        ((self.tasks as u64) << 32) / u64::from(self.capacity)
+    }
+
+    pub(super) fn add(&mut self, tasks: usize, is_opening_blamed_task: bool) {
+        self.tasks += tasks;
+        self.is_opening_blamed_task |= is_opening_blamed_task;
+    }
+}

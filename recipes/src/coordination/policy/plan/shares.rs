@@ -1,0 +1,129 @@
+//! How many tasks each worker should have.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::mem;
+
+use super::seat::Seat;
+use crate::coordination::policy::standing::Standing;
+
+/// The tasks that need a place.
+pub(super) struct Demand {
+    /// The number of tasks that claim each worker.
+    pub(super) claimed: Vec<usize>,
+    pub(super) unclaimed: usize,
+    /// The number of unclaimed tasks whose worker has crashed.
+    pub(super) crashed: usize,
+}
+
+/// Returns the share of each worker, with ties broken as in [`divide`].
+///
+/// A worker that is not healthy keeps the tasks that claim it, and gains what its standing allows.
+/// The healthy workers divide the rest.
+pub(super) fn shares<C: Ord>(
+    seats: &[Seat<'_>],
+    demand: &Demand,
+    cost: impl Fn(usize, usize) -> C,
+) -> Vec<usize> {
+    let divide_among = |total, is_included: fn(&Seat<'_>) -> bool| {
+        let capacities = seats
+            .iter()
+            .map(|it| if is_included(it) { it.capacity } else { 0 });
+        divide(total, &Vec::from_iter(capacities), &cost)
+    };
+    let total = demand.claimed.iter().sum::<usize>() + demand.unclaimed;
+    let balanced = divide_among(total, |seat| seat.standing != Standing::BackedOff);
+    if seats.iter().all(Seat::is_healthy) {
+        return balanced;
+    }
+    let quotas = quotas(seats, demand, &balanced);
+    let rest = total - quotas.iter().sum::<usize>();
+    let rest = if seats.iter().any(Seat::is_healthy) {
+        divide_among(rest, |seat| seat.standing == Standing::Healthy)
+    } else if seats.iter().any(|seat| seat.standing.receives_new_tasks()) {
+        divide_among(rest, |seat| seat.standing.receives_new_tasks())
+    } else {
+        // A restricted worker is better than none.
+        divide_among(rest, |_| true)
+    };
+    quotas.iter().zip(rest).map(|(a, b)| a + b).collect()
+}
+
+/// Returns the shares of the workers that are not healthy, and zero for the others.
+fn quotas(seats: &[Seat<'_>], demand: &Demand, balanced: &[usize]) -> Vec<usize> {
+    let mut quotas = demand.claimed.clone();
+    let mut movable = demand.unclaimed;
+    for at in (0..seats.len()).filter(|at| seats[*at].is_healthy()) {
+        movable += mem::take(&mut quotas[at]);
+    }
+    let mut spare = spare_tasks(seats, demand);
+    // Trials come first, or a starting worker would take the task that was recalled for one.
+    for (at, seat) in seats.iter().enumerate() {
+        if let Standing::Probation { limit } = seat.standing {
+            let gained = movable.min(limit.min(balanced[at]).saturating_sub(quotas[at]));
+            quotas[at] += gained;
+            movable -= gained;
+            spare = spare.saturating_sub(gained);
+        }
+    }
+    for (at, seat) in seats.iter().enumerate() {
+        if matches!(seat.standing, Standing::Starting | Standing::StandIn) {
+            let gained = spare.min(balanced[at].saturating_sub(quotas[at]));
+            quotas[at] += gained;
+            spare -= gained;
+        }
+    }
+    quotas
+}
+
+/// Returns how many of the unclaimed tasks may go to starting workers and stand-ins.
+fn spare_tasks(seats: &[Seat<'_>], demand: &Demand) -> usize {
+    let healthy = seats
+        .iter()
+        .zip(&demand.claimed)
+        .filter(|(seat, _)| seat.is_healthy());
+    let healthy = healthy.map(|(seat, tasks)| (*tasks as f64, f64::from(seat.capacity)));
+    let level = healthy
+        .clone()
+        .map(|(tasks, capacity)| tasks / capacity)
+        .fold(0.0, f64::max);
+    // The tasks that level the healthy workers may have been recalled for that purpose.
+    let leveling: f64 = healthy
+        .map(|(tasks, capacity)| level * capacity - tasks)
+        .sum();
+    let mut withheld = leveling.round() as usize;
+    if seats.iter().any(|seat| seat.standing == Standing::Starting) {
+        withheld = withheld.max(demand.crashed);
+    }
+    demand.unclaimed.saturating_sub(withheld)
+}
+
+/// Divides `total` tasks in proportion to `capacities`, so that no worker is more loaded
+/// than another would be with one more task.
+///
+/// A tie goes to the lowest `cost(worker, share)`: the cost of giving a worker one task more than
+/// `share`.
+fn divide<C: Ord>(
+    total: usize,
+    capacities: &[u32],
+    cost: impl Fn(usize, usize) -> C,
+) -> Vec<usize> {
+    let sum: u128 = capacities.iter().copied().map(u128::from).sum();
+    let rounded_down = |&capacity| (total as u128 * u128::from(capacity) / sum.max(1)) as usize;
+    let mut shares: Vec<_> = capacities.iter().map(rounded_down).collect();
+    let bid = |worker: usize, share: usize| {
+        // 64 fractional bits order all fractions with 32-bit denominators exactly.
+        let load = ((share as u128 + 1) << 64) / u128::from(capacities[worker]);
+        Reverse((load, cost(worker, share), worker))
+    };
+    let bidders = (0..shares.len()).filter(|at| capacities[*at] > 0);
+    let mut bids: BinaryHeap<_> = bidders.map(|at| bid(at, shares[at])).collect();
+    for _ in shares.iter().sum()..total {
+        let Some(Reverse((_, _, worker))) = bids.pop() else {
+            break;
+        };
+        shares[worker] += 1;
+        bids.push(bid(worker, shares[worker]));
+    }
+    shares
+}

@@ -1,0 +1,203 @@
+//! A task while it is assigned to a worker.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
+
+use crate::coordination::model::name_of;
+use crate::error::LostReason;
+use crate::fencing::{FencedTransaction, FencingToken};
+use crate::guard::Guard;
+use crate::internal::grants::hold::HoldState;
+
+pub(super) const USER_PANICKED: &str = "the last user of the task panicked";
+
+/// The served tasks by name.
+pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
+
+/// A task that a worker serves. The master assigns it to another worker only after all clones have
+/// been dropped, or after the worker's session has expired.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn serve() {}
+/// # async fn flush() {}
+/// # async fn demo(task: quorate_recipes::coordination::ServedTask) {
+/// task.ready();
+/// tokio::select! {
+///     () = serve() => {}
+///     () = task.revoked() => flush().await,
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "a recalled task moves once all its clones are dropped"]
+pub struct ServedTask {
+    pub(super) grant: Arc<Grant>,
+    /// Becomes `true` when the master revokes the assignment. The worker releases the task when
+    /// the last receiver is dropped.
+    pub(super) recalled: watch::Receiver<bool>,
+    /// Whether this is one of the application's [`Clones`].
+    pub(super) is_counted: bool,
+}
+
+/// What the clones of a [`ServedTask`] share.
+#[derive(Debug)]
+pub(super) struct Grant {
+    /// The guard of the worker's znode.
+    pub(super) worker: Arc<Guard>,
+    /// The znode that exists while the task is assigned to this worker.
+    pub(super) assignment: String,
+    pub(super) epoch: u64,
+    pub(super) token: FencingToken,
+    pub(super) ready: Notify,
+    /// Has no permits, and is closed when the handler ends.
+    pub(super) running: Semaphore,
+    pub(super) clones: Clones,
+}
+
+impl ServedTask {
+    /// Returns the name of the task.
+    pub fn name(&self) -> &str {
+        name_of(&self.grant.assignment)
+    }
+
+    /// Declares that the [handler](super::Worker::start) can accept requests. The worker then marks
+    /// the task as [open](crate::coordination::TaskState::Open) in the background. Further calls do nothing.
+    pub fn ready(&self) {
+        self.grant.ready.notify_one();
+    }
+
+    /// Returns the epoch of the assignment, which increases each time the task is assigned. Other
+    /// clients see it as [`Task::epoch`](crate::coordination::Task::epoch). To fence a store, use the
+    /// [token](ServedTask::fencing_token), as with other guards. The two are not comparable.
+    pub fn epoch(&self) -> u64 {
+        self.grant.epoch
+    }
+
+    /// Waits until the worker must stop serving the task. Returns [`LostReason::Recalled`] if the
+    /// master recalled it, and otherwise the reason why the worker lost its membership.
+    ///
+    /// A recalled task stays with this worker until all clones of this value are dropped, so work
+    /// in progress can finish. The future does not borrow `self`, and counts as a clone until it
+    /// resolves or is dropped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. It can be called any number of times.
+    #[deprecated(
+        note = "it also resolves on a recall; use `revoked` in a handler, and `ended` in work that it spawns"
+    )]
+    pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
+        let worker = self.grant.worker.lost();
+        let recalled = self.revoked();
+        async move {
+            tokio::select! {
+                biased;
+                reason = worker => reason,
+                () = recalled => LostReason::Recalled,
+            }
+        }
+    }
+
+    /// Waits until the task's handler has returned or is cancelled, as when the worker loses its
+    /// session. Work that the handler has spawned must then stop, and drop its clones of the task.
+    ///
+    /// A recall does not resolve this, so it never interrupts a flush. The future does not borrow
+    /// `self`, and is cancel safe.
+    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        let grant = Arc::clone(&self.grant);
+        async move {
+            tokio::select! {
+                biased;
+                _ = grant.worker.lost() => {}
+                _ = grant.running.acquire() => {}
+            }
+        }
+    }
+
+    /// Waits until the task is recalled, by the master or by a [shutdown](super::Worker::shutdown).
+    /// The worker still owns the task, so the handler can flush it before returning.
+    ///
+    /// The future does not borrow `self`, counts as a clone until it resolves or is dropped, and
+    /// never resolves if the worker loses the task first.
+    pub fn revoked(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut recalled = self.recalled.clone();
+        async move {
+            if recalled.wait_for(|recalled| *recalled).await.is_err() {
+                pending::<()>().await;
+            }
+        }
+    }
+
+    /// Returns the fencing token of the assignment, which increases each time the task is assigned.
+    /// It also exceeds the [membership tokens](super::Worker::guard) of all workers that have served
+    /// the task. Routers see it as [`Owner::fencing_token`](crate::coordination::Owner::fencing_token).
+    ///
+    /// Tokens and [epochs](ServedTask::epoch) are separate sequences: give a store only one of them.
+    pub fn fencing_token(&self) -> FencingToken {
+        self.grant.token
+    }
+
+    /// Returns the path of the cluster.
+    pub fn path(&self) -> &str {
+        self.grant.worker.path()
+    }
+
+    /// Returns the path of the worker's znode.
+    pub fn node(&self) -> &str {
+        self.grant.worker.node()
+    }
+
+    /// Returns a channel that tracks the state of the worker's membership. It does not report a
+    /// recall.
+    pub fn watch_state(&self) -> watch::Receiver<HoldState> {
+        self.grant.worker.watch_state()
+    }
+
+    /// Returns whether the task accepts new work: the state of the worker's membership, or
+    /// [`LostReason::Recalled`] once [`revoked`](ServedTask::revoked) resolves. A recalled task can
+    /// still be flushed.
+    pub fn state(&self) -> HoldState {
+        match self.grant.worker.state() {
+            HoldState::Lost(reason) => HoldState::Lost(reason),
+            _ if *self.recalled.borrow() => HoldState::Lost(LostReason::Recalled),
+            state => state,
+        }
+    }
+
+    /// Returns the deadline until which no other worker can serve the task, even without further
+    /// contact with a server; see [`Guard::valid_until`].
+    pub fn valid_until(&self) -> Option<Instant> {
+        self.grant.worker.valid_until()
+    }
+
+    /// Returns the znodes that exist only while the task is assigned to this worker. A transaction
+    /// that checks both, even one of another session, is fenced like
+    /// [`transaction`](ServedTask::transaction).
+    pub fn fences(&self) -> [&str; 2] {
+        [self.grant.worker.node(), &self.grant.assignment]
+    }
+
+    /// Starts a transaction that the servers reject once the task is reassigned; see
+    /// [`Guard::transaction`].
+    pub fn transaction(&self) -> FencedTransaction {
+        self.grant
+            .worker
+            .transaction()
+            .fence(&self.grant.assignment)
+    }
+}
+
+/// The clones of a task that the application has, apart from those in the worker's maps.
+#[derive(Debug, Default)]
+pub(super) struct Clones {
+    pub(super) count: AtomicUsize,
+    /// Notified if a panic drops the last one.
+    pub(super) panicked: Notify,
+}
