@@ -4,8 +4,8 @@
 //! its share, strongest first, and the remaining tasks fill the places that are left. The cost
 //! depends on the number of workers, cohorts and steps, but not on the number of tasks.
 
+mod available_worker;
 mod retries;
-mod seat;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -14,8 +14,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use self::available_worker::AvailableWorker;
 use self::retries::{retry_target, safest_worker};
-use self::seat::Seat;
 use self::shares::{Demand, shares};
 use super::standing::Standing;
 use super::step::{Action, Home, MAX_STEPS, Step};
@@ -81,7 +81,7 @@ pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
     for group in groups.extract_if(.., |group| is_innocent(group.cohort)) {
         planner.add(group.names.iter(), &Action::Acquit);
     }
-    if !roster.expects_more_workers && !planner.seats.is_empty() {
+    if !roster.expects_more_workers && !planner.workers.is_empty() {
         groups.sort_by_key(|group| planner.urgency(group));
         for group in &groups {
             planner.relocate(group, &mut budget);
@@ -92,7 +92,7 @@ pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
 
 struct Planner<'a> {
     roster: &'a Roster,
-    seats: Vec<Seat<'a>>,
+    workers: Vec<AvailableWorker<'a>>,
     /// The workers that receive new tasks, by id.
     by_id: BTreeMap<&'a str, usize>,
     steps: Vec<Step>,
@@ -139,20 +139,20 @@ struct Budget {
 
 impl<'a> Planner<'a> {
     fn new(roster: &'a Roster) -> Self {
-        let mut seats = Vec::new();
+        let mut workers = Vec::new();
         let mut by_id = BTreeMap::new();
         for (name, &capacity) in &roster.capacities {
             let standing = roster.standing(name);
             if standing.receives_new_tasks() {
-                by_id.insert(id_of(name), seats.len());
+                by_id.insert(id_of(name), workers.len());
             }
             if standing.is_available() {
-                seats.push(Seat::new(name, capacity, standing));
+                workers.push(AvailableWorker::new(name, capacity, standing));
             }
         }
         Planner {
             roster,
-            seats,
+            workers,
             by_id,
             steps: Vec::new(),
         }
@@ -165,7 +165,7 @@ impl<'a> Planner<'a> {
             .worker
             .as_deref()
             .filter(|_| !cohort.state.is_stopping());
-        let host = worker.and_then(|name| Seat::find(&self.seats, name));
+        let host = worker.and_then(|name| AvailableWorker::find(&self.workers, name));
         let (claim, rank) = self.claim(cohort, worker, host);
         let awaits_restart =
             owner == Some(Standing::Restarting) && worker.is_some() && claim.is_none();
@@ -195,14 +195,14 @@ impl<'a> Planner<'a> {
         }
         // Several workers may share an id.
         let with_id = |id: &str| {
-            let own = host.filter(|host| id_of(self.seats[*host].name) == id);
+            let own = host.filter(|host| id_of(self.workers[*host].name) == id);
             own.or_else(|| self.by_id.get(id).copied())
         };
         let home = cohort.home.as_deref().and_then(with_id);
         let current = worker.map(id_of).and_then(with_id);
         let failed_on = cohort.failed_on.as_deref();
         let has_failed = failed_on.is_some_and(|name| self.roster.standing(name).is_live());
-        let has_healthy_home = home.is_some_and(|at| self.seats[at].is_healthy());
+        let has_healthy_home = home.is_some_and(|at| self.workers[at].is_healthy());
         if has_failed && cohort.state == TaskState::Open && !has_healthy_home {
             return (current, Rank::Recovering);
         }
@@ -210,8 +210,9 @@ impl<'a> Planner<'a> {
             return (home, Rank::Failed);
         }
         // Tasks that may not return remain guests, so they keep their homes and pins.
-        let home = home
-            .filter(|at| home == host || self.roster.may_return(cohort, self.seats[*at].standing));
+        let home = home.filter(|at| {
+            home == host || self.roster.may_return(cohort, self.workers[*at].standing)
+        });
         match (home, current) {
             (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
             (Some(_), _) if home == host => (home, Rank::AtHome),
@@ -225,8 +226,8 @@ impl<'a> Planner<'a> {
     fn grant_claims(&mut self, groups: &mut [Group<'_>]) {
         if !self.roster.expects_more_workers {
             let shares = self.shares(groups);
-            for (seat, share) in self.seats.iter_mut().zip(shares) {
-                seat.room = share;
+            for (worker, share) in self.workers.iter_mut().zip(shares) {
+                worker.room = share;
             }
         }
         for group in groups {
@@ -240,7 +241,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the balanced shares that grant the strongest claims, and so move the fewest tasks.
     fn shares(&self, groups: &[Group<'_>]) -> Vec<usize> {
-        let mut claims = vec![Vec::new(); self.seats.len()];
+        let mut claims = vec![Vec::new(); self.workers.len()];
         for group in groups {
             if let Some(worker) = group.claim {
                 claims[worker].push(group);
@@ -262,32 +263,32 @@ impl<'a> Planner<'a> {
             unclaimed: count(groups, is_unclaimed),
             crashed: count(groups, |it| is_unclaimed(it) && has_crashed(it)),
         };
-        shares(&self.seats, &demand, next_claim)
+        shares(&self.workers, &demand, next_claim)
     }
 
     fn count_loads(&mut self, groups: &[Group<'_>]) {
         for group in groups {
             let is_opening = group.cohort.state == TaskState::Opening;
             if let Some(host) = group.host {
-                self.seats[host].add(
+                self.workers[host].add(
                     group.names.len(),
                     is_opening && is_blamed_repeatedly(group.cohort),
                 );
             }
         }
         let tasks = count(groups, |_| true) as u64;
-        let capacity: u64 = self.seats.iter().map(|it| u64::from(it.capacity)).sum();
-        for seat in &mut self.seats {
-            let fair_share = (tasks * u64::from(seat.capacity)).div_ceil(capacity);
-            seat.is_overloaded = seat.tasks as u64 > 2 * fair_share;
+        let capacity: u64 = self.workers.iter().map(|it| u64::from(it.capacity)).sum();
+        for worker in &mut self.workers {
+            let fair_share = (tasks * u64::from(worker.capacity)).div_ceil(capacity);
+            worker.is_overloaded = worker.tasks as u64 > 2 * fair_share;
         }
     }
 
     /// Takes up to `wanted` places of a worker, and returns their number.
     fn reserve(&mut self, worker: Option<usize>, wanted: usize) -> usize {
         worker.map_or(0, |worker| {
-            let taken = wanted.min(self.seats[worker].room);
-            self.seats[worker].room -= taken;
+            let taken = wanted.min(self.workers[worker].room);
+            self.workers[worker].room -= taken;
             taken
         })
     }
@@ -299,17 +300,17 @@ impl<'a> Planner<'a> {
             let (target, home) = match group.rank {
                 _ if group.cohort.state == TaskState::Removing => (None, Home::Keep),
                 _ if is_blamed_repeatedly(group.cohort) => {
-                    (safest_worker(&self.seats, group.cohort), Home::Keep)
+                    (safest_worker(&self.workers, group.cohort), Home::Keep)
                 }
-                Rank::Failed => (retry_target(&self.seats, name, group.cohort), Home::Keep),
+                Rank::Failed => (retry_target(&self.workers, name, group.cohort), Home::Keep),
                 _ if at < group.granted => (group.claim, Home::Keep),
                 _ if self.roster.expects_more_workers => (None, Home::Keep),
                 _ => (self.reserve_anywhere(), group.home_of_surplus()),
             };
             let action = match target {
                 Some(worker) => {
-                    self.seats[worker].add(1, is_blamed_repeatedly(group.cohort));
-                    Action::Assign(self.seats[worker].name.to_owned(), home)
+                    self.workers[worker].add(1, is_blamed_repeatedly(group.cohort));
+                    Action::Assign(self.workers[worker].name.to_owned(), home)
                 }
                 None if group.cohort.worker.is_some() => Action::Free,
                 None => return,
@@ -323,7 +324,7 @@ impl<'a> Planner<'a> {
 
     /// Takes a place of the worker that has the most left.
     fn reserve_anywhere(&mut self) -> Option<usize> {
-        let worker = (0..self.seats.len()).min_by_key(|at| Reverse(self.seats[*at].room));
+        let worker = (0..self.workers.len()).min_by_key(|at| Reverse(self.workers[*at].room));
         self.reserve(worker, 1);
         worker
     }
@@ -332,7 +333,7 @@ impl<'a> Planner<'a> {
     /// follows, so that a limit on moves does not make it gain tasks before it has lost any.
     fn urgency(&self, group: &Group<'_>) -> Option<Reverse<u64>> {
         let host = group.host.filter(|_| group.rank != Rank::Pinned)?;
-        Some(Reverse(self.seats[host].load()))
+        Some(Reverse(self.workers[host].load()))
     }
 
     /// Recalls the tasks that belong on another worker, and settles those that stay for good.
@@ -349,7 +350,7 @@ impl<'a> Planner<'a> {
             return;
         }
         // A failed task does not count towards its worker's share until it has settled there.
-        let is_overloaded = host.is_some_and(|at| self.seats[at].is_overloaded);
+        let is_overloaded = host.is_some_and(|at| self.workers[at].is_overloaded);
         let has_recovered = cohort.failed_on.is_some() && (cohort.timer.is_none() || is_overloaded);
         let is_homeless = cohort
             .home

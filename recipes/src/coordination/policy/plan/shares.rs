@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem;
 
-use super::seat::Seat;
+use super::available_worker::AvailableWorker;
 use crate::coordination::policy::standing::Standing;
 
 /// The tasks that need a place.
@@ -21,27 +21,30 @@ pub(super) struct Demand {
 /// A worker that is not healthy keeps the tasks that claim it, and gains what its standing allows.
 /// The healthy workers divide the rest.
 pub(super) fn shares<C: Ord>(
-    seats: &[Seat<'_>],
+    workers: &[AvailableWorker<'_>],
     demand: &Demand,
     cost: impl Fn(usize, usize) -> C,
 ) -> Vec<usize> {
-    let divide_among = |total, is_included: fn(&Seat<'_>) -> bool| {
-        let capacities = seats
+    let divide_among = |total, is_included: fn(&AvailableWorker<'_>) -> bool| {
+        let capacities = workers
             .iter()
             .map(|it| if is_included(it) { it.capacity } else { 0 });
         divide(total, &Vec::from_iter(capacities), &cost)
     };
     let total = demand.claimed.iter().sum::<usize>() + demand.unclaimed;
-    let balanced = divide_among(total, |seat| seat.standing != Standing::BackedOff);
-    if seats.iter().all(Seat::is_healthy) {
+    let balanced = divide_among(total, |worker| worker.standing != Standing::BackedOff);
+    if workers.iter().all(AvailableWorker::is_healthy) {
         return balanced;
     }
-    let quotas = quotas(seats, demand, &balanced);
+    let quotas = quotas(workers, demand, &balanced);
     let rest = total - quotas.iter().sum::<usize>();
-    let rest = if seats.iter().any(Seat::is_healthy) {
-        divide_among(rest, |seat| seat.standing == Standing::Healthy)
-    } else if seats.iter().any(|seat| seat.standing.receives_new_tasks()) {
-        divide_among(rest, |seat| seat.standing.receives_new_tasks())
+    let rest = if workers.iter().any(AvailableWorker::is_healthy) {
+        divide_among(rest, |worker| worker.standing == Standing::Healthy)
+    } else if workers
+        .iter()
+        .any(|worker| worker.standing.receives_new_tasks())
+    {
+        divide_among(rest, |worker| worker.standing.receives_new_tasks())
     } else {
         // A restricted worker is better than none.
         divide_among(rest, |_| true)
@@ -50,24 +53,24 @@ pub(super) fn shares<C: Ord>(
 }
 
 /// Returns the shares of the workers that are not healthy, and zero for the others.
-fn quotas(seats: &[Seat<'_>], demand: &Demand, balanced: &[usize]) -> Vec<usize> {
+fn quotas(workers: &[AvailableWorker<'_>], demand: &Demand, balanced: &[usize]) -> Vec<usize> {
     let mut quotas = demand.claimed.clone();
     let mut movable = demand.unclaimed;
-    for at in (0..seats.len()).filter(|at| seats[*at].is_healthy()) {
+    for at in (0..workers.len()).filter(|at| workers[*at].is_healthy()) {
         movable += mem::take(&mut quotas[at]);
     }
-    let mut spare = spare_tasks(seats, demand);
+    let mut spare = spare_tasks(workers, demand);
     // Trials come first, or a starting worker would take the task that was recalled for one.
-    for (at, seat) in seats.iter().enumerate() {
-        if let Standing::Probation { limit } = seat.standing {
+    for (at, worker) in workers.iter().enumerate() {
+        if let Standing::Probation { limit } = worker.standing {
             let gained = movable.min(limit.min(balanced[at]).saturating_sub(quotas[at]));
             quotas[at] += gained;
             movable -= gained;
             spare = spare.saturating_sub(gained);
         }
     }
-    for (at, seat) in seats.iter().enumerate() {
-        if matches!(seat.standing, Standing::Starting | Standing::StandIn) {
+    for (at, worker) in workers.iter().enumerate() {
+        if matches!(worker.standing, Standing::Starting | Standing::StandIn) {
             let gained = spare.min(balanced[at].saturating_sub(quotas[at]));
             quotas[at] += gained;
             spare -= gained;
@@ -77,12 +80,12 @@ fn quotas(seats: &[Seat<'_>], demand: &Demand, balanced: &[usize]) -> Vec<usize>
 }
 
 /// Returns how many of the unclaimed tasks may go to starting workers and stand-ins.
-fn spare_tasks(seats: &[Seat<'_>], demand: &Demand) -> usize {
-    let healthy = seats
+fn spare_tasks(workers: &[AvailableWorker<'_>], demand: &Demand) -> usize {
+    let healthy = workers
         .iter()
         .zip(&demand.claimed)
-        .filter(|(seat, _)| seat.is_healthy());
-    let healthy = healthy.map(|(seat, tasks)| (*tasks as f64, f64::from(seat.capacity)));
+        .filter(|(worker, _)| worker.is_healthy());
+    let healthy = healthy.map(|(worker, tasks)| (*tasks as f64, f64::from(worker.capacity)));
     let level = healthy
         .clone()
         .map(|(tasks, capacity)| tasks / capacity)
@@ -92,7 +95,10 @@ fn spare_tasks(seats: &[Seat<'_>], demand: &Demand) -> usize {
         .map(|(tasks, capacity)| level * capacity - tasks)
         .sum();
     let mut withheld = leveling.round() as usize;
-    if seats.iter().any(|seat| seat.standing == Standing::Starting) {
+    if workers
+        .iter()
+        .any(|worker| worker.standing == Standing::Starting)
+    {
         withheld = withheld.max(demand.crashed);
     }
     demand.unclaimed.saturating_sub(withheld)

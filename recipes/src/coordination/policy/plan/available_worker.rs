@@ -3,7 +3,7 @@
 use crate::coordination::policy::standing::Standing;
 
 /// An available worker. The planner keeps them sorted by name, and refers to them by index.
-pub(super) struct Seat<'a> {
+pub(super) struct AvailableWorker<'a> {
     pub(super) name: &'a str,
     pub(super) capacity: u32,
     pub(super) standing: Standing,
@@ -16,9 +16,9 @@ pub(super) struct Seat<'a> {
     pub(super) is_opening_blamed_task: bool,
 }
 
-impl<'a> Seat<'a> {
+impl<'a> AvailableWorker<'a> {
     pub(super) fn new(name: &'a str, capacity: u32, standing: Standing) -> Self {
-        Seat {
+        AvailableWorker {
             name,
             capacity,
             standing,
@@ -29,8 +29,10 @@ impl<'a> Seat<'a> {
         }
     }
 
-    pub(super) fn find(seats: &[Self], name: &str) -> Option<usize> {
-        seats.binary_search_by(|seat| seat.name.cmp(name)).ok()
+    pub(super) fn find(workers: &[Self], name: &str) -> Option<usize> {
+        workers
+            .binary_search_by(|worker| worker.name.cmp(name))
+            .ok()
     }
 
     pub(super) fn is_healthy(&self) -> bool {
