@@ -25,7 +25,7 @@ use crate::world::{Host, SimWorld, broken};
 
 /// How long processes keep working after the faults end.
 const QUIET: Millis = 2_000;
-/// How long processes then have to finish, or five session timeouts if that is longer.
+/// How long processes then have to finish by default.
 const FINISH_TIMEOUT: Millis = 120_000;
 /// How long background tasks may continue after all processes have finished.
 const LINGER: Millis = 1_000;
@@ -90,6 +90,12 @@ pub trait Scenario {
     /// Returns the maximum clock skew of processes, in milliseconds.
     fn clock_error(&self) -> i64 {
         0
+    }
+
+    /// Returns how long processes have to finish after the faults. They get at least five session
+    /// timeouts.
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT
     }
 
     /// Returns the main future of a process.
@@ -329,7 +335,7 @@ impl Run {
         if now < quiet {
             return Ok(Some(next.min(quiet)));
         }
-        let timeout = FINISH_TIMEOUT.max(5 * self.plan.session);
+        let timeout = self.scenario.finish_timeout().max(5 * self.plan.session);
         let Some(over) = self.over_since(now, quiet + timeout)? else {
             return Ok(Some(next.min(now + 100)));
         };

@@ -7,14 +7,11 @@ use quorate_simulators::recipe_simulator::worker_sweep::{
 };
 
 fn guide(fault: Fault, victim: Victim, frequency: Frequency) -> Figures {
-    let cell = Cell {
-        fault,
-        victim,
-        frequency,
-        changes_ids: false,
-        tasks: 24,
-        follows_guide: true,
-    };
+    run(Cell::new(fault, victim, frequency))
+}
+
+/// Runs a cell, which fails unless the cluster recovers from faults that end.
+fn run(cell: Cell) -> Figures {
     measure(cell, 0).unwrap_or_else(|violation| panic!("{cell}: {violation}"))
 }
 
@@ -48,4 +45,25 @@ fn worker_that_keeps_exiting_with_an_error_stops_taking_tasks() {
 fn workers_that_fail_in_turn_overload_none_for_long() {
     let figures = guide(Fault::Fail, Victim::InTurn, Frequency::Thrice(45));
     assert!(figures.overloaded < Duration::from_secs(10), "{figures:?}");
+}
+
+#[test]
+fn worker_that_an_outage_of_the_others_has_overloaded_stops_crashing() {
+    let figures = run(Cell {
+        has_memory_limit: true,
+        has_session_file: true,
+        ..Cell::new(Fault::Fail, Victim::Most, Frequency::Lasting(90))
+    });
+    assert!(figures.kills > 0, "{figures:?}");
+}
+
+#[test]
+fn all_tasks_return_after_the_rollback_of_a_crashing_build() {
+    for victim in [Victim::All, Victim::Owner] {
+        let figures = run(Cell {
+            has_session_file: true,
+            ..Cell::new(Fault::BadBuild, victim, Frequency::Lasting(90))
+        });
+        assert!(figures.kills > 2, "{figures:?}");
+    }
 }

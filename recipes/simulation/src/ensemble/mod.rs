@@ -205,7 +205,7 @@ impl Ensemble {
     }
 
     /// Returns the time.
-    pub(crate) fn now(&self) -> Millis {
+    pub fn now(&self) -> Millis {
         self.now
     }
 

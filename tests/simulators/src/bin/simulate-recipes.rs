@@ -40,7 +40,7 @@ struct Options {
     /// Disable each safeguard in turn, and report how many seeds it took to detect that.
     #[arg(long)]
     bypasses: bool,
-    /// Print a table of how workers fare under each combination of faults whose name contains all
+    /// Check and print how workers fare under each combination of faults whose name contains all
     /// these words.
     #[arg(long, num_args = 0.., value_name = "WORD")]
     sweep_workers: Option<Vec<String>>,
@@ -77,8 +77,7 @@ fn main() -> io::Result<ExitCode> {
     std::panic::set_hook(Box::new(|_| {}));
     let options = Options::parse();
     if let Some(words) = &options.sweep_workers {
-        sweep_workers(words, options.seed.unwrap_or(0))?;
-        return Ok(ExitCode::SUCCESS);
+        return sweep_workers(words, options.seed.unwrap_or(0));
     }
     if let Some(words) = &options.sweep_demand {
         return sweep_demand(words, options.seed.unwrap_or(0));
@@ -237,28 +236,38 @@ fn check_demand(cell: demand_sweep::Cell, capacity: f64, seed: u64) -> io::Resul
     Ok(passed)
 }
 
-fn sweep_workers(words: &[String], seed: u64) -> io::Result<()> {
+fn sweep_workers(words: &[String], seed: u64) -> io::Result<ExitCode> {
+    let mut status = ExitCode::SUCCESS;
     let mut out = io::stdout();
     writeln!(
         out,
-        "cell\tserved %\tmoves\thighest load\toverloaded s\tbalanced after s"
+        "cell\tserved %\tmoves\thighest load\toverloaded s\tbalanced after s\tkills\trecovered after s"
     )?;
     for cell in Cell::all() {
         let name = cell.to_string();
         if !words.iter().all(|word| name.contains(word)) {
             continue;
         }
-        let figures = measure(cell, seed)
-            .map_err(|violation| io::Error::other(format!("{name}: {violation}")))?;
+        let figures = match measure(cell, seed) {
+            Ok(figures) => figures,
+            Err(violation) => {
+                writeln!(out, "{name}\tFAILED: {violation}")?;
+                status = ExitCode::FAILURE;
+                continue;
+            }
+        };
+        let recovered_after = figures.recovered_after.map(|it| it.as_secs().to_string());
         writeln!(
             out,
-            "{name}\t{:.1}\t{}\t{}\t{}\t{}",
+            "{name}\t{:.1}\t{}\t{}\t{}\t{}\t{}\t{}",
             figures.served,
             figures.moves,
             figures.highest_load,
             figures.overloaded.as_secs(),
             figures.balanced_after.as_secs(),
+            figures.kills,
+            recovered_after.unwrap_or_default()
         )?;
     }
-    Ok(())
+    Ok(status)
 }

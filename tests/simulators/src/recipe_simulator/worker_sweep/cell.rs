@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const WORKERS: usize = 4;
 /// The seconds for which a victim runs between two faults.
 const LIFETIMES: [u64; 4] = [1, 10, 45, 300];
+/// The seconds for which a lasting fault continues.
+const LENGTHS: [u64; 3] = [30, 90, 300];
 
 /// One combination of the dimensions.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +26,10 @@ pub struct Cell {
     /// Whether the fleet has the guide's `min_ready`, grace period and limit on moves, instead of
     /// the defaults.
     pub follows_guide: bool,
+    /// Whether a process dies if it loads more than [`memory_limit`](Self::memory_limit) tasks.
+    pub has_memory_limit: bool,
+    /// Whether a restarted process closes the session of its predecessor.
+    pub has_session_file: bool,
 }
 
 /// How a process ends, or what it suffers without ending.
@@ -47,6 +53,10 @@ pub enum Fault {
     Fail,
     /// The handlers fail, and new ones hang until their deadline.
     Hang,
+    /// The worker gets a build that dies while it loads a task, until a rollback.
+    BadLoad,
+    /// The worker gets a build that dies soon after it has opened a task, until a rollback.
+    BadBuild,
 }
 
 /// Whom a fault strikes.
@@ -56,21 +66,25 @@ pub enum Victim {
     One,
     /// Every worker in turn.
     InTurn,
+    /// All workers but one, together.
+    Most,
     /// All workers together.
     All,
     /// The worker that serves one particular task.
     Owner,
 }
 
-/// How often a fault strikes each victim. The numbers are the seconds between two faults.
+/// How often a fault strikes each victim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Frequency {
     /// Once.
     Once,
-    /// Three times.
+    /// Three times, with this many seconds in between.
     Thrice(u64),
-    /// Until the run ends.
+    /// Until the run ends, with this many seconds in between.
     Forever(u64),
+    /// Once, and for this many seconds.
+    Lasting(u64),
 }
 
 impl Cell {
@@ -80,39 +94,98 @@ impl Cell {
         frequencies.extend(LIFETIMES.map(Frequency::Thrice));
         frequencies.extend(LIFETIMES.map(Frequency::Forever));
         let mut cells = Vec::new();
-        for fault in Fault::ALL {
+        for fault in Fault::BRIEF {
             for victim in [Victim::One, Victim::InTurn, Victim::All, Victim::Owner] {
                 for &frequency in &frequencies {
                     cells.extend(Cell::fleets(fault, victim, frequency));
                 }
             }
         }
+        for fault in [Fault::Fail, Fault::Hang, Fault::BadLoad, Fault::BadBuild] {
+            for victim in [Victim::One, Victim::Most, Victim::All, Victim::Owner] {
+                for frequency in LENGTHS.map(Frequency::Lasting) {
+                    if victim != Victim::Owner || fault.is_build() {
+                        cells.extend(Cell::fleets(fault, victim, frequency));
+                    }
+                }
+            }
+        }
         cells
+    }
+
+    /// Returns the cell with the guide's settings, stable ids and six tasks per worker.
+    pub fn new(fault: Fault, victim: Victim, frequency: Frequency) -> Cell {
+        Cell {
+            fault,
+            victim,
+            frequency,
+            changes_ids: false,
+            tasks: 6 * WORKERS,
+            follows_guide: true,
+            has_memory_limit: false,
+            has_session_file: false,
+        }
     }
 
     /// Returns one cell for each kind of fleet.
     fn fleets(fault: Fault, victim: Victim, frequency: Frequency) -> Vec<Cell> {
+        let hosts: &[_] = match frequency {
+            Frequency::Lasting(_) if fault.is_build() => {
+                &[(true, true), (true, false), (false, true)]
+            }
+            Frequency::Lasting(_) => &[(true, true), (true, false)],
+            Frequency::Once | Frequency::Thrice(..300) => &[(true, true)],
+            _ => &[],
+        };
         let mut cells = Vec::new();
-        for changes_ids in [false, true] {
-            for tasks in [WORKERS, 6 * WORKERS] {
-                cells.extend([false, true].map(|follows_guide| Cell {
-                    fault,
-                    victim,
-                    frequency,
-                    changes_ids,
-                    tasks,
-                    follows_guide,
-                }));
+        for follows_guide in [false, true] {
+            let usual = Cell {
+                follows_guide,
+                ..Cell::new(fault, victim, frequency)
+            };
+            for changes_ids in [false, true] {
+                for tasks in [WORKERS, usual.tasks] {
+                    cells.push(Cell {
+                        changes_ids,
+                        tasks,
+                        ..usual
+                    });
+                }
+            }
+            for &(has_memory_limit, has_session_file) in hosts {
+                cells.push(Cell {
+                    has_memory_limit,
+                    has_session_file,
+                    ..usual
+                });
             }
         }
         cells.retain(|cell| fault.ends_process() || !cell.changes_ids);
         cells
     }
 
+    /// Returns the number of tasks that fit into a process: a little over twice its share, or all.
+    pub fn memory_limit(&self) -> usize {
+        if self.has_memory_limit {
+            2 * self.tasks / WORKERS + 1
+        } else {
+            self.tasks
+        }
+    }
+
+    /// Returns how long each strike affects its victim.
+    pub(super) fn length(&self) -> Duration {
+        match self.frequency {
+            Frequency::Lasting(seconds) => Duration::from_secs(seconds),
+            _ => self.fault.downtime(),
+        }
+    }
+
     /// Returns the time that is measured. It covers at least three rounds of a repeated fault.
     pub(super) fn duration(&self) -> Duration {
         Duration::from_secs(match self.frequency {
             Frequency::Thrice(300..) | Frequency::Forever(45..) => 960,
+            Frequency::Lasting(300..) => 600,
             _ => 300,
         })
     }
@@ -131,12 +204,19 @@ impl fmt::Display for Cell {
             "{:?} {:?} {:?} ",
             self.fault, self.victim, self.frequency
         )?;
-        write!(f, "ids={ids} tasks={} {settings}", self.tasks)
+        write!(f, "ids={ids} tasks={} {settings}", self.tasks)?;
+        if self.has_memory_limit {
+            write!(f, " memory-limit")?;
+        }
+        if self.has_session_file {
+            write!(f, " session-file")?;
+        }
+        Ok(())
     }
 }
 
 impl Fault {
-    const ALL: [Fault; 9] = [
+    const BRIEF: [Fault; 9] = [
         Fault::Kill,
         Fault::Panic,
         Fault::Error,
@@ -147,6 +227,10 @@ impl Fault {
         Fault::Fail,
         Fault::Hang,
     ];
+
+    pub(super) fn is_build(self) -> bool {
+        matches!(self, Fault::BadLoad | Fault::BadBuild)
+    }
 
     pub(super) fn ends_process(self) -> bool {
         !matches!(self, Fault::Outage | Fault::Fail | Fault::Hang)
@@ -165,7 +249,7 @@ impl Fault {
 impl Frequency {
     pub(super) fn rounds(self) -> usize {
         match self {
-            Frequency::Once => 1,
+            Frequency::Once | Frequency::Lasting(_) => 1,
             Frequency::Thrice(_) => 3,
             Frequency::Forever(_) => usize::MAX,
         }
@@ -174,7 +258,7 @@ impl Frequency {
     /// Returns the time between two faults, over which [`Victim::InTurn`] also spreads a round.
     pub(super) fn lifetime(self) -> Duration {
         match self {
-            Frequency::Once => Duration::from_secs(20),
+            Frequency::Once | Frequency::Lasting(_) => Duration::from_secs(20),
             Frequency::Thrice(seconds) | Frequency::Forever(seconds) => {
                 Duration::from_secs(seconds)
             }

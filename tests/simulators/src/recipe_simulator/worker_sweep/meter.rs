@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::cell::WORKERS;
 
 /// The time between two samples. It divides no period of a fault.
-const INTERVAL: Duration = Duration::from_millis(230);
+pub(super) const INTERVAL: Duration = Duration::from_millis(230);
 
 /// What the users of a cluster see.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,6 +25,10 @@ pub struct Figures {
     pub overloaded: Duration,
     /// The time from the first fault until each worker served exactly its share for good.
     pub balanced_after: Duration,
+    /// How often a process was killed.
+    pub kills: usize,
+    /// The time from the end of the faults to the last crash or outage; `None` if they never end.
+    pub recovered_after: Option<Duration>,
 }
 
 #[derive(Clone, Default)]
@@ -35,11 +39,29 @@ struct State {
     /// The slot that has opened each task last. It expires with the handler.
     owners: BTreeMap<String, Weak<usize>>,
     moves: usize,
+    kills: usize,
 }
 
 impl Meter {
     pub(super) fn count_move(&self) {
         lock(&self.0).moves += 1;
+    }
+
+    pub(super) fn count_kill(&self) {
+        lock(&self.0).kills += 1;
+    }
+
+    pub(super) fn kills(&self) -> usize {
+        lock(&self.0).kills
+    }
+
+    /// Returns each task that was ever served, and whether it is served now.
+    pub(super) fn tasks(&self) -> Vec<(String, bool)> {
+        let state = lock(&self.0);
+        let owners = state.owners.iter();
+        owners
+            .map(|(task, owner)| (task.clone(), owner.strong_count() > 0))
+            .collect()
     }
 
     /// Counts a task as served until the result is dropped.
@@ -69,6 +91,7 @@ impl Meter {
         let mut served = 0;
         let mut samples = 0;
         lock(&self.0).moves = 0;
+        lock(&self.0).kills = 0;
         while start.elapsed() < duration {
             sleep(INTERVAL).await;
             let loads = self.loads();
@@ -84,10 +107,11 @@ impl Meter {
         }
         figures.served = 100.0 * served as f64 / (samples * tasks) as f64;
         figures.moves = lock(&self.0).moves;
+        figures.kills = self.kills();
         figures
     }
 
-    fn loads(&self) -> [usize; WORKERS] {
+    pub(super) fn loads(&self) -> [usize; WORKERS] {
         let state = lock(&self.0);
         let mut loads = [0; WORKERS];
         for slot in state.owners.values().filter_map(Weak::upgrade) {

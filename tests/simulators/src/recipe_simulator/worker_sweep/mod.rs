@@ -1,5 +1,6 @@
 //! Measures the policy of `coordination` under every combination of a fault, its victims, its
-//! frequency and a fleet. Each combination is a [`Cell`], and one simulated run.
+//! frequency and a fleet. Each combination is a [`Cell`], and one simulated run. If its faults end,
+//! the cluster must recover.
 
 mod cell;
 mod fleet;
@@ -10,22 +11,25 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures::future::LocalBoxFuture;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, try_join};
 use quorate_recipes::Error;
 use quorate_recipes::coordination::Cluster;
+use quorate_simulation::ensemble::Millis;
 use quorate_simulation::faults::Plan;
 use quorate_simulation::world::{Host, broken};
 use quorate_simulation::{Checked, Scenario, run_plan};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub use cell::{Cell, Fault, Frequency, Victim, WORKERS};
-use fleet::{Fleet, PATH, SERVERS, SESSION_MILLIS};
+use fleet::{FATAL_TASK, Fleet, PATH, SERVERS, SESSION_MILLIS};
 pub use meter::Figures;
+use meter::INTERVAL;
+
+use super::recovery::{FINISH_TIMEOUT, Recovery, Sample};
 
 /// The time before the first fault, after which the master considers no task new.
 const WARM_UP: Duration = Duration::from_secs(130);
-/// The task whose worker is the victim of [`Victim::Owner`].
-const FATAL_TASK: &str = "0";
 
 /// Runs a cell, and returns what its users see from the first fault on.
 pub fn measure(cell: Cell, seed: u64) -> Checked<Figures> {
@@ -62,67 +66,142 @@ impl Scenario for Run {
         WORKERS + 1
     }
 
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT
+    }
+
     fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {
         Box::pin(async move {
-            let outcome = if host.process.slot < WORKERS {
-                Box::pin(self.fleet.supervise(&host)).await
+            if host.process.slot < WORKERS {
+                Box::pin(self.work(&host)).await
             } else {
                 self.direct(&host).await
-            };
-            outcome.or_else(|error| broken("error", format!("{host:?} failed: {error}")))
+            }
         })
     }
 }
 
 impl Run {
-    async fn direct(&self, host: &Host) -> Result<(), Error> {
-        let client = host.lasting_client();
-        let cluster = Cluster::new(&client, PATH);
-        for task in 0..self.cell.tasks {
-            cluster.add_task(&task.to_string()).await?;
-        }
-        client.close().await?;
-        sleep(WARM_UP).await;
-        let faults = async {
-            for _ in 0..self.cell.frequency.rounds() {
-                self.inject_round().await;
+    /// Runs a worker until the figures are complete.
+    async fn work(&self, host: &Host) -> Checked {
+        let over = async {
+            while self.figures.get().is_none() {
+                sleep(Duration::from_secs(5)).await;
             }
-            std::future::pending().await
         };
-        let figures = tokio::select! {
+        tokio::select! {
             biased;
-            figures = self.fleet.meter.measure(self.cell.tasks, self.cell.duration()) => figures,
-            never = faults => never,
+            () = over => Ok(()),
+            Err(error) = self.fleet.supervise(host) => failed(host, &error),
+        }
+    }
+
+    async fn direct(&self, host: &Host) -> Checked {
+        self.add_tasks(host)
+            .await
+            .or_else(|error| failed(host, &error))?;
+        sleep(WARM_UP).await;
+        let measured = self
+            .fleet
+            .meter
+            .measure(self.cell.tasks, self.cell.duration());
+        let figures = if let Frequency::Forever(_) = self.cell.frequency {
+            tokio::select! {
+                biased;
+                figures = measured => figures,
+                () = self.inject() => unreachable!("the faults never end"),
+            }
+        } else {
+            let (figures, time) = try_join(measured.map(Ok), self.inject_and_recover(host)).await?;
+            Figures {
+                recovered_after: Some(time),
+                ..figures
+            }
         };
         self.figures.get_or_init(|| figures);
         Ok(())
     }
 
-    /// Strikes each victim once, and waits until the next round is due.
-    async fn inject_round(&self) {
-        let lifetime = self.cell.frequency.lifetime();
-        let downtime = self.cell.fault.downtime();
-        match self.cell.victim {
-            Victim::One => {
-                self.fleet.strike(0);
-                sleep(downtime + lifetime).await;
-            }
-            Victim::InTurn => {
-                for slot in 0..WORKERS {
-                    self.fleet.strike(slot);
-                    sleep((downtime + lifetime) / WORKERS as u32).await;
-                }
-            }
-            Victim::All => {
-                (0..WORKERS).for_each(|slot| self.fleet.strike(slot));
-                sleep(downtime + lifetime).await;
-            }
-            Victim::Owner => {
-                self.fleet.strike(self.fleet.meter.owner(FATAL_TASK).await);
-                sleep(downtime).await;
-                self.fleet.meter.owner(FATAL_TASK).await;
-                sleep(lifetime).await;
+    async fn add_tasks(&self, host: &Host) -> Result<(), Error> {
+        let client = host.lasting_client();
+        let cluster = Cluster::new(&client, PATH);
+        for task in 0..self.cell.tasks {
+            cluster.add_task(&task.to_string()).await?;
+        }
+        Ok(client.close().await?)
+    }
+
+    /// Injects the faults, checks the recovery, and returns how long it took. The check continues to
+    /// the end of the measured time, in case of a relapse.
+    async fn inject_and_recover(&self, host: &Host) -> Checked<Duration> {
+        let meter = &self.fleet.meter;
+        let start = Instant::now();
+        self.inject().await;
+        let faults_lasted = start.elapsed();
+        self.fleet.await_dead_sessions(host).await;
+        let mut recovery = Recovery::start(faults_lasted);
+        loop {
+            let kills = meter.kills();
+            sleep(INTERVAL).await;
+            let has_recovered = recovery.check(Sample {
+                tasks: meter.tasks(),
+                has_crashed: meter.kills() > kills,
+                is_balanced: meter.loads() == [self.cell.tasks / WORKERS; WORKERS],
+            })?;
+            if has_recovered && start.elapsed() >= self.cell.duration() {
+                return Ok(recovery.time);
             }
         }
     }
+
+    /// Injects all faults, and waits until the last has ended.
+    async fn inject(&self) {
+        self.strike_victims().await;
+        for _ in 1..self.cell.frequency.rounds() {
+            self.await_next_round().await;
+            self.strike_victims().await;
+        }
+        sleep(self.cell.length()).await;
+    }
+
+    async fn strike_victims(&self) {
+        let strike = |slot| self.fleet.strike(slot);
+        match self.cell.victim {
+            Victim::One => strike(0),
+            Victim::InTurn => {
+                strike(0);
+                for slot in 1..WORKERS {
+                    sleep(self.period() / WORKERS as u32).await;
+                    strike(slot);
+                }
+            }
+            Victim::Most => (0..WORKERS - 1).for_each(strike),
+            Victim::Owner if !self.cell.fault.is_build() => {
+                strike(self.fleet.meter.owner(FATAL_TASK).await)
+            }
+            // A build that dies of one task reaches all workers.
+            Victim::All | Victim::Owner => (0..WORKERS).for_each(strike),
+        }
+    }
+
+    async fn await_next_round(&self) {
+        match self.cell.victim {
+            Victim::One | Victim::Most | Victim::All => sleep(self.period()).await,
+            Victim::InTurn => sleep(self.period() / WORKERS as u32).await,
+            Victim::Owner => {
+                sleep(self.cell.length()).await;
+                self.fleet.meter.owner(FATAL_TASK).await;
+                sleep(self.cell.frequency.lifetime()).await;
+            }
+        }
+    }
+
+    /// Returns the time from one strike of a worker to the next.
+    fn period(&self) -> Duration {
+        self.cell.length() + self.cell.frequency.lifetime()
+    }
+}
+
+fn failed(host: &Host, error: &Error) -> Checked {
+    broken("error", format!("{host:?} failed: {error}"))
 }

@@ -8,12 +8,15 @@ use futures::{FutureExt, StreamExt};
 use quorate_recipes::Client;
 use quorate_recipes::coordination::{Cluster, Overview, ServedTask, Worker, WorkerInfo};
 use quorate_server::tree::Node;
+use quorate_simulation::ensemble::Millis;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
 use tokio::time::timeout;
 
+use super::aftermath::Aftermath;
 use super::model::{Grant, Handle, Owners, Users};
-use super::{PATH, THINGS, end_backoffs};
+use super::{PATH, THINGS, end_backoffs, exists};
+use crate::recipe_simulator::recovery::FINISH_TIMEOUT;
 use crate::recipe_simulator::scenarios::calls::{cancel, maybe_cancel};
 use crate::recipe_simulator::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, Through, is_tired, participants, rounds,
@@ -25,6 +28,7 @@ pub(super) struct Clusters {
     workers: usize,
     masters: usize,
     owners: Owners,
+    aftermath: Aftermath,
     /// Workers that have finished.
     through: Through,
 }
@@ -43,6 +47,10 @@ impl Scenario for Clusters {
         Rejection::ALL
     }
 
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT
+    }
+
     fn main(self: Rc<Self>, host: Host) -> Main {
         if host.process.slot < self.workers {
             self.through.count(rounds(&self, host, 200, Self::work))
@@ -55,10 +63,12 @@ impl Scenario for Clusters {
 impl Clusters {
     pub(super) fn scenario(bypass: Bypass) -> Rc<dyn Scenario> {
         let workers = participants(1..=5);
+        let masters = participants(1..=2);
         Rc::new(Clusters {
             bypass,
             workers,
-            masters: participants(1..=2),
+            masters,
+            aftermath: Aftermath::new(workers, masters),
             owners: Owners::new(workers, 1),
             through: Through::default(),
         })
@@ -96,6 +106,9 @@ impl Clusters {
         };
         let (mut overviews, mut seen) = (cluster.observe(), Overview::default());
         while !is_final(&seen) {
+            let placement = self.owners.placement(host);
+            let is_balanced = self.aftermath.is_even(&placement);
+            self.aftermath.check(host, &placement, is_balanced)?;
             match timeout(LOOK, overviews.next()).await {
                 Ok(Some(overview)) => seen = overview?,
                 Ok(None) => broken("status", "the overviews end without an error")?,
@@ -127,15 +140,21 @@ impl Clusters {
             return Ok(());
         };
         let mut worker = worker?;
+        if last {
+            self.aftermath.stay(host);
+        }
         // The first worker stays to take the tasks of all others.
         let is_needed = || slot == 0 && self.through.get() + 1 < self.workers;
-        let may_leave = || self.owners.may_leave(host) && !is_needed();
+        let may_leave =
+            || self.aftermath.has_recovered() && self.owners.may_leave(host) && !is_needed();
         loop {
             users.update(&worker.tasks())?;
             if (last && may_leave()) || (!last && fastrand::u8(..12) == 0) {
                 break;
             }
-            users.during(administer(host, &cluster, &worker)).await?;
+            users
+                .during(administer(host, &cluster, &worker, &self.aftermath))
+                .await?;
             match users.during(timeout(LOOK, worker.changed())).await {
                 Ok(changed) => changed?,
                 Err(_) => users.check_unchanged(&worker.tasks())?,
@@ -154,14 +173,20 @@ impl Clusters {
     }
 }
 
-/// Adds a task or, until the faults end, sometimes removes one or reports a load. Afterwards it
-/// sometimes ends the backoffs.
-async fn administer(host: &Host, cluster: &Cluster, worker: &Worker) -> Round {
+/// Adds a task or, until the faults end, sometimes removes one or reports a load. Once the cluster
+/// has recovered unaided, it sometimes ends the backoffs, which shortens the run.
+async fn administer(
+    host: &Host,
+    cluster: &Cluster,
+    worker: &Worker,
+    aftermath: &Aftermath,
+) -> Round {
     let thing = THINGS[fastrand::usize(..THINGS.len())];
     let outcome = match fastrand::u8(..12) {
         0 if !host.is_over() => maybe_cancel(host, "remove_task", cluster.remove_task(thing)).await,
         1 if !host.is_over() => Some(worker.report(fastrand::u64(..100)).await),
-        2 if host.is_over() => Some(end_backoffs(cluster).await),
+        2 if aftermath.has_recovered() => Some(end_backoffs(cluster).await),
+        _ if host.is_over() && exists(host, &format!("tasks/{thing}")) => None,
         _ => maybe_cancel(host, "add_task", cluster.add_task(thing)).await,
     };
     Ok(outcome.unwrap_or(Ok(()))?)

@@ -10,14 +10,18 @@ use std::time::Duration;
 use futures::FutureExt;
 use quorate_recipes::coordination::{self, Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::{Client, Error, FencingToken};
+use quorate_server::tree::Node;
 use quorate_simulation::Checked;
+use quorate_simulation::ensemble::Millis;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
+use super::aftermath::{Aftermath, Placement, load};
 use super::model::{Handle, Owners};
-use super::{PATH, THINGS};
+use super::{PATH, THINGS, exists};
+use crate::recipe_simulator::recovery::FINISH_TIMEOUT;
 use crate::recipe_simulator::scenarios::calls::{cancel, maybe_cancel};
 use crate::recipe_simulator::scenarios::{
     Bypass, LOOK, Main, Round, Scenario, is_tired, participants, rounds,
@@ -38,8 +42,7 @@ pub(super) struct Handlers {
     owners: Owners,
     /// The tasks, with the epochs and tokens, whose handlers have declared readiness.
     ready: RefCell<BTreeSet<(String, u64, Option<FencingToken>)>>,
-    /// The workers that are members after the faults.
-    joined: RefCell<BTreeSet<usize>>,
+    aftermath: Aftermath,
     is_settled: Cell<bool>,
 }
 
@@ -57,6 +60,10 @@ impl Scenario for Handlers {
         Rejection::ALL
     }
 
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT
+    }
+
     fn main(self: Rc<Self>, host: Host) -> Main {
         if host.process.slot < self.workers {
             rounds(&self, host, 200, Self::work)
@@ -69,14 +76,15 @@ impl Scenario for Handlers {
 impl Handlers {
     pub(super) fn scenario(_: Bypass) -> Rc<dyn Scenario> {
         let workers = participants(1..=4);
+        let masters = participants(1..=3);
         Rc::new(Handlers {
             workers,
-            masters: participants(1..=3),
+            masters,
             grace: Duration::from_millis([0, 0, 300, 2000][fastrand::usize(..4)]),
             max_moves: [1, 2, usize::MAX][fastrand::usize(..3)],
             owners: Owners::new(workers, THINGS.len()),
             ready: RefCell::default(),
-            joined: RefCell::default(),
+            aftermath: Aftermath::new(workers, masters),
             is_settled: Cell::new(false),
         })
     }
@@ -104,7 +112,9 @@ impl Handlers {
     /// Checks that only ready tasks have an owner. Ends the run once the view shows every healthy
     /// task with its actual user, and the master has followed the operator's requests.
     fn check(&self, host: &Host, view: &coordination::Owners) -> Checked {
-        let exists = |path: String| host.truth(|tree| tree.get(&path).is_some());
+        let placement = self.owners.placement(host);
+        let is_balanced = self.is_balanced(host, &placement);
+        self.aftermath.check(host, &placement, is_balanced)?;
         let mut settled = 0;
         for name in THINGS.into_iter().chain([BROKEN]) {
             let Some(owner) = view.get(name) else {
@@ -121,13 +131,23 @@ impl Handlers {
                 );
             }
             let is_settled = self.owners.is_in_use(host, name, owner.epoch.cast_signed())
-                && !exists(format!("{PATH}/drained/{}", owner.id))
-                && !exists(format!("{PATH}/moves/{name}"));
+                && !exists(host, &format!("drained/{}", owner.id))
+                && !exists(host, &format!("moves/{name}"));
             settled += usize::from(is_settled);
         }
         self.is_settled
-            .set(settled == THINGS.len() && self.joined.borrow().len() == self.workers);
+            .set(settled == THINGS.len() && self.aftermath.has_recovered());
         Ok(())
+    }
+
+    /// Returns whether only pins keep a worker above its share, in which [`BROKEN`] counts too.
+    fn is_balanced(&self, host: &Host, placement: &Placement) -> bool {
+        let is_accepting = |slot: &usize| !exists(host, &format!("drained/worker-{slot}"));
+        let accepting = (0..self.workers).filter(is_accepting).count();
+        let share = (THINGS.len() + 1).div_ceil(accepting.max(1));
+        placement.iter().all(|(task, slot)| {
+            slot.is_some_and(|slot| load(placement, slot) <= share) || is_pinned(host, task)
+        })
     }
 
     async fn work(&self, host: &Host, client: &Client) -> Round {
@@ -176,7 +196,7 @@ impl Handlers {
             }
             sleep(LOOK).await;
             if host.is_over() {
-                self.joined.borrow_mut().insert(host.process.slot);
+                self.aftermath.stay(host);
             } else if fastrand::u8(..20) == 0 {
                 let shutdown = worker.shutdown(Duration::from_secs(fastrand::u64(..3)));
                 return Ok(maybe_cancel(host, "shutdown", shutdown)
@@ -193,7 +213,10 @@ impl Handlers {
             .unwrap_or(&BROKEN);
         let id = format!("worker-{}", fastrand::usize(..self.workers));
         match fastrand::u8(..if host.is_over() { 7 } else { 12 }) {
+            0..6 if host.is_over() && exists(host, &format!("tasks/{task}")) => None,
             0..6 => maybe_cancel(host, "add_task", cluster.add_task(task)).await,
+            // This would also end a backoff, but the cluster must recover unaided.
+            6 if host.is_over() && !exists(host, "drained/worker-0") => None,
             // Some worker must accept the tasks in the end.
             6 => maybe_cancel(host, "undrain", cluster.undrain_worker("worker-0")).await,
             7 => cancel(host, "undrain", cluster.undrain_worker(&id)).await,
@@ -244,4 +267,13 @@ impl Handlers {
         drop(task);
         step("cannot close").await
     }
+}
+
+fn is_pinned(host: &Host, task: &str) -> bool {
+    host.truth(|tree| {
+        let data = tree
+            .get(&format!("{PATH}/tasks/{task}"))
+            .and_then(Node::data);
+        String::from_utf8_lossy(data.unwrap_or_default()).contains(r#""pinned":true"#)
+    })
 }

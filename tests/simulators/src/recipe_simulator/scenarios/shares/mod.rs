@@ -1,6 +1,7 @@
 //! Resources distributed among processes: each has at most one owner at a time, and eventually has
 //! one.
 
+mod aftermath;
 mod clusters;
 mod handlers;
 mod model;
@@ -9,6 +10,7 @@ mod sick_workers;
 
 use quorate_recipes::Error;
 use quorate_recipes::coordination::{Cause, Cluster, Failure};
+use quorate_simulation::world::Host;
 
 use clusters::Clusters;
 use handlers::Handlers;
@@ -46,8 +48,12 @@ pub(super) const SICK_WORKERS: Recipe = Recipe {
 const PATH: &str = "/shares";
 const THINGS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Ends the long backoffs that the crashes have caused, as an operator would. They may last for ten
-/// minutes, and a run must finish within two.
+/// Returns whether this path exists below [`PATH`].
+fn exists(host: &Host, path: &str) -> bool {
+    host.truth(|tree| tree.get(&format!("{PATH}/{path}")).is_some())
+}
+
+/// Ends the long backoffs that the crashes have caused, as an operator would.
 async fn end_backoffs(cluster: &Cluster) -> Result<(), Error> {
     let overview = cluster.overview().await?;
     for (id, _) in overview.backoffs.iter().filter(|(_, it)| it.crashes > 1) {

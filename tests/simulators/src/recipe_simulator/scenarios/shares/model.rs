@@ -13,6 +13,7 @@ use quorate_simulation::world::{Host, broken};
 use tokio::task::unconstrained;
 
 use super::THINGS;
+use super::aftermath::Placement;
 
 /// A handle that keeps a resource with its owner.
 pub(super) trait Handle: Clone {
@@ -99,6 +100,16 @@ impl Owners {
         self.latest.borrow().get(thing).is_some_and(|owner| {
             owner.is_using && owner.grant.tokens[0] == token && owner.grant.is_live(host)
         })
+    }
+
+    /// Returns the live member that uses each resource.
+    pub(super) fn placement(&self, host: &Host) -> Placement {
+        let latest = self.latest.borrow();
+        let user = |thing: &str| {
+            let owner = latest.get(thing)?;
+            (owner.is_using && owner.grant.is_live(host)).then_some(owner.member)
+        };
+        THINGS.map(|thing| (thing.to_owned(), user(thing))).into()
     }
 
     pub(super) fn give_back(&self, thing: &str, grant: &Grant) {

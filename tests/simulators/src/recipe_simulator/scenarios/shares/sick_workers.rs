@@ -1,5 +1,5 @@
 //! A worker or a task that stays sick, possibly during a deploy. The healthy tasks must be available
-//! meanwhile, and no healthy worker may be overloaded.
+//! meanwhile, and no healthy worker may be overloaded. Once it is cured, the cluster must recover.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,6 +18,8 @@ use quorate_simulation::world::{Host, broken};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::PATH;
+use super::aftermath::{Aftermath, Placement};
+use crate::recipe_simulator::recovery::FINISH_TIMEOUT;
 use crate::recipe_simulator::scenarios::{Main, Round};
 
 /// The workers take the first slots, and are followed by the observer.
@@ -51,7 +53,7 @@ impl Sickness {
     /// Returns the seconds of a run in which the sickness must be contained.
     fn checked_seconds(self) -> Range<u64> {
         match self {
-            // The backoff reaches ten minutes with the fourth crash, and each can take two minutes.
+            // The backoff grows with each crash, and each can take two minutes.
             Sickness::PoisonTask => 600..1200,
             Sickness::HangsWhileOpening | Sickness::OpensSlowly => 150..750,
             // With one move at a time, every task may take a deadline.
@@ -87,6 +89,7 @@ pub(super) struct SickWorkers {
     /// Has one more owner for each worker that accepts tasks, except for a sick one.
     healthy: Arc<()>,
     start: OnceCell<Instant>,
+    aftermath: Aftermath,
 }
 
 impl Scenario for SickWorkers {
@@ -109,6 +112,10 @@ impl Scenario for SickWorkers {
                 .extend(starts.map(|at| (at, down, Fault::Expire(SICK_SLOT))));
         }
         Some(plan)
+    }
+
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT
     }
 
     fn main(self: Rc<Self>, host: Host) -> Main {
@@ -141,11 +148,13 @@ impl SickWorkers {
             grace: Duration::from_secs([0, 5][fastrand::usize(..2)]),
             max_moves: [1, 4, usize::MAX][fastrand::usize(..3)],
         };
+        let masters = if settings.workers_govern { WORKERS } else { 1 };
         Rc::new(SickWorkers {
             settings,
             serving: Serving::default(),
             healthy: Arc::default(),
             start: OnceCell::new(),
+            aftermath: Aftermath::new(WORKERS, masters),
         })
     }
 
@@ -173,7 +182,7 @@ impl SickWorkers {
             biased;
             error = Box::pin(master.run()), if is_worker == settings.workers_govern => Err(error.into()),
             outcome = Box::pin(self.work(host, &cluster, &id)), if is_worker => outcome,
-            outcome = Box::pin(self.observe(&cluster)), if !is_worker => outcome,
+            outcome = Box::pin(self.observe(host, &cluster)), if !is_worker => outcome,
             outcome = Box::pin(self.check_loads()), if !is_worker => outcome,
         }
     }
@@ -211,14 +220,46 @@ impl SickWorkers {
             }
             _ => {}
         }
+        self.stay(host, cluster, id).await
+    }
+
+    /// Keeps the worker `id` running until the cluster has recovered.
+    async fn stay(&self, host: &Host, cluster: &Cluster, id: &str) -> Round {
         while !host.is_over() {
+            sleep(Duration::from_secs(10)).await;
+        }
+        if self.settings.sickness == Sickness::HangsWhileClosing && host.process.slot == SICK_SLOT {
+            cluster.undrain_worker(id).await?;
+        }
+        self.aftermath.stay(host);
+        while !self.aftermath.has_recovered() {
             sleep(Duration::from_secs(10)).await;
         }
         Ok(())
     }
 
+    /// Checks the cluster during the sickness, and after it.
+    async fn observe(&self, host: &Host, cluster: &Cluster) -> Round {
+        self.check_availability(cluster).await?;
+        let tasks = cluster.tasks().await?;
+        while !self.aftermath.has_recovered() {
+            let slots = tasks.keys().map(|task| (task.clone(), self.slot_of(task)));
+            let placement = Placement::from_iter(slots);
+            let is_balanced = self.aftermath.is_even(&placement);
+            self.aftermath.check(host, &placement, is_balanced)?;
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the slot of the worker that serves a task.
+    fn slot_of(&self, task: &str) -> Option<usize> {
+        let slot = self.serving.lock().unwrap().get(task)?.upgrade()?;
+        Some(*slot)
+    }
+
     /// Adds the tasks, and checks every second that they are open on healthy workers.
-    async fn observe(&self, cluster: &Cluster) -> Round {
+    async fn check_availability(&self, cluster: &Cluster) -> Round {
         let (settings, owners) = (self.settings, cluster.owners().await?);
         let has_poison = settings.sickness == Sickness::PoisonTask;
         for task in 0..TASKS {
@@ -230,13 +271,8 @@ impl SickWorkers {
         let seconds = settings.sickness.checked_seconds();
         sleep(Duration::from_secs(seconds.start)).await;
         let is_available = |task: &String| {
-            let slot = self
-                .serving
-                .lock()
-                .unwrap()
-                .get(task)
-                .and_then(Weak::upgrade);
-            slot.is_some_and(|slot| settings.is_healthy(*slot)) && owners.get(task).is_some()
+            let slot = self.slot_of(task);
+            slot.is_some_and(|slot| settings.is_healthy(slot)) && owners.get(task).is_some()
         };
         let (mut total, mut previous) = (0, BTreeSet::new());
         for second in seconds.clone() {
@@ -333,7 +369,7 @@ impl Settings {
             _ => host.process.slot == SICK_SLOT,
         };
         match self.sickness {
-            _ if !is_sick => {}
+            _ if !is_sick || host.is_over() => {}
             Sickness::CrashesWithAnyTask | Sickness::PoisonTask => {
                 if self.opens_before_crash {
                     task.ready();
@@ -351,7 +387,7 @@ impl Settings {
             .insert(task.name().to_owned(), Arc::downgrade(&slot));
         task.ready();
         task.revoked().await;
-        if is_sick && self.sickness == Sickness::HangsWhileClosing {
+        if is_sick && !host.is_over() && self.sickness == Sickness::HangsWhileClosing {
             pending::<()>().await;
         }
         Ok(())
