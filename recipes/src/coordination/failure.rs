@@ -40,6 +40,9 @@ pub struct Failure {
     /// The backoff after a crash in milliseconds, until the task is assigned again.
     #[serde(default)]
     pub backoff_millis: u64,
+    /// The sum of the task's backoffs as poison. Releases up to 0.6.0 erase it.
+    #[serde(default)]
+    pub(super) poison_millis: u64,
 }
 
 /// The kind of a [`Failure`].
@@ -75,6 +78,7 @@ impl Failure {
             until_millis: wall_millis.saturating_add(millis(retry_delay(attempts))),
             stored_cause: Some(Cause::Handler),
             backoff_millis: 0,
+            poison_millis: 0,
         }
     }
 
@@ -97,6 +101,7 @@ impl Failure {
             until_millis: wall_millis.saturating_add(millis(backoff)),
             stored_cause: Some(cause),
             backoff_millis: millis(backoff),
+            poison_millis: 0,
         }
     }
 

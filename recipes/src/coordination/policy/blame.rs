@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::board::Board;
 use super::step::{Action, Step};
 use super::task_table::{Blame, Entry, MAX_DELAY, STABLE_AFTER, TaskTable, Timer, fraction};
-use crate::coordination::backoff::backoff;
+use crate::coordination::backoff::{backoff, millis};
 use crate::coordination::failure::{Cause, Failure};
 use crate::coordination::marker::Ending;
 use crate::coordination::model::TaskState;
@@ -22,6 +22,8 @@ const STABLE_AFTER_EXIT: Duration = Duration::from_secs(2);
 /// The number of crashes from which a task can be poison. It returns to its worker after the first,
 /// so only the third shows that the cause is not that worker.
 const POISON_CRASHES: u32 = 3;
+/// The first backoff of a poison task, which leaves time to load it within a minute.
+const FIRST_POISON_BACKOFF: Duration = Duration::from_secs(40);
 /// The longest backoff of a task that is not known to be poison.
 const MAX_SEPARATION: Duration = Duration::from_secs(30);
 
@@ -38,18 +40,20 @@ pub(crate) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -
     };
     let step = |(name, entry): (&Arc<str>, &Entry)| {
         let crashes = entry.crashes().saturating_add(1);
+        let poison_millis = entry.crash().map_or(0, |it| it.poison_millis);
         let (cause, delay) = match crashes {
             ..=1 => (Cause::Crash, Duration::ZERO),
-            POISON_CRASHES.. if may_be_poison => (
-                Cause::Poison,
-                poison_backoff(entry.task.state, crashes, bystanders),
-            ),
+            POISON_CRASHES.. if may_be_poison => (Cause::Poison, poison_backoff(poison_millis)),
             _ => {
                 let longest = separation.min(backoff(crashes - 1));
                 (Cause::Crash, longest.mul_f64(fraction((name, crashes))))
             }
         };
-        let crash = Failure::of_crash(cause, crashes, worker, delay, board.wall_millis);
+        let mut crash = Failure::of_crash(cause, crashes, worker, delay, board.wall_millis);
+        crash.poison_millis = match cause {
+            Cause::Poison => poison_millis.saturating_add(millis(delay)),
+            _ => poison_millis,
+        };
         Step {
             task: Arc::clone(name),
             action: Action::Blame(crash),
@@ -58,12 +62,10 @@ pub(crate) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -
     blamed.into_iter().map(step).collect()
 }
 
-/// Returns the backoff of a poison task, whose crash has interrupted this many other tasks. A retry
-/// may interrupt as many again, so the task waits once for each of them.
-fn poison_backoff(state: TaskState, crashes: u32, bystanders: u32) -> Duration {
-    // A task that crashes before it opens serves no request between two backoffs either.
-    let factor = if state == TaskState::Opening { 2 } else { 1 };
-    MAX_DELAY.min(backoff(crashes) * bystanders * factor)
+/// Returns the backoff of a poison task: the sum of its earlier ones, so it never waits for longer
+/// than the fault has lasted. The number of crashes would not do, since they can be seconds apart.
+fn poison_backoff(earlier_millis: u64) -> Duration {
+    Duration::from_millis(earlier_millis).clamp(FIRST_POISON_BACKOFF, MAX_DELAY)
 }
 
 /// Returns whether the worker had only recently started a task when it crashed.

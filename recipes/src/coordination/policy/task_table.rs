@@ -9,7 +9,7 @@ use quorate_client::Stat;
 use tokio::time::Instant;
 
 use crate::coordination::backoff::HEALTHY_SERVICE;
-use crate::coordination::failure::Cause;
+use crate::coordination::failure::{Cause, Failure};
 use crate::coordination::model::{Task, TaskState, id_of};
 
 /// A task that has been open for this long is not blamed for a crash.
@@ -305,13 +305,16 @@ impl TaskTable {
 }
 
 impl Entry {
-    /// Returns the number of crashes for which the task is blamed.
-    pub(crate) fn crashes(&self) -> u32 {
-        let crash = self
-            .task
+    /// Returns the last crash for which the task is blamed.
+    pub(super) fn crash(&self) -> Option<&Failure> {
+        self.task
             .crash()
-            .filter(|_| self.blame != Some(Blame::Withdrawn));
-        crash.map_or(0, |crash| crash.attempts)
+            .filter(|_| self.blame != Some(Blame::Withdrawn))
+    }
+
+    /// Returns the number of crashes for which the task is blamed.
+    pub(super) fn crashes(&self) -> u32 {
+        self.crash().map_or(0, |crash| crash.attempts)
     }
 
     /// Carries over what an update of the task's znode does not change.
