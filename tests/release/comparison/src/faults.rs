@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_testkit::process::Signal;
 
+use crate::incidents::Incident;
 use crate::processes::Processes;
 use crate::topologies::{SESSION_TIMEOUT, Servers, Target};
 
@@ -47,6 +48,7 @@ pub(crate) enum Fault {
     },
     /// Slow commits reduce the capacity of a lock, so that little CPU time is needed to exceed it.
     Overload,
+    Incident(Incident),
     /// The first process of each program is paused.
     ProgramPauses {
         percent: u32,
@@ -89,6 +91,7 @@ impl Fault {
     pub(crate) fn inject(self, servers: &mut Servers, processes: &mut Processes) {
         match self {
             Fault::None => {}
+            Fault::Incident(incident) => incident.inject(processes),
             Fault::Outage {
                 kind,
                 target,
@@ -205,6 +208,7 @@ impl fmt::Display for Fault {
         match *self {
             Fault::None => write!(f, "no fault"),
             Fault::Overload => write!(f, "overload"),
+            Fault::Incident(incident) => incident.fmt(f),
             Fault::Outage {
                 kind,
                 target,

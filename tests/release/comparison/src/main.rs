@@ -12,6 +12,7 @@ mod admission;
 mod builds;
 mod events;
 mod faults;
+mod incidents;
 mod inspection;
 mod outcomes;
 mod pool;

@@ -9,6 +9,8 @@ use crate::programs::Program;
 pub(crate) enum Outcome {
     /// Processes that have exited without being asked to.
     Exits,
+    /// Processes that a supervisor has started again.
+    Restarts,
     FailedCalls,
     SlowestCall,
     LostGuards,
@@ -20,6 +22,8 @@ pub(crate) enum Outcome {
     TimeWithoutHolder,
     /// The share of the tasks that no worker served, over the whole trial.
     UnservedShare,
+    /// The same share over the last seconds of the trial.
+    UnservedAtEnd,
     /// The inverse of the rate of grants.
     TimePerGrant,
     /// The mean time by which a call that times out exceeds its timeout.
@@ -58,7 +62,7 @@ impl Outcome {
             TimePerGrant | MeanLateness => 10.0,
             MaxLateness => 200.0,
             Age => 0.5,
-            UnservedShare => 3.0,
+            UnservedShare | UnservedAtEnd | Restarts => 3.0,
             Bytes => 20.0,
         };
         base * 1.2 + margin
@@ -80,6 +84,7 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Outcome::Exits => "processes that exited",
+            Outcome::Restarts => "restarts",
             Outcome::FailedCalls => "failed calls",
             Outcome::SlowestCall => "slowest call (s)",
             Outcome::LostGuards => "lost guards",
@@ -87,6 +92,7 @@ impl fmt::Display for Outcome {
             Outcome::TimeWithoutService => "time without service (s)",
             Outcome::TimeWithoutHolder => "time without a holder (s)",
             Outcome::UnservedShare => "tasks not served (%)",
+            Outcome::UnservedAtEnd => "not served at the end (%)",
             Outcome::TimePerGrant => "time per grant (ms)",
             Outcome::MeanLateness => "timeout late, mean (ms)",
             Outcome::MaxLateness => "timeout late, max (ms)",

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use quorate_testkit::files;
 use quorate_testkit::process::{Home, Running, Signal};
@@ -153,6 +154,38 @@ impl Processes {
                 self.processes.get_mut(&name).unwrap().role = role;
             }
             self.spawn(&name);
+        }
+    }
+
+    /// Restarts each process that exits within a second, for this long.
+    pub(crate) fn supervise(&mut self, duration: Duration) {
+        let names: Vec<String> = self.processes.keys().cloned().collect();
+        let start = Instant::now();
+        while start.elapsed() < duration {
+            sleep(Duration::from_secs(1));
+            for name in &names {
+                if self.has_exited(name) {
+                    self.spawn(name);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn kill_all(&mut self) {
+        for process in self.processes.values_mut() {
+            process.running = None;
+        }
+    }
+
+    /// Creates or removes the file that announces a fault to each of the first `count` processes.
+    pub(crate) fn set_fault(&self, kind: &str, count: usize, is_active: bool) {
+        for name in self.processes.keys().take(count) {
+            let path = self.home.path(&format!("{name}.{kind}"));
+            if is_active {
+                fs::write(path, "").unwrap();
+            } else {
+                fs::remove_file(path).unwrap();
+            }
         }
     }
 

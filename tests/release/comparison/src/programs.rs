@@ -23,6 +23,8 @@ pub(crate) enum Program {
     SlowWatcher,
     /// Three workers, which are also the candidates for master.
     Workers,
+    /// Three workers with session files, a database and limited memory.
+    Store,
     /// Clients that connect, read and close.
     Visitor,
     /// A service that requests a lock with a timeout, more often than it can be granted.
@@ -48,6 +50,7 @@ impl Program {
             Program::FastWatcher => &["fast-watcher"],
             Program::SlowWatcher => &["slow-watcher"],
             Program::Workers => &["worker", "worker", "worker"],
+            Program::Store => &["store", "store", "store"],
             Program::Visitor => &["visitor"],
             Program::HotLock => &["hot-lock"],
             Program::HotSemaphore => &["hot-semaphore"],
@@ -72,6 +75,8 @@ impl Program {
             Program::Lock => ("served", 4),
             Program::Election => ("held", 2),
             Program::Workers => ("held", 12),
+            // One process cannot hold all tasks.
+            Program::Store => ("started", 1),
             Program::Queue | Program::Visitor => ("served", 1),
             Program::FastWatcher | Program::SlowWatcher => ("age", 1),
             // A build may collapse before its first grant.
@@ -104,6 +109,7 @@ impl Program {
             Program::FastWatcher => &[Exits, FailedCalls, SlowestCall, Age, Bytes],
             Program::SlowWatcher => &[Exits, FailedCalls, Age, Bytes],
             Program::Workers => &[Exits, Overlaps, TimeWithoutHolder, UnservedShare],
+            Program::Store => &[Restarts, Overlaps, UnservedShare, UnservedAtEnd],
             Program::Visitor => &[Exits, FailedCalls, SlowestCall, TimeWithoutService],
             Program::HotLock | Program::HotSemaphore => {
                 &[Exits, FailedCalls, TimePerGrant, MeanLateness, MaxLateness]

@@ -90,6 +90,7 @@ impl Aftermath {
         let length = window.end - window.start;
         let value = |outcome| match outcome {
             Outcome::Exits => exits as f64,
+            Outcome::Restarts => events.within("started", window).len() as f64,
             Outcome::FailedCalls => events.within("failed", window).len() as f64,
             Outcome::SlowestCall => match &events.call_durations(window)[..] {
                 [] => length,
@@ -100,6 +101,9 @@ impl Aftermath {
             Outcome::TimeWithoutService => events.longest_gap("served", window),
             Outcome::TimeWithoutHolder => events.longest_gap("held", window),
             Outcome::UnservedShare => events.unheld_share(window),
+            Outcome::UnservedAtEnd => {
+                events.unheld_share(&(window.end - RECOVERY.as_secs_f64()..window.end))
+            }
             Outcome::TimePerGrant => {
                 let grants = events.within("granted", window).len();
                 1e3 * length / grants.max(1) as f64

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::builds::Build;
 use crate::faults::{Ending, Fault, Outage};
+use crate::incidents::Incident;
 use crate::outcomes::Measurement;
 use crate::pool::Pool;
 use crate::programs::Program;
@@ -73,6 +74,10 @@ fn settings() -> Vec<(Topology, Fault)> {
     let mut remaining = vec![(Topology::Three, program_faults().into_iter())];
     remaining.extend(Topology::ALL.map(|topology| (topology, faults(topology).into_iter())));
     let mut settings = Vec::new();
+    // These take longest, so they start first.
+    for incident in [Incident::DatabaseOutage, Incident::BadBuild] {
+        settings.push((Topology::Standalone, Fault::Incident(incident)));
+    }
     while remaining.iter().any(|(_, faults)| faults.len() > 0) {
         for (topology, faults) in &mut remaining {
             settings.extend(faults.next().map(|fault| (*topology, fault)));
@@ -138,6 +143,7 @@ fn programs_under(fault: Fault) -> Vec<Program> {
     use Program::*;
     let mut programs = vec![Lock, Election, Queue, Workers];
     match fault {
+        Fault::Incident(_) => programs = vec![Store],
         Fault::Overload => programs = vec![HotLock, HotSemaphore, HeldLock, HeldSemaphore],
         Fault::ProgramEnds { is_stuck: true, .. } => programs = vec![Workers],
         Fault::ProgramEnds { .. } => {}

@@ -1,7 +1,7 @@
 //! Ordinary applications that print what happens to them: `programs ROLE SERVERS NAME ENDING`.
 //!
-//! The same source is compiled against both sides of a comparison, so it uses only default settings
-//! and the API of the oldest base, which is 0.4.0. On SIGUSR1, a process ends in the way that
+//! The same source is compiled against both sides of a comparison, so it needs only
+//! the API of the oldest base, which is 0.4.0. On SIGUSR1, a process ends in the way that
 //! `ENDING` names.
 
 mod config;
@@ -11,6 +11,7 @@ mod lock;
 mod overload;
 mod queue;
 mod sessions;
+mod store;
 mod visitor;
 mod worker;
 
@@ -48,6 +49,7 @@ async fn run(role: &str, servers: &str, name: &str) -> Result {
         "slow-watcher" => Box::pin(config::watch_slowly(servers)).await,
         "worker" => Box::pin(worker::work(servers, name, worker::serve)).await,
         "stuck-worker" => Box::pin(worker::work(servers, name, worker::load_forever)).await,
+        "store" => Box::pin(store::work(servers, name)).await,
         "visitor" => Box::pin(visitor::visit_regularly(servers)).await,
         "hot-lock" => Box::pin(overload::request_lock(servers)).await,
         "hot-semaphore" => Box::pin(overload::request_permit(servers)).await,
