@@ -100,7 +100,8 @@ impl WorkerBackoff {
     }
 
     pub(super) fn after_crash(&self, worker: &str, was_starting: bool, wall_millis: u64) -> Self {
-        // A crash during the backoff only restarts it, because it took no new task out of service.
+        // A crash during the backoff only restarts it, or a few seconds of prompt restarts would
+        // idle the worker for five minutes.
         let is_counted = self.is_failing || !self.is_in_force();
         let crashes = self.crashes.saturating_add(is_counted.into());
         let reason = match crashes {

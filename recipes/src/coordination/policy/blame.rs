@@ -30,14 +30,11 @@ const MAX_SEPARATION: Duration = Duration::from_secs(30);
 /// Returns the steps that record the crash of `worker` in the tasks that may have caused it.
 pub(crate) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -> Vec<Step> {
     let mut blamed = board.tasks.assigned_to(worker);
-    let bystanders = u32::try_from(blamed.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    // A task that was alone has harmed no other, so a long backoff would only keep it offline.
+    let has_bystanders = blamed.len() > 1;
     blamed.retain(|(_, entry)| is_new(entry, ending, now));
     keep_likeliest(&mut blamed);
-    let may_be_poison = blamed.len() == 1 && bystanders > 0 && has_room(&board.tasks);
-    let separation = match ending {
-        Ending::Vanished => MAX_SEPARATION,
-        Ending::Exited => STABLE_AFTER_EXIT,
-    };
+    let may_be_poison = blamed.len() == 1 && has_bystanders && has_room(&board.tasks);
     let step = |(name, entry): (&Arc<str>, &Entry)| {
         let crashes = entry.crashes().saturating_add(1);
         let poison_millis = entry.crash().map_or(0, |it| it.poison_millis);
@@ -45,7 +42,7 @@ pub(crate) fn blame(board: &Board, worker: &str, ending: Ending, now: Instant) -
             ..=1 => (Cause::Crash, Duration::ZERO),
             POISON_CRASHES.. if may_be_poison => (Cause::Poison, poison_backoff(poison_millis)),
             _ => {
-                let longest = separation.min(backoff(crashes - 1));
+                let longest = MAX_SEPARATION.min(backoff(crashes - 1));
                 (Cause::Crash, longest.mul_f64(fraction((name, crashes))))
             }
         };
@@ -71,6 +68,7 @@ fn poison_backoff(earlier_millis: u64) -> Duration {
 /// Returns whether the worker had only recently started a task when it crashed.
 fn is_new(entry: &Entry, ending: Ending, now: Instant) -> bool {
     // A worker stores the token before it starts a blamed task, so this one was already dead.
+    // Otherwise, a healthy task would be blamed for each dead process to which it is assigned.
     if entry.crashes() > 0 && entry.task.fencing_token.is_none() {
         return false;
     }
@@ -83,6 +81,7 @@ fn is_new(entry: &Entry, ending: Ending, now: Instant) -> bool {
 }
 
 /// Keeps the tasks that were opening, and among those the ones that were blamed before, if any.
+/// Without either step, a poison task crashes several more workers before it is blamed alone.
 fn keep_likeliest(tasks: &mut Vec<(&Arc<str>, &Entry)>) {
     // A task that has opened while another was still opening is as new as that one.
     let opening = tasks

@@ -35,8 +35,8 @@ impl Board {
             let capacity = if is_drained { 0 } else { info.capacity };
             roster.capacities.insert(name.clone(), capacity);
         }
-        let flapping = self.flapping(round);
-        roster.standings = self.live_standings(round, &roster.capacities, &flapping, recoveries);
+
+        roster.standings = self.live_standings(round, &roster.capacities, recoveries);
 
         // Neither the tasks nor the master wait for an id that is back or drained.
         let accepting = roster.capacities.iter().filter(|(_, it)| **it > 0);
@@ -49,10 +49,6 @@ impl Board {
             }
         }
         appoint_stand_ins(&mut roster.standings, homes.len() - roster.retired.len());
-        // The first worker to return from an outage of the ensemble only seems to be flapping.
-        for name in &flapping {
-            present.remove(id_of(name));
-        }
         for name in loads.keys() {
             if !self.workers.contains_key(name) {
                 let standing = self.missing_standing(name, present.contains(id_of(name)), round);
@@ -67,10 +63,11 @@ impl Board {
         &mut self,
         round: Round,
         capacities: &BTreeMap<String, u32>,
-        flapping: &BTreeSet<String>,
+
         recoveries: &Updates,
     ) -> BTreeMap<String, Standing> {
         let duplicates = self.duplicates(round, capacities);
+        let flapping = self.flapping(round);
         let mut workers = BTreeMap::new();
         for (name, (WorkerRecord { info, .. }, _)) in &self.workers {
             let record = match recoveries.get(id_of(name)) {
@@ -95,7 +92,7 @@ impl Board {
     }
 
     /// Returns the names of the workers that share an id, while the earlier ones may be dead
-    /// processes whose sessions have yet to expire.
+    /// processes whose sessions have yet to expire. A task that went to one would wait for that expiry.
     fn duplicates(&mut self, round: Round, capacities: &BTreeMap<String, u32>) -> BTreeSet<String> {
         // Servers round the expiry up to their next tick, which is at most half a timeout.
         let overlap = round.grace.saturating_add(round.session_timeout * 3 / 2);
@@ -116,7 +113,7 @@ impl Board {
                 successors.push(*newest);
             }
         }
-        // A worker that waits for its predecessor is better than none.
+        // A cluster whose workers all share ids would otherwise assign no task during the overlap.
         if duplicates.len() + successors.len() < names.len() {
             duplicates.append(&mut successors);
         }
@@ -165,7 +162,8 @@ impl Board {
 
     /// Returns whether the master no longer expects an absent home to return.
     fn has_retired(&mut self, id: &str, round: Round) -> bool {
-        // Each process of a crash loop may be given a task, but its id never returns.
+        // Each process of a crash loop may be given a task, but its id never returns. As homes,
+        // these ids would make the next processes stand-ins, and the tasks would never escape.
         let limit = match self.record(id) {
             Some(record) if record.was_unproven => Duration::ZERO,
             _ => round.grace.saturating_add(FORGET_AFTER),
@@ -193,20 +191,19 @@ impl Board {
 fn is_shortage(workers: &BTreeMap<&str, Facts<'_>>) -> bool {
     let mut unrestricted = 0;
     let mut restricted = 0;
-    // Duplicates are usually one live process, so each id counts once.
-    let mut duplicate_ids = BTreeSet::new();
-    for (name, facts) in workers {
+    for facts in workers.values() {
         if !facts.is_duplicate && facts.restriction().is_none() {
             unrestricted += u64::from(facts.capacity);
-        } else if !facts.is_duplicate || duplicate_ids.insert(id_of(name)) {
+        } else {
             restricted += u64::from(facts.capacity);
         }
     }
     unrestricted < restricted
 }
 
-/// Makes the starting workers stand in if fewer than half of the live ones are healthy. Dead
-/// processes count as workers until their sessions expire, so the number of `homes` bounds them.
+/// Makes the starting workers stand in if fewer than half of the live ones are healthy, since the
+/// tasks of a crash would overload those few. The number of `homes` bounds that of the workers, or
+/// the dead processes of one crash loop would form a majority and keep its tasks offline.
 fn appoint_stand_ins(live: &mut BTreeMap<String, Standing>, homes: usize) {
     let healthy = live.values().filter(|it| **it == Standing::Healthy).count();
     let workers = live

@@ -15,8 +15,6 @@ use crate::coordination::backoff::{BackoffStage, WorkerBackoff};
 /// | `Draining` | no | no | no | no |
 /// | `Restarting` | no | no | no | yes |
 /// | `Crashed`, `Gone` | no | no | no | no |
-///
-/// The first retry goes to any of the first five if it would otherwise overload the first two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Healthy,
@@ -58,8 +56,7 @@ impl Facts<'_> {
     /// Returns the standing of the worker.
     ///
     /// In a *shortage*, the unrestricted workers have less than half of the capacity. Restrictions
-    /// would then raise them above twice their share, so they are suspended. Recalls for a
-    /// worker that has failed repeatedly would not relieve them, so it still has to pass its trial.
+    /// would then raise them above twice their share, so they are suspended.
     pub(super) fn standing(&self, is_shortage: bool) -> Standing {
         if self.capacity == 0 {
             return Standing::Draining;
@@ -67,12 +64,7 @@ impl Facts<'_> {
         if self.is_duplicate {
             return Standing::Duplicate;
         }
-        let is_broken = self
-            .record
-            .is_some_and(|it| it.is_failing && it.failures > 1);
-        let is_suspended = is_shortage && !is_broken;
-        match self.restriction().filter(|_| !is_suspended) {
-            Some(Standing::BackedOff) if is_shortage => Standing::Starting,
+        match self.restriction().filter(|_| !is_shortage) {
             Some(restriction) => restriction,
             None if self.is_starting => Standing::Starting,
             None => Standing::Healthy,
@@ -83,7 +75,7 @@ impl Facts<'_> {
     pub(super) fn restriction(&self) -> Option<Standing> {
         match self.record.map(|it| (it.current_stage(), it.task_limit)) {
             Some((BackoffStage::BackedOff, _)) => Some(Standing::BackedOff),
-            // The trial needs a recall, which `min_ready` forbids.
+            // The trial would take a served task to a process that may not outlive its `min_ready`.
             Some((BackoffStage::Probation, _)) if self.is_starting => Some(Standing::BackedOff),
             Some((BackoffStage::Probation, limit)) => Some(Standing::Probation { limit }),
             Some((BackoffStage::Recovered, _)) | None => {

@@ -180,9 +180,6 @@ impl TaskTable {
         if let Some(before) = before.filter(|it| it.stat.czxid == stat.czxid) {
             self.note_failure(&before, &mut entry, now);
             entry.inherit(before);
-        } else if blame == Some(Blame::Repeated) {
-            // Masters that crash with their workers would otherwise keep restarting this backoff.
-            entry.timer.take_if(|(timer, _)| *timer == Timer::Backoff);
         }
         self.insert(name, entry);
     }

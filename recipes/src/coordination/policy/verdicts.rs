@@ -117,6 +117,8 @@ impl Board {
             record.is_some_and(|(it, stat)| it.is_in_force() || stat.mzxid > complaint.zxid);
         let is_on_trial =
             record.is_some_and(|(it, _)| it.current_stage() == BackoffStage::Probation);
+        // Each sign exposes a worker that would keep failing its share of the tasks: one that has
+        // lost them all, one that fails its trial, and one that keeps its tasks but opens no more.
         self.workers.contains_key(worker)
             && (serves_nothing || is_on_trial || complaint.has_opened_elsewhere)
             && !is_counted
@@ -133,11 +135,12 @@ fn has_served(
 ) -> bool {
     let mut required = HEALTHY_SERVICE;
     if !record.is_failing {
-        // A dead process seems to serve until its session expires.
+        // A dead process seems to serve until its session expires, and would get its whole share.
         required += round.session_timeout;
     }
     // The time keeps running if the trial is removed, or short-lived tasks would never suffice.
     let service = Awaited::Service(name.to_owned());
     let has_opened = load.open > 0 || waits.has_started(&service);
+    // A worker whose trial still hangs would otherwise pass, and hang with its whole share.
     has_opened && !waits.is_running(service, required, round.now) && !load.is_opening
 }

@@ -117,9 +117,6 @@ struct Group<'a> {
 enum Rank {
     /// An operator has chosen the home. The claim is granted even beyond the worker's share.
     Pinned,
-    /// The task has just opened after a failure, and its home is not healthy. It claims its current
-    /// worker, so that the home's trial is another task.
-    Recovering,
     AtHome,
     Returning,
     /// The task has failed on a live worker, or is blamed repeatedly. It keeps its place at home
@@ -202,10 +199,6 @@ impl<'a> Planner<'a> {
         let current = worker.map(id_of).and_then(with_id);
         let failed_on = cohort.failed_on.as_deref();
         let has_failed = failed_on.is_some_and(|name| self.roster.standing(name).is_live());
-        let has_healthy_home = home.is_some_and(|at| self.workers[at].is_healthy());
-        if has_failed && cohort.state == TaskState::Open && !has_healthy_home {
-            return (current, Rank::Recovering);
-        }
         if has_failed || is_blamed_repeatedly(cohort) {
             return (home, Rank::Failed);
         }
@@ -234,6 +227,7 @@ impl<'a> Planner<'a> {
             let wanted = group.names.len();
             let granted = self.reserve(group.claim, wanted);
             let is_pinned = group.cohort.pinned && group.rank < Rank::Guest;
+            // Moving a task that is blamed repeatedly would carry its crashes to further workers.
             let is_exempt = is_pinned || !group.needs_place() || is_blamed_repeatedly(group.cohort);
             group.granted = if is_exempt { wanted } else { granted };
         }
@@ -300,7 +294,7 @@ impl<'a> Planner<'a> {
             let (target, home) = match group.rank {
                 _ if group.cohort.state == TaskState::Removing => (None, Home::Keep),
                 _ if is_blamed_repeatedly(group.cohort) => {
-                    (safest_worker(&self.workers, group.cohort), Home::Keep)
+                    (safest_worker(&self.workers), Home::Keep)
                 }
                 Rank::Failed => (retry_target(&self.workers, name, group.cohort), Home::Keep),
                 _ if at < group.granted => (group.claim, Home::Keep),

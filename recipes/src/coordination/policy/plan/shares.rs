@@ -90,7 +90,8 @@ fn spare_tasks(workers: &[AvailableWorker<'_>], demand: &Demand) -> usize {
         .clone()
         .map(|(tasks, capacity)| tasks / capacity)
         .fold(0.0, f64::max);
-    // The tasks that level the healthy workers may have been recalled for that purpose.
+    // The tasks that level the healthy workers may have been recalled for that purpose. Giving
+    // them to a starting worker would defeat its `min_ready`.
     let leveling: f64 = healthy
         .map(|(tasks, capacity)| level * capacity - tasks)
         .sum();
@@ -99,6 +100,7 @@ fn spare_tasks(workers: &[AvailableWorker<'_>], demand: &Demand) -> usize {
         .iter()
         .any(|worker| worker.standing == Standing::Starting)
     {
+        // The tasks would otherwise pass from each process of a crash loop to the next.
         withheld = withheld.max(demand.crashed);
     }
     demand.unclaimed.saturating_sub(withheld)

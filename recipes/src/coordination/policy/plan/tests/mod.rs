@@ -346,14 +346,14 @@ fn grace_period_covers_the_start_and_restarts() {
 
 #[test]
 fn broken_workers_attract_only_one_healthy_task_after_each_backoff() {
-    let mut model = Model::new(&[1; 3], 12);
+    let mut model = Model::new(&[1, 1, 2], 16);
     model.broken = vec![0, 1];
     model.settle();
     assert_eq!(model.unserved(), 8);
     for _ in 0..30 {
         model.wait(HEALTHY_SERVICE);
     }
-    assert_eq!(model.settle(), [Some(2); 12]);
+    assert_eq!(model.settle(), [Some(2); 16]);
     assert!(model.recalls <= 2 * 8, "{}", model.recalls);
 }
 

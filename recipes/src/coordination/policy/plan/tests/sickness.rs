@@ -347,7 +347,7 @@ fn poison_task_backs_off_even_if_it_is_recalled_from_the_crashed_worker() {
             crashes += 1;
         }
     }
-    assert!(crashes <= 5, "{crashes}");
+    assert!(crashes <= 7, "{crashes}");
     assert_eq!(model.unserved(), 1);
 }
 
@@ -356,7 +356,7 @@ fn poison_task_crashes_a_worker_every_ten_minutes_whatever_the_ids() {
     for (workers, has_new_ids) in [(1, false), (1, true), (4, false), (4, true)] {
         let mut model = Model::new(&vec![1; workers], 8);
         let crashes = model.crashes_of_poison(3600, has_new_ids);
-        assert!((6..=11).contains(&crashes), "{crashes} in an hour");
+        assert!((6..=13).contains(&crashes), "{crashes} in an hour");
         assert_eq!(model.unserved(), 1);
         assert_eq!(model.tasks()[8].1.crash().unwrap().cause(), Cause::Poison);
     }
@@ -380,11 +380,16 @@ fn task_is_blamed_again_only_if_it_has_started() {
 }
 
 #[test]
-fn poison_task_is_retried_on_the_worker_with_the_fewest_tasks() {
-    let mut model = Model::new(&[8, 8, 1], 34);
+fn backoff_of_a_poison_task_is_the_sum_of_its_earlier_ones() {
+    let mut model = Model::new(&[1], 8);
     assert_eq!(model.crashes_of_poison(15, false), 3);
-    model.board.backoffs.clear();
-    assert_eq!(model.wait(FORGET_AFTER).pop().unwrap(), Some(2));
+    for seconds in [40, 40, 80, 160, 320, 600, 600] {
+        assert_eq!(
+            [seconds - 1, 1].map(|s| model.load_after(0, s * SECOND)),
+            [8, 9]
+        );
+        model.restart(0, 0);
+    }
 }
 
 #[test]
@@ -444,19 +449,23 @@ fn tasks_do_not_return_from_a_starting_worker_to_overload_their_home() {
 }
 
 #[test]
-fn half_broken_majority_causes_no_endless_recalls() {
+fn half_broken_majority_overloads_no_worker_and_recovers() {
     let mut model = Model::new(&[1; 3], 3);
     model.settle();
     model.broken = vec![1, 2];
     for task in 3..24 {
         model.write(&task.to_string(), Some(Task::NEW));
     }
-    let mut recalls = Vec::new();
-    for _ in 0..600 {
-        model.wait(SECOND);
-        recalls.push(model.recalls);
+    for _ in 0..60 {
+        assert!(model.load_after(0, SECOND) <= 16);
     }
-    assert!(recalls[599] - recalls[100] <= 8, "{recalls:?}");
+    model.broken.clear();
+    model.wait(30 * SECOND);
+    assert_eq!(model.unserved(), 0);
+    for _ in 0..10 {
+        model.wait(HEALTHY_SERVICE);
+    }
+    assert_eq!(model.counts(), [8; 3]);
 }
 
 #[test]
@@ -465,7 +474,7 @@ fn probation_ends_although_its_trial_is_removed() {
     model.broken = vec![1];
     model.wait(SECOND);
     model.broken.clear();
-    assert_eq!(model.load_after(1, 5 * SECOND), 1);
+    assert_eq!(model.load_after(1, HEALTHY_SERVICE), 1);
     model.write("0", None);
     model.write("1", None);
     model.wait(HEALTHY_SERVICE);

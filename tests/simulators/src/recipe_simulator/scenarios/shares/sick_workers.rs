@@ -352,7 +352,8 @@ impl Settings {
             // Each process outlives `min_ready`, and then takes a share out of service.
             Sickness::CrashesWithAnyTask if self.changes_ids => 50,
             // After each backoff, a worker gets its share again, or the poison crashes a worker.
-            Sickness::CrashesWithAnyTask | Sickness::FlappingLink | Sickness::PoisonTask => 90,
+            Sickness::CrashesWithAnyTask | Sickness::FlappingLink => 90,
+            Sickness::PoisonTask => 80,
             Sickness::HangsWhileOpening | Sickness::OpensSlowly => 95,
             // A sick worker may take drained tasks, and a drain may find no master.
             _ if self.deploy.is_some() && self.changes_ids => 80,
