@@ -324,54 +324,68 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the order of recalls. Drains and requested moves come first. The busiest worker
-    /// follows, so that a limit on moves does not make it gain tasks before it has lost any.
+    /// follows, so that a limit on moves does not overload it with tasks before it has lost any.
     fn urgency(&self, group: &Group<'_>) -> Option<Reverse<u64>> {
         let host = group.host.filter(|_| group.rank != Rank::Pinned)?;
         Some(Reverse(self.workers[host].load()))
     }
 
     /// Recalls the tasks that belong on another worker, and settles those that stay for good.
+    ///
+    /// # Example
+    ///
+    /// The worker `a` serves ten tasks when `b` returns, so each has a share of five.
+    ///
+    /// | Group on `a` | Claims | Granted | Steps |
+    /// |---|---|---|---|
+    /// | Three tasks whose home is `b` | `b` | 3 | All are recalled, and keep their home |
+    /// | Seven tasks whose home is `a` | `a` | 5 | Two are recalled, and lose their home |
+    ///
+    /// If `b` were the home of seven, five would return. The other two would take the places that
+    /// are left on `a`, which would become their home.
     fn relocate(&mut self, group: &Group<'_>, budget: &mut Budget) {
-        let Group {
-            cohort,
-            names,
-            host,
-            ..
-        } = *group;
-        let is_open = cohort.state == TaskState::Open;
-        let is_retried = group.rank == Rank::Failed && host.is_some();
-        if is_retried && !is_open {
+        if group.is_retried() && !group.is_open() {
             return;
         }
-        // A failed task does not count towards its worker's share until it has settled there.
-        let is_overloaded = host.is_some_and(|at| self.workers[at].is_overloaded);
-        let has_recovered = cohort.failed_on.is_some() && (cohort.timer.is_none() || is_overloaded);
-        let is_homeless = cohort
-            .home
-            .as_ref()
-            .is_some_and(|id| self.roster.retired.contains(id));
-        if host.is_none() || (group.claim != host && !is_retried) {
-            let allowed = budget.take(group.granted, is_open);
-            self.add(
-                names.iter().rev().take(allowed),
-                &Action::Recall(Home::Keep),
-            );
-        } else if is_open && has_recovered && cohort.pinned {
-            // The task keeps its pin, and returns once its home has recovered too.
-            self.add(names.iter().rev().take(group.granted), &Action::Acquit);
-        } else if is_open && (has_recovered || is_homeless) {
-            self.add(names.iter().rev().take(group.granted), &Action::Rehome);
+        if let Some(action) = self.decide_granted(group) {
+            let allowed = budget.allow(&action, group.granted, group.is_open());
+            self.add(group.names.iter().rev().take(allowed), &action);
         }
-        let surplus = names.len() - group.granted;
-        match self.reserve(host, surplus) {
-            0 => {
-                let allowed = budget.take(surplus, is_open);
-                self.add(
-                    names.iter().take(allowed),
-                    &Action::Recall(group.home_of_surplus()),
-                );
-            }
-            staying => self.add(names.iter().take(staying), &Action::Rehome),
+        let (action, wanted) = self.decide_surplus(group);
+        let allowed = budget.allow(&action, wanted, group.is_open());
+        self.add(group.names.iter().take(allowed), &action);
+    }
+
+    /// Returns the action for the tasks whose claim is granted, if they need one.
+    fn decide_granted(&self, group: &Group<'_>) -> Option<Action> {
+        let cohort = group.cohort;
+        let may_stay = group.claim == group.host || group.is_retried();
+        let Some(host) = group.host.filter(|_| may_stay) else {
+            return Some(Action::Recall(Home::Keep));
+        };
+        if !group.is_open() {
+            return None;
+        }
+        // A failed task counts towards its worker's share only once it has settled there. It
+        // settles early on an overloaded worker, which could otherwise run out of memory.
+        let is_due = cohort.timer.is_none() || self.workers[host].is_overloaded;
+        let has_recovered = cohort.failed_on.is_some() && is_due;
+        if has_recovered && cohort.pinned {
+            // The task keeps its pin, and returns once its home has recovered too.
+            return Some(Action::Acquit);
+        }
+        let home = cohort.home.as_ref();
+        let is_homeless = home.is_some_and(|id| self.roster.retired.contains(id));
+        (has_recovered || is_homeless).then_some(Action::Rehome)
+    }
+
+    /// Returns the action for the tasks whose claim is not granted, and to how many it applies. If
+    /// some can take a place where they are, the others wait for the next plan.
+    fn decide_surplus(&mut self, group: &Group<'_>) -> (Action, usize) {
+        let surplus = group.names.len() - group.granted;
+        match self.reserve(group.host, surplus) {
+            0 => (Action::Recall(group.home_of_surplus()), surplus),
+            staying => (Action::Rehome, staying),
         }
     }
 
@@ -385,6 +399,15 @@ impl<'a> Planner<'a> {
 }
 
 impl Group<'_> {
+    fn is_open(&self) -> bool {
+        self.cohort.state == TaskState::Open
+    }
+
+    /// Returns whether the tasks have failed, and an available worker has them again.
+    fn is_retried(&self) -> bool {
+        self.rank == Rank::Failed && self.host.is_some()
+    }
+
     fn needs_place(&self) -> bool {
         self.cohort.state != TaskState::Removing
             && (self.rank != Rank::Failed || self.claim.is_some())
@@ -417,8 +440,11 @@ impl Budget {
         }
     }
 
-    /// Takes up to `wanted` recalls, and returns their number.
-    fn take(&mut self, wanted: usize, is_open: bool) -> usize {
+    /// Returns to how many of `wanted` tasks an action may apply. Only recalls use up the budget.
+    fn allow(&mut self, action: &Action, wanted: usize, is_open: bool) -> usize {
+        if !matches!(action, Action::Recall(_)) {
+            return wanted;
+        }
         let mut taken = wanted.min(self.any);
         if is_open {
             taken = taken.min(self.open);
