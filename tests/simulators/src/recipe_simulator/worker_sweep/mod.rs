@@ -177,7 +177,7 @@ impl Run {
             }
             Victim::Most => (0..WORKERS - 1).for_each(strike),
             Victim::Owner if !self.cell.fault.is_build() => {
-                strike(self.fleet.meter.owner(FATAL_TASK).await)
+                strike(self.fleet.meter.owner(FATAL_TASK).await);
             }
             // A build that dies of one task reaches all workers.
             Victim::All | Victim::Owner => (0..WORKERS).for_each(strike),
