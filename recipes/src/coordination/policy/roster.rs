@@ -63,7 +63,6 @@ impl Board {
         &mut self,
         round: Round,
         capacities: &BTreeMap<String, u32>,
-
         recoveries: &Updates,
     ) -> BTreeMap<String, Standing> {
         let duplicates = self.duplicates(round, capacities);
@@ -191,10 +190,12 @@ impl Board {
 fn is_shortage(workers: &BTreeMap<&str, Facts<'_>>) -> bool {
     let mut unrestricted = 0;
     let mut restricted = 0;
-    for facts in workers.values() {
+    // Each id counts once, or the dead processes of one crash loop would suspend all backoffs.
+    let mut duplicate_ids = BTreeSet::new();
+    for (name, facts) in workers {
         if !facts.is_duplicate && facts.restriction().is_none() {
             unrestricted += u64::from(facts.capacity);
-        } else {
+        } else if !facts.is_duplicate || duplicate_ids.insert(id_of(name)) {
             restricted += u64::from(facts.capacity);
         }
     }

@@ -15,6 +15,8 @@ use crate::coordination::backoff::{BackoffStage, WorkerBackoff};
 /// | `Draining` | no | no | no | no |
 /// | `Restarting` | no | no | no | yes |
 /// | `Crashed`, `Gone` | no | no | no | no |
+///
+/// The first retry goes to any of the first five if it would otherwise overload the first two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Healthy,

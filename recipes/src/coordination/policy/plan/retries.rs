@@ -3,7 +3,8 @@
 use super::available_worker::AvailableWorker;
 use crate::coordination::policy::task_table::{Cohort, fraction};
 
-/// The least probability that a retry leaves the worker on which the task has failed.
+/// The least probability that a retry leaves the worker on which the task has failed. Without
+/// it, a task that fails only on a much larger worker would stay offline for many retries.
 const MIN_MOVE_PROBABILITY: f64 = 0.125;
 
 /// Returns the worker on which a blamed task harms the fewest others, and a crash would identify
@@ -42,9 +43,13 @@ pub(super) fn retry_target(
     let failed = AvailableWorker::find(workers, cohort.failed_on.as_deref()?);
     let is_preferred = |at: usize| workers[at].standing.receives_first_retries();
     let capacity = |at: usize| f64::from(workers[at].capacity);
+    // The tasks of a large worker would overload the preferred workers if those are small.
+    let preferred = (0..workers.len()).filter(|at| is_preferred(*at));
+    let whole: f64 = (0..workers.len()).map(capacity).sum();
+    let would_overload = 2.0 * preferred.map(capacity).sum::<f64>() < whole;
     // A first retry avoids the workers on which it would probably fail again. Later ones do not, or
     // a task that only such a worker can serve would stay offline.
-    let is_open_to_all = cohort.attempts > 1;
+    let is_open_to_all = cohort.attempts > 1 || would_overload;
     let eligible = (0..workers.len()).filter(|at| is_open_to_all || is_preferred(*at));
     let mut targets = eligible.clone().filter(|at| Some(*at) != failed);
     let total: f64 = eligible.clone().map(capacity).sum();

@@ -134,12 +134,15 @@ impl Run {
     /// Injects the faults, checks the recovery, and returns how long it took. The check continues to
     /// the end of the measured time, in case of a relapse.
     async fn inject_and_recover(&self, host: &Host) -> Checked<Duration> {
+        /// Exceeds the time for which a task or a worker has to prove itself.
+        const CALM: Duration = Duration::from_secs(45);
         let meter = &self.fleet.meter;
         let start = Instant::now();
         self.inject().await;
         let faults_lasted = start.elapsed();
         self.fleet.await_dead_sessions(host).await;
         let mut recovery = Recovery::start(faults_lasted);
+        let mut calm_since = Instant::now();
         loop {
             let kills = meter.kills();
             sleep(INTERVAL).await;
@@ -148,7 +151,10 @@ impl Run {
                 has_crashed: meter.kills() > kills,
                 is_balanced: meter.loads() == [self.cell.tasks / WORKERS; WORKERS],
             })?;
-            if has_recovered && start.elapsed() >= self.cell.duration() {
+            if !has_recovered {
+                calm_since = Instant::now();
+            }
+            if calm_since.elapsed() >= CALM && start.elapsed() >= self.cell.duration() {
                 return Ok(recovery.time);
             }
         }

@@ -494,3 +494,40 @@ fn pinned_task_returns_to_its_home_after_a_brief_failure() {
     assert_eq!(model.settle()[0], Some(1));
     assert!(model.tasks()[0].1.pinned);
 }
+
+#[test]
+fn dead_processes_of_one_id_do_not_suspend_the_backoff_of_another() {
+    let mut model = Model::new(&[1; 4], 16);
+    model.session_timeout = 10 * SECOND;
+    model.broken = vec![2];
+    assert_eq!(model.load_after(2, SECOND), 0);
+    model.broken.clear();
+    model.join(3, 1);
+    model.write("new", Some(Task::NEW));
+    assert_eq!(model.load_after(2, SECOND), 0);
+}
+
+#[test]
+fn retries_from_a_large_worker_do_not_overload_small_ones() {
+    let mut model = Model::new(&[1, 1, 4, 4], 100);
+    model.plan();
+    model.set_starting(2, true);
+    model.set_starting(3, true);
+    model.broken = vec![3];
+    let loads = [0, 1].map(|id| model.load_after(id, SECOND));
+    assert!(loads[0] + loads[1] <= 2 * 20, "{loads:?}");
+}
+
+#[test]
+fn backoff_of_a_poison_task_grows_although_an_old_worker_erases_its_sum() {
+    let mut model = Model::new(&[1], 8);
+    assert_eq!(model.crashes_of_poison(15, false), 3);
+    for seconds in [40, 40, 80, 160] {
+        let loads = [seconds - 1, 1].map(|s| model.load_after(0, s * SECOND));
+        assert_eq!(loads, [8, 9]);
+        let (name, mut task) = model.tasks().pop().unwrap();
+        task.failure.as_mut().unwrap().poison_millis = 0;
+        model.write(&name, Some(task));
+        model.restart(0, 0);
+    }
+}
