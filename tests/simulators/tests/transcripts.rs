@@ -1,7 +1,7 @@
 //! The transcripts in `docs/spec/transcripts.md` match the members' actual behaviour.
 //!
 //! After a protocol change, regenerate them with
-//! `QUORATE_UPDATE=1 cargo test --workspace --test simulators transcripts` and review the diff.
+//! `QUORATE_UPDATE=1 cargo test --workspace --features long --test simulators transcripts` and review the diff.
 
 use std::path::Path;
 use std::{env, fs};

@@ -1,6 +1,6 @@
 //! Tests against Apache ZooKeeper, Curator, the C client and kazoo, which `.ci/run` installs.
 //!
-//! `cargo test` runs them only with `--test interop` or `--features peers`.
+//! `cargo test` runs them only with `--test interop`.
 #![allow(
     clippy::unwrap_used,
     reason = "a panic in a helper fails the test that called it"

@@ -1,4 +1,4 @@
-//! Every test belongs to a target that `cargo test --all-targets` runs.
+//! Every test belongs to a target that `cargo test` or the gate runs.
 //!
 //! The manifests disable target discovery and empty test binaries, so Cargo would otherwise ignore a
 //! misplaced test without a warning.
@@ -97,18 +97,24 @@ fn simulation_library_is_tested_if_it_has_tests() {
 }
 
 #[test]
-fn gate_runs_every_long_suite() {
+fn only_unpublished_suites_are_optional_and_the_gate_runs_them() {
     let gate = read(".ci/run");
-    assert!(gate.contains("cargo test --workspace --all-targets"));
-    let manifests = texts(&root(), "toml");
-    let tables = manifests.values().flat_map(|text| text.split("\n["));
-    let suites: Vec<&str> = tables
-        .filter(|table| table.starts_with("[test]]") && table.contains("\ntest = false"))
-        .collect();
-    assert!(!suites.is_empty());
-    for suite in suites {
-        // The interop tests need third-party software, so they have steps of their own.
-        let is_selected = suite.contains("\nbench = true") || suite.contains("\"interop\"");
-        assert!(is_selected, "`--all-targets` omits [{suite}");
+    let long_suites = gate.lines().find(|it| it.starts_with("long_suites=("));
+    let mut checked = 0;
+    for manifest in texts(&root(), "toml").values() {
+        let tables = manifest.split("\n[");
+        for suite in tables.filter(|table| table.starts_with("[test]]")) {
+            let name = suite.split('"').nth(1).unwrap();
+            // The interop tests need third-party software, so they have steps of their own.
+            let is_disabled = suite.contains("\ntest = false");
+            assert_eq!(is_disabled, name == "interop", "`test` of {name}");
+            if suite.contains("\"long\"") {
+                assert!(manifest.contains("publish = false"), "{name} is optional");
+                let is_run = long_suites.unwrap().contains(&format!("--test {name}"));
+                assert!(is_run, "the gate omits {name}");
+                checked += 1;
+            }
+        }
     }
+    assert!(checked > 0);
 }

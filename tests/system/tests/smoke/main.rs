@@ -8,8 +8,3 @@
 mod error_hints;
 mod log_levels;
 mod words;
-
-// `--features peers` adds the tests of `--test interop` to a plain `cargo test`.
-#[cfg(feature = "peers")]
-#[path = "../interop/main.rs"]
-mod interop;
