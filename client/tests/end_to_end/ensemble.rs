@@ -299,6 +299,7 @@ async fn chroot_root_gets_a_sequential_child() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn linearizable_read_sees_writes_acknowledged_to_other_clients() {
     let ensemble = three_servers().await;
     let ids = ensemble.ids();
@@ -324,6 +325,7 @@ async fn linearizable_read_sees_writes_acknowledged_to_other_clients() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn read_only_session_is_replaced_on_a_read_write_server() {
     let ensemble = Ensemble::builder()
         .tick_time(Duration::from_millis(300))

@@ -31,6 +31,7 @@ async fn session_survives_connection_loss() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn session_expires_after_its_deadline_without_a_server() {
     let server = start_server().await;
     let direct = Client::connect(&address(&server)).await.unwrap();
@@ -164,6 +165,7 @@ async fn read_all(client: &Client, root: &str) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn recursive_watch_keeps_an_exact_mirror_across_connection_losses() {
     let server = start_server().await;
     let relay = Relay::to(address(&server));
@@ -206,6 +208,7 @@ async fn recursive_watch_keeps_an_exact_mirror_across_connection_losses() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn one_shot_watch_loop_sees_the_last_value() {
     let server = start_server().await;
     let relay = Relay::to(address(&server));

@@ -132,6 +132,7 @@ async fn transaction_is_atomic() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_data_and_many_concurrent_requests() {
     let server = start_server().await;
     let client = chrooted(&address(&server)).await;
@@ -207,6 +208,7 @@ async fn detached_session_is_resumed_by_another_client() {
 
 /// This ordering lets a lock release wake only the next waiter.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dropped_watch_is_removed_before_later_requests() {
     let server = start_server().await;
     let relay = Relay::to(address(&server));

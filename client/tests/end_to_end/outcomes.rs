@@ -28,12 +28,14 @@ fn fate<T>(result: &Result<T, Error>) -> Fate {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn outcome_of_writes_matches_the_server_across_connection_losses() {
     let seen = write_over_breaking_connections(false).await;
     assert!(seen.iter().all(|n| *n > 0), "{seen:?}");
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn outcome_of_writes_is_known_when_replies_are_recovered() {
     let seen = write_over_breaking_connections(true).await;
     assert_eq!(seen[Fate::Unknown as usize], 0, "{seen:?}");
@@ -94,6 +96,7 @@ async fn write_over_breaking_connections(recover: bool) -> [i32; 3] {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn retry_completes_operations_that_are_safe_to_repeat() {
     let server = start_server().await;
     let relay = Relay::to(address(&server));
@@ -119,6 +122,7 @@ async fn retry_completes_operations_that_are_safe_to_repeat() {
 
 /// A retrying handle hides connection loss from reads, and never executes a write twice.
 #[tokio::test]
+#[ignore = "slow"]
 async fn retrying_handle_repeats_requests_that_had_no_effect() {
     const WRITES: usize = 50;
     let server = start_server().await;

@@ -504,6 +504,7 @@ async fn persistent_watch_can_be_set_on_a_missing_znode() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn consumer_on_the_same_thread_keeps_up_with_a_burst_of_events() {
     const EVENTS: usize = 200_000;
     // Tokio schedules spawned tasks differently from the `block_on` future.

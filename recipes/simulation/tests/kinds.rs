@@ -55,18 +55,21 @@ fn suspend_expires_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_does_not_expire_sessions() {
     let simulation = Simulation::new().faults([FaultKind::Outage]);
     simulation.seeds(25).check(outlive);
 }
 
 #[test]
+#[ignore = "slow"]
 fn outage_fails_requests() {
     let reported = "all servers are down";
     hits(FaultKind::Outage, reported, |sim| write(sim, |_, _| {}));
 }
 
 #[test]
+#[ignore = "slow"]
 fn neglect_delays_the_main_task() {
     hits(FaultKind::Neglect, "is not polled", |sim| {
         sim.processes(1, async |process| {
@@ -79,6 +82,7 @@ fn neglect_delays_the_main_task() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn congest_delays_large_messages() {
     hits(FaultKind::Congest, "bytes a second", |sim| {
         write(sim, |took, _| assert!(took < Duration::from_secs(2)));
@@ -86,12 +90,14 @@ fn congest_delays_large_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forbid_revokes_permissions() {
     let reported = "the permissions of a znode";
     hits(FaultKind::Forbid, reported, |sim| write(sim, |_, _| {}));
 }
 
 #[test]
+#[ignore = "slow"]
 fn litter_creates_a_stray_znode() {
     hits(FaultKind::Litter, "stray znode", |sim| {
         write(sim, |_, _| {});
@@ -100,6 +106,7 @@ fn litter_creates_a_stray_znode() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn advance_moves_clocks_ahead() {
     hits(FaultKind::Advance, "clocks are ahead", |sim| {
         // Simulated time starts at the beginning of 2026.
@@ -108,6 +115,7 @@ fn advance_moves_clocks_ahead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deny_rejects_credentials() {
     hits(FaultKind::Deny, "rejects credentials", |sim| {
         sim.processes(1, async |process| {

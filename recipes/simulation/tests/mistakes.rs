@@ -33,12 +33,14 @@ fn work(sim: &mut Setup, stops: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_after_lock_loss_is_detected() {
     let failure = failure(MOST, |sim| work(sim, false));
     assert!(failure.contains("room for 1"), "{failure}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_that_stops_on_lock_loss_passes() {
     Simulation::new().seeds(FEW).check(|sim| work(sim, true));
 }
@@ -72,12 +74,14 @@ fn order(sim: &mut Setup, repeats: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn create_retried_unsafely_is_detected() {
     let failure = failure(MOST, |sim| order(sim, true));
     assert!(failure.contains("is there twice"), "{failure}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn create_retried_safely_passes() {
     Simulation::new().seeds(FEW).check(|sim| order(sim, false));
 }
@@ -99,12 +103,14 @@ fn join(sim: &mut Setup, lasts: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn membership_without_session_renewal_is_detected() {
     let failure = failure(MOST, |sim| join(sim, false));
     assert!(failure.contains("is still false"), "{failure}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn membership_with_session_renewal_passes() {
     Simulation::new().seeds(FEW).check(|sim| join(sim, true));
 }

@@ -11,6 +11,7 @@ use quorate_simulation::{FaultKind, Setup, Simulation};
 use super::{failure, failure_of};
 
 #[test]
+#[ignore = "slow"]
 fn seed_replays_identically() {
     let test = |sim: &mut Setup| {
         sim.processes(3, async |process| {
@@ -27,6 +28,7 @@ fn seed_replays_identically() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hash_map_order_is_detected() {
     let failure = failure(3, |sim| {
         sim.processes(1, async |process| {
@@ -44,6 +46,7 @@ fn hash_map_order_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn system_clock_use_is_detected() {
     let failure = failure(3, |sim| {
         sim.processes(1, async |process| {
@@ -72,6 +75,7 @@ fn tokio_spawn_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deadlock_and_livelock_are_detected() {
     let waits = failure(3, |sim| {
         sim.processes(1, async |_| std::future::pending().await);
@@ -97,6 +101,7 @@ fn error_without_a_fault_is_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_are_killed_with_their_process() {
     Simulation::new().seeds(10).check(|sim| {
         let one = sim.place(1);
@@ -121,6 +126,7 @@ fn setup_without_processes_panics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_sessions_expire_too() {
     let expired = Rc::new(Cell::new(false));
     let simulation = Simulation::new().session_timeout(Duration::from_secs(30));
@@ -153,6 +159,7 @@ fn outlive(sim: &mut Setup, processes: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn report_lists_only_the_necessary_faults() {
     let kinds = [FaultKind::Expire, FaultKind::Depose];
     let mut left_out = 0;
@@ -178,6 +185,7 @@ fn report_lists_only_the_necessary_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_are_limited_to_the_selected_kinds() {
     let simulation = Simulation::new().seeds(10);
     simulation

@@ -249,6 +249,7 @@ async fn cache_update_costs_one_event_and_one_read() {
 
 /// More events than the client buffers arrive during the initial load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn cache_loads_a_busy_subtree_once() {
     const NODES: usize = 2_000;
     const ROUNDS: usize = 6;

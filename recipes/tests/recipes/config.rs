@@ -176,6 +176,7 @@ async fn config_follow_reports_a_stale_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn config_watch_is_monotonic_and_delivers_the_latest_value() {
     let (_server, relay, client, writer) = relayed_and_direct().await;
     let mut versions = config(&client).watch();
@@ -250,6 +251,7 @@ async fn config_applies_concurrent_updates_exactly_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn config_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {

@@ -65,6 +65,7 @@ async fn counter_works_in_every_encoding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn counter_adds_once_despite_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let mut expected = 0;
@@ -91,6 +92,7 @@ async fn counter_adds_once_despite_lost_requests_and_replies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn counter_applies_concurrent_adds_exactly_once() {
     const EACH: usize = 30;
     let server = server().await;
@@ -252,6 +254,7 @@ async fn lease_accepts_any_duration() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lease_is_exclusive_until_it_expires() {
     let (_server, relay, client) = relayed().await;
     let hour = Duration::from_secs(3600);

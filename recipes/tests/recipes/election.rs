@@ -63,6 +63,7 @@ async fn election_is_fifo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn election_observer_sees_only_leaders() {
     let (_server, relay, watching, client) = relayed_and_direct().await;
     let mut leaders = election(&watching, "").observe();

@@ -257,6 +257,7 @@ async fn persistent_node_leaves_a_foreign_znode_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn group_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {

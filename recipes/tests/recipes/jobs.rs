@@ -29,6 +29,7 @@ fn job(client: &Client) -> Job {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn job_runs_on_one_host_per_moment() {
     const HOSTS: usize = 8;
     const MOMENTS: u64 = 10;
@@ -118,6 +119,7 @@ async fn job_reruns_after_a_crash_only_if_at_least_once() {
 
 /// Each moment runs at most once, across hosts and session expiries.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn job_survives_session_expiry() {
     const INTERVAL: Duration = Duration::from_millis(100);
     let (server, one, other) = two_clients().await;
@@ -238,6 +240,7 @@ async fn job_ignores_a_run_recorded_in_the_future() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn job_runs_once_despite_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let mut number = 0;

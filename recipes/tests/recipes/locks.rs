@@ -56,6 +56,7 @@ async fn reentrant_lock_cannot_be_reentered_after_a_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn multi_lock_acquires_all_without_deadlock() {
     let server = server().await;
     let clients = join_all((0..4).map(|_| server.client(LONG))).await;

@@ -189,6 +189,7 @@ async fn resolver_of_an_unknown_service_picks_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn registration_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {

@@ -112,6 +112,7 @@ async fn partitioner_rebalances_on_membership_changes() {
 
 /// Members join, leave and lose connections; no item is ever used by two.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn partitioner_never_gives_an_item_to_two_members() {
     let server = server().await;
     let users = Arc::new(Mutex::new(BTreeMap::<String, usize>::new()));

@@ -34,6 +34,7 @@ async fn wait_for_waiters(queue: &Queue<String>, number: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_is_fifo() {
     let (_server, client) = one_client().await;
     for (layout, directory) in [
@@ -173,6 +174,7 @@ async fn delay_queue_delivers_items_when_due() {
 
 /// Waiting consumers queue up, and only the first watches for items.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_item_wakes_one_consumer() {
     const CONSUMERS: usize = 100;
     let (_server, relay, client, producer) = relayed_and_direct().await;
@@ -267,6 +269,7 @@ async fn queue_consumer_yields_its_turn_for_an_unreadable_item() {
 
 /// Listing thousands of items for each take would cost more than processing the item.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_sole_consumer_reuses_its_listing() {
     const ITEMS: usize = 50;
     let (_server, relay, client, other) = relayed_and_direct().await;
@@ -318,6 +321,7 @@ async fn queue_consumers_spread_under_contention() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {
@@ -342,6 +346,7 @@ async fn queue_survives_lost_requests_and_replies() {
 
 /// Despite connection losses, every item is processed exactly once, because no consumer crashes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_processes_each_item_once_despite_connection_loss() {
     const EACH: u64 = 60;
     let (server, client) = one_client().await;

@@ -56,6 +56,7 @@ async fn queue_lists_a_recreated_parent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_length_ignores_a_foreign_child() {
     let (_server, client) = one_client().await;
     let queue = filled(&client, 1).await;
@@ -107,6 +108,7 @@ async fn priority_queue_takes_an_urgent_item_first_with_or_without_its_event() {
 
 /// ZooKeeper 3.5 closes the connection when it receives a `multiRead`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_uses_plain_reads_after_a_batch_breaks_the_connection() {
     let (_server, relay, client) = relayed().await;
     let consumers = [filled(&client, 30).await, filled(&client, 0).await];

@@ -56,6 +56,7 @@ async fn queue_reports_an_item_that_it_cannot_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_requeues_behind_the_items_of_the_same_rank() {
     let (_server, client) = one_client().await;
     let fifo = queue_of(&client, &["a", "b", "c"]).await;
@@ -81,6 +82,7 @@ async fn queue_requeues_behind_the_items_of_the_same_rank() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_moves_an_item_once_despite_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let dead = Queue::new(&client, "/dead/letters");

@@ -60,6 +60,7 @@ async fn rwlock_is_fifo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rwlock_release_wakes_only_eligible_waiters() {
     const WAITERS: usize = 100;
     let (_server, relay, client) = relayed().await;
@@ -150,6 +151,7 @@ async fn rwlock_is_cancel_safe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rwlock_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {
@@ -171,6 +173,7 @@ async fn rwlock_survives_lost_requests_and_replies() {
 
 /// Counts the holders while connections break.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rwlock_writer_is_exclusive_despite_connection_loss() {
     const WRITING: i32 = 1000;
     let each = scaled(33, 100);

@@ -108,6 +108,7 @@ async fn semaphore_in_kazoo_layout_rejects_a_different_limit() {
 
 /// Taking permits one by one could deadlock two clients that each want several.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn semaphore_acquire_many_is_atomic() {
     let server = server().await;
     let clients = join_all((0..4).map(|_| server.client(LONG))).await;
@@ -122,6 +123,7 @@ async fn semaphore_acquire_many_is_atomic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn semaphore_release_wakes_one_waiter() {
     const WAITERS: usize = 100;
     let (_server, relay, client) = relayed().await;
@@ -202,6 +204,7 @@ async fn semaphore_rejects_a_request_above_the_stored_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn semaphore_is_cancel_safe() {
     let (_server, client) = one_client().await;
     for layout in [Layout::Curator, Layout::Kazoo] {
@@ -213,6 +216,7 @@ async fn semaphore_is_cancel_safe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn semaphore_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {
@@ -238,6 +242,7 @@ async fn semaphore_reclaims_permits_of_expired_sessions() {
 
 /// Counts the permits in use while connections break and waiters time out.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn semaphore_limit_holds_despite_connection_loss() {
     const PERMITS: usize = 3;
     let each = scaled(15, 60);

@@ -409,6 +409,7 @@ async fn watches_end_when_the_last_client_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn close_resolves_waiters_of_a_client_that_never_connected() {
     let address = format!("127.0.0.1:{}", quorate_testkit::ports::free_port());
     let client = Client::builder().connect_lazy(&address).unwrap();

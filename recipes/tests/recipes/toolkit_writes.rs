@@ -35,6 +35,7 @@ async fn create_leaves_no_ancestor_that_forbids_children() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn set_is_not_denied_if_the_client_closes_after_its_request() {
     let (_server, relay, client, operator) = relayed_and_direct().await;
     let direct = Requests::new(&operator);

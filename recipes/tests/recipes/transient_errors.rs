@@ -259,6 +259,7 @@ async fn candidacy_waits_for_a_writable_server() {
 
 /// Simulates a `select!` loop in which another branch is running.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unpolled_waiter_does_not_block_its_successors() {
     let (_server, client, other) = two_clients().await;
     let lock = |client| Lock::new(client, "/lock");

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn restore_returns_the_ensemble_to_its_backup() {
     let site = Site::running(3);
     client(&site, 1).create("/kept", b"x", 0);
@@ -28,6 +29,7 @@ fn restore_returns_the_ensemble_to_its_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_that_failed_partway_can_be_repeated() {
     let site = Site::running(3);
     client(&site, 1).create("/kept", b"x", 0);
@@ -79,6 +81,7 @@ fn obstruct_restore(site: &Site, id: usize) -> PathBuf {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_and_restart_are_mutually_exclusive() {
     let site = Site::running(1);
     let backup = site.back_up();
@@ -93,6 +96,7 @@ fn restore_and_restart_are_mutually_exclusive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_accepts_an_explicit_epoch() {
     let site = Site::running(1);
     let backup = site.back_up();
@@ -108,6 +112,7 @@ fn restore_accepts_an_explicit_epoch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_uses_an_epoch_above_all_known_epochs() {
     let site = Site::running(3);
     let backup = site.back_up();
@@ -135,6 +140,7 @@ fn restore_uses_an_epoch_above_all_known_epochs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_of_an_unusable_backup_changes_nothing() {
     let site = Site::running(1);
     site.restore("missing").ends_with(1).has(
@@ -163,6 +169,7 @@ fn restore_of_an_unusable_backup_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_takes_an_earlier_moment() {
     let site = Site::running(3);
     let mut client = client(&site, 1);

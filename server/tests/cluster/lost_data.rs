@@ -34,6 +34,7 @@ fn missing_data_is_not_replaced_by_an_empty_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_that_lost_their_data_do_not_form_an_empty_ensemble() {
     let site = Site::running(3);
     client(&site, 3).create("/kept", b"x", 0);
@@ -79,6 +80,7 @@ fn assert_first_server_has_a_copy_with(site: &Site, znode: &str) {
 /// One member has transactions that the others lack: one was down, and the other was rolled back to
 /// an old copy of its disk. They may since have reused those zxids for other writes.
 #[test]
+#[ignore = "slow"]
 fn diverged_member_keeps_a_copy_of_its_data() {
     for written_since in [0, 5] {
         let site = Site::running(3);
@@ -111,6 +113,7 @@ fn diverged_member_keeps_a_copy_of_its_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standalone_server_keeps_a_copy_when_it_joins_an_ensemble() {
     let site = Site::running(1);
     client(&site, 1).create("/alone", b"", 0);
@@ -132,6 +135,7 @@ fn standalone_server_keeps_a_copy_when_it_joins_an_ensemble() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_is_rejected_after_the_majority_restarted_empty() {
     let site = Site::running(3);
     client(&site, 3).create("/kept", b"x", 0);

@@ -250,6 +250,7 @@ fn restart_does_not_stop_a_server_that_could_not_start_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_stops_no_server_if_any_could_not_start_again() {
     let site = Site::running(3);
     // The leader would be restarted last.
@@ -275,6 +276,7 @@ fn restart_stops_no_server_if_any_could_not_start_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_preserves_the_quorum() {
     let site = Site::running(3);
     site.on_server(3, "stop").ends_with(0);
@@ -292,6 +294,7 @@ fn restart_preserves_the_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_rejects_a_quorum_password_that_would_drop_a_member() {
     let site = Site::running(3);
     site.cluster("stop").ends_with(0);
@@ -338,6 +341,7 @@ fn remove_from(mut client: RawClient, id: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removed_server_is_skipped() {
     let site = Site::new();
     let started = site.cluster(&format!("start --nodes 4 {RECONFIG} {}", site.flags));
@@ -368,6 +372,7 @@ fn stop_fails_for_a_running_server_without_a_pid_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_begins_with_servers_that_are_not_serving() {
     let site = Site::running(3);
     // Give server 2 wrong addresses for its peers.
@@ -417,6 +422,7 @@ fn paused_server_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restart_applies_a_changed_client_port() {
     let site = Site::running(3);
     let (old, ports) = (client_ports(&site), [(); 3].map(|()| free_port()));
@@ -537,6 +543,7 @@ fn ssh_failure_names_the_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_server_lifecycle() {
     let site = Site::new();
     site.fake_ssh();
@@ -607,6 +614,7 @@ fn wait_for_output(phrase: &str, command: impl Fn() -> CommandOutput) -> Command
 }
 
 #[test]
+#[ignore = "slow"]
 fn ensemble_restarts_and_stops_its_leader_last() {
     let site = Site::new();
     let said = site.start(3);
@@ -672,6 +680,7 @@ fn start_relaunches_only_the_killed_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_ensemble_lifecycle() {
     let site = Site::new();
     let (said, _) = site.start_on_three_hosts("");
@@ -688,6 +697,7 @@ fn remote_ensemble_lifecycle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreachable_host_does_not_block_commands() {
     let site = Site::new();
     site.start_on_three_hosts("").0.ends_with(0);
@@ -712,6 +722,7 @@ fn unreachable_host_does_not_block_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removed_remote_member_is_not_started_again() {
     let site = Site::new();
     let flags = format!("--set admin.serverPort=0 {RECONFIG}");

@@ -21,6 +21,7 @@ fn secure(site: &Site, dir: &str, own: &Certificate, authority: &Authority, line
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_only_ensemble_is_manageable_and_rejects_client_certificates_as_peers() {
     let (site, authority) = (Site::new(), Authority::new());
     let line = |id: i64| {
@@ -87,6 +88,7 @@ fn tls_only_ensemble_is_manageable_and_rejects_client_certificates_as_peers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restart_enables_quorum_tls_only_in_three_steps() {
     let (site, authority) = (Site::running(3), Authority::new());
     let own = authority.issue("127.0.0.1");

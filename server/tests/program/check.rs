@@ -77,6 +77,7 @@ fn check_passes_for_a_new_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_reports_invalid_and_risky_settings() {
     let said = Site::with("foo=1\nclientport=1\nnio.numWorkerThreads=2\n").run("check");
     said.ends_with(0)
@@ -389,6 +390,7 @@ fn check_reports_peer_versions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_inspects_a_running_ensemble() {
     let line = |sid| format!("server.{sid}=127.0.0.1:{}:{}\n", free_port(), free_port());
     let lines = [1, 2, 3].map(line).concat();

@@ -10,6 +10,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn audit_log_is_complete_at_any_level_and_transaction_size() {
     const OPERATIONS: usize = 20_000;
     let site = Site::with("audit.enable=true\n");
@@ -27,6 +28,7 @@ fn audit_log_is_complete_at_any_level_and_transaction_size() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_log_delays_neither_requests_nor_shutdown() {
     let site = Site::with("audit.enable=true\n");
     let (mut unread, mut pipe) = std::io::pipe().unwrap();

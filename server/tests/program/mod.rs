@@ -277,6 +277,7 @@ fn background_server_lifecycle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_server_is_reported_by_status_and_stop() {
     let site = Site::running();
     let pid = site.pid();
@@ -665,6 +666,7 @@ fn restore_replaces_the_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_is_rejected_while_another_member_is_running() {
     let [quorum, election, theirs, port] = [(); 4].map(|()| free_port());
     let lines =

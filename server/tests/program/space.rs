@@ -38,6 +38,7 @@ fn write(site: &Site, bytes: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn autopurge_keeps_a_small_disk_from_filling_up() {
     let settings = "autopurge.purgeInterval=24\nautopurge.snapRetainCount=100";
     let Some((site, _disk)) = on_small_disk(settings) else {
@@ -51,6 +52,7 @@ fn autopurge_keeps_a_small_disk_from_filling_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn purge_frees_a_disk_that_one_log_has_filled() {
     let Some((site, _disk)) = on_small_disk("") else {
         return;

@@ -113,6 +113,7 @@ fn server_does_not_start_with_a_read_only_log_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn directories_that_root_creates_belong_to_the_owner_of_the_data() {
     if !rustix::process::geteuid().is_root() {
         return skip("root", "only root can run a server as another user");

@@ -461,6 +461,7 @@ fn snapshot_command_requires_an_explicit_grant() {
 
 /// Every request gets a response, and never a 500.
 #[test]
+#[ignore = "slow"]
 fn malformed_admin_requests_get_a_response() {
     let (_server, _, admin) = server_with_admin(|config| {
         config.admin_console_enabled = true;

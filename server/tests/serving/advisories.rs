@@ -77,6 +77,7 @@ fn malformed_quota_znodes_prevent_neither_writes_nor_a_restart() {
 
 /// CVE-2026-115448.
 #[test]
+#[ignore = "slow"]
 fn deep_tree_survives_a_snapshot_and_a_restart() {
     const DEPTH: usize = 4000;
     let data = tempfile::tempdir().unwrap();

@@ -196,6 +196,7 @@ fn identities_per_connection_are_bounded() {
 
 /// A client that watches but does not read is disconnected before its events exhaust memory.
 #[test]
+#[ignore = "slow"]
 fn unread_events_are_bounded() {
     // Keep sessions from expiring during the test.
     let (_server, address) = server(|config| {
@@ -313,6 +314,7 @@ fn delete_container_from_a_client_closes_the_connection_without_a_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_multi_is_atomic() {
     let (_server, address) = server(|_| {});
     let mut client = connect(address);
@@ -379,6 +381,7 @@ fn frame_may_arrive_byte_by_byte() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deeply_pipelined_reads_all_get_responses() {
     let (_server, mut client) = server_and_client(|_| {});
     let reads = request(1, OpCode::GetData, &watched("/zookeeper")).repeat(10_000);

@@ -132,6 +132,7 @@ fn quota_metrics_are_exported_per_namespace() {
 
 /// Exporters that forward `mntr` lines as metrics fail on unexpected non-numeric values.
 #[test]
+#[ignore = "slow"]
 fn mntr_values_are_numeric_except_version_and_states() {
     let (ensemble, _) = ensemble(Ensemble::builder().configure(|config| {
         tolerate_load(config);

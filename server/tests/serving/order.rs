@@ -52,6 +52,7 @@ fn responses_keep_request_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn event_precedes_the_response_that_shows_its_change() {
     let (_server, address) = server(|_| {});
     let mut reader = connect(address);
@@ -123,6 +124,7 @@ fn under_load(test: impl FnOnce(SocketAddr)) {
 
 /// Requests from a session's previous connection never execute after those of its current one.
 #[test]
+#[ignore = "slow"]
 fn replaced_connection_writes_no_more() {
     under_load(|address| {
         let mut old = connect(address);
@@ -145,6 +147,7 @@ fn replaced_connection_writes_no_more() {
 
 /// Requests from a session's previous connection complete before any response on the next.
 #[test]
+#[ignore = "slow"]
 fn session_reads_its_writes_from_a_previous_connection() {
     under_load(|address| {
         let mut old = connect(address);

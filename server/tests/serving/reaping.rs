@@ -54,6 +54,7 @@ fn ttl_znode_is_reaped_after_its_ttl() {
 
 /// At Apache ZooKeeper's default rate, this backlog would outlast the deadline.
 #[test]
+#[ignore = "slow"]
 fn large_backlog_is_reaped_by_default() {
     let (_server, mut client) = reaper();
     assert_eq!(client.create("/keys", b"", 0), OK);

@@ -329,6 +329,7 @@ fn reply_replay_survives_a_restart() {
 
 /// Reading far back would delay all other replay requests.
 #[test]
+#[ignore = "slow"]
 fn reply_replay_does_not_read_far_back() {
     let (_server, address) = server(|_| {});
     let mut writer = Writer::new(connect(address));

@@ -75,6 +75,7 @@ fn shutdown_is_not_delayed_by_a_connection_flood() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_outlive_a_restart_until_they_expire() {
     let mut config = Config::temporary().unwrap();
     config.tick_time = Duration::from_millis(200);

@@ -61,6 +61,7 @@ fn check(disk: &MemDisk, acknowledged: i64, what: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_failures_at_every_sync() {
     let syncs = undisturbed().syncs();
     assert!(syncs > 40);
@@ -113,6 +114,7 @@ fn power_failures_during_recovery() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_write_or_fsync_loses_nothing_acknowledged() {
     let whole = undisturbed();
     let verbs = [

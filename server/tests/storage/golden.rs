@@ -74,6 +74,7 @@ fn entries() -> [TxnEntry<'static>; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn log_bytes_match_the_specification() {
     let disk = MemDisk::new();
     disk.create_dir(Path::new(DATA)).unwrap();

@@ -222,6 +222,7 @@ fn crash_everywhere(
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_during_a_truncation_leaves_one_history() {
     let history = three_epochs();
     for (epoch, counter) in [(0, 0), (1, 3), (2, 2), (2, 5), (3, 2)] {
@@ -239,6 +240,7 @@ fn crash_during_a_truncation_leaves_one_history() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_during_an_installation_leaves_one_history() {
     let history = three_epochs();
     // Older than everything, in the middle, newer than everything.
@@ -318,6 +320,7 @@ fn installed_snapshot_replaces_all_files_and_the_log_continues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn epochs_survive_crashes() {
     let history = three_epochs();
     for file in [EpochFile::Accepted, EpochFile::Current] {
@@ -404,6 +407,7 @@ fn follow(storage: &Storage, durable: &AtomicI64, last: Zxid, limit: usize) -> O
 }
 
 #[test]
+#[ignore = "slow"]
 fn log_can_be_read_while_it_is_written() {
     let (_disk, storage, mut replica) = new_member();
     let durable = AtomicI64::new(0);

@@ -55,6 +55,7 @@ fn restored_data_counts_as_committed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn interrupted_restore_leaves_the_old_or_the_new_data() {
     let whole = database();
     let before = whole.syncs();

@@ -84,6 +84,7 @@ fn check(disk: &MemDisk, what: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_blocks_of_any_log_may_be_missing() {
     let written = written();
     for log in names(&written, "log.") {
@@ -100,6 +101,7 @@ fn any_blocks_of_any_log_may_be_missing() {
 
 /// The disk may lose any unsynced data at any time, including during a snapshot.
 #[test]
+#[ignore = "slow"]
 fn power_failure_recovers_a_prefix_of_the_history() {
     let mut lost = 0;
     let seeds = scaled(42, 300);

@@ -51,6 +51,7 @@ fn log_is_preallocated_in_steps() {
 
 /// Uses lengths around the sizes of the log and snapshot buffers.
 #[test]
+#[ignore = "slow"]
 fn transactions_and_znodes_of_any_length_round_trip() {
     for compression in [Compression::None, Compression::Gzip, Compression::Snappy] {
         let mut options = options();

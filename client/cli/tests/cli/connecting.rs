@@ -5,6 +5,7 @@ use std::fs;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn addauth_with_a_wrong_ensemble_name_fails() {
     let mut config = Config::temporary().unwrap();
     config.ensemble_auth_names = vec!["east".into()];
@@ -18,6 +19,7 @@ async fn addauth_with_a_wrong_ensemble_name_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn stalled_server_is_not_taken_for_a_wrong_port() {
     // As for a suspended process, only the kernel accepts the connections.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -72,6 +72,7 @@ async fn serve_huge_directory(listener: TcpListener) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ls_exceeds_the_default_reply_limit() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap().to_string();

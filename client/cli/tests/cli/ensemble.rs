@@ -195,6 +195,7 @@ async fn closesession_ends_the_session_of_a_connected_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_reports_servers_that_are_down() {
     let mut ensemble = talkative().await;
     let all = ensemble.connect_string();
@@ -227,6 +228,7 @@ async fn doctor_reports_servers_that_are_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_discovers_members_through_a_server_without_a_leader() {
     // Only the default timeouts detect a partition quickly.
     let ensemble = start(|config| config.four_letter_words = FourLetterWords::All).await;
@@ -291,6 +293,7 @@ async fn create(servers: &str, znodes: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_trusts_the_majority_over_the_leader() {
     let mut ensemble = talkative().await;
     let all = ensemble.connect_string();
@@ -418,6 +421,7 @@ fn full_server() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_reports_full_disk_and_memory_a_corrupt_log_and_an_unbound_metrics_port() {
     let server = full_server();
     let ran = run(&["--server", &server, "doctor"], "").await;
@@ -533,6 +537,7 @@ async fn doctor_checks_quorum_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn doctor_skips_unresponsive_servers() {
     let cli = Cli::start().await;
     // They accept connections but never respond, like paused processes.

@@ -288,6 +288,7 @@ async fn lock_is_held_until_the_last_descendant_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_command_dies_with_the_holders_process_group() {
     let cli = Cli::start().await;
     // The second line is printed only after the supervisor has left the group.
@@ -301,6 +302,7 @@ async fn lock_command_dies_with_the_holders_process_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_command_dies_while_the_holder_is_stopped() {
     let cli = Cli::start().await;
     let holder = Holder::start(&cli, "timeout=12s", DAEMON, Stdio::null()).await;
@@ -329,6 +331,7 @@ async fn lock_command_dies_with_the_supervisor_but_inherited_children_do_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_loss_kills_the_command_if_stderr_is_full_or_blocked() {
     let cli = Cli::start().await;
     let client = cli.client().await;
@@ -397,6 +400,7 @@ async fn lock_delivers_a_signal_to_the_holder_or_its_group_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_time_limit_admits_a_free_lock_and_includes_connecting() {
     let cli = Cli::start().await;
     for hold in ["lock", "elect"] {

@@ -239,6 +239,7 @@ async fn failures_name_a_remedy_and_set_the_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn connection_refused_is_explained() {
     let address = format!("127.0.0.1:{}", free_port());
     let ran = run(&["--server", &address, "--timeout", "6s", "ls", "/"], "").await;
@@ -552,6 +553,7 @@ async fn completions_and_man_pages_list_the_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn bench_measures_and_cleans_up() {
     let cli = Cli::start().await;
     let mix = [

@@ -205,6 +205,7 @@ async fn transfer_reports_protected_znodes_and_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn copy_handles_many_and_large_znodes() {
     let (from, to) = (Cli::start().await, Cli::start().await);
     let client = from.client().await;

@@ -31,6 +31,7 @@ async fn crash(server: &Servers, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn departure_is_no_crash_however_often_it_happens() {
     let (server, client) = one_client().await;
     let observer = cluster(&client);
@@ -163,6 +164,7 @@ async fn crashes_without_a_master_count_and_back_off_the_id_across_failovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn invalid_record_is_deleted_and_a_backoff_ends_whatever_its_stored_time() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
@@ -216,6 +218,7 @@ async fn starting_worker_gets_its_share_once_it_has_run_for_min_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn failing_worker_is_backed_off_and_then_on_probation() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);

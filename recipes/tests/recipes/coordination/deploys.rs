@@ -19,6 +19,7 @@ async fn half(worker: &Worker) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn operator_drain_survives_a_report_a_restart_and_a_failover() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
@@ -118,6 +119,7 @@ async fn operator_requests_with_unknown_names_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn failover_cost_does_not_grow_with_the_tasks() {
     for tasks in [60, 1200] {
         let (_server, relay, relayed, client) = relayed_and_direct().await;

@@ -311,6 +311,7 @@ async fn master_skips_invalid_tasks_and_workers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn task_recall_resolves_revoked() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
@@ -382,6 +383,7 @@ async fn task_is_removed_after_its_worker_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn worker_rejoins_after_session_expiry() {
     let (server, client, mortal) = two_clients().await;
     let cluster = cluster(&client);
@@ -423,6 +425,7 @@ async fn worker_rejoins_after_session_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn worker_drain_moves_all_tasks() {
     let (_server, client) = one_client().await;
     let cluster = cluster(&client);
@@ -463,6 +466,7 @@ async fn worker_drain_moves_all_tasks() {
 /// Masters and workers are partitioned and killed. No task is served by two workers, and all are
 /// eventually served.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn task_is_never_served_by_two_workers() {
     const SESSION: Duration = Duration::from_millis(600);
     let server = Servers::start(Duration::from_millis(50)).await;

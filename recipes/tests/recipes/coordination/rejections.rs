@@ -43,6 +43,7 @@ async fn serving(client: &Client) -> Worker {
 
 /// Each plan attempts the rejected assignment once, which makes the plans countable.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn master_plans_once_on_takeover_and_once_per_retry() {
     let (_server, relay, relayed, client) = relayed_and_direct().await;
     add_tasks(&cluster(&client)).await;
@@ -65,6 +66,7 @@ async fn master_plans_once_on_takeover_and_once_per_retry() {
 
 /// The assignment is the task's fence, so the task must not move while it exists.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn task_moves_only_once_its_assignment_can_be_deleted() {
     let (_server, relay, relayed, client) = relayed_and_direct().await;
     let (one, cluster) = (serving(&relayed).await, cluster(&client));

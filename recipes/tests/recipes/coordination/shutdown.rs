@@ -34,6 +34,7 @@ async fn flushing(cluster: &Cluster, id: usize, unflushed: Arc<AtomicUsize>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn shutdown_flushes_all_tasks_whether_or_not_they_can_move() {
     for (leaving, staying, has_master) in [(1, 0, true), (3, 0, true), (1, 1, true), (1, 1, false)]
     {

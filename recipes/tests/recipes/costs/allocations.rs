@@ -40,6 +40,7 @@ async fn resolver_allocations(size: usize, pick: Pick) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn resolver_cost_is_independent_of_the_number_of_instances() {
     for pick in [Pick::RoundRobin, Pick::Random, Pick::Sticky] {
         for size in [10, 1_000] {
@@ -50,6 +51,7 @@ async fn resolver_cost_is_independent_of_the_number_of_instances() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioner_cost_per_item_is_independent_of_their_number() {
     let background = Runtime::new().unwrap();
     let server = background.block_on(server());

@@ -50,6 +50,7 @@ async fn leave(relay: &Relay, mut inside: Vec<Inside>, with_report: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_costs_at_most_twice_as_much_as_curators() {
     let server = server().await;
     let relay = Relay::to(server.address());

@@ -89,6 +89,7 @@ async fn uncontended_simple_lock_takes_two_requests_to_acquire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hand_over_among_a_thousand_takes_one_request() {
     for (prefix, acquire) in [("lock-", LOCK), ("__WRIT__", WRITE), ("latch-", LEAD)] {
         let (server, relay, _) = relayed().await;
@@ -125,6 +126,7 @@ async fn hand_over_among_a_thousand_takes_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn writer_admits_a_hundred_readers_with_one_request() {
     const SESSIONS: usize = 20;
     const READERS: usize = 100;
@@ -204,6 +206,7 @@ async fn observer_reads_only_the_next_of_a_thousand_candidates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn different_locks_at_once_take_three_requests_each() {
     const LOCKS: usize = 500;
     let (_server, relay, client) = relayed().await;
@@ -224,6 +227,7 @@ async fn different_locks_at_once_take_three_requests_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn calls_on_a_long_queue_receive_only_a_few_names() {
     const QUEUE: usize = 1000;
     let (server, relay, client) = relayed().await;

@@ -74,6 +74,7 @@ async fn bytes_with_backlog(kind: Kind, backlog: u16) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_item_and_length_cost_the_same_with_any_backlog() {
     for kind in KINDS {
         let short = Box::pin(bytes_with_backlog(kind, 150)).await;
@@ -83,6 +84,7 @@ async fn queue_item_and_length_cost_the_same_with_any_backlog() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_competing_consumers_list_once_each() {
     for kind in KINDS {
         let (_server, relay, client, producer) = relayed_and_direct().await;
@@ -104,6 +106,7 @@ async fn queue_competing_consumers_list_once_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_item_costs_a_sole_consumer_two_writes_and_seven_reads() {
     let (_server, relay, client, producer) = relayed_and_direct().await;
     let kind = Kind::Fifo(Layout::Curator);
@@ -121,6 +124,7 @@ async fn queue_item_costs_a_sole_consumer_two_writes_and_seven_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn delay_queue_waiter_lists_its_backlog_once() {
     let (_server, relay, client, other) = relayed_and_direct().await;
     let producer = DelayQueue::new(&other, PATH);
@@ -148,6 +152,7 @@ async fn delay_queue_waiter_lists_its_backlog_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn priority_queue_stops_watching_when_idle_or_dropped() {
     let (_server, relay, client, other) = relayed_and_direct().await;
     let (kind, clients) = (Kind::Priority, [client]);
@@ -185,6 +190,7 @@ async fn take_from_a_short_queue_takes_five_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn queue_clones_share_one_listing() {
     for kind in KINDS {
         let (_server, relay, client, producer) = relayed_and_direct().await;

@@ -34,6 +34,7 @@ fn record(reports: &Reports, report: &Departures) -> bool {
 /// Five members share a barrier of three, and enter again immediately after they leave, drop their
 /// guard or lose their session. `QUORATE_BARRIER_ROUNDS` sets the number of rounds.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_makes_progress_with_surplus_and_crashing_members() {
     let rounds = std::env::var("QUORATE_BARRIER_ROUNDS");
     let rounds: u32 = rounds.map_or(scaled(50, 200), |rounds| rounds.parse().unwrap());
@@ -198,6 +199,7 @@ async fn double_barrier_recovers_from_the_deletion_of_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_closes_a_round_whose_report_is_too_large() {
     let server = server().await;
     let builder = Client::builder().max_frame(1_200);

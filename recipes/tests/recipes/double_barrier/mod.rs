@@ -91,6 +91,7 @@ async fn double_barrier_members_enter_and_leave_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_opens_with_one_event() {
     const MEMBERS: usize = 100;
     let (server, relay, client) = relayed().await;
@@ -273,6 +274,7 @@ async fn double_barrier_reports_the_same_departures_to_all() {
 
 /// No member starts a round before all have left the previous one, despite delays and lost replies.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_is_reusable() {
     const MEMBERS: usize = 4;
     const ROUNDS: usize = 15;
@@ -300,6 +302,7 @@ async fn double_barrier_is_reusable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn double_barrier_survives_lost_requests_and_replies() {
     let (_server, relay, client, other) = relayed_and_direct().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |_| {

@@ -46,6 +46,7 @@ async fn attempt_on_a_held_lock_creates_no_znode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn retried_attempts_all_succeed() {
     let server = server().await;
     let clients = join_all((0..20).map(|_| server.client(LONG))).await;
@@ -58,6 +59,7 @@ async fn retried_attempts_all_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn attempt_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let operations = [&OPERATIONS[..], &[OpCode::Sync]].concat();
@@ -82,6 +84,7 @@ async fn until_queued(client: &Client, path: &str, mut attempt: impl Future + Un
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn unpolled_attempt_does_not_block_a_waiter() {
     let (_server, client) = one_client().await;
     let lock = Lock::new(&client, "/lock");

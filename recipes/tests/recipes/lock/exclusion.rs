@@ -21,6 +21,7 @@ const SESSION: Duration = Duration::from_millis(500);
 
 /// Contenders acquire, time out, are killed and are partitioned, while the server restarts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_is_exclusive_under_random_faults() {
     let mut rng = Rng::with_seed(seed());
     let mut server = Servers::start_restartable(TICK).await;

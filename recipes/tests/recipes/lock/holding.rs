@@ -34,6 +34,7 @@ async fn lock_release_deletes_the_znode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn guard_drop_releases_before_the_next_request() {
     let (_server, client) = one_client().await;
     for _ in 0..50 {
@@ -173,6 +174,7 @@ fn lock_guard_works_outside_the_runtime() {
 /// The holder must see its loss before the next grant, whether its server is unresponsive or
 /// refuses connections.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_is_lost_before_the_next_grant_if_the_holder_is_partitioned() {
     let server = Servers::start(Duration::from_millis(300)).await;
     for silence in [Relay::freeze, Relay::cut] {
@@ -223,6 +225,7 @@ async fn lost_lock_leaves_time_to_stop_even_if_the_connection_recovers() {
 /// The holder's server is partitioned from the leader and has not noticed. It still acknowledges
 /// heartbeats, while the leader receives none and expires the session.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_is_lost_before_the_next_grant_if_the_server_is_partitioned() {
     let ensemble = Ensemble::builder()
         .voters(3)

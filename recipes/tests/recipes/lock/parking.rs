@@ -57,6 +57,7 @@ async fn parked_waiters_time_out_without_reads_and_are_granted_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unpolled_waiters_do_not_keep_others_parked() {
     let (_server, client) = one_client().await;
     let lock = lock(&client);

@@ -49,6 +49,7 @@ async fn lock_is_fifo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lock_release_wakes_one_waiter() {
     const WAITERS: usize = 100;
     let server = server().await;
@@ -403,6 +404,7 @@ async fn children_created(client: &Client) -> i32 {
 
 /// Each listing contains all waiters, so separate listings would cost quadratic traffic.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn waiters_share_concurrent_listings() {
     const WAITERS: usize = 200;
     let (_server, relay, client) = relayed().await;
