@@ -349,6 +349,15 @@ def as_async(lines):
     return {f"async {match[1]} -> {match[2]}" for match in found if match}
 
 
+def as_all_public(lines: set[str]) -> set[str]:
+    """Returns the entries that a non-exhaustive struct satisfies even if it has gained a private field.
+
+    Other crates can neither construct such a struct nor match all of its fields.
+    """
+    structs = (line for line in lines if line.startswith("#[non_exhaustive] struct "))
+    return {f"{line} {{all fields public}}" for line in structs}
+
+
 def check(crate: str, must_update: bool) -> bool:
     """Prints how a crate's API differs from its list, and returns whether the two agree."""
     list_file = LISTS / f"{crate}.txt"
@@ -359,7 +368,7 @@ def check(crate: str, must_update: bool) -> bool:
         promised = (promised - accepted) | offered
         list_file.write_text("".join(f"{line}\n" for line in sorted(promised)))
 
-    broken = promised - offered - as_async(offered) - accepted
+    broken = promised - offered - as_async(offered) - as_all_public(offered) - accepted
     unrecorded = offered - promised
     print(f"{crate}: {len(promised)} lines promised, {len(unrecorded)} unrecorded, {len(broken)} broken")
     for line in sorted(broken):
