@@ -24,6 +24,10 @@ public class StoreOracle {
     static final String PASSWORD = "secret";
 
     public static void main(String[] arguments) throws Exception {
+        // On a busy machine, a debug build needs longer for the default of 10,000 than a handshake may take.
+        for (String use : new String[] {"keyPbe", "certPbe", "mac"}) {
+            System.setProperty("keystore.pkcs12." + use + "IterationCount", "100");
+        }
         System.setProperty("zookeeper.ssl.trustStore.password", PASSWORD);
         for (String store : arguments[0].split(",")) {
             if (!Files.exists(Path.of(store))) {
