@@ -3,10 +3,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures::future::try_join_all;
 use quorate_client::RetryPolicy;
 use quorate_client::simulation::World as _;
 use quorate_proto::{TxnEntry, path};
@@ -159,9 +160,7 @@ impl Queues {
         match fastrand::u8(..12) {
             0 => {
                 let missing = self.backlog.saturating_sub(self.len());
-                try_join_all((0..missing).map(|_| self.put(host, client)))
-                    .await
-                    .map(drop)
+                join_in_order((0..missing).map(|_| self.put(host, client))).await
             }
             1..=3 => self.put(host, client).await,
             _ if self.bypass == Some("takes-unclaimed") => self.grab(host, client).await,
@@ -459,4 +458,24 @@ async fn put_again(host: &Host, client: &Client, item: &str) -> Result<(), Error
     let put = || client.create(&name, &data, CreateMode::PersistentSequential);
     client.retry_idempotent(put).await?;
     Ok(())
+}
+
+/// Runs calls concurrently until one fails. `try_join_all` would poll more than 30 in the order of
+/// their wake-ups, which the seed does not determine.
+async fn join_in_order(calls: impl Iterator<Item = impl Future<Output = Round>>) -> Round {
+    let mut pending = Vec::from_iter(calls.map(Box::pin));
+    poll_fn(|context| {
+        for mut call in std::mem::take(&mut pending) {
+            match call.as_mut().poll(context) {
+                Poll::Ready(outcome) => outcome?,
+                Poll::Pending => pending.push(call),
+            }
+        }
+        if pending.is_empty() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
+    })
+    .await
 }
