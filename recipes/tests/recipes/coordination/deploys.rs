@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_proto::OpCode;
-use quorate_recipes::Error;
 use quorate_recipes::coordination::{TaskState, Worker, WorkerInfo};
+use quorate_recipes::{Client, Error};
 use quorate_testkit::{assert_matches, soon, until};
 
 use super::handlers::start;
@@ -118,6 +118,17 @@ async fn operator_requests_with_unknown_names_change_nothing() {
     assert_eq!(folders, ["running", "workers"]);
 }
 
+/// Returns the least number of bytes that a client receives when it lists and reads these tasks.
+async fn size_in_replies(client: &Client, tasks: &[String]) -> usize {
+    /// The lengths of the name and the data, the header within a `multiRead`, and the stat.
+    const OVERHEAD: usize = 4 + 4 + 9 + 68;
+    let sizes = tasks.iter().map(async |name| {
+        let read = client.get_data(&format!("{PATH}/tasks/{name}")).await;
+        read.map(|(data, _)| name.len() + data.len() + OVERHEAD)
+    });
+    try_join_all(sizes).await.unwrap().into_iter().sum()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn failover_cost_does_not_grow_with_the_tasks() {
@@ -135,13 +146,12 @@ async fn failover_cost_does_not_grow_with_the_tasks() {
             stored.values().all(|task| task.state == TaskState::Open)
         })
         .await;
+        let size = size_in_replies(&client, &names).await;
         let _second = spawn_master(standby);
         // The standby syncs to read its place in line, and then before it lists each of six folders.
-        soon(
-            "the load",
-            relay.until(|traffic| traffic.answers(OpCode::Sync) >= 7),
-        )
-        .await;
+        // Its heartbeats are syncs too, so only the bytes prove that it has read the tasks.
+        let loaded = relay.until(|it| it.answers(OpCode::Sync) >= 7 && it.response_bytes() >= size);
+        soon("the load", loaded).await;
         let before = relay.traffic().response_bytes();
         first.abort();
         assert!(first.await.is_err());
