@@ -3,16 +3,16 @@
 from collections.abc import Collection
 from pathlib import Path
 
-from harness import REFERENCE_POM, Context, Process, Result, Server
-from harness.driver import COMMANDS, Driver, java, pinned_version
+from harness import Context, Process, Result, Server
+from harness.driver import Driver, java
 from harness.ensemble import CONNECT_STRING, Ensemble
 from harness.load import Load
 from harness.process import Command
-from harness.scenario import Scenario, logged, selected
+from harness.program import JavaProgram
+from harness.scenario import Scenario, logged
 from harness.sessions import Sessions
 
-_HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Dubbo", Path(__file__).parent)
 _PORTS = ("20881", "20882")
 _SPARE_PORT = "20883"
 _FIRST_SERVER, _OTHER_SERVERS = CONNECT_STRING.split(",", 1)
@@ -26,20 +26,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    if not context.quick:
-        context.maven(REFERENCE_POM)
-        _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Dubbo", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([COMMANDS, *sorted(_HERE.glob("*.java"))], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 class _Cluster:
@@ -63,7 +54,7 @@ class _Cluster:
             "-Ddubbo.metrics.protocol=disabled",
             f"-Duser.home={self._scenario.directory / name}",
         ]
-        return java(_classpath(self._scenario.context), *options, *arguments)
+        return java(_PROGRAM.classpath(self._scenario.context), *options, *arguments)
 
     def _start(self, port: str) -> Process:
         name = f"provider-{port}"

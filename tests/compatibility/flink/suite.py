@@ -3,14 +3,14 @@
 from collections import Counter
 from pathlib import Path
 
-from harness import REFERENCE_POM, Context, Process, Result, Server
-from harness.driver import java, pinned_version
+from harness import Context, Process, Result, Server
+from harness.driver import java
 from harness.ensemble import CONNECT_STRING, Ensemble, Settings
-from harness.scenario import Scenario, logged, require_alive, selected
+from harness.program import JavaProgram
+from harness.scenario import Scenario, logged, require_alive
 from harness.sessions import Sessions
 
-_HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Flink", Path(__file__).parent)
 _HOST = "127.0.0.1"
 _JOB_ID = "a" * 32
 _ELECTION = "/flink/default/leader/"
@@ -37,20 +37,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    if not context.quick:
-        context.maven(REFERENCE_POM)
-        _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Flink", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([_HERE / "SequenceJob.java"], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 def _settings(directory: Path) -> Settings:
@@ -93,7 +84,7 @@ class _Cluster:
             "--add-opens=java.base/java.util=ALL-UNNAMED",
             f"-Djava.io.tmpdir={temporary}",
         ]
-        classpath = _classpath(self._scenario.context)
+        classpath = _PROGRAM.classpath(self._scenario.context)
         command = java(classpath, *options, main, "--configDir", directory, *arguments)
         return self._scenario.own(Process(command, directory / f"{name}.log", cwd=directory))
 

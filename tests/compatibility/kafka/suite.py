@@ -3,15 +3,15 @@
 import json
 from pathlib import Path
 
-from harness import REFERENCE_POM, Context, Process, Result, Server, call
-from harness.driver import COMMANDS, Driver, java, pinned_version
+from harness import Context, Process, Result, Server, call
+from harness.driver import Driver, java
 from harness.ensemble import CONNECT_STRING, HOSTS, Ensemble, properties
 from harness.load import Load
-from harness.scenario import Scenario, logged, selected
+from harness.program import JavaProgram
+from harness.scenario import Scenario, logged
 from harness.sessions import Sessions
 
-_HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Kafka", Path(__file__).parent)
 _BROKERS = {1: "localhost:9091", 2: "localhost:9092", 3: "localhost:9093"}
 _BOOTSTRAP = ",".join(_BROKERS.values())
 _EPHEMERALS = ("/brokers/ids/", "/controller")
@@ -22,19 +22,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    context.maven(REFERENCE_POM)
-    _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Kafka", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([COMMANDS, _HERE / "KafkaDriver.java"], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 class _Cluster:
@@ -43,7 +35,7 @@ class _Cluster:
     def __init__(self, ensemble: Ensemble) -> None:
         self._ensemble = ensemble
         self._scenario = scenario = ensemble.scenario
-        self._classpath = _classpath(scenario.context)
+        self._classpath = _PROGRAM.classpath(scenario.context)
         self._brokers = {broker: self._start(broker) for broker in _BROKERS}
         scenario.eventually(
             "the brokers start",

@@ -2,16 +2,16 @@
 
 from pathlib import Path
 
-from harness import REFERENCE_POM, Context, Process, Result, Server, call
-from harness.driver import COMMANDS, Driver, java, pinned_version
+from harness import Context, Process, Result, Server, call
+from harness.driver import Driver, java
 from harness.ensemble import CONNECT_STRING, Ensemble, Settings, properties
 from harness.load import Load
 from harness.process import Command
-from harness.scenario import Scenario, logged, selected
+from harness.program import JavaProgram
+from harness.scenario import Scenario, logged
 from harness.sessions import Sessions
 
-_HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Pulsar", Path(__file__).parent)
 _HOST = "127.0.0.1"
 _BROKERS = {f"{_HOST}:8081": 6651, f"{_HOST}:8082": 6652}
 """The port of the binary protocol for each HTTP address. That address is also the broker's ID."""
@@ -27,20 +27,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    if not context.quick:
-        context.maven(REFERENCE_POM)
-        _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Pulsar", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([COMMANDS, _HERE / "PulsarDriver.java"], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 class _Cluster:
@@ -70,7 +61,7 @@ class _Cluster:
 
     def _java(self, *arguments: str | Path) -> Command:
         options = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in _OPENED]
-        classpath = _classpath(self._scenario.context)
+        classpath = _PROGRAM.classpath(self._scenario.context)
         return java(classpath, "-Dotel.sdk.disabled=true", *options, *arguments)
 
     def _start(self, name: str, settings: Settings, *arguments: str) -> Process:

@@ -8,15 +8,16 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
-from harness import REFERENCE_POM, Context, HarnessError, Process, Result, Server
-from harness.driver import java, pinned_version
+from harness import Context, HarnessError, Process, Result, Server
+from harness.driver import java
 from harness.ensemble import CONNECT_STRING, HOSTS, Ensemble
 from harness.load import Load
-from harness.scenario import PATIENCE, Scenario, logged, selected
+from harness.program import JavaProgram
+from harness.scenario import PATIENCE, Scenario, logged
 from harness.sessions import Sessions
 
 _HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Solr", _HERE)
 _PORTS = (8983, 8984)
 _WHAT = (
     "Two SolrCloud nodes: [migration](manual/migration.md#solr), a shard leader failover and a "
@@ -25,19 +26,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    context.maven(REFERENCE_POM)
-    _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Solr", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([_HERE / "SolrNode.java"], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 def _configset() -> bytes:
@@ -69,7 +62,8 @@ class _Cluster:
             f"-Dsolr.install.dir={home}",
             "-Dorg.apache.logging.log4j.level=INFO",
         ]
-        command = java(_classpath(self._scenario.context), *options, "SolrNode", home, str(port))
+        classpath = _PROGRAM.classpath(self._scenario.context)
+        command = java(classpath, *options, "SolrNode", home, str(port))
         return self._scenario.own(Process(command, self._scenario.directory / f"{port}.log"))
 
     def _request(self, path: str, body: bytes | None = None, kind: str = "json") -> Any:

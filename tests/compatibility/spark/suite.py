@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
-from harness import CHEAP_JVM, REFERENCE_POM, Context, HarnessError, Process, Result, Server, call
-from harness.driver import COMMANDS, Driver, java, pinned_version
+from harness import CHEAP_JVM, Context, HarnessError, Process, Result, Server, call
+from harness.driver import Driver, java
 from harness.ensemble import CONNECT_STRING, Ensemble
 from harness.process import Command
-from harness.scenario import Scenario, logged, require_alive, selected
+from harness.program import JavaProgram
+from harness.scenario import Scenario, logged, require_alive
 
-_HERE = Path(__file__).parent
-_POM = _HERE / "pom.xml"
+_PROGRAM = JavaProgram("Spark", Path(__file__).parent)
 _HOST = "127.0.0.1"
 _MASTERS = {7077: 8080, 7078: 8081}
 """The port of the web UI for each master's port."""
@@ -29,20 +29,11 @@ _WHAT = (
 
 
 def prepare(context: Context) -> None:
-    if not context.quick:
-        context.maven(REFERENCE_POM)
-        _classpath(context)
+    _PROGRAM.prepare(context)
 
 
 def run(context: Context) -> list[Result]:
-    row = ("Spark", pinned_version(_POM), _WHAT)
-    parts = [] if context.quick else selected(context, ["migration"])
-    return [Scenario(context, name).run(_migration, row=row) for name in parts]
-
-
-def _classpath(context: Context) -> list[Path]:
-    jars = context.maven(_POM)
-    return [context.javac([COMMANDS, _HERE / "SparkDriver.java"], jars), *jars]
+    return _PROGRAM.run(context, _migration, _WHAT)
 
 
 def _state(master: int) -> Any:
@@ -71,7 +62,7 @@ class _Cluster:
         self._start_application("cluster started")
 
     def _java(self, *arguments: str) -> Command:
-        classpath = _classpath(self._scenario.context)
+        classpath = _PROGRAM.classpath(self._scenario.context)
         settings = {
             "deploy.recoveryMode": "ZOOKEEPER",
             "deploy.zookeeper.url": CONNECT_STRING,
