@@ -1,32 +1,24 @@
 //! The recipes continue from the znodes of an application that ran on release 0.2.0, and was
 //! killed together with its server.
 
-use std::fs;
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_recipes::coordination::{Cluster, Worker, WorkerInfo};
 use quorate_recipes::{
-    Barrier, Client, Config, Counter, DelayQueue, DoubleBarrier, Error, Group, IdGenerator, Job,
-    Json, Lease, Lock, Partitioner, PriorityQueue, Queue, RwLock, Semaphore, SharedValue,
+    Barrier, Client, Config, Counter, DelayQueue, Error, IdGenerator, Job, Json, Lease, Lock,
+    PriorityQueue, Queue, RwLock, Semaphore, SharedValue,
 };
-use quorate_server::Server;
 use quorate_testkit::soon;
+
+use super::data_0_3::members;
+use super::fixture::serve;
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.2.0/data/version-2";
 
 #[tokio::test]
 async fn recipes_continue_from_stored_znodes() {
-    let mut config = quorate_server::config::Config::temporary().unwrap();
-    config.extended_types_enabled = true;
-    let data = config.snapshot_dir();
-    fs::create_dir_all(&data).unwrap();
-    for file in fs::read_dir(FIXTURE).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), data.join(file.file_name())).unwrap();
-    }
-    let server = Server::start(config).await.unwrap();
-    let client = Client::connect(&format!("{}/recipes", server.client_addr().unwrap()))
-        .await
-        .unwrap();
+    let (_server, client) = serve(Path::new(FIXTURE)).await;
     // The first lock is granted when the application's session has expired.
     soon("the grants", Box::pin(grants(&client))).await.unwrap();
     soon("the values", Box::pin(values(&client))).await.unwrap();
@@ -91,25 +83,6 @@ async fn queues(client: &Client) -> Result<(), Error> {
     assert_eq!(delay.len().await?, 2);
     assert_eq!(delay.pop().await?, "due");
     assert!(delay.try_take().await?.is_none());
-    Ok(())
-}
-
-async fn members(client: &Client) -> Result<(), Error> {
-    drop(
-        Group::new(client, "/group")
-            .join("host", &"new".to_owned())
-            .await?,
-    );
-    // One round was completed, and both members were inside the next.
-    let barrier = DoubleBarrier::new(client, "/double", 2);
-    let round = async || barrier.enter().await?.leave().await;
-    tokio::try_join!(round(), round())?;
-    let mut share = Partitioner::new(client, "/shards", ["a", "b"])
-        .join("new")
-        .await?;
-    while share.guards().len() < 2 {
-        share.changed().await?;
-    }
     Ok(())
 }
 

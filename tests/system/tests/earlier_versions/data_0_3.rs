@@ -1,7 +1,6 @@
 //! The recipes continue from the znodes of an application that ran on release 0.3.0, and was
 //! killed together with its server.
 
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,8 +10,9 @@ use quorate_recipes::{
     Group, IdGenerator, Instance, Job, Json, Lease, Lock, NameService, Partitioner, PriorityQueue,
     Queue, RwLock, Semaphore, SharedValue,
 };
-use quorate_server::Server;
 use quorate_testkit::{soon, until};
+
+use super::fixture::serve;
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.3.0/data/version-2";
 
@@ -20,30 +20,6 @@ const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.3.0/data/version-2"
 async fn recipes_continue_from_stored_znodes() {
     let (_server, client) = serve(Path::new(FIXTURE)).await;
     continue_recipes(&client).await;
-}
-
-/// Starts a server on a copy of a `version-2` directory, and connects to its recipes' znodes.
-pub(super) async fn serve(data: &Path) -> (Server, Client) {
-    let mut config = quorate_server::config::Config::temporary().unwrap();
-    config.extended_types_enabled = true;
-    copy_files(data, &config.snapshot_dir());
-    let server = Server::start(config).await.unwrap();
-    let client = Client::connect(&format!("{}/recipes", server.client_addr().unwrap()))
-        .await
-        .unwrap();
-    (server, client)
-}
-
-pub(super) fn copy_files(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let copy = to.join(file.file_name());
-        if file.path().is_dir() {
-            copy_files(&file.path(), &copy);
-        } else {
-            fs::copy(file.path(), copy).unwrap();
-        }
-    }
 }
 
 pub(super) async fn continue_recipes(client: &Client) {
@@ -124,7 +100,7 @@ async fn queues(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn members(client: &Client) -> Result<(), Error> {
+pub(super) async fn members(client: &Client) -> Result<(), Error> {
     drop(
         Group::new(client, "/group")
             .join("host", &"new".to_owned())

@@ -10,7 +10,8 @@ use quorate_server::config::{Config, DynamicFiles, Ensemble};
 use quorate_server::storage::Storage;
 use quorate_server::zab::Membership;
 
-use super::data_0_3::{continue_recipes, copy_files, serve};
+use super::data_0_3::continue_recipes;
+use super::fixture::{copy_files, serve};
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.4.0";
 

@@ -13,7 +13,8 @@ use quorate_testkit::PATIENCE;
 use quorate_testkit::ports::free_port;
 use tempfile::{TempDir, tempdir};
 
-use super::data_0_3::{continue_recipes, copy_files, serve};
+use super::data_0_3::continue_recipes;
+use super::fixture::{copy_files, serve};
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.5.0";
 

@@ -15,8 +15,9 @@ use quorate_testkit::{files, or_skip, soon};
 use rustix::fs::{major, minor};
 use tempfile::tempdir;
 
-use super::data_0_3::{continue_recipes, serve};
+use super::data_0_3::continue_recipes;
 use super::data_0_5::ensemble_id;
+use super::fixture::serve;
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.6.0";
 /// The server that the session file names.

@@ -14,6 +14,7 @@ mod data_0_3;
 mod data_0_4;
 mod data_0_5;
 mod data_0_6;
+mod fixture;
 mod program_0_1_first;
 mod program_0_1_second;
 mod program_0_2;
