@@ -1,13 +1,12 @@
 //! Starts a replica, and stops its parts in the right order.
 
 use std::error::Error;
-use std::future::poll_fn;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::task::Poll;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_client::__private::default_session_file;
 use quorate_client::{Client, ClientBuilder};
 use quorate_server::replica::{Address, List};
@@ -122,12 +121,12 @@ impl ReplicaBuilder {
     {
         let (control, parts, closed) = self.spawn(Stop::Failed);
         let client = OnceLock::new();
-        let start_and_work = async {
+        let start_and_work = Box::pin(async {
             let replica = started(control.clone(), parts, Stop::Planned).await?;
             client.get_or_init(|| replica.client.clone());
             let result = work(replica).await;
             result.map_err(|error| ReplicaError::Work(error.into().into()))
-        };
+        });
         let stop = async {
             let mut shutdowns = control.stop.subscribe();
             tokio::select! {
@@ -143,7 +142,7 @@ impl ReplicaBuilder {
             biased;
             () = stop => Ok(Ok(())),
             _ = closed => Ok(Ok(())),
-            outcome = catch_panic(start_and_work) => outcome,
+            outcome = AssertUnwindSafe(start_and_work).catch_unwind() => outcome,
         };
         let stop = match outcome {
             Ok(Ok(())) => Stop::Planned,
@@ -259,16 +258,4 @@ async fn started(
         control,
         on_shutdown,
     })
-}
-
-/// Stands in for `FutureExt::catch_unwind`, which needs the feature `std` of `futures`.
-async fn catch_panic<T>(future: impl Future<Output = T>) -> std::thread::Result<T> {
-    let mut future = Box::pin(future);
-    poll_fn(|context| {
-        match panic::catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
-            Ok(poll) => poll.map(Ok),
-            Err(payload) => Poll::Ready(Err(payload)),
-        }
-    })
-    .await
 }

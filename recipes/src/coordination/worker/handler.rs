@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -67,14 +67,16 @@ impl Handler {
             if worker.state().is_lost() {
                 return Poll::Pending;
             }
-            let polled = catch_unwind(AssertUnwindSafe(|| serving.poll_unpin(cx)));
-            polled.unwrap_or_else(|panic| Poll::Ready(Err(describe(&*panic))))
+            serving.poll_unpin(cx)
         });
+        let caught = AssertUnwindSafe(guarded)
+            .catch_unwind()
+            .map(|result| result.unwrap_or_else(|panic| Err(describe(&*panic))));
         spawn_on(&client, self.runtime.as_ref(), async move {
             tokio::select! {
                 biased;
                 () = finished.closed() => {}
-                outcome = guarded => drop(finished.send(outcome)),
+                outcome = caught => drop(finished.send(outcome)),
             }
             // A cancelled handler that blocks its thread keeps the task until it yields.
             drop(user);
