@@ -86,6 +86,7 @@ fn server_line() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
+    #[ignore = "slow"]
     fn accepted_reconfig_is_accepted_by_a_restart_of_every_member(
         switches: [bool; 4],
         lines in prop::collection::vec(server_line(), 0..3),

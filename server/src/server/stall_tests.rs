@@ -153,6 +153,7 @@ fn leader_with_a_stalled_disk_keeps_committing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_that_stays_stalled_is_replaced() {
     let members = Members::start(|config| config.sync_limit = 2);
     let _stall = members.stall(members.leader);

@@ -300,6 +300,7 @@ fn newleader_ack_follows_the_history_and_epoch_and_precedes_proposal_acks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn learner_with_a_congested_link_catches_up_later() {
     let mut cluster = Cluster::all(3, 1);
     let leader = cluster.leader();

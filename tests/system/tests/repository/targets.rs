@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::docs::{root, texts};
 
@@ -99,7 +100,7 @@ fn simulation_library_is_tested_if_it_has_tests() {
 #[test]
 fn only_unpublished_suites_are_optional_and_the_gate_runs_them() {
     let gate = read(".ci/run");
-    let long_suites = gate.lines().find(|it| it.starts_with("long_suites=("));
+    let long_suites: String = gate.lines().filter(|it| it.contains("_suites=(")).collect();
     let mut checked = 0;
     for manifest in texts(&root(), "toml").values() {
         let tables = manifest.split("\n[");
@@ -110,11 +111,32 @@ fn only_unpublished_suites_are_optional_and_the_gate_runs_them() {
             assert_eq!(is_disabled, name == "interop", "`test` of {name}");
             if suite.contains("\"long\"") {
                 assert!(manifest.contains("publish = false"), "{name} is optional");
-                let is_run = long_suites.unwrap().contains(&format!("--test {name}"));
+                let is_run = long_suites.contains(&format!("--test {name}"));
                 assert!(is_run, "the gate omits {name}");
                 checked += 1;
             }
         }
     }
     assert!(checked > 0);
+}
+
+/// In the workspace, other packages enable these features, which hides that `-p` omits tests.
+#[test]
+fn crates_enable_the_features_that_their_tests_need() {
+    let needs = [
+        ("quorate-proto", "key-stores"),
+        ("quorate-zab", "testing"),
+        ("quorate-client", "tls"),
+        ("quorate-recipes", "replica"),
+        ("quorate-server", "program"),
+    ];
+    for (package, feature) in needs {
+        let tree = Command::new(env!("CARGO"))
+            .args(["tree", "--locked", "--depth=0", "--format={f}"])
+            .args(["--package", package])
+            .output()
+            .unwrap();
+        let enabled = String::from_utf8_lossy(&tree.stdout);
+        assert!(enabled.contains(feature), "{package}/{feature}: {tree:?}");
+    }
 }

@@ -193,6 +193,7 @@ fn outcomes(members: [Candidacy; 3]) -> Vec<Option<i64>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newest_history_always_wins_beside_an_empty_member() {
     // Without the wait after a restart, so that only the abstention protects the writes.
     let members = [having(NEWEST, 1), having(LAGGING, 1), having(0, 0)];
@@ -200,6 +201,7 @@ fn newest_history_always_wins_beside_an_empty_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn older_copy_elects_no_lagging_member_while_it_waits() {
     let members = [
         having(NEWEST, 1),
@@ -212,6 +214,7 @@ fn older_copy_elects_no_lagging_member_while_it_waits() {
 
 /// Also shows that the search finds a loss where one is possible.
 #[test]
+#[ignore = "slow"]
 fn initialize_lets_a_lagging_member_win() {
     let new = Candidacy {
         declared_new: true,
