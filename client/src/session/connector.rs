@@ -298,8 +298,8 @@ impl Connector {
         if let Some(late) = connection.heartbeats.stall() {
             warn!(
                 session = %self.status.session_id(),
-                "heartbeats delayed by {late:?} because the runtime was blocked; move blocking or \
-                 CPU-heavy work out of async code, into `spawn_blocking`"
+                "heartbeats delayed by {late:?} because the process was paused or the runtime was \
+                 blocked; move blocking or CPU-heavy work out of async code, into `spawn_blocking`"
             );
         }
         // A server that accepts the session and then closes the connection counts as a failure, so

@@ -123,6 +123,13 @@ fn double_barrier_reports_a_killed_member() {
 }
 
 #[test]
+fn double_barrier_names_the_missing_part_if_a_member_enters_twice() {
+    let lab = Lab::new();
+    let [_a, _again, b] = ["a", "a", "b"].map(|name| lab.start("double_barrier", name));
+    b.prints("lacks the parts of c").exits_with(1);
+}
+
+#[test]
 fn election_replaces_a_killed_primary() {
     let lab = Lab::new();
     let (leader, standby) = contenders(&lab, "election", "/database/election", "serving");
