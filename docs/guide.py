@@ -15,6 +15,7 @@ PLACES = {
     "docs/README.md": "index.md",
     "docs/": "",
     "recipes/src/guide/": "guide/",
+    "client/README.md": "guide/client.md",
     "client/cli/README.md": "manual/shell.md",
     "server/packaging/README.md": "manual/packaging.md",
 }

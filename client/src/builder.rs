@@ -48,7 +48,7 @@ const MAX_PREDECESSOR_WAIT: Duration = Duration::from_secs(2);
 /// use quorate_client::Client;
 ///
 /// let client = Client::builder()
-///     .session_timeout(Duration::from_secs(10))
+///     .session_timeout(Duration::from_secs(12))
 ///     .credential("digest", "alice:secret")
 ///     .connect("zk1:2181,zk2:2181,zk3:2181/app")
 ///     .await?;
@@ -137,8 +137,8 @@ impl ClientBuilder {
     /// negotiated value. A short timeout detects a crashed client sooner, but a slow client may
     /// lose its session.
     ///
-    /// Locks and leadership need a timeout of at least two server ticks. If an Apache ZooKeeper
-    /// ensemble has a `minSessionTimeout` below that, two clients can briefly hold the same lock.
+    /// Locks and leadership need a timeout of at least two server ticks on Quorate, and six on Apache
+    /// ZooKeeper, which is usually 12 s. With less, two clients can briefly hold the same lock.
     #[doc(alias = "sessionTimeout")]
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = timeout.min(MAX_SESSION_TIMEOUT);

@@ -122,7 +122,8 @@ impl Election {
         Leadership { guard }
     }
 
-    /// Like [`campaign`](Self::campaign), but times out after `time`.
+    /// Like [`campaign`](Self::campaign), but times out after `time`. With a timeout of zero, it
+    /// leads only if no candidate is ahead.
     ///
     /// # Errors
     ///

@@ -149,6 +149,7 @@ impl Lock {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
+    /// After a timeout, the caller holds nothing and can retry, although [`Error::outcome`] is unknown.
     ///
     /// # Cancel safety
     ///

@@ -18,7 +18,7 @@ use crate::toolkit::{Ephemeral, EphemeralBuilder, Requests, record_grant};
 /// It is easy to inspect and to take by hand, from any client. Under contention it costs more than
 /// a [`Lock`](crate::Lock), because of the herd effect: a release wakes all waiters, the fastest
 /// wins, and the others may starve. Connection loss and cancellation are handled as for
-/// [`Lock`](crate::Lock).
+/// [`Lock`](crate::Lock). It has no `revoke`, because its data identifies the holder.
 ///
 /// [Transactions](Guard::transaction) are fenced only by the znode's name. If an operator deletes
 /// the znode and another client re-creates it, they are not fenced until the old guard notices its
