@@ -194,6 +194,8 @@ pub use error::{Error, LostReason, Result};
 pub use exactly_once::ExactlyOnce;
 pub use fencing::{FencedTransaction, FencingToken};
 pub use followed::Followed;
+#[doc(no_inline)]
+pub use futures::Stream;
 pub use group::{Group, GroupEvent, Membership};
 pub use guard::Guard;
 pub use internal::grants::hold::HoldState;
@@ -220,3 +222,5 @@ pub use quorate_client::{
 pub use quorate_server::ServerError;
 #[cfg(feature = "replica")]
 pub use replica::{Replica, ReplicaBuilder, ReplicaError, Security};
+#[doc(no_inline)]
+pub use serde_json::Value as JsonValue;
