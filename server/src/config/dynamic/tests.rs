@@ -1,5 +1,6 @@
 //! Tests of the dynamic configuration files.
 
+use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use super::*;
