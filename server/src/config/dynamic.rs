@@ -5,6 +5,9 @@
 //!
 //! A server starts only with its own `server` line, so `zoo.cfg` never points to a configuration
 //! that omits the server. `zoo.cfg.dynamic.removed` holds such a configuration instead.
+//!
+//! A superseded proposal must not stay on disk. A regenerated `zoo.cfg` has version 0, so that
+//! proposal would count as newer, and the next leader would commit its members again.
 
 mod location;
 
@@ -30,10 +33,35 @@ use crate::storage::disk::{Disk, RealDisk, directory};
 pub struct DynamicFiles {
     /// All locations are read. Writes go to the first, which is dropped if a write fails.
     locations: Vec<Location>,
+    /// The dropped location. It may hold a proposal from before the failed write.
+    dropped: Option<Location>,
     /// Whether the configuration file still has the server lines that the operator wrote.
     is_provisional: bool,
     /// The `server` lines that the member's next start will find in its settings.
     lines: OnceLock<Members>,
+    committed: OnceLock<CommittedVersions>,
+}
+
+/// The versions up to which a member knows that configurations are committed.
+#[derive(Debug, Clone, Copy, Default)]
+struct CommittedVersions {
+    /// The version that the member uses.
+    active: Zxid,
+    /// The newest version whose members the next start will use. It is older than `active` if the
+    /// member uses the `server` lines of other servers, and does not store them.
+    durable: Zxid,
+}
+
+impl CommittedVersions {
+    /// Returns true if the next start does not need `proposal`.
+    fn supersede(self, proposal: &Membership) -> bool {
+        if proposal.origin().is_lines() {
+            proposal.version <= self.active
+        } else {
+            // A proposed change may be the only record that the member's own lines are outdated.
+            proposal.version <= self.durable
+        }
+    }
 }
 
 impl DynamicFiles {
@@ -56,30 +84,31 @@ impl DynamicFiles {
         }
         let version = config.ensemble.as_ref().map(|ensemble| ensemble.version);
         DynamicFiles {
-            locations,
             is_provisional: version == Some(Zxid(0)),
+            ..DynamicFiles::at(locations)
+        }
+    }
+
+    fn at(locations: Vec<Location>) -> Self {
+        DynamicFiles {
+            locations,
+            dropped: None,
+            is_provisional: false,
             lines: OnceLock::new(),
+            committed: OnceLock::new(),
         }
     }
 
     /// Returns files that are stored in `dir`, without a configuration file. The highest version is
     /// the committed one.
     pub fn within(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
-        DynamicFiles {
-            locations: vec![Location::within(disk, id, dir)],
-            is_provisional: false,
-            lines: OnceLock::new(),
-        }
+        DynamicFiles::at(vec![Location::within(disk, id, dir)])
     }
 
     /// Returns the files of a member whose configuration file is read-only, on any disk.
     #[doc(hidden)]
     pub fn behind_lines(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
-        DynamicFiles {
-            locations: vec![Location::behind_lines(disk, id, dir)],
-            is_provisional: false,
-            lines: OnceLock::new(),
-        }
+        DynamicFiles::at(vec![Location::behind_lines(disk, id, dir)])
     }
 
     /// Returns the last committed configuration, and a newer proposed one if there is any.
@@ -108,8 +137,9 @@ impl DynamicFiles {
         if let Some(data_dir) = self.data_dir() {
             data_dir.forget_before(effective.stale_before)?;
         }
-        if effective.proposed.is_none() {
-            self.forget_proposed()?;
+        match &effective.proposed {
+            Some(proposed) => log_pending(proposed),
+            None => self.forget_proposed(|_| true)?,
         }
         if effective.removal.is_none()
             && let Some(beside) = self.beside()
@@ -118,6 +148,10 @@ impl DynamicFiles {
             tracing::warn!(%err, "failed to remove a stale configuration");
         }
         self.lines.get_or_init(|| lines);
+        self.committed.get_or_init(|| CommittedVersions {
+            active: effective.committed.version,
+            durable: effective.committed.version,
+        });
         Ok((effective.committed, effective.proposed))
     }
 
@@ -153,7 +187,10 @@ impl DynamicFiles {
         let newer = |config: &Membership| config.version > effective.committed.version;
         effective.proposed = kept.filter(newer).and_then(|kept| {
             if kept.is_change() {
-                shown.filter(newer)
+                // A history that still has the lines from before the change does not contain it.
+                let precedes =
+                    |it: &Membership| it.origin().is_lines() && it.version < kept.version;
+                shown.filter(|shown| newer(shown) && !precedes(shown))
             } else {
                 Some(kept)
             }
@@ -237,9 +274,14 @@ impl DynamicFiles {
         self.locations.iter().find(|location| !location.named)
     }
 
-    fn forget_proposed(&self) -> Result<(), StorageError> {
-        for location in &self.locations {
-            match location.remove(&location.proposed()) {
+    fn committed_versions(&self) -> CommittedVersions {
+        self.committed.get().copied().unwrap_or_default()
+    }
+
+    /// Removes the stale proposals from all directories.
+    fn forget_proposed(&self, is_stale: impl Fn(&Membership) -> bool) -> Result<(), StorageError> {
+        for location in self.dropped.iter().chain(&self.locations) {
+            match location.forget_proposed(&is_stale) {
                 Err(err) if location.named => {
                     tracing::warn!(%err, "failed to remove an abandoned proposed configuration");
                 }
@@ -249,11 +291,16 @@ impl DynamicFiles {
         Ok(())
     }
 
-    /// Durably writes a proposed configuration.
+    /// Durably replaces the proposed configuration. A superseded one only removes the previous
+    /// proposal: the member is withdrawing that proposal, or is catching up on a reconfiguration
+    /// that it has already adopted from a vote.
     ///
     /// # Errors
     /// Fails if no location is writable.
     pub fn propose(&mut self, config: &Membership) -> Result<(), StorageError> {
+        if self.committed_versions().supersede(config) {
+            return self.forget_proposed(|_| true);
+        }
         self.write(config, |location| location.propose(config))
     }
 
@@ -264,6 +311,9 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if the files cannot be read, or if no location is writable.
     pub fn await_tree(&mut self, shown: &Membership) -> Result<(), StorageError> {
+        if self.committed_versions().supersede(shown) {
+            return Ok(());
+        }
         let mut committed = Zxid(0);
         for location in &self.locations {
             committed = committed.max(location.newest_version()?);
@@ -272,7 +322,8 @@ impl DynamicFiles {
     }
 
     /// Durably writes a committed configuration, and points the configuration file to it if it
-    /// lists this server. Does nothing for version 0, which is the static configuration.
+    /// lists this server. Removes the proposal that it supersedes. Does nothing for version 0, which
+    /// is the static configuration.
     ///
     /// # Errors
     /// Fails if no location is writable.
@@ -280,6 +331,31 @@ impl DynamicFiles {
         if config.version == Zxid(0) {
             return Ok(());
         }
+        self.store_committed(config)?;
+        let mut committed = self.committed_versions();
+        committed.active = config.version;
+        if self.survives_restart(config)? {
+            committed.durable = config.version;
+        }
+        self.committed = OnceLock::from(committed);
+        self.forget_proposed(|proposal| committed.supersede(proposal))
+    }
+
+    /// Returns true if the next start will use the members of `config`, which has been activated.
+    fn survives_restart(&self, config: &Membership) -> Result<bool, StorageError> {
+        if self.lines.get() == Some(&config.members) {
+            return Ok(true);
+        }
+        // After an activation, only the file of a joining server is still provisional.
+        let location = if self.is_provisional {
+            self.data_dir()
+        } else {
+            self.locations.first()
+        };
+        location.map_or(Ok(false), |it| it.stores(config))
+    }
+
+    fn store_committed(&mut self, config: &Membership) -> Result<(), StorageError> {
         // A joining server needs the line in its configuration file to restart, until a committed
         // configuration lists it.
         if let [_, data_dir] = &self.locations[..]
@@ -331,10 +407,20 @@ impl DynamicFiles {
                 "cannot store the dynamic configuration next to the configuration file; using \
                  {dir} for changes of the membership"
             );
-            self.locations.remove(0);
+            self.dropped = Some(self.locations.remove(0));
         }
         self.locations.first().map_or(Ok(()), write)
     }
+}
+
+fn log_pending(proposed: &Membership) {
+    let voters = Vec::from_iter(proposed.members.voters().map(|(id, _)| id.to_string()));
+    tracing::info!(
+        "a proposal is pending in `*.dynamic.next`, so elections also need a quorum of servers {} \
+         (version {:x})",
+        voters.join(", "),
+        proposed.version
+    );
 }
 
 #[cfg(test)]

@@ -296,3 +296,93 @@ fn sole_line_of_another_server_is_rejected_only_after_a_change() {
         }
     }
 }
+
+/// Returns the files of a member that has started with five `server` lines.
+fn started(config: &Config) -> DynamicFiles {
+    let files = DynamicFiles::new(config);
+    files.load(voters(5, 0), None).unwrap();
+    files
+}
+
+/// Returns the settings of a member that can write only to its data directory.
+fn read_only_server() -> Config {
+    let mut config = server_with(&Membership::default());
+    config.file = None;
+    config
+}
+
+/// Returns the proposal that a member finds if it starts with five `server` lines.
+fn proposal(config: &Config, shown: &Membership) -> Option<Membership> {
+    let loaded = DynamicFiles::new(config).load(voters(5, 0), Some(shown.clone()));
+    loaded.unwrap().1
+}
+
+#[test]
+fn committed_membership_is_not_stored_as_a_proposal() {
+    let committed = voters(4, 2);
+    // A member replays a reconfiguration that it has missed, or withdraws a proposal.
+    for proposals in [[voters(6, 1), voters(4, 2)], [voters(6, 3), voters(4, 2)]] {
+        let config = server_with(&Membership::default());
+        let mut files = started(&config);
+        files.activate(&committed).unwrap();
+        for proposed in &proposals {
+            files.propose(proposed).unwrap();
+        }
+        assert_eq!(proposal(&config, &committed), None);
+    }
+}
+
+#[test]
+fn withdrawn_proposal_does_not_bring_back_earlier_members() {
+    let config = read_only_server();
+    let mut files = started(&config);
+    files.propose(&voters(6, 2)).unwrap();
+    files.propose(&voters(5, 0)).unwrap();
+    assert_eq!(proposal(&config, &voters(4, 1)), None);
+}
+
+#[test]
+fn commit_removes_an_older_proposal_from_the_other_directory() {
+    let change = voters(6, 2);
+    for (version, expected) in [(1, Some(&change)), (2, None), (3, None)] {
+        let mut config = server_with(&Membership::default());
+        let file = config.file.take();
+        started(&config).propose(&change).unwrap();
+        config.file = file;
+        let mut files = DynamicFiles::new(&config);
+        files.activate(&voters(5, version)).unwrap();
+        assert_eq!(proposal(&config, &change).as_ref(), expected, "{version}");
+    }
+}
+
+#[test]
+fn unstored_lines_supersede_a_proposal_only_if_they_are_the_members_own() {
+    let change = voters(6, (1 << 32) + 1);
+    // In the second case, only the proposal records that a quorum of five does not suffice.
+    for (count, expected) in [(5, None), (6, Some(&change))] {
+        let config = read_only_server();
+        let mut files = started(&config);
+        files.propose(&change).unwrap();
+        files.activate(&voters(count, 2 << 32)).unwrap();
+        assert_eq!(proposal(&config, &change).as_ref(), expected, "{count}");
+    }
+}
+
+#[test]
+fn joining_server_keeps_no_proposal_of_the_committed_lines() {
+    let config = server_with(&Membership::default());
+    let others = voters(3, 1 << 32);
+    let mut files = started(&config);
+    files.propose(&others).unwrap();
+    files.activate(&others).unwrap();
+    assert_eq!(proposal(&config, &others), None);
+    files.await_tree(&others).unwrap();
+    assert_eq!(proposal(&config, &others), None);
+}
+
+#[test]
+fn change_that_was_never_logged_does_not_bring_back_earlier_lines() {
+    let config = read_only_server();
+    started(&config).propose(&voters(6, (1 << 32) + 1)).unwrap();
+    assert_eq!(proposal(&config, &voters(4, 1 << 32)), None);
+}

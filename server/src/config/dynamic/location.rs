@@ -156,9 +156,7 @@ impl Location {
         for old in self.versions()?.into_iter().filter(|old| *old < version) {
             let path = self.committed(old);
             tracing::info!("removing the stale membership in {}", path.display());
-            let removed = self.disk.remove(&path);
-            let removed = removed.and_then(|()| self.disk.sync_dir(directory(&path)));
-            removed.map_err(|err| StorageError::io("remove", &path, err))?;
+            self.remove_durably(&path)?;
         }
         Ok(())
     }
@@ -183,20 +181,26 @@ impl Location {
 
     pub(super) fn activate(&self, config: &Membership) -> Result<(), StorageError> {
         if self.named && !self.is_listed_in(config) {
-            self.store_removal(config)?;
-        } else {
-            let path = self.committed(config.version);
-            self.replace(&path, &config.members.to_string())?;
-            if self.named {
-                self.point_at(&path, &config.members)?;
-                self.remove(&self.removal())?;
-            }
+            return self.store_removal(config);
         }
-        let kept = self.read_membership(&self.proposed())?;
-        if kept.is_some_and(|kept| kept.version > config.version) {
-            Ok(())
-        } else {
-            self.remove(&self.proposed())
+        let path = self.committed(config.version);
+        self.replace(&path, &config.members.to_string())?;
+        if self.named {
+            self.point_at(&path, &config.members)?;
+            self.remove(&self.removal())?;
+        }
+        Ok(())
+    }
+
+    /// Removes the proposed configuration if it is stale.
+    pub(super) fn forget_proposed(
+        &self,
+        is_stale: impl Fn(&Membership) -> bool,
+    ) -> Result<(), StorageError> {
+        let path = self.proposed();
+        match self.read_membership(&path)? {
+            Some(kept) if is_stale(&kept) => self.remove_durably(&path),
+            _ => Ok(()),
         }
     }
 
@@ -214,6 +218,12 @@ impl Location {
             return Ok(());
         }
         let removed = self.disk.remove(path);
+        removed.map_err(|err| StorageError::io("remove", path, err))
+    }
+
+    fn remove_durably(&self, path: &Path) -> Result<(), StorageError> {
+        let removed = self.disk.remove(path);
+        let removed = removed.and_then(|()| self.disk.sync_dir(directory(path)));
         removed.map_err(|err| StorageError::io("remove", path, err))
     }
 

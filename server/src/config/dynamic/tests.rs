@@ -36,11 +36,7 @@ fn disk() -> MemDisk {
 
 fn files(disk: &MemDisk) -> DynamicFiles {
     let beside = Location::beside(Arc::new(disk.clone()), ServerId(2), "conf/zoo.cfg");
-    DynamicFiles {
-        locations: vec![beside],
-        is_provisional: false,
-        lines: OnceLock::new(),
-    }
+    DynamicFiles::at(vec![beside])
 }
 
 fn text(disk: &MemDisk, name: &str) -> Option<String> {
@@ -85,12 +81,11 @@ fn joining_server_keeps_its_line_until_a_configuration_lists_it() {
     disk.put("data/myid", b"4");
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let restart = || DynamicFiles {
-        locations: vec![
+        is_provisional: true,
+        ..DynamicFiles::at(vec![
             Location::beside(Arc::clone(&shared), id, "conf/zoo.cfg"),
             Location::within(Arc::clone(&shared), id, Path::new("data")),
-        ],
-        is_provisional: true,
-        lines: OnceLock::new(),
+        ])
     };
     let (old, new) = (
         membership(0x1_0000_0002, 1..=3),
@@ -244,13 +239,11 @@ fn activation_is_atomic_across_a_crash() {
 fn dynamic_files_fall_back_to_the_data_directory() {
     let disk = disk();
     disk.create_dir(Path::new("/data")).unwrap();
-    let files = || DynamicFiles {
-        locations: vec![
+    let files = || {
+        DynamicFiles::at(vec![
             Location::beside(Arc::new(disk.clone()), ServerId(2), "conf/zoo.cfg"),
             Location::within(Arc::new(disk.clone()), ServerId(2), Path::new("/data")),
-        ],
-        is_provisional: false,
-        lines: OnceLock::new(),
+        ])
     };
     let configured = membership(0x2_0000_0122, 1..=3);
     let before = text(&disk, "zoo.cfg");

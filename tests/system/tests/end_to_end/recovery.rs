@@ -5,6 +5,7 @@
 
 mod hosts;
 mod membership;
+mod regenerated;
 mod removed;
 mod sessions;
 

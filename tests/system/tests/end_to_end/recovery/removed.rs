@@ -7,13 +7,13 @@ const SETTINGS: &str = "reconfigEnabled=true\n\
 const STATUS: &str = "quorate-server status zoo.cfg";
 
 /// Keeps even root from replacing `zoo.cfg`.
-const READ_ONLY: &str = "mkdir zoo.cfg.dynamic.next.tmp zoo.cfg.tmp";
+pub(super) const READ_ONLY: &str = "mkdir zoo.cfg.dynamic.next.tmp zoo.cfg.tmp";
 /// Moves the client port from the `server` lines to `clientPort`.
 const CLIENT_PORT: &str =
     r#"sed -i '/^server/s/;.*//' zoo.cfg; echo "clientPort=${QUORATE_SERVER#*:}" >> zoo.cfg"#;
 
 /// Returns three serving members, on each of which `setup` has run before its first start.
-fn running(setup: &str) -> Hosts {
+pub(super) fn running(setup: &str) -> Hosts {
     let hosts = Hosts::new(3, SETTINGS);
     hosts.on(&hosts.ids, setup);
     hosts.start(&hosts.ids);
@@ -22,7 +22,7 @@ fn running(setup: &str) -> Hosts {
     hosts
 }
 
-fn reconfig(hosts: &Hosts, id: u16, arguments: &str) {
+pub(super) fn reconfig(hosts: &Hosts, id: u16, arguments: &str) {
     let script =
         format!("quorate-cli <<END\naddauth digest super:secret\nreconfig {arguments}\nEND");
     hosts.await_output(id, &script, "Committed new configuration");

@@ -1,0 +1,56 @@
+//! A regenerated `zoo.cfg` has no version, so any proposal that is left on disk counts as newer.
+
+use super::Hosts;
+use super::removed::{READ_ONLY, reconfig, running};
+
+/// Like a bind mount, keeps a server from replacing `zoo.cfg`, but not from writing beside it.
+const BIND_MOUNT: &str = "mkdir zoo.cfg.tmp";
+
+/// Returns stopped members, of which server 3 has caught up on a reconfiguration.
+fn stopped_after_a_missed_reconfig(setup: &str) -> Hosts {
+    let hosts = running(setup);
+    hosts.stop(&[3]);
+    reconfig(&hosts, 1, &format!("-add {}", hosts.line(2)));
+    hosts.create(1, "/since");
+    hosts.start(&[3]);
+    hosts.assert_have(&[3], "/since");
+    hosts.stop(&hosts.ids);
+    hosts
+}
+
+/// Gives server 3 a `zoo.cfg` that lists no other server, and checks that it obeys that file.
+fn assert_serves_alone(hosts: &Hosts) {
+    let line = hosts.line(3);
+    let regenerate = format!(
+        "sed -i -E '/^(server\\.|dynamicConfigFile|standaloneEnabled)/d' zoo.cfg
+         printf '%s\\n' '{line}' standaloneEnabled=false >> zoo.cfg"
+    );
+    hosts.on(&[3], &regenerate);
+    hosts.start(&[3]);
+    hosts.assert_have(&[3], "/before");
+    let said = hosts.run(3, "quorate-cli config");
+    said.ends_with(0).has("server.3=");
+    assert!(!said.out.contains("server.1="), "{said:?}");
+}
+
+#[test]
+fn missed_reconfig_does_not_override_new_lines() {
+    assert_serves_alone(&stopped_after_a_missed_reconfig(""));
+}
+
+#[test]
+fn missed_reconfig_does_not_undo_a_recovery() {
+    let hosts = stopped_after_a_missed_reconfig(READ_ONLY);
+    // Unlike the server, the operator can replace `zoo.cfg`.
+    hosts.on(&[3], "rmdir zoo.cfg*.tmp");
+    hosts.on(&[3], "quorate-server recover --survivors 3 zoo.cfg");
+    hosts.on(&[3], READ_ONLY);
+    assert_serves_alone(&hosts);
+}
+
+#[test]
+fn former_lines_of_a_bind_mounted_file_do_not_override_new_lines() {
+    let hosts = running(BIND_MOUNT);
+    hosts.stop(&hosts.ids);
+    assert_serves_alone(&hosts);
+}
