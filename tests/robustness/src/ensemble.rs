@@ -326,12 +326,13 @@ impl Ensemble {
         }
     }
 
-    /// Returns whether the host `from` can connect to the election port of `to`.
+    /// Returns whether the host `from` can get a response from the election port of `to`. A paused
+    /// member only accepts the connection, as a proxy does for a stopped one.
     pub(super) fn is_reachable(&self, from: usize, to: usize) -> bool {
         let is_between = |link: &Link| [(from, to), (to, from)].contains(link);
         let is_cut = self.cuts.lock().unwrap().iter().any(is_between);
         let port = SocketAddr::new(self.network.address(to), ELECTION_PORT);
-        !is_cut && TcpStream::connect_timeout(&port, PROBE_TIMEOUT).is_ok()
+        !is_cut && self.is_active(to) && TcpStream::connect_timeout(&port, PROBE_TIMEOUT).is_ok()
     }
 
     /// Returns the reply of a member to `srvr`, if it gives one.
