@@ -298,8 +298,11 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if no location is writable.
     pub fn propose(&mut self, config: &Membership) -> Result<(), StorageError> {
-        if self.committed_versions().supersede(config) {
-            return self.forget_proposed(|_| true);
+        let committed = self.committed_versions();
+        if committed.supersede(config) {
+            // A change that `activate` has kept is no longer pending, and must stay.
+            let is_pending = |it: &Membership| it.version > committed.active;
+            return self.forget_proposed(|it| is_pending(it) || committed.supersede(it));
         }
         self.write(config, |location| location.propose(config))
     }

@@ -365,6 +365,9 @@ fn unstored_lines_supersede_a_proposal_only_if_they_are_the_members_own() {
         files.propose(&change).unwrap();
         files.activate(&voters(count, 2 << 32)).unwrap();
         assert_eq!(proposal(&config, &change).as_ref(), expected, "{count}");
+        // A snapshot makes the member withdraw its proposal.
+        files.propose(&voters(count, 2 << 32)).unwrap();
+        assert_eq!(proposal(&config, &change).as_ref(), expected, "{count}");
     }
 }
 
