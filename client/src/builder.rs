@@ -152,7 +152,7 @@ impl ClientBuilder {
     ///
     /// A guard survives a stall of 80 % of the timeout, less the margin.
     ///
-    /// Apache ZooKeeper and Quorate before 0.4 do not report renewals, so the client must assume the
+    /// Apache ZooKeeper does not report renewals, so the client must assume the
     /// longest possible tick, and a guard survives a stall of less than half of the timeout. With a
     /// timeout of at least five ticks, that assumption already leaves a holder a fifth of the timeout
     /// to stop, so the client does not subtract the default margin again. It does subtract a margin
@@ -186,7 +186,7 @@ impl ClientBuilder {
     /// The session keeps its ephemeral znodes, but not its watches or credentials. Any other client
     /// that still uses the session loses its connection. A longer
     /// [`session_timeout`](Self::session_timeout) than the session's applies only to later
-    /// sessions. So does a shorter one, except on Apache ZooKeeper and Quorate before 0.5.
+    /// sessions. So does a shorter one, except on Apache ZooKeeper.
     ///
     /// Locks and other recipe state held through the session cannot be taken over.
     /// [`detach`](Client::detach) releases them. If the previous client did not detach, waiters

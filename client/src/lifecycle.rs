@@ -182,7 +182,7 @@ impl Client {
     ///
     /// The deadline keeps advancing while a [`SessionHold`] exists, or while this method is called
     /// at least once every three session timeouts. It then stays about nine tenths of a timeout
-    /// ahead, or half a timeout with Apache ZooKeeper and Quorate before 0.4. After a longer gap,
+    /// ahead, or half a timeout with Apache ZooKeeper. After a longer gap,
     /// the first result relies on responses from the connected server alone, which may be
     /// partitioned from its leader.
     ///

@@ -1,8 +1,9 @@
 //! The encoding of ZooKeeper's client protocol and transactions, shared by the server and the
 //! client.
 //!
-//! This crate does no I/O. Decoded records borrow from the input, and encoding appends to a
-//! `Vec<u8>`.
+//! The codecs do no I/O: decoded records borrow from the input, and encoding appends to a
+//! `Vec<u8>`. The crate also has internal helpers that read configuration files for the server and
+//! the shell.
 //!
 //! ```
 //! use quorate_proto::jute::{Decode, Encode};

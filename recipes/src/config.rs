@@ -413,7 +413,7 @@ impl<T: Payload> Config<T> {
     /// ignored. Other errors, such as a missing permission, are logged and retried.
     ///
     /// If the znode changes while the session may not read it, the value is not current until the
-    /// permission returns. Apache ZooKeeper and Quorate before 0.3 do not report such a change, so
+    /// permission returns. Apache ZooKeeper does not report such a change, so
     /// `is_current` stays `true` until a [periodic check](quorate_client::OneshotWatch) can read the
     /// znode again and updates the value.
     ///

@@ -250,7 +250,7 @@ impl Guard {
     /// another client, even if this client receives nothing. Only heartbeats confirmed by the
     /// leader count, because the connected server may itself be partitioned. Without confirmation,
     /// the guard is lost after 70 to 80 % of the session timeout, or 50 to 60 % with Apache
-    /// ZooKeeper and Quorate before 0.4; see [`valid_until`](Guard::valid_until) and the
+    /// ZooKeeper; see [`valid_until`](Guard::valid_until) and the
     /// [timeline](crate::guide#timeline-of-a-guard). The holder then has
     /// [time to stop](quorate_client::ClientBuilder::guard_margin), by default a fifth of the timeout.
     /// Dropping the guard ends that time early.

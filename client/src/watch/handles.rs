@@ -21,7 +21,7 @@ use crate::watch::mailbox::Subscription;
 /// watch is restored, and a change in the meantime fires it.
 ///
 /// Servers withhold the events of a znode that the session may not read. The watch then resolves to
-/// [`EventKind::Missed`](crate::EventKind::Missed). Quorate servers from 0.3 report this
+/// [`EventKind::Missed`](crate::EventKind::Missed). Quorate servers report this
 /// immediately, unless the recovery of lost replies is disabled. Otherwise the client detects the
 /// change once the znode is readable again or deleted: it checks 256 watched znodes at least every
 /// 10 seconds.

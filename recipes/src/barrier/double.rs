@@ -56,11 +56,11 @@ use crate::internal::writes::cleanup::Cleanup;
 ///
 /// # Other libraries
 ///
-/// Curator's `DistributedDoubleBarrier`, kazoo's `DoubleBarrier` and earlier versions of this crate
-/// can share the path; [`Layout::Kazoo`](crate::Layout::Kazoo) selects kazoo's member names. Their
+/// Curator's `DistributedDoubleBarrier` and kazoo's `DoubleBarrier` can share the path;
+/// [`Layout::Kazoo`](crate::Layout::Kazoo) selects kazoo's member names. Their
 /// members cannot tell rounds apart, and may wait for a member of the next one. With them, use
-/// exactly the expected number of members. Unless a member of Curator or kazoo is the only such
-/// member, also let all leave before any enters again. Earlier versions compute their own reports.
+/// exactly the expected number of members. If more than one member uses these libraries, also let
+/// all leave before any enters again.
 ///
 /// # Cost
 ///

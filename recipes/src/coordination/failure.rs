@@ -29,12 +29,11 @@ pub struct Failure {
     pub worker: String,
     /// The first 256 characters of the error or panic message.
     pub error: String,
-    /// The expected time of the retry, in milliseconds since the Unix epoch; 0 if a release before
-    /// 0.5.0 has written the task.
+    /// The expected time of the retry, in milliseconds since the Unix epoch; 0 if the task does not
+    /// record it.
     #[serde(default)]
     pub until_millis: u64,
-    /// The stored cause; `None` if a release before 0.6.0 has written the task. Use
-    /// [`cause`](Self::cause), which also covers those releases.
+    /// The cause, if the task records it. Use [`cause`](Self::cause), which otherwise infers it.
     #[serde(default, rename = "cause")]
     pub stored_cause: Option<Cause>,
     /// The backoff after a crash in milliseconds, until the task is assigned again.

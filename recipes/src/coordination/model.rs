@@ -77,7 +77,7 @@ pub struct Task {
     #[serde(default)]
     pub failure: Option<Failure>,
     /// The [token](super::ServedTask::fencing_token) of the assignment, at the latest once the task
-    /// has opened. Workers of releases before 0.4.0 do not publish it.
+    /// has opened.
     #[serde(default)]
     pub fencing_token: Option<FencingToken>,
 }

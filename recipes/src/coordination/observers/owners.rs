@@ -35,7 +35,7 @@ pub struct Owner {
     /// The [epoch](crate::coordination::ServedTask::epoch) of the assignment.
     pub epoch: u64,
     /// The [token](crate::coordination::ServedTask::fencing_token) that the handler has; `None` if the worker
-    /// runs a release before 0.4.0.
+    /// does not publish it.
     #[serde(default)]
     pub fencing_token: Option<FencingToken>,
 }

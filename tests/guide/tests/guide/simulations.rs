@@ -104,6 +104,6 @@ simulations! {
     };
     "service", writing_a_service: 1 of ["a", "b"], async |client, _| {
         let retention = Config::new(client, "/days").follow(30).await?;
-        lead(&mut Election::new(client, "/leader").stand(), &retention).await
+        lead(&Election::new(client, "/leader"), &retention).await
     };
 }
