@@ -226,6 +226,9 @@ pub(crate) enum Command {
     /// The old data is moved to the directory `replaced` in dataDir. For an ensemble, stop all
     /// servers, restore the same file on each with the epoch that the first restore prints, and
     /// start them. `cluster restore` automates this.
+    ///
+    /// Prefer CONFIG to --data-dir. Without CONFIG, the command cannot check that the other members
+    /// are stopped, and needs --data-log-dir if the server has a separate dataLogDir.
     Restore {
         /// Snapshot file, optionally compressed
         #[arg(value_name = "FILE")]

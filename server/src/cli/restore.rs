@@ -9,7 +9,7 @@ use crate::{
     ServerId,
     config::{Config, Member},
     probe,
-    storage::{DataLock, Restored, Storage, StorageError, backup},
+    storage::{DataLock, Restore, Restored, Storage, backup},
 };
 
 use crate::cli::args::Options;
@@ -27,37 +27,25 @@ pub(crate) fn run(
     force: bool,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    let backup = stopped(config, options).and_then(|locked| {
-        let backup = backup::read(file, force).map_err(io::Error::other)?;
-        Ok((locked, backup))
+    let storage = Storage::new(config.storage_options());
+    let prepared = stopped(config, options).and_then(|locked| {
+        let restore = prepare(config, &storage, file, force)?;
+        let epoch = choose_epoch(&restore, epoch)?;
+        Ok((locked, restore, epoch))
     });
-    let (_locked, backup) = match backup {
-        Ok(backup) => backup,
+    let (_locked, restore, epoch) = match prepared {
+        Ok(prepared) => prepared,
         Err(error) => {
             writeln!(out, "nothing was changed: {error}")?;
             return Ok(false);
         }
     };
     owner::create_data_dirs(config);
-    let member = config.ensemble.is_some();
-    let storage = Storage::new(config.storage_options());
-    let mut is_rejected = false;
-    // The epoch is part of the ensemble id, so no other one may replace it.
-    let restored = match epoch {
-        0 => storage.restore(backup, epoch, member),
-        _ => storage.restore_in(backup, epoch, member, |known| {
-            is_rejected = true;
-            Err(used_epoch(config, epoch, known))
-        }),
-    };
+    let restored = restore.run(epoch);
     // A failed restore may have written files too.
     owner::restore_ownership(config, options)?;
     let Restored { zxid, replaced } = match restored {
         Ok(restored) => restored,
-        Err(error) if is_rejected => {
-            writeln!(out, "nothing was restored: {error}")?;
-            return Ok(false);
-        }
         Err(error) => {
             writeln!(
                 out,
@@ -70,7 +58,9 @@ pub(crate) fn run(
     let file = file.display();
     let replaced = replaced.display();
     writeln!(out, "restored {file}; the old data is in {replaced}")?;
-    if member {
+    // Without a configuration file, only the directory shows that the server is a member.
+    let has_epoch = matches!(storage.has_current_epoch(), Ok(true));
+    if config.ensemble.is_some() || (config.file.is_none() && has_epoch) {
         writeln!(
             out,
             "restore the same file on all other members with --epoch {}, before any of them starts",
@@ -80,15 +70,48 @@ pub(crate) fn run(
     Ok(true)
 }
 
-fn used_epoch(config: &Config, epoch: u32, known: u32) -> StorageError {
-    StorageError::Content {
-        path: config.data_dir.clone(),
-        reason: format!(
-            "--epoch {epoch} must be greater than {known}, which this server or the backup has used. \
-             Repeat the command here without --epoch, and then on all other members with the epoch \
-             that it prints"
-        ),
+/// Reads the backup `file` and the data that it will replace.
+fn prepare<'a>(
+    config: &Config,
+    storage: &'a Storage,
+    file: &Path,
+    force: bool,
+) -> io::Result<Restore<'a>> {
+    // Files in the other directory would survive, and be mixed with the restored data.
+    if !is_log_dir_known(config) && storage.is_partial().map_err(io::Error::other)? {
+        let dir = config.data_dir.display();
+        return Err(io::Error::other(format!(
+            "{dir} has only snapshots or only transaction logs, so the server may have a separate \
+             dataLogDir. Specify its zoo.cfg, or both --data-dir and --data-log-dir. If it has \
+             only this directory, add --data-log-dir {dir}"
+        )));
     }
+    let backup = backup::read(file, force).map_err(io::Error::other)?;
+    Restore::prepare(storage, backup, config.ensemble.is_some()).map_err(io::Error::other)
+}
+
+/// Returns true if the settings show where the server keeps its logs. The file of an embedded member
+/// lacks the settings that its application makes in code.
+fn is_log_dir_known(config: &Config) -> bool {
+    let file = config.file.as_ref();
+    config.data_log_dir.is_some() || file.is_some_and(|file| !file.ends_with("embedded.cfg"))
+}
+
+/// Returns the epoch of the restored data. `requested` is 0 without `--epoch`.
+fn choose_epoch(restore: &Restore<'_>, requested: u32) -> io::Result<u32> {
+    if requested == 0 {
+        return Ok(restore.unused_epoch());
+    }
+    if restore.is_usable(requested) {
+        return Ok(requested);
+    }
+    // The epoch is part of the ensemble id, so no other one may replace it.
+    let known = restore.known_epoch;
+    Err(io::Error::other(format!(
+        "--epoch {requested} must be greater than {known}, which this server or the backup has \
+         used. Repeat the command here without --epoch, and then on all other members with the \
+         epoch that it prints"
+    )))
 }
 
 /// Locks the data directory, provided that this server and all other members are stopped. A restored

@@ -50,7 +50,7 @@ pub(super) fn after_recovery(epochs: Epochs, last_zxid: Zxid) -> Option<Epochs> 
     (accepted < LAST_EPOCH).then_some(Epochs { accepted, current })
 }
 
-fn name_of(file: EpochFile) -> &'static str {
+pub(super) fn name_of(file: EpochFile) -> &'static str {
     match file {
         EpochFile::Accepted => "acceptedEpoch",
         EpochFile::Current => "currentEpoch",

@@ -48,5 +48,7 @@ pub use files::{
 pub use handle::Storage;
 pub use lock::DataLock;
 pub use options::StorageOptions;
+#[cfg(feature = "program")]
+pub(crate) use restore::Restore;
 pub use restore::Restored;
 pub use snapshot_trigger::SnapshotTrigger;

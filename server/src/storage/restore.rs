@@ -6,12 +6,12 @@ use std::time::SystemTime;
 use quorate_proto::Zxid;
 
 use super::epoch::{self, EpochFile};
-use super::files::{Files, REPLACED_DIR};
+use super::files::REPLACED_DIR;
 use super::recovery::{self, Recovered};
 use super::replica::Replica;
 use super::rewrite::Rewrite;
 use super::{Case, Storage, StorageError, backup};
-use crate::tree::Loader;
+use crate::tree::{Loader, Tree};
 use crate::zab::{EnsembleId, Identity};
 
 /// The result of a restore.
@@ -30,7 +30,8 @@ impl Storage {
     /// The data starts a new epoch, because clients would treat lower zxids as data loss. That is
     /// `epoch`, or [an unused one](epoch::after_restore) if the server knows of later epochs. Set
     /// `member` for an ensemble member; all other members then need the same backup and epoch
-    /// before any of them starts. The data also gets a new ensemble id.
+    /// before any of them starts. Epoch files that exist are updated even without `member`. The
+    /// data also gets a new ensemble id.
     ///
     /// The restore is atomic: after an interruption, startup finds either the old or the new data.
     ///
@@ -43,95 +44,170 @@ impl Storage {
         epoch: u32,
         member: bool,
     ) -> Result<Restored, StorageError> {
-        self.restore_in(backup, epoch, member, |known| {
-            Ok(epoch::after_restore(known, SystemTime::now()))
+        let restore = Restore::prepare(self, backup, member)?;
+        let epoch = if restore.is_usable(epoch) {
+            epoch
+        } else {
+            restore.unused_epoch()
+        };
+        restore.run(epoch)
+    }
+
+    /// Copies the current data to [`REPLACED_DIR`]. Returns its newest transaction and the copy's
+    /// path.
+    pub(super) fn set_aside(&self) -> Result<(Zxid, PathBuf), StorageError> {
+        let old = OldData::read(self)?;
+        Ok((old.last_zxid, old.set_aside(self)?))
+    }
+
+    /// Returns true if there are logs without a snapshot, or snapshots without the logs that they
+    /// should have. The other files are then lost, or in a directory that the options do not name.
+    #[cfg(feature = "program")]
+    pub(crate) fn is_partial(&self) -> Result<bool, StorageError> {
+        use super::watermarks::Watermarks;
+
+        if let Some(Rewrite::Install(_)) = Rewrite::pending(&self.files)? {
+            return Ok(false);
+        }
+        let has_logs = !self.files.logs()?.is_empty();
+        let marks = Watermarks::read(&self.files)?;
+        Ok(match self.files.snapshots()?.as_slice() {
+            [] => has_logs,
+            // A database that is new, restored or received from a leader has no log yet.
+            [only] if marks != Watermarks::default() && marks.durable <= only.zxid => false,
+            _ => !has_logs,
+        })
+    }
+}
+
+/// A restore that has read the server's files, and has not modified any.
+pub(crate) struct Restore<'a> {
+    storage: &'a Storage,
+    backup: Loader,
+    old: OldData,
+    /// The epoch files to write.
+    epoch_files: Vec<EpochFile>,
+    /// The highest epoch that the server or the backup has used.
+    pub(crate) known_epoch: u32,
+}
+
+impl<'a> Restore<'a> {
+    /// Reads the files that `backup` will replace. See [`Storage::restore`] for `member`.
+    pub(crate) fn prepare(
+        storage: &'a Storage,
+        backup: Loader,
+        member: bool,
+    ) -> Result<Self, StorageError> {
+        let files = &storage.files;
+        let old = OldData::read(storage)?;
+        let mut epoch_files = Vec::new();
+        for file in [EpochFile::Accepted, EpochFile::Current] {
+            // A member does not start with an epoch file that is older than its data.
+            if member || files.has(&files.path_of(epoch::name_of(file)))? {
+                epoch_files.push(file);
+            }
+        }
+        let accepted = epoch::read(&files.disk, &files.dirs.data, EpochFile::Accepted)?;
+        // A znode from a later epoch than its snapshot would count as created after it, and be
+        // omitted.
+        let newest = old.last_zxid.max(backup.newest()).max(Zxid(0));
+        Ok(Restore {
+            storage,
+            backup,
+            old,
+            epoch_files,
+            known_epoch: newest.epoch().max(accepted.unwrap_or(0)),
         })
     }
 
-    /// Like [`restore`](Storage::restore), but `replace` chooses the epoch if `epoch` has been used.
-    /// It gets the highest known one.
-    pub(crate) fn restore_in(
-        &self,
-        backup: Loader,
-        epoch: u32,
-        member: bool,
-        replace: impl FnOnce(u32) -> Result<u32, StorageError>,
-    ) -> Result<Restored, StorageError> {
-        self.find_dirs()?;
-        let Files { disk, dirs } = &*self.files;
-        let (last_zxid, replaced) = self.set_aside()?;
-        // A znode from a later epoch than its snapshot would count as created after it, and be
-        // omitted.
-        let mut known = last_zxid.max(backup.newest()).max(Zxid(0)).epoch();
-        if member {
-            let accepted = epoch::read(disk, &dirs.data, EpochFile::Accepted)?;
-            known = known.max(accepted.unwrap_or(0));
-        }
+    /// Returns true if the restored data can start `epoch`.
+    pub(crate) fn is_usable(&self, epoch: u32) -> bool {
+        let identity = self.storage.identity();
         // A restore may be repeated until its epoch has a successor or a transaction.
-        let is_repeated = self
-            .identity()
-            .is_ok_and(|it| it.id == EnsembleId::restored_in(epoch))
-            && epoch == known
-            && last_zxid <= Zxid::new(epoch, 0)
-            && backup.newest().epoch() < epoch;
-        let epoch = if epoch > known || is_repeated {
-            epoch
-        } else {
-            replace(known)?
-        };
+        let is_repeated = identity.is_ok_and(|it| it.id == EnsembleId::restored_in(epoch))
+            && epoch == self.known_epoch
+            && self.old.last_zxid <= Zxid::new(epoch, 0)
+            && self.backup.newest().epoch() < epoch;
+        epoch > self.known_epoch || is_repeated
+    }
+
+    /// Returns an epoch above all that clients may have seen.
+    pub(crate) fn unused_epoch(&self) -> u32 {
+        epoch::after_restore(self.known_epoch, SystemTime::now())
+    }
+
+    /// Sets the old data aside, and installs the backup as the start of `epoch`.
+    pub(crate) fn run(self, epoch: u32) -> Result<Restored, StorageError> {
+        let storage = self.storage;
+        storage.find_dirs()?;
+        let last_zxid = self.old.last_zxid;
+        let replaced = self.old.set_aside(storage)?;
         // First, so that the new data never has the id of its original.
         let identity = Identity {
             id: EnsembleId::restored_in(epoch),
             epoch,
             ..Identity::default()
         };
-        super::identity::write(identity, &self.files)?;
-        if member {
-            self.write_epoch(EpochFile::Accepted, epoch)?;
+        super::identity::write(identity, &storage.files)?;
+        if self.epoch_files.contains(&EpochFile::Accepted) {
+            storage.write_epoch(EpochFile::Accepted, epoch)?;
         }
-        let tree = backup.finish_restore(Zxid::new(epoch, 0));
-        Replica::new(self.clone(), last_zxid).install(&tree)?;
-        if member {
-            self.write_epoch(EpochFile::Current, epoch)?;
+        let tree = self.backup.finish_restore(Zxid::new(epoch, 0));
+        Replica::new(storage.clone(), last_zxid).install(&tree)?;
+        if self.epoch_files.contains(&EpochFile::Current) {
+            storage.write_epoch(EpochFile::Current, epoch)?;
         }
-        if let Some(backup) = self.restoring()? {
-            disk.remove(&backup)?;
-            disk.sync_dir(&self.options.data_dir)?;
+        if let Some(backup) = storage.restoring()? {
+            storage.files.disk.remove(&backup)?;
+            storage.files.disk.sync_dir(&storage.options.data_dir)?;
         }
         let zxid = tree.last_zxid();
         Ok(Restored { zxid, replaced })
     }
+}
 
-    /// Copies the current data to [`REPLACED_DIR`]. Returns its newest transaction and the copy's
-    /// path.
-    pub(super) fn set_aside(&self) -> Result<(Zxid, PathBuf), StorageError> {
-        let directory = self.options.data_dir.join(REPLACED_DIR);
-        let damaged = match recovery::read(&self.files, &self.options) {
+/// The data that is about to be replaced.
+struct OldData {
+    /// The newest transaction or, if the files are corrupt, the highest zxid in their names.
+    last_zxid: Zxid,
+    /// The state, or the reason why it cannot be recovered.
+    tree: Result<Tree, StorageError>,
+}
+
+impl OldData {
+    fn read(storage: &Storage) -> Result<Self, StorageError> {
+        let files = &storage.files;
+        let error = match recovery::read(files, &storage.options) {
             Ok(Recovered { tree, report }) => {
-                let copy = backup::write(&self.files.disk, &directory, &tree)?;
-                return Ok((report.last_zxid, copy));
+                return Ok(OldData {
+                    last_zxid: report.last_zxid,
+                    tree: Ok(tree),
+                });
             }
-            // Misplaced files are not corrupt, and would still prevent startup after the restore.
-            Err(StorageError::Refused(finding))
-                if !matches!(
-                    finding.case,
-                    Case::SnapshotInLogDir | Case::LogInSnapshotDir
-                ) =>
-            {
-                finding
-            }
-            Err(err) => return Err(err),
+            Err(error) => error,
+        };
+        // Misplaced files are not corrupt, and would still prevent startup after the restore.
+        if let None | Some(Case::SnapshotInLogDir | Case::LogInSnapshotDir) = error.case() {
+            return Err(error);
+        }
+        let all = [files.snapshots()?, files.logs()?, Rewrite::marks(files)?];
+        let newest = all.iter().flatten().map(|file| file.zxid).max();
+        Ok(OldData {
+            last_zxid: newest.unwrap_or(Zxid(0)),
+            tree: Err(error),
+        })
+    }
+
+    /// Copies the data to [`REPLACED_DIR`], and returns the copy's path.
+    fn set_aside(self, storage: &Storage) -> Result<PathBuf, StorageError> {
+        let directory = storage.options.data_dir.join(REPLACED_DIR);
+        let damaged = match self.tree {
+            Ok(tree) => return backup::write(&storage.files.disk, &directory, &tree),
+            Err(error) => error,
         };
         tracing::warn!(%damaged, "data cannot be recovered; setting the files aside unchanged");
-        let all = [
-            self.files.snapshots()?,
-            self.files.logs()?,
-            Rewrite::marks(&self.files)?,
-        ];
-        let newest = all.iter().flatten().map(|file| file.zxid).max();
-        let newest = newest.unwrap_or(Zxid(0));
-        let copy = directory.join(format!("damaged.{newest:x}"));
-        backup::copy(&self.files, &copy)?;
-        Ok((newest, copy))
+        let copy = directory.join(format!("damaged.{:x}", self.last_zxid));
+        backup::copy(&storage.files, &copy)?;
+        Ok(copy)
     }
 }
