@@ -14,6 +14,7 @@ mod data_0_3;
 mod data_0_4;
 mod data_0_5;
 mod data_0_6;
+mod data_0_7;
 mod fixture;
 mod program_0_1_first;
 mod program_0_1_second;
@@ -22,6 +23,7 @@ mod program_0_3;
 mod program_0_4;
 mod program_0_5;
 mod program_0_6;
+mod program_0_7;
 
 use quorate_server::Ensemble;
 
