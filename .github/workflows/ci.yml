@@ -50,11 +50,11 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: ${{ matrix.command }}
 
-  # Runs in the merge queue, nightly and on request.
+  # Runs in the merge queue, nightly and on request. Only the nightly run adds fresh seeds.
   gate:
     if: github.event_name != 'pull_request' && github.event_name != 'push'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     # The gate installs Debian packages. Its tests create namespaces and mounts, and orphan processes.
     container:
       image: rust:1.95-bookworm
@@ -70,6 +70,8 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: .ci/run --nightly
       - if: failure()
         uses: actions/upload-artifact@v6
         with:

@@ -24,6 +24,9 @@ struct Options {
     /// How long to start new plans, such as 90s, 5m or 2h.
     #[arg(long, default_value = "5m", value_parser = duration)]
     duration: Duration,
+    /// Run this number of seeds, however long they take.
+    #[arg(long, conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
     /// The number of voters [default: chosen by the seed].
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..=7))]
     members: Option<u8>,
@@ -34,7 +37,7 @@ struct Options {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
     /// Replay this seed and print its events.
-    #[arg(long, conflicts_with_all = ["from", "duration"])]
+    #[arg(long, conflicts_with_all = ["from", "duration", "seeds"])]
     seed: Option<u64>,
     /// How often to replay the seed. The timing differs between runs.
     #[arg(long, default_value_t = 1, requires = "seed")]
@@ -162,14 +165,15 @@ impl Campaign {
             return None;
         }
         let number = self.started.fetch_add(1, Ordering::Relaxed);
-        let first = self.options.from.unwrap_or(self.stamp * 1000);
-        let seed = match self.options.seed {
-            Some(seed) => (number < self.options.repeat).then_some(seed),
-            None => {
-                (self.start.elapsed() < self.options.duration).then(|| first.wrapping_add(number))
-            }
+        if let Some(seed) = self.options.seed {
+            return (number < self.options.repeat).then_some((number, seed));
+        }
+        let has_more = match self.options.seeds {
+            Some(seeds) => number < seeds,
+            None => self.start.elapsed() < self.options.duration,
         };
-        Some((number, seed?))
+        let first = self.options.from.unwrap_or(self.stamp * 1000);
+        has_more.then(|| (number, first.wrapping_add(number)))
     }
 
     fn job(&self) -> io::Result<()> {

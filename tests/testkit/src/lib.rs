@@ -153,10 +153,10 @@ pub fn env_number<T: FromStr>(variable: &str) -> Option<T> {
     Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
-/// Returns the random seed: `QUORATE_SEED`, or a new one for each run. A failing test prints it.
+/// Returns the random seed: `QUORATE_TEST_SEED`, or else 0. A failing test prints it.
 pub fn seed() -> u64 {
-    let seed = env_number("QUORATE_SEED").unwrap_or_else(|| fastrand::u64(..));
-    eprintln!("to reproduce: QUORATE_SEED={seed}");
+    let seed = env_number("QUORATE_TEST_SEED").unwrap_or(0);
+    eprintln!("to reproduce: QUORATE_TEST_SEED={seed}");
     seed
 }
 

@@ -1,7 +1,7 @@
 //! Randomized use of our recipes together with Curator's and kazoo's on the same paths, with pauses
 //! in which the servers delete empty containers.
 //!
-//! `QUORATE_FOREIGN_SECONDS` sets the duration, and `QUORATE_FOREIGN_SEED` the random seed.
+//! `QUORATE_FOREIGN_SECONDS` sets the duration, and `QUORATE_TEST_SEED` the random seed.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -50,9 +50,8 @@ async fn curator() {
 
 async fn use_recipes(layout: Layout, program: impl Fn() -> Command) {
     let seconds = quorate_testkit::env_number("QUORATE_FOREIGN_SECONDS").unwrap_or(20);
-    let seed =
-        quorate_testkit::env_number("QUORATE_FOREIGN_SEED").unwrap_or_else(|| fastrand::u64(..));
-    println!("QUORATE_FOREIGN_SEED={seed} QUORATE_FOREIGN_SECONDS={seconds}, {layout:?}");
+    let seed = quorate_testkit::seed();
+    println!("QUORATE_FOREIGN_SECONDS={seconds}, {layout:?}");
     foreign::on_both_servers(program, PATH, async |client, foreigner| {
         // Each of the two servers gets half of the time.
         let end = Instant::now() + Duration::from_secs(seconds) / 2;

@@ -8,8 +8,7 @@ use futures::FutureExt;
 use futures::future::select_all;
 use quorate_client::SessionId;
 use quorate_testkit::cluster::{Cluster, Seat};
-use quorate_testkit::env_number;
-use quorate_testkit::soon;
+use quorate_testkit::{env_number, seed, soon};
 
 use super::harness::{Bed, Holder, exit_of, patient, program};
 
@@ -104,9 +103,7 @@ impl Storm {
 #[tokio::test]
 async fn random_faults_end_no_live_session_and_give_no_overlap() {
     let steps = env_number("QUORATE_SESSION_FILE_STEPS").unwrap_or(30);
-    let seed = env_number("QUORATE_SEED").unwrap_or_else(|| fastrand::u64(..));
-    eprintln!("QUORATE_SEED={seed}");
-    let mut rng = Rng::with_seed(seed);
+    let mut rng = Rng::with_seed(seed());
     let mut cluster = Cluster::start(Seat::voters(3, program), patient(Cluster::settings()));
     let servers = Vec::from_iter(cluster.addresses().iter().map(ToString::to_string));
     let mut storm = Storm {
