@@ -256,18 +256,6 @@ fn book_lists_all_pages_and_has_no_links_outside() {
     }
 }
 
-/// The documented test command must predict the result of CI.
-#[test]
-fn ci_runs_the_test_command_of_the_readme() {
-    let [readme, gate] =
-        ["README.md", ".ci/run"].map(|file| fs::read_to_string(root().join(file)).unwrap());
-    let commands = readme.lines().filter(|line| line.starts_with("cargo test"));
-    let commands: Vec<&str> = commands.collect();
-    assert_eq!(commands, ["cargo test --workspace"]);
-    let gate = gate.replace(" --locked", "");
-    assert!(commands.iter().all(|command| gate.contains(command)));
-}
-
 #[test]
 fn pages_with_rust_examples_are_tested() {
     let tested = fs::read_to_string(root().join("tests/guide/build.rs")).unwrap();

@@ -21,7 +21,7 @@ impl ImportGraph {
         for (file, text) in files {
             let mut module: Segments<'_> = file.trim_end_matches(".rs").split('/').collect();
             // `main.rs` is a crate of its own.
-            if file == "main.rs" || module.contains(&"tests") {
+            if file == "main.rs" {
                 continue;
             }
             if matches!(module[..], ["lib"] | [.., "mod"]) {
@@ -37,6 +37,13 @@ impl ImportGraph {
             }
         }
         ImportGraph { imports }
+    }
+
+    pub(super) fn without_imports_of(mut self, files: &[&str]) -> Self {
+        for file in files {
+            self.imports.insert((*file).to_owned(), BTreeSet::new());
+        }
+        self
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = &str> {

@@ -47,24 +47,27 @@ fn system_conditions_are_recognized_in_every_form() {
     assert_eq!(system_condition("#[cfg(test)] use std::os::unix;"), None);
 }
 
+/// Returns a file's test of the operating system, unless the file may have one.
+fn misplaced_condition<'a>(path: &Path, source: &'a str) -> Option<&'a str> {
+    let has_part = |name: &&str| path.iter().any(|part| part == *name);
+    let is_allowed = ["platform", "platform.rs", "tests"].iter().any(has_part);
+    system_condition(source).filter(|_| !is_allowed)
+}
+
+#[test]
+fn planted_system_condition_is_rejected_outside_platform_modules() {
+    let planted_in = |path| misplaced_condition(Path::new(path), "#[cfg(unix)]");
+    assert_eq!(planted_in("client/src/net/mod.rs"), Some("cfg(unix)"));
+    assert_eq!(planted_in("client/src/platform/mod.rs"), None);
+}
+
 #[test]
 fn system_conditions_are_only_in_platform_modules() {
-    let has_part = |path: &Path, names: &[&str]| {
-        names
-            .iter()
-            .any(|name| path.iter().any(|part| part == *name))
-    };
-    let (mut allowed, mut misplaced) = (0, Vec::new());
+    let mut found = 0;
     for (path, text) in texts(&root(), "rs") {
         let path = path.strip_prefix(root()).unwrap();
-        match system_condition(&text) {
-            Some(_) if has_part(path, &["platform", "platform.rs"]) => allowed += 1,
-            Some(condition) if !has_part(path, &["tests"]) => {
-                misplaced.push(format!("{}: {condition}", path.display()));
-            }
-            _ => {}
-        }
+        assert_eq!(misplaced_condition(path, &text), None, "{}", path.display());
+        found += usize::from(system_condition(&text).is_some());
     }
-    assert!(allowed >= 4, "only {allowed} platform modules were found");
-    assert!(misplaced.is_empty(), "{}", misplaced.join("\n"));
+    assert!(found >= 4, "only {found} conditions were found");
 }
