@@ -181,7 +181,7 @@ impl Logger {
         let replaced = match set_aside {
             Ok(replaced) => replaced,
             Err(error) => {
-                self.service.lead(epoch);
+                self.resume(epoch);
                 return Ok(Err(format!(
                     "failed to set the current data aside: {error}"
                 )));
@@ -197,7 +197,50 @@ impl Logger {
             "restored all data from a backup on admin request"
         );
         self.service.replace_tree(tree);
-        self.service.lead(epoch);
+        self.resume(epoch);
         Ok(Ok(Restored { zxid, replaced }))
+    }
+
+    /// Starts serving again, and waits until that has taken effect. After a pause of over a tick,
+    /// the server would otherwise reject a client that connects right after the restore's response.
+    fn resume(&self, epoch: u32) {
+        self.service.lead(epoch);
+        self.service.apply_queue.wait_until_applied();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::wait_until;
+
+    use super::*;
+    use crate::clock::Clock;
+    use crate::config::Config;
+    use crate::storage::recovery::Recovered;
+
+    #[test]
+    fn server_serves_when_a_restore_returns() {
+        let config = Config::temporary().unwrap();
+        let storage = Storage::new(config.storage_options());
+        let Recovered { tree, report } = storage.recover().unwrap();
+        let waker = Arc::<LoggerWaker>::default();
+        let handle = Arc::clone(&waker);
+        let service = Service::new(config, tree, Clock::system(), handle, None);
+        let mut logger = Logger {
+            service: Arc::clone(&service),
+            waker,
+            replica: Replica::new(storage.clone(), report.last_zxid),
+            snapshots: Snapshots::new(&storage, &report, 0),
+        };
+        let restoring = thread::spawn(move || {
+            logger.restore(Loader::new()).unwrap().unwrap();
+            logger.service.status.is_serving()
+        });
+        // The applier runs only at each poll, as if it were waiting for a CPU.
+        wait_until("the end of the restore", || {
+            service.run_applier();
+            restoring.is_finished()
+        });
+        assert!(restoring.join().unwrap());
     }
 }
