@@ -24,6 +24,9 @@ use crate::support::{LONG, connect, tracing};
 /// The environment variable that selects the servers.
 const SERVERS: &str = "QUORATE_RECIPES_SERVERS";
 
+/// Longer than any test, so that a slow one can still inspect a recipe's empty container.
+const CONTAINER_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
 /// The servers of a test. Clients connect to them round-robin.
 pub(crate) struct Servers {
     kind: Kind,
@@ -148,6 +151,7 @@ impl Servers {
                 config.data_dir = home.path().into();
                 (config.client_port, config.tick_time) = (Some(*port), *tick);
                 config.max_session_timeout = Some(LONG);
+                config.container_check_interval = CONTAINER_CHECK_INTERVAL;
                 *server = Some(Server::start(config).await.unwrap());
             }
             Kind::Ensemble(ensemble) => {
@@ -199,6 +203,7 @@ fn tolerate_stalls(config: &mut Config) {
     (config.init_limit, config.sync_limit) = (ticks, ticks);
     config.leader_silence_limit = Duration::ZERO;
     config.max_session_timeout = Some(LONG);
+    config.container_check_interval = CONTAINER_CHECK_INTERVAL;
 }
 
 /// Starts servers with the default tick time.

@@ -47,14 +47,24 @@ struct Ran {
 
 impl Cli {
     async fn start() -> Cli {
-        let server = Server::builder().start().await.unwrap();
-        Cli { server }
+        Cli::start_with(|_| {}).await
     }
 
     /// Starts a server that a later call with the same arguments restarts.
     async fn start_at(data: &Path, port: u16) -> Cli {
-        let builder = Server::builder().data_dir(data).client_port(port);
-        let server = builder.start().await.unwrap();
+        Cli::start_with(|config| {
+            config.data_dir = data.to_owned();
+            config.client_port = Some(port);
+        })
+        .await
+    }
+
+    async fn start_with(change: impl FnOnce(&mut Config)) -> Cli {
+        let mut config = Config::temporary().unwrap();
+        // Tests list the empty container of a released lock, however long they have taken.
+        config.container_check_interval = Duration::from_hours(24);
+        change(&mut config);
+        let server = Server::start(config).await.unwrap();
         Cli { server }
     }
 
@@ -259,8 +269,17 @@ async fn cd_sets_the_base_of_relative_paths_in_scripts() {
     cli.stop().await;
 }
 
-/// Returns bash's completions for a line.
-async fn completions(line: &str) -> String {
+/// Compiles `slow_clock.c` into the file `library`.
+async fn compile_slow_clock(library: &Path) {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/slow_clock.c");
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", source, "-o"]).arg(library);
+    assert!(cc.status().await.unwrap().success());
+}
+
+/// Returns bash's completions for a line. Completion gives up after a second, which a busy machine
+/// can exceed, so it runs with the library `slow_clock`.
+async fn completions(line: &str, slow_clock: &Path) -> String {
     let program = std::path::Path::new(env!("CARGO_BIN_EXE_quorate-cli"));
     let path = format!(
         "{}:{}",
@@ -275,6 +294,7 @@ async fn completions(line: &str) -> String {
     let output = Command::new("bash")
         .args(["-c", script, "bash", line])
         .env("PATH", path)
+        .env("LD_PRELOAD", slow_clock)
         .output();
     let output = timeout(DEADLINE, output).await.unwrap().unwrap();
     String::from_utf8(output.stdout)
@@ -285,7 +305,12 @@ async fn completions(line: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bash_completes_options_and_znode_paths() {
-    let cli = Cli::start().await;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let slow_clock = directory.path().join("slow_clock.so");
+    compile_slow_clock(&slow_clock).await;
+    let completions = async |line: &str| completions(line, &slow_clock).await;
+    // The server's clock is not slowed down, so its tick must lengthen the short sessions.
+    let cli = Cli::start_with(|config| config.tick_time = DEADLINE).await;
     cli.run_with_input(
         &[],
         "create /app\ncreate /app/a\ncreate /app/ab\ncreate /app/b\n",

@@ -96,9 +96,37 @@ fn congestion_does_not_delay_reads_within_the_fair_share() {
 
 #[test]
 fn congestion_closes_only_the_connection_that_does_not_read() {
-    // The kernel decides in real time when a socket stops accepting bytes.
-    let ensemble = Ensemble::led_on_system_clock(1, |config| config.tick_time = PATIENCE);
-    assert!(!is_displaced_by_a_read_of(20, &ensemble, || {}));
+    // The kernel decides when a socket stops accepting bytes, so any amount of simulated time may
+    // pass. The sessions must not expire meanwhile.
+    let ensemble = Ensemble::led_with(1, |config| config.tick_time = 100 * PATIENCE);
+    // An overdue read displaces one old backlog. This one has no connection, and is selected first.
+    let backlogs = &ensemble.services[0].buffers.backlogs;
+    backlogs.update(u64::MAX, &mut None, 20 * LARGE, || 0);
+    assert!(!is_displaced_by_a_read_of(20, &ensemble, || {
+        wait_until("a connection times out", || {
+            ensemble.advance(50);
+            ensemble.services[0].connections.len() == 1
+        });
+    }));
+}
+
+#[test]
+fn stalled_connection_times_out_before_a_read_of_its_size_displaces_it() {
+    let ensemble = server();
+    let service = &ensemble.services[0];
+    assert_eq!(ensemble.client(0).create("/a", &[7; LARGE], 0), OK);
+    let read = request(1, OpCode::MultiRead, &copies("/a", 4));
+    let mut stalled = driven_connection(service);
+    let mut reader = driven_connection(service);
+    stalled.receive(&read);
+    stalled.sent(1);
+    let _congestion = congest(service);
+    reader.receive(&read);
+    assert_eq!(stalled.stalled_backlog(), None);
+    ensemble.advance(5000);
+    assert!(!reader.take_waiting_input());
+    assert!(stalled.stalled_backlog().is_some());
+    assert!(!stalled.connection().has(Flag::Discarded));
 }
 
 #[test]
