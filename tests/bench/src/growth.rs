@@ -27,8 +27,8 @@ impl Curve {
         }
     }
 
-    fn into_chart(self) -> Chart {
-        let mut chart = Chart::new(format!("{} for each", self.unit), self.things);
+    fn into_chart(self, title: &str) -> Chart {
+        let mut chart = Chart::new(title.to_owned(), self.things);
         for (count, each) in self.points {
             chart.add("Quorate", count, each);
         }
@@ -57,13 +57,12 @@ pub(crate) fn report(quorate: &ZooKeeper, file: Option<&Path>) {
         let bytes = crowd::bytes_per_watch(&quorate.start(), count as usize);
         watches.points.push((count, bytes));
     }
-    let curves = [znodes, restarts, sessions, watches];
     println!("| Number | Cost of each |\n|---|--:|");
     for Curve {
         things,
         unit,
         points,
-    } in &curves
+    } in [&znodes, &restarts, &sessions, &watches]
     {
         for (count, each) in points {
             println!(
@@ -73,7 +72,13 @@ pub(crate) fn report(quorate: &ZooKeeper, file: Option<&Path>) {
             );
         }
     }
-    chart::plot(&curves.map(Curve::into_chart), file);
+    let charts = [
+        znodes.into_chart("Memory per znode (bytes)"),
+        restarts.into_chart("Restart time per znode (µs)"),
+        sessions.into_chart("Memory per session (bytes)"),
+        watches.into_chart("Memory per watch (bytes)"),
+    ];
+    chart::plot(&charts, file);
 }
 
 /// Returns `first`, its multiples by powers of ten, and finally `last`.
