@@ -136,7 +136,11 @@ impl Server {
         let watchdog = FsyncWatchdog::start(config.fsync_warning_threshold);
         let disk =
             Arc::new(RealDisk::with(disk).watched_by(watchdog.map_err(ServerError::Thread)?));
-        let storage = Storage::on(disk, config.storage_options());
+        let mut options = config.storage_options();
+        let settings = config.clone();
+        options.create_database =
+            run_blocking(move || Ok(settings.may_create_database_at_startup())).await?;
+        let storage = Storage::on(disk, options);
         // A task owns the lock, because recovery continues if the start is cancelled.
         let recovery = tokio::spawn(lock_and_recover(config, storage.clone(), ports));
         let (lock, replication) = recovery

@@ -52,8 +52,8 @@ pub(crate) fn take_over_files(owner: &User, config: &Config, options: &Options) 
         .flatten()
         .flatten();
     let memberships = entries.map(|entry| entry.path()).filter(|path| {
-        path.file_stem()
-            .is_some_and(|stem| stem == "members.dynamic")
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("members.dynamic.") || name == "members.exported"
     });
     for file in memberships.chain(server_files::process_files(config, options)) {
         if is_file(&file) {

@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate_proto::Zxid;
 use quorate_proto::java::properties;
@@ -17,8 +16,8 @@ use crate::config::{Config, DynamicFiles};
 use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
 use crate::platform;
-use crate::storage::disk::{RealDisk, directory};
-use crate::storage::{DataLock, Storage};
+use crate::storage::disk::directory;
+use crate::storage::{DataLock, Storage, StorageError};
 
 /// Appended to the name of the configuration file for the copy of its old content.
 const BACKUP_EXTENSION: &str = "before-recovery";
@@ -28,6 +27,10 @@ struct Survivor {
     /// The lock on the data directory.
     _lock: DataLock,
     last_zxid: Zxid,
+    /// The membership in the settings.
+    configured: Membership,
+    /// The newest membership in the history.
+    shown: Option<Membership>,
     /// Describes the membership before the recovery.
     origin: String,
     /// Whether the members are stored in dynamic configuration files.
@@ -63,18 +66,20 @@ pub(crate) fn run(
     )?;
     writeln!(out, "its ensemble was: {}", survivor.origin)?;
     let lines = settings(&survivor.new);
-    let rewritten = update_file(config, &survivor);
     if survivor.is_versioned {
-        store(config, &survivor.new, epoch, rewritten.is_ok())?;
+        let stored = store(config, &survivor, epoch);
         owner::restore_ownership(config, options)?;
-        if let Err(reason) = rewritten {
-            let dir = config.data_dir.display();
-            writeln!(
-                out,
-                "the new members are stored in {dir}, and override the server lines ({reason})"
-            )?;
-        }
-    } else if let Err(error) = rewritten {
+        stored.map_err(|error| {
+            io::Error::other(format!(
+                "{error}; repeat this command before you start the server"
+            ))
+        })?;
+        let dir = config.data_dir.display();
+        writeln!(
+            out,
+            "the new members are stored in {dir}, and override the server lines"
+        )?;
+    } else if let Err(error) = update_file(config, &survivor) {
         writeln!(
             out,
             "cannot update the configuration: {error}\nTo complete the recovery before you start the server, \
@@ -101,8 +106,8 @@ fn prepare(
     let refuse = |reason: String| Err(io::Error::other(reason));
     let Some(ensemble) = &config.ensemble else {
         return refuse(
-            "the server is standalone. If it is the only survivor of an ensemble, put the original server lines \
-             back, or set standaloneEnabled=false"
+            "with these settings, the server is standalone. Specify the member's configuration file. If it is the only \
+             survivor of an ensemble, put the original server lines back, or set standaloneEnabled=false"
                 .to_owned(),
         );
     };
@@ -127,7 +132,7 @@ fn prepare(
     };
     storage.inspect().map_err(io::Error::other)?;
     let shown = stored_membership(&recovered.tree);
-    let effective = DynamicFiles::new(config).effective(ensemble.into(), shown);
+    let effective = DynamicFiles::new(config).effective(ensemble.into(), shown.clone());
     let effective = effective.map_err(io::Error::other)?;
     let origin = effective.describe();
     let committed = effective.committed;
@@ -159,6 +164,8 @@ fn prepare(
     Ok(Survivor {
         _lock: lock,
         last_zxid: recovered.report.last_zxid,
+        configured: ensemble.into(),
+        shown,
         origin,
         is_versioned: config.reconfig_enabled && committed.members.hidden().next().is_none(),
         new,
@@ -181,82 +188,67 @@ fn running_peer(
 
 /// Returns the lines of `zoo.cfg` for an ensemble of these members.
 fn settings(members: &Members) -> String {
-    format!("{members}\n{}", standalone_setting(members))
-}
-
-/// A standalone server would ignore the new epoch, and reuse the zxids of the lost servers.
-fn standalone_setting(members: &Members) -> &'static str {
+    let mut text = format!("{members}\n");
+    // A standalone server would ignore the new epoch, and reuse the zxids of the lost servers.
     if members.servers.len() == 1 {
-        "standaloneEnabled=false\n"
-    } else {
-        ""
+        text += "standaloneEnabled=false\n";
     }
+    text
 }
 
-/// Updates the configuration file, unless the settings already list only the survivors.
+/// Stores the survivors as a server stores any membership that it adopts.
+fn store(config: &Config, survivor: &Survivor, epoch: u32) -> Result<(), StorageError> {
+    if let Some(file) = &config.file {
+        // If no copy can be written next to the file, the export cannot change it either.
+        let _ = back_up(file);
+    }
+    let mut files = DynamicFiles::new(config);
+    // This records the server lines, which must not count as an edit at the next start.
+    files.load(survivor.configured.clone(), survivor.shown.clone())?;
+    files.activate(&Membership {
+        // Members adopt the newest version that they see in a vote, so it must exceed that of the
+        // lost members.
+        version: Membership::recovery_version(epoch),
+        members: survivor.new.clone(),
+    })
+}
+
+/// Updates the `server` lines, unless they already list only the survivors.
 fn update_file(config: &Config, survivor: &Survivor) -> io::Result<()> {
-    if config
-        .ensemble
-        .as_ref()
-        .is_some_and(|it| it.members == survivor.new)
-    {
+    if survivor.configured.members == survivor.new {
         return Ok(());
     }
     let no_file = || io::Error::other("the settings are not in a file");
     let file = config.file.as_deref().ok_or_else(no_file)?;
-    rewrite(file, &survivor.new, survivor.is_versioned)
+    let updated = back_up(file).and_then(|()| rewrite(file, &survivor.new));
+    updated.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
 }
 
-/// Stores the survivors as a committed configuration. A configuration file may point to it only if
-/// it is updated, because a sole survivor would otherwise start standalone.
-fn store(config: &Config, members: &Members, epoch: u32, is_updated: bool) -> io::Result<()> {
-    let mut files = if is_updated {
-        DynamicFiles::new(config)
-    } else {
-        DynamicFiles::within(
-            Arc::new(RealDisk::default()),
-            config.server_id(),
-            &config.data_dir,
-        )
-    };
-    // Members adopt the newest version that they see in a vote, so it must exceed that of the lost
-    // members.
-    let version = Membership::recovery_version(epoch);
-    let members = members.clone();
-    let stored = files.activate(&Membership { version, members });
-    stored.map_err(|error| {
-        io::Error::other(format!(
-            "{error}; repeat this command before you start the server"
-        ))
-    })
-}
-
-/// Saves a copy of the configuration file and updates it. Versioned members have their own file.
-fn rewrite(file: &Path, members: &Members, is_versioned: bool) -> io::Result<()> {
-    let in_file = |error: io::Error| io::Error::other(format!("{}: {error}", file.display()));
-    let bytes = fs::read(file).map_err(in_file)?;
-    let metadata = fs::metadata(file).map_err(in_file)?;
+/// Saves a copy of the configuration file.
+fn back_up(file: &Path) -> io::Result<()> {
     let backup = file.with_added_extension(BACKUP_EXTENSION);
     // After a second recovery, readmission still needs the original members.
-    if !backup.exists() {
-        replace(&backup, &bytes, &metadata).map_err(in_file)?;
+    if backup.exists() {
+        return Ok(());
     }
+    replace(&backup, &fs::read(file)?, &fs::metadata(file)?)
+}
+
+/// Replaces the members in the configuration file.
+fn rewrite(file: &Path, members: &Members) -> io::Result<()> {
     let is_replaced = |key: &str| match key {
         "standaloneEnabled" => members.servers.len() == 1,
-        "dynamicConfigFile" | "peerType" => !is_versioned,
-        _ => !is_versioned && Members::owns(key),
+        "dynamicConfigFile" | "peerType" => true,
+        _ => Members::owns(key),
     };
-    let kept = properties::without(&properties::decode(bytes), is_replaced);
-    let mut text = kept.map_err(|error| in_file(io::Error::other(error.to_string())))?;
+    let kept = properties::without(&properties::decode(fs::read(file)?), is_replaced);
+    let mut text = kept.map_err(|error| io::Error::other(error.to_string()))?;
     if !text.ends_with('\n') {
         text.push('\n');
     }
-    if is_versioned {
-        text += standalone_setting(members);
-    } else {
-        text += &settings(members);
-    }
-    replace(&fs::canonicalize(file)?, text.as_bytes(), &metadata).map_err(in_file)
+    text += &settings(members);
+    let metadata = fs::metadata(file)?;
+    replace(&fs::canonicalize(file)?, text.as_bytes(), &metadata)
 }
 
 /// Writes a file atomically, with the mode and owner of `like`: settings may include passwords.

@@ -93,8 +93,7 @@ fn prepare<'a>(
 /// Returns true if the settings show where the server keeps its logs. The file of an embedded member
 /// lacks the settings that its application makes in code.
 fn is_log_dir_known(config: &Config) -> bool {
-    let file = config.file.as_ref();
-    config.data_log_dir.is_some() || file.is_some_and(|file| !file.ends_with("embedded.cfg"))
+    config.data_log_dir.is_some() || config.file.is_some() && !config.is_from_embedded_file()
 }
 
 /// Returns the epoch of the restored data. `requested` is 0 without `--epoch`.

@@ -2,13 +2,11 @@
 //! (spec: server semantics, section 7.3).
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-
-use quorate_proto::Zxid;
+use std::path::PathBuf;
 
 use super::values;
 use crate::membership::{Member, Members, Membership, PeerAddress, ServerId, is_wildcard};
-use crate::storage::{StorageError, disk::directory};
+use crate::storage::StorageError;
 
 /// The membership that a server starts with.
 #[derive(Debug)]
@@ -17,10 +15,8 @@ pub(crate) struct EffectiveMembership {
     pub(crate) proposed: Option<Membership>,
     /// The file in the data directory that holds `committed`, if any.
     pub(crate) file: Option<PathBuf>,
-    /// The file next to the configuration file that holds `committed`, if that omits this server.
-    pub(super) removal: Option<PathBuf>,
-    /// The files in the data directory with an older version are stale.
-    pub(super) stale_before: Zxid,
+    /// The shell patterns of all files that can override the `server` lines.
+    pub(super) patterns: String,
 }
 
 impl EffectiveMembership {
@@ -28,7 +24,7 @@ impl EffectiveMembership {
     pub(crate) fn describe(&self) -> String {
         let voters = voters(&self.committed.members);
         let version = self.committed.version;
-        let source = match self.file.as_ref().or(self.removal.as_ref()) {
+        let source = match &self.file {
             Some(file) => file.display().to_string(),
             None => "the server lines".to_owned(),
         };
@@ -45,27 +41,33 @@ impl EffectiveMembership {
             members.to_string().replace('\n', " ")
         );
         let remedy = format!(
-            "after `reconfig` or `recover`, this is expected until the lines are updated. To change \
-             the members, use `reconfig`; or stop all servers, remove {} on each, and start them \
-             with the same lines",
-            all_files(file).display()
+            "this is expected after `reconfig` or `recover`, and on a server that is joining. {}",
+            how_to_apply_lines(&self.patterns)
         );
         Some((what, remedy))
     }
 }
 
+/// Returns the advice for a server that ignores its lines.
+pub(super) fn how_to_apply_lines(patterns: &str) -> String {
+    format!(
+        "To change the members, use `reconfig`; or stop all servers, remove {patterns} on each, and \
+         start them all with the new server lines, and without dynamicConfigFile"
+    )
+}
+
 /// Returns true if the `server` lines of server `own` describe another ensemble than its `stored`
 /// membership, which has replaced the `earlier` ones.
-pub(super) fn is_foreign(
+pub(super) fn is_foreign<'a>(
     own: ServerId,
     lines: &Members,
     stored: &Members,
-    mut earlier: impl Iterator<Item = Members>,
+    mut earlier: impl Iterator<Item = &'a Members>,
 ) -> bool {
     // A server without peers contacts no other ensemble.
     stored.servers.keys().any(|id| *id != own)
         && !describes(own, lines, stored)
-        && !earlier.any(|old| describes(own, lines, &old))
+        && !earlier.any(|old| describes(own, lines, old))
 }
 
 /// Returns true if the `lines` of server `own` put most voters where `members` does. One common
@@ -93,13 +95,12 @@ fn describes(own: ServerId, lines: &Members, members: &Members) -> bool {
 }
 
 /// Returns the error for a `file` that [is foreign](is_foreign).
-pub(super) fn foreign_error(file: PathBuf) -> StorageError {
+pub(super) fn foreign_error(file: PathBuf, patterns: &str) -> StorageError {
     let reason = format!(
         "this membership, which `reconfig` or `recover` has stored, has other addresses than the \
          server lines. If this server is still a member of that ensemble, put its addresses into the \
-         lines. If the data is a copy, or all servers have moved, remove {} on every server that has \
-         these lines",
-        all_files(&file).display()
+         lines. If the data is a copy, or all servers have moved, remove {patterns} on every server \
+         that has these lines"
     );
     StorageError::Content { path: file, reason }
 }
@@ -129,9 +130,4 @@ fn qualifies(name: &str, short: &str) -> bool {
 fn voters(members: &Members) -> String {
     let ids: Vec<String> = members.voters().map(|(id, _)| id.to_string()).collect();
     ids.join(", ")
-}
-
-/// Returns the shell pattern for all versions of `file`. If only one is removed, the next applies.
-fn all_files(file: &Path) -> PathBuf {
-    directory(file).join("members.dynamic.*")
 }

@@ -8,7 +8,7 @@
 
 mod auth_to_local;
 mod digest_algorithm;
-mod dynamic;
+pub(crate) mod dynamic;
 mod effective;
 pub(crate) mod embedded;
 mod error;
@@ -96,11 +96,34 @@ impl Config {
 
     /// Returns whether an empty data directory becomes a new database without the file
     /// `initialize`.
-    pub(crate) fn may_create_database(&self) -> bool {
+    fn may_create_database(&self) -> bool {
         // No peer could notify a sole voter that its ensemble has grown.
         let voters = self.ensemble.as_ref().map(|it| it.members.voters().count());
         let needs_marker = self.unanimous_bootstrap && self.reconfig_enabled && voters == Some(1);
         self.db_autocreate && !needs_marker
+    }
+
+    /// Like [`Config::may_create_database`], but also considers the stored membership. This blocks.
+    pub(crate) fn may_create_database_at_startup(&self) -> bool {
+        let is_sole_voter = |ensemble: &Ensemble| {
+            let effective = DynamicFiles::new(self).effective(ensemble.into(), None);
+            effective.is_ok_and(|it| {
+                let voters = it.committed.members.voters();
+                voters.map(|(id, _)| id).eq([ensemble.my_id])
+            })
+        };
+        let is_guarded = self.unanimous_bootstrap && self.reconfig_enabled;
+        let needs_marker = is_guarded && self.ensemble.as_ref().is_some_and(is_sole_voter);
+        self.may_create_database() && !needs_marker
+    }
+
+    /// Returns true if the settings are from the file that an embedded member has written.
+    pub(crate) fn is_from_embedded_file(&self) -> bool {
+        let own = self.data_dir.join(types::EMBEDDED_FILE);
+        self.file.as_ref().is_some_and(|file| {
+            file.ends_with(types::EMBEDDED_FILE)
+                && file.canonicalize().ok() == own.canonicalize().ok()
+        })
     }
 
     /// Returns the storage options for this configuration.

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
+/// The file in the data directory from which an embedded member, and the commands of
+/// `quorate-server`, read its settings.
+pub(super) const EMBEDDED_FILE: &str = "embedded.cfg";
+
 /// How the ensemble of a member inside an application gets its members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Embedding {

@@ -512,8 +512,8 @@ impl Preparer {
         if txn.zxid <= version {
             tracing::warn!(
                 "reconfig rejected: the membership (version {version:x}) is newer than the data, \
-                 which was removed or replaced. Stop all servers, remove their dynamic configuration \
-                 files, and start them with server lines"
+                 which was removed or replaced. Stop all servers, remove members.dynamic.* from \
+                 their dataDir, and start them with server lines"
             );
             return Err(ErrorCode::BAD_VERSION);
         }

@@ -6,6 +6,9 @@ use quorate_server::ServerId;
 use quorate_server::config::{Config, ConfigError, DynamicFiles, Ensemble, Source};
 use quorate_server::zab::Membership;
 
+/// The version of a reconfiguration in the first epoch.
+const CHANGE: i64 = (1 << 32) + 5;
+
 fn voters(count: u16, version: i64) -> Membership {
     let lines = (1..=count).map(|id| format!("server.{id}=h{id}:1:2\n"));
     let lines: String = lines.collect();
@@ -29,23 +32,17 @@ fn start(config: &Config, configured: Membership, shown: Option<Membership>) -> 
 }
 
 #[test]
-fn commit_removes_the_membership_from_before_the_join() {
+fn commit_supersedes_the_membership_from_before_the_join() {
     let config = server_with(&voters(3, 1));
     DynamicFiles::new(&config).activate(&voters(5, 2)).unwrap();
-    assert_eq!(start(&config, voters(5, 0), None), voters(5, 0));
+    assert_eq!(start(&config, voters(5, 0), None), voters(5, 2));
 }
 
 #[test]
-fn startup_removes_a_superseded_membership() {
-    for (stored, configured, shown) in [
-        (voters(3, 1), voters(5, 2), None),
-        (voters(3, 1), voters(5, 0), Some(voters(6, 2))),
-        (voters(4, 1), voters(5, 0), Some(voters(5, 2))),
-    ] {
-        let config = server_with(&stored);
-        assert_eq!(start(&config, configured.clone(), shown), configured);
-        assert_eq!(start(&config, voters(5, 0), None), voters(5, 0));
-    }
+fn startup_imports_a_newer_dynamic_file() {
+    let config = server_with(&voters(3, 1));
+    assert_eq!(start(&config, voters(5, 2), None), voters(5, 2));
+    assert_eq!(start(&config, voters(5, 0), None), voters(5, 2));
 }
 
 #[test]
@@ -223,8 +220,26 @@ impl Writable {
     }
 
     fn commit(&self, membership: &Membership) {
-        let mut files = DynamicFiles::new(&self.settings().unwrap());
+        let config = self.settings().unwrap();
+        let mut files = DynamicFiles::new(&config);
+        let configured = config.ensemble.as_ref().unwrap().into();
+        files.load(configured, None).unwrap();
         files.activate(membership).unwrap();
+    }
+
+    fn remove(&self, prefix: &str) {
+        for entry in fs::read_dir(self.0.path()).unwrap() {
+            let entry = entry.unwrap();
+            if entry.file_name().to_string_lossy().starts_with(prefix) {
+                fs::remove_file(entry.path()).unwrap();
+            }
+        }
+    }
+
+    /// Returns the membership after a restart with a new `zoo.cfg` that lists `count` voters.
+    fn restart_with_lines(&self, count: u16) -> Membership {
+        self.configure(&voters(count, 0).members.to_string());
+        self.restart()
     }
 
     /// Returns the membership after a restart.
@@ -258,13 +273,142 @@ fn removed_server_keeps_its_settings_and_starts_with_the_new_membership() {
 }
 
 #[test]
-fn regenerated_settings_discard_a_removal() {
+fn regenerated_settings_keep_a_removal() {
     let server = Writable::of_three();
-    server.commit(&only_third(9 << 32));
-    server.configure(&voters(3, 0).members.to_string());
-    assert_eq!(server.restart(), voters(3, 0));
+    server.commit(&only_third(CHANGE));
+    assert_eq!(server.restart_with_lines(3), only_third(CHANGE));
+    assert_eq!(server.restart_with_lines(4), voters(4, 0));
+}
+
+#[test]
+fn unchanged_current_and_outdated_templates_change_nothing() {
+    let server = Writable::of_three();
+    assert_eq!(server.restart_with_lines(3), voters(3, 1 << 32));
+    // This rolling edit never takes effect.
+    server.restart_with_lines(7);
     server.commit(&voters(3, 1 << 32));
-    assert_eq!(server.restart(), voters(3, 1 << 32));
+    assert_eq!(server.restart_with_lines(7), voters(3, 1 << 32));
+    server.commit(&voters(4, CHANGE));
+    let current = voters(5, CHANGE + 1);
+    server.commit(&current);
+    for count in [3, 5, 4, 7, 3] {
+        assert_eq!(server.restart_with_lines(count), current, "{count}");
+        let exported = server.settings().unwrap().ensemble.unwrap();
+        assert_eq!(Membership::from(&exported), current);
+    }
+}
+
+#[test]
+fn edit_applies_and_can_be_reverted_until_it_has_a_version() {
+    let server = Writable::of_three();
+    server.commit(&voters(4, CHANGE));
+    assert_eq!(server.restart_with_lines(5), voters(5, 0));
+    assert_eq!(server.restart(), voters(5, 0));
+    assert_eq!(server.restart_with_lines(3), voters(4, CHANGE));
+}
+
+#[test]
+fn template_from_before_a_change_stays_outdated_after_an_edit() {
+    let server = Writable::of_three();
+    server.commit(&voters(4, CHANGE));
+    server.restart_with_lines(5);
+    server.commit(&voters(5, 2 << 32));
+    assert_eq!(server.restart_with_lines(3), voters(5, 2 << 32));
+}
+
+#[test]
+fn membership_does_not_return_after_other_members_have_run_without_reconfig() {
+    for (count, expected) in [(3, voters(3, 0)), (2, voters(2, CHANGE))] {
+        let server = Writable::of_three();
+        server.commit(&voters(2, CHANGE));
+        let lines = voters(count, 0);
+        server.configure(&format!("reconfigEnabled=false\n{}", lines.members));
+        assert_eq!(server.restart(), lines);
+        assert_eq!(server.restart_with_lines(3), expected);
+    }
+}
+
+#[test]
+fn second_edit_undoes_the_first() {
+    let server = Writable::of_three();
+    server.restart_with_lines(5);
+    server.commit(&voters(5, 2 << 32));
+    assert_eq!(server.restart_with_lines(5), voters(5, 2 << 32));
+    assert_eq!(server.restart_with_lines(3), voters(3, 0));
+}
+
+#[test]
+fn edit_replaces_a_higher_version_from_other_data() {
+    let server = Writable::of_three();
+    server.commit(&voters(4, (9 << 32) + 1));
+    server.restart_with_lines(5);
+    server.commit(&voters(5, 1 << 32));
+    assert_eq!(server.restart(), voters(5, 1 << 32));
+}
+
+#[test]
+fn edit_of_the_dynamic_file_applies() {
+    let server = Writable::of_three();
+    let file = server.settings().unwrap().dynamic_config_file.unwrap();
+    fs::write(file, voters(5, 0).members.to_string()).unwrap();
+    assert_eq!(server.restart(), voters(5, 1 << 32));
+    assert_eq!(server.restart_with_lines(5), voters(5, 1 << 32));
+}
+
+#[test]
+fn old_template_applies_once_the_stored_membership_is_removed() {
+    let server = Writable::of_three();
+    let change = voters(5, CHANGE);
+    server.commit(&change);
+    server.remove("members.dynamic.");
+    server.configure(&voters(3, 0).members.to_string());
+    let config = server.settings().unwrap();
+    assert_eq!(start(&config, voters(3, 0), Some(change)), voters(3, 0));
+}
+
+#[test]
+fn export_beside_a_regenerated_file_is_imported_only_if_the_history_has_it() {
+    let change = voters(5, CHANGE);
+    for shown in [None, Some(change.clone())] {
+        let server = Writable::of_three();
+        server.commit(&change);
+        server.remove("members.");
+        server.configure(&voters(3, 0).members.to_string());
+        let started = start(&server.settings().unwrap(), voters(3, 0), shown.clone());
+        assert_eq!(started, shown.unwrap_or(voters(3, 0)));
+    }
+}
+
+#[test]
+fn record_of_the_lines_survives_a_rollback() {
+    let server = Writable::of_three();
+    server.commit(&voters(5, CHANGE));
+    // Release 0.7.0 removes these files when it starts.
+    server.remove("members.dynamic.0");
+    server.remove("members.dynamic.100000000");
+    assert_eq!(server.restart_with_lines(3), voters(5, CHANGE));
+}
+
+#[test]
+fn abandoned_export_does_not_let_read_only_lines_override_a_change() {
+    let server = Writable::of_three();
+    server.commit(&voters(1, Membership::recovery_version(100_001).0));
+    server.remove("members.dynamic.");
+    server.configure(&voters(3, 0).members.to_string());
+    fs::create_dir(server.0.path().join("zoo.cfg.tmp")).unwrap();
+    server.commit(&voters(4, CHANGE));
+    assert_eq!(server.restart_with_lines(5), voters(4, CHANGE));
+}
+
+#[test]
+fn weight_of_an_observer_is_not_an_edit() {
+    let server = Writable::of_three();
+    let voting = voters(3, 0).members;
+    let lines = format!("{voting}\nserver.4=h4:1:2:observer\ngroup.1=1:2:3\nweight.4=0");
+    server.configure(&lines);
+    server.commit(&voters(5, CHANGE));
+    server.configure(&lines);
+    assert_eq!(server.restart(), voters(5, CHANGE));
 }
 
 #[test]
@@ -356,19 +500,40 @@ fn commit_removes_an_older_proposal_from_the_other_directory() {
 }
 
 #[test]
-fn unstored_lines_supersede_a_proposal_only_if_they_are_the_members_own() {
-    let change = voters(6, (1 << 32) + 1);
-    // In the second case, only the proposal records that a quorum of five does not suffice.
-    for (count, expected) in [(5, None), (6, Some(&change))] {
+fn adopted_lines_are_stored_and_supersede_a_proposal() {
+    let change = voters(6, CHANGE);
+    // The server is joining, has the same lines, or has outdated ones.
+    for count in [1, 5, 6] {
         let config = read_only_server();
+        let adopted = voters(count, 2 << 32);
         let mut files = started(&config);
         files.propose(&change).unwrap();
-        files.activate(&voters(count, 2 << 32)).unwrap();
-        assert_eq!(proposal(&config, &change).as_ref(), expected, "{count}");
-        // A snapshot makes the member withdraw its proposal.
-        files.propose(&voters(count, 2 << 32)).unwrap();
-        assert_eq!(proposal(&config, &change).as_ref(), expected, "{count}");
+        files.activate(&adopted).unwrap();
+        let loaded = DynamicFiles::new(&config).load(voters(5, 0), Some(change.clone()));
+        assert_eq!(loaded.unwrap(), (adopted, None));
     }
+}
+
+#[test]
+fn lines_of_a_pending_change_are_not_an_edit() {
+    let config = read_only_server();
+    let committed = voters(5, 1 << 32);
+    let change = voters(6, CHANGE);
+    let mut files = started(&config);
+    files.activate(&committed).unwrap();
+    files.propose(&change).unwrap();
+    let loaded = DynamicFiles::new(&config).load(voters(6, 0), Some(change.clone()));
+    assert_eq!(loaded.unwrap(), (committed, Some(change)));
+}
+
+#[test]
+fn only_an_edit_discards_a_proposed_version_of_other_lines() {
+    let config = read_only_server();
+    let others = voters(3, 1 << 32);
+    started(&config).propose(&others).unwrap();
+    assert_eq!(proposal(&config, &others), Some(others));
+    let loaded = DynamicFiles::new(&config).load(voters(6, 0), None);
+    assert_eq!(loaded.unwrap(), (voters(6, 0), None));
 }
 
 #[test]

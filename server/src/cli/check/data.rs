@@ -104,7 +104,7 @@ fn directory(key: &str, path: &Path, config: &Config, report: &mut CheckReport) 
         return false;
     };
     let is_marked = |dir: &Path| dir.join(INITIALIZE).exists();
-    let may_begin = config.may_create_database()
+    let may_begin = config.may_create_database_at_startup()
         || is_marked(config.data_log_root())
         || is_marked(&config.data_dir);
     let state = if existing == versioned {

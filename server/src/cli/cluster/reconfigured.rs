@@ -22,8 +22,8 @@ const NEXT_FILE: &str = "= next file =\n";
 
 impl Reconfigured {
     /// Returns the server's membership if it was reconfigured since `zoo_cfg` was copied. Returns
-    /// `None` if the members in `zoo_cfg` were edited since then, because the edit takes
-    /// precedence.
+    /// `None` if the members in `zoo_cfg` were edited since then, because the server must then
+    /// see the edit.
     pub(super) fn read(remote: &RemoteDir, zoo_cfg: &str) -> io::Result<Option<Reconfigured>> {
         let copy = quote(remote.zoo_cfg());
         // The server saves the original copy as zoo.cfg.bak.

@@ -31,12 +31,20 @@ fn disk() -> MemDisk {
         let content = fixture(&format!("conf/{name}"));
         disk.put(Path::new("conf").join(name), content.as_bytes());
     }
+    disk.create_dir(Path::new("/data")).unwrap();
     disk
 }
 
 fn files(disk: &MemDisk) -> DynamicFiles {
-    let beside = Location::beside(Arc::new(disk.clone()), ServerId(2), "conf/zoo.cfg");
-    DynamicFiles::at(vec![beside])
+    files_of(ServerId(2), disk)
+}
+
+fn files_of(id: ServerId, disk: &MemDisk) -> DynamicFiles {
+    let disk = Arc::new(disk.clone());
+    DynamicFiles {
+        export: Some(Export::new(disk.clone(), id, "conf/zoo.cfg".into())),
+        ..DynamicFiles::behind_lines(disk, id, Path::new("/data"))
+    }
 }
 
 fn text(disk: &MemDisk, name: &str) -> Option<String> {
@@ -78,15 +86,8 @@ fn joining_server_keeps_its_line_until_a_configuration_lists_it() {
     let (id, provisional) = (ServerId(4), membership(0, 1..=4));
     let before = provisional.members.to_string();
     disk.put("conf/zoo.cfg", before.as_bytes());
-    disk.put("data/myid", b"4");
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let restart = || DynamicFiles {
-        is_provisional: true,
-        ..DynamicFiles::at(vec![
-            Location::beside(Arc::clone(&shared), id, "conf/zoo.cfg"),
-            Location::within(Arc::clone(&shared), id, Path::new("data")),
-        ])
-    };
+    disk.put("/data/myid", b"4");
+    let restart = || files_of(id, &disk);
     let (old, new) = (
         membership(0x1_0000_0002, 1..=3),
         membership(0x1_0000_0007, 1..=4),
@@ -113,6 +114,7 @@ fn members_move_out_of_the_configuration_file() {
     let before = "# mine\r\ntickTime=1000\nserver.1=h1:1:2\\\n  :participant\nserver.2=h2:1:2\n\
         peerType=observer\nclientPort=2181\ngroup.1=1:2\nsecureClientPort=2281";
     disk.put("conf/zoo.cfg", before.as_bytes());
+    disk.put("/data/myid", b"2");
     let config = membership(0x1_0000_0000, 1..=2);
     files(&disk).activate(&config).unwrap();
     assert_eq!(
@@ -133,15 +135,13 @@ fn members_move_out_of_the_configuration_file() {
 #[test]
 fn committed_and_proposed_configurations_survive_a_restart() {
     let configured = membership(0, 1..=3);
-    let disk = disk();
-    disk.create_dir(Path::new("/data")).unwrap();
-    let within = DynamicFiles::within(Arc::new(disk.clone()), ServerId(2), Path::new("/data"));
+    let within = DynamicFiles::within(Arc::new(disk()), ServerId(2), Path::new("/data"));
     assert_eq!(
         within.load(configured.clone(), None).unwrap(),
         (configured.clone(), None)
     );
-    for mut files in [within, files(&disk)] {
-        let named = files.locations[0].named;
+    for mut files in [within, files(&disk())] {
+        let named = files.export.is_some();
         let (first, second) = (membership(0x9f, 1..=4), membership(0x101, 1..=2));
         files.propose(&first).unwrap();
         let loaded = files.load(configured.clone(), Some(first.clone()));
@@ -219,7 +219,8 @@ fn activation_is_atomic_across_a_crash() {
         for seed in 0..20 {
             let disk = disk();
             disk.cut_power_at_sync(nth);
-            assert!(files(&disk).activate(&new).is_err());
+            // A failed export is not an error.
+            let _ = files(&disk).activate(&new);
             let disk = disk.lose_power(seed);
             let zoo = text(&disk, "zoo.cfg").unwrap();
             let named = zoo.lines().last().unwrap().rsplit('/').next().unwrap();
@@ -236,36 +237,25 @@ fn activation_is_atomic_across_a_crash() {
 }
 
 #[test]
-fn dynamic_files_fall_back_to_the_data_directory() {
+fn membership_survives_a_failed_export() {
     let disk = disk();
-    disk.create_dir(Path::new("/data")).unwrap();
-    let files = || {
-        DynamicFiles::at(vec![
-            Location::beside(Arc::new(disk.clone()), ServerId(2), "conf/zoo.cfg"),
-            Location::within(Arc::new(disk.clone()), ServerId(2), Path::new("/data")),
-        ])
-    };
+    let files = || files(&disk);
     let configured = membership(0x2_0000_0122, 1..=3);
     let before = text(&disk, "zoo.cfg");
     let first = membership(0x3_0000_0001, 1..=4);
     let second = membership(0x3_0000_0007, 1..=2);
     let mut member = files();
     // The directory is writable, but the file is a bind mount.
-    let at = disk.writes() + 2;
+    // Each of the two files before it takes three operations.
+    let at = disk.writes() + 8;
     disk.fail(Verb::Write, at, io::ErrorKind::ResourceBusy);
     member.activate(&first).unwrap();
     assert_eq!(text(&disk, "zoo.cfg"), before);
     assert_eq!(text(&disk, "zoo.cfg.tmp"), None);
     member.propose(&second).unwrap();
-    assert_eq!(
-        text(&disk, "zoo.cfg.dynamic.next"),
-        None,
-        "the fallback persists"
-    );
     let loaded = files().load(configured.clone(), Some(second.clone()));
     assert_eq!(loaded.unwrap(), (first, Some(second.clone())));
 
-    // After a restart, the original location is tried again.
     files().activate(&second).unwrap();
     assert!(text(&disk, "zoo.cfg").unwrap().contains("300000007"));
     let loaded = files().load(second.clone(), Some(second.clone()));
@@ -273,35 +263,55 @@ fn dynamic_files_fall_back_to_the_data_directory() {
 }
 
 #[test]
-fn server_lines_apply_until_the_membership_has_changed() {
-    let disk = disk();
-    disk.create_dir(Path::new("/data")).unwrap();
-    let (shared, dir) = (Arc::new(disk.clone()), Path::new("/data"));
-    let files = || DynamicFiles::behind_lines(shared.clone(), ServerId(2), dir);
-    let (assigned, edited) = (membership(0x1_0000_0000, 1..=3), membership(0, 1..=5));
-    let loaded = || {
-        files()
-            .load(edited.clone(), Some(assigned.clone()))
-            .unwrap()
+fn read_only_lines_apply_until_the_membership_has_changed() {
+    let dir = Path::new("/data");
+    let edited = membership(0, 1..=5);
+    for (version, has_record, applies) in [
+        (Zxid::new(1, 0), true, true),
+        // Release 0.4.0 recorded no lines, and gave this version to a recovery.
+        (Zxid::new(1, 0), false, true),
+        (Zxid::new(100_001, 0), false, false),
+        // A leader has given a version to the lines after a restore.
+        (Zxid::new(100_001, 0), true, true),
+        (Membership::recovery_version(200_001), true, false),
+        (Zxid::new(210_002, 1), true, false),
+    ] {
+        let disk = Arc::new(disk());
+        let files = || DynamicFiles::behind_lines(disk.clone(), ServerId(2), dir);
+        if has_record {
+            files().load(membership(0, 1..=3), None).unwrap();
+        }
+        let stored = membership(version.0, 1..=3);
+        files().activate(&stored).unwrap();
+        let expected = if applies { &edited } else { &stored };
+        for _ in 0..2 {
+            let loaded = files().load(edited.clone(), None).unwrap();
+            assert_eq!(loaded, (expected.clone(), None), "{version:x}");
+        }
+    }
+}
+
+#[test]
+fn import_is_repeated_after_a_crash() {
+    let template = membership(0, 1..=2);
+    let exported = membership(0x2_0000_0122, 1..=3);
+    let regenerated = || {
+        let disk = disk();
+        for file in ["conf/zoo.cfg", "conf/zoo.cfg.bak"] {
+            disk.put(file, template.members.to_string().as_bytes());
+        }
+        disk
     };
-    files().propose(&assigned).unwrap();
-    files().activate(&assigned).unwrap();
-    assert_eq!(disk.names("/data"), [""; 0]);
-
-    // Release 0.4.0 stored both.
-    let mut earlier = DynamicFiles::within(shared.clone(), ServerId(2), dir);
-    earlier.activate(&assigned).unwrap();
-    earlier.propose(&membership(0x2_0000_0000, 1..=3)).unwrap();
-    assert_eq!(loaded(), (edited.clone(), None));
-    assert_eq!(disk.names("/data"), [""; 0]);
-
-    let recovered_by_0_4 = membership(Zxid::new(100_001, 0).0, 1..=2);
-    earlier.activate(&recovered_by_0_4).unwrap();
-    assert_eq!(loaded(), (recovered_by_0_4, None));
-    for version in [Membership::recovery_version(200_001), Zxid::new(210_002, 1)] {
-        let changed = membership(version.0, 2..=3);
-        files().activate(&changed).unwrap();
-        assert_eq!(loaded(), (changed, None));
+    let start = |disk: &MemDisk| files(disk).load(template.clone(), Some(exported.clone()));
+    let whole = regenerated();
+    assert_eq!(start(&whole).unwrap().0, exported);
+    for nth in 1..=whole.syncs() {
+        for seed in 0..10 {
+            let disk = regenerated();
+            disk.cut_power_at_sync(nth);
+            let _ = start(&disk);
+            assert_eq!(start(&disk.lose_power(seed)).unwrap().0, exported);
+        }
     }
 }
 
@@ -324,13 +334,22 @@ fn dynamic_files_are_unused_without_reconfig() {
 
 #[test]
 fn errors_name_the_broken_file() {
+    for file in [
+        "conf/zoo.cfg.dynamic.next",
+        "/data/members.dynamic.next",
+        "/data/members.dynamic.5",
+        "/data/members.dynamic.0",
+        "/data/members.exported",
+    ] {
+        let disk = disk();
+        disk.put(file, b"server.1=nonsense");
+        let err = files(&disk).load(membership(0, 1..=1), None).unwrap_err();
+        assert!(err.to_string().contains(&format!("{file}: ")), "{err}");
+    }
     let disk = disk();
-    disk.put("conf/zoo.cfg.dynamic.next", b"server.1=nonsense");
-    let err = files(&disk).load(membership(0, 1..=1), None).unwrap_err();
-    assert!(err.to_string().contains("conf/zoo.cfg.dynamic.next: "));
-    disk.remove(Path::new("conf/zoo.cfg")).unwrap();
-    let err = files(&disk).activate(&membership(1, 1..=1)).unwrap_err();
-    assert!(err.to_string().contains("conf/zoo.cfg"), "{err}");
+    disk.fail(Verb::Write, disk.writes() + 1, io::ErrorKind::StorageFull);
+    let err = files(&disk).activate(&membership(1, 1..=2)).unwrap_err();
+    assert!(err.to_string().contains("/data/members.dynamic.1"), "{err}");
 }
 
 #[test]

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use quorate_proto::java::properties;
 
+use crate::config::types::EMBEDDED_FILE;
 use crate::config::{Config, ConfigError, DynamicFiles, Embedding, ProblemKind, Source};
 use crate::error::ServerError;
 use crate::membership::{Members, Membership, ServerId};
 use crate::storage::disk::{Disk, LatchedDisk};
 use crate::storage::{INITIALIZE, StorageError, VERSION_DIR};
 
-/// The file from which the member, and the commands of `quorate-server`, read the settings.
-const FILE: &str = "embedded.cfg";
 const ID_FILE: &str = "myid";
 const MAX_FILE_BYTES: usize = 1 << 20;
 
@@ -55,7 +54,7 @@ impl Directory {
     }
 
     pub(crate) fn settings_file(&self) -> PathBuf {
-        self.path.join(FILE)
+        self.path.join(EMBEDDED_FILE)
     }
 
     /// Returns the content of `myid`.
@@ -65,7 +64,7 @@ impl Directory {
 
     /// Returns the `server` lines of the last start, and what has written them.
     pub(crate) fn lines(&self) -> Result<Option<(Members, Embedding)>, StorageError> {
-        let Some(text) = self.read(FILE)? else {
+        let Some(text) = self.read(EMBEDDED_FILE)? else {
             return Ok(None);
         };
         let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with("server.")));
@@ -138,7 +137,7 @@ impl Directory {
         for (id, member) in &members.servers {
             text += &format!("server.{id}={}\n", properties::escape(&member.to_string()));
         }
-        self.write(FILE, &text)
+        self.write(EMBEDDED_FILE, &text)
     }
 
     /// Loads the stored settings.

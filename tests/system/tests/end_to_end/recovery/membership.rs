@@ -34,7 +34,7 @@ pub(super) fn moving_an_ensemble(procedure: &mut Procedure) {
     old.create(1, "/before");
     old.assert_have(&old.ids, "/before");
     old.on(&old.ids, procedure.block(0));
-    // Only a changed membership is stored.
+    // Only a changed membership overrides new lines.
     old.on(&old.ids, "quorate-server recover --survivors 1,2,3 zoo.cfg");
     for id in [1, 2, 3] {
         let data = old.home(id).data_dir();
@@ -68,7 +68,7 @@ fn recover_stores_the_members_if_the_settings_are_flags() {
     };
     hosts.on(&hosts.ids, &with_flags("start"));
     hosts.create(3, "/before");
-    hosts.run(3, CHECK).has("from the server lines");
+    hosts.run(3, CHECK).has("members.dynamic.");
     hosts.stop(&hosts.ids);
     hosts.on(&[3], &with_flags("recover --survivors 3"));
     hosts

@@ -1,4 +1,4 @@
-//! A regenerated `zoo.cfg` has no version, so any proposal that is left on disk counts as newer.
+//! A regenerated `zoo.cfg` changes the members only if the operator has edited them.
 
 use super::Hosts;
 use super::removed::{READ_ONLY, reconfig, running};
@@ -53,4 +53,49 @@ fn former_lines_of_a_bind_mounted_file_do_not_override_new_lines() {
     let hosts = running(BIND_MOUNT);
     hosts.stop(&hosts.ids);
     assert_serves_alone(&hosts);
+}
+
+#[test]
+fn old_template_does_not_undo_a_reconfig() {
+    let hosts = running("cp zoo.cfg template");
+    reconfig(&hosts, 3, "-remove 1");
+    for id in [2, 3] {
+        hosts.await_output(id, "quorate-server check zoo.cfg", "voters 2, 3 ");
+    }
+    hosts.stop(&hosts.ids);
+    hosts.on(&hosts.ids, "cp template zoo.cfg");
+    let said = hosts.run(3, "quorate-server check zoo.cfg");
+    said.has("the server lines are ignored")
+        .has("members.dynamic.*");
+    hosts.start(&hosts.ids);
+    hosts.assert_have(&[3], "/before");
+    let said = hosts.run(3, "quorate-cli config");
+    said.ends_with(0).has("server.3=");
+    assert!(!said.out.contains("server.1="), "{said:?}");
+}
+
+#[test]
+fn old_template_does_not_undo_a_recovery() {
+    let hosts = running(&format!("cp zoo.cfg template; {READ_ONLY}"));
+    hosts.stop(&hosts.ids);
+    hosts.on(&[3], "rmdir zoo.cfg*.tmp");
+    hosts.on(&[3], "quorate-server recover --survivors 3 zoo.cfg");
+    hosts.on(&[3], &format!("cp template zoo.cfg; {READ_ONLY}"));
+    hosts.start(&[3]);
+    hosts.assert_have(&[3], "/before");
+}
+
+#[test]
+fn stored_sole_voter_without_data_does_not_found_an_ensemble() {
+    let hosts = running("echo unanimousBootstrap=true >> zoo.cfg; cp zoo.cfg template");
+    hosts.stop(&hosts.ids);
+    hosts.on(&[3], "quorate-server recover --survivors 3 zoo.cfg");
+    hosts.on(
+        &[3],
+        "cp template zoo.cfg; rm -r /var/lib/quorate/version-2",
+    );
+    let said = hosts.run(3, "quorate-server check zoo.cfg");
+    said.has("counts as data loss");
+    hosts.start(&[3]);
+    hosts.await_output(3, "quorate-server status zoo.cfg", "initialize");
 }
