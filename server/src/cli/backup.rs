@@ -29,6 +29,17 @@ pub(crate) fn run(
     at: &PointInTime,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
+    let is_target = |dir: &Path| {
+        let target = to.canonicalize();
+        target.is_ok_and(|target| dir.canonicalize().is_ok_and(|dir| dir == target))
+    };
+    if is_target(&config.log_dir()) && !is_target(&config.snapshot_dir()) {
+        return Err(io::Error::other(format!(
+            "{} holds the transaction logs, and a snapshot there would keep the server from \
+             starting; choose another directory",
+            to.display()
+        )));
+    }
     let tree = read(config, at)?;
     let disk = LatchedDisk::real();
     let write = |directory: &Path| backup::write(&disk, directory, &tree).map_err(io::Error::other);

@@ -67,6 +67,7 @@ impl QuorumHandle for LoggerWaker {
 pub(crate) struct Logger {
     service: Arc<Service>,
     waker: Arc<LoggerWaker>,
+    storage: Storage,
     replica: Replica,
     snapshots: Snapshots,
 }
@@ -87,6 +88,7 @@ impl Logger {
         let logger = Logger {
             service: Arc::clone(service),
             waker: Arc::clone(waker),
+            storage: storage.clone(),
             replica: Replica::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(storage, report, seed),
         };
@@ -191,7 +193,8 @@ impl Logger {
         let epoch = epoch::after_restore(newest, SystemTime::now());
         let zxid = Zxid::new(epoch, 0);
         let tree = loaded.finish_restore(zxid);
-        self.replica.install(&tree)?;
+        self.storage
+            .install_restored(&mut self.replica, &tree, false)?;
         tracing::warn!(
             %zxid, znodes = tree.len(), replaced = %replaced.display(),
             "restored all data from a backup on admin request"
@@ -219,16 +222,19 @@ mod tests {
     use crate::storage::recovery::Recovered;
 
     #[test]
-    fn server_serves_when_a_restore_returns() {
+    fn restore_updates_the_epoch_files_and_serves_when_it_returns() {
         let config = Config::temporary().unwrap();
         let storage = Storage::new(config.storage_options());
         let Recovered { tree, report } = storage.recover().unwrap();
+        // The server has been a member.
+        storage.epochs(report.last_zxid).unwrap();
         let waker = Arc::<LoggerWaker>::default();
         let handle = Arc::clone(&waker);
         let service = Service::new(config, tree, Clock::system(), handle, None);
         let mut logger = Logger {
             service: Arc::clone(&service),
             waker,
+            storage: storage.clone(),
             replica: Replica::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(&storage, &report, 0),
         };
@@ -242,5 +248,7 @@ mod tests {
             restoring.is_finished()
         });
         assert!(restoring.join().unwrap());
+        let restored = service.tree().last_zxid();
+        assert_eq!(storage.epochs(restored).unwrap().current, restored.epoch());
     }
 }

@@ -53,6 +53,34 @@ impl Storage {
         restore.run(epoch)
     }
 
+    /// Replaces the data of `replica` with a restored `tree`, which starts an epoch.
+    pub(crate) fn install_restored(
+        &self,
+        replica: &mut Replica,
+        tree: &Tree,
+        is_member: bool,
+    ) -> Result<(), StorageError> {
+        let epoch = tree.last_zxid().epoch();
+        // A member does not start with an epoch file that is older than its data.
+        let update = |file| {
+            let path = self.files.path_of(epoch::name_of(file));
+            if is_member || self.files.has(&path)? {
+                self.write_epoch(file, epoch)?;
+            }
+            Ok::<_, StorageError>(())
+        };
+        // First, so that the new data never has the id of its original.
+        let identity = Identity {
+            id: EnsembleId::restored_in(epoch),
+            epoch,
+            ..Identity::default()
+        };
+        super::identity::write(identity, &self.files)?;
+        update(EpochFile::Accepted)?;
+        replica.install(tree)?;
+        update(EpochFile::Current)
+    }
+
     /// Copies the current data to [`REPLACED_DIR`]. Returns its newest transaction and the copy's
     /// path.
     pub(super) fn set_aside(&self) -> Result<(Zxid, PathBuf), StorageError> {
@@ -85,8 +113,7 @@ pub(crate) struct Restore<'a> {
     storage: &'a Storage,
     backup: Loader,
     old: OldData,
-    /// The epoch files to write.
-    epoch_files: Vec<EpochFile>,
+    is_member: bool,
     /// The highest epoch that the server or the backup has used.
     pub(crate) known_epoch: u32,
 }
@@ -100,13 +127,6 @@ impl<'a> Restore<'a> {
     ) -> Result<Self, StorageError> {
         let files = &storage.files;
         let old = OldData::read(storage)?;
-        let mut epoch_files = Vec::new();
-        for file in [EpochFile::Accepted, EpochFile::Current] {
-            // A member does not start with an epoch file that is older than its data.
-            if member || files.has(&files.path_of(epoch::name_of(file)))? {
-                epoch_files.push(file);
-            }
-        }
         let accepted = epoch::read(&files.disk, &files.dirs.data, EpochFile::Accepted)?;
         // A znode from a later epoch than its snapshot would count as created after it, and be
         // omitted.
@@ -115,7 +135,7 @@ impl<'a> Restore<'a> {
             storage,
             backup,
             old,
-            epoch_files,
+            is_member: member,
             known_epoch: newest.epoch().max(accepted.unwrap_or(0)),
         })
     }
@@ -142,21 +162,9 @@ impl<'a> Restore<'a> {
         storage.find_dirs()?;
         let last_zxid = self.old.last_zxid;
         let replaced = self.old.set_aside(storage)?;
-        // First, so that the new data never has the id of its original.
-        let identity = Identity {
-            id: EnsembleId::restored_in(epoch),
-            epoch,
-            ..Identity::default()
-        };
-        super::identity::write(identity, &storage.files)?;
-        if self.epoch_files.contains(&EpochFile::Accepted) {
-            storage.write_epoch(EpochFile::Accepted, epoch)?;
-        }
         let tree = self.backup.finish_restore(Zxid::new(epoch, 0));
-        Replica::new(storage.clone(), last_zxid).install(&tree)?;
-        if self.epoch_files.contains(&EpochFile::Current) {
-            storage.write_epoch(EpochFile::Current, epoch)?;
-        }
+        let mut replica = Replica::new(storage.clone(), last_zxid);
+        storage.install_restored(&mut replica, &tree, self.is_member)?;
         if let Some(backup) = storage.restoring()? {
             storage.files.disk.remove(&backup)?;
             storage.files.disk.sync_dir(&storage.options.data_dir)?;

@@ -125,6 +125,13 @@ async fn restore_replaces_data_with_lost_files_if_the_log_directory_is_known() {
 }
 
 #[tokio::test]
+async fn backup_into_a_separate_log_directory_changes_nothing() {
+    let site = Site::used(Kind::Standalone, "logs").await;
+    let output = site.run("backup logs/version-2 zoo.cfg");
+    output.ends_with(1).has("holds the transaction logs");
+}
+
+#[tokio::test]
 async fn purge_keeps_the_data() {
     // A replica takes too few snapshots for this test.
     for (kind, logs) in SITES.into_iter().filter(|site| site.0 != Kind::Replica) {
