@@ -6,6 +6,7 @@
 
 mod kinds;
 mod mistakes;
+mod probes;
 mod rules;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

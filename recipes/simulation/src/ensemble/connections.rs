@@ -5,8 +5,7 @@ use quorate_proto::{ConnectRequest, ErrorCode, SessionId, frame, xid};
 use quorate_server::session::password;
 
 use super::interceptor::each_frame;
-use super::old_watches;
-use super::{ConnId, Ensemble};
+use super::{ConnId, Ensemble, old_watches, srvr};
 
 impl Ensemble {
     /// Closes a connection at the server or in the network.
@@ -40,6 +39,10 @@ impl Ensemble {
         }
         let server = conn.server;
         let has_session = conn.session != SessionId(0);
+        if !has_session && bytes == srvr::WORD {
+            return self.respond_to_srvr(id, server);
+        }
+        conn.outstanding.received(bytes);
         let unread = conn.unread.len();
         conn.unread.extend_from_slice(bytes);
         if has_session {
@@ -126,6 +129,7 @@ impl Ensemble {
         };
         let mut output = Vec::new();
         exchange.send_all(&mut output);
+        conn.outstanding.sent(&mut output);
         conn.session = exchange.session().unwrap_or(conn.session);
         let server = conn.server;
         if self.profile.replaces_watches {

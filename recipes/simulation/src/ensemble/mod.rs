@@ -17,6 +17,7 @@ mod network;
 mod old_watches;
 mod operators;
 mod quorum;
+mod srvr;
 mod stall;
 mod state;
 
@@ -105,6 +106,7 @@ pub struct Conn {
     exchange: Option<ConnectionDriver>,
     /// The server's receive buffer.
     unread: Vec<u8>,
+    outstanding: srvr::Outstanding,
     /// Whether the client has closed its end.
     finished: bool,
     /// Whether data in flight to the client is discarded.

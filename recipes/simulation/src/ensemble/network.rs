@@ -7,6 +7,7 @@ use quorate_proto::SessionId;
 
 use super::full_listings::erase_abridgements;
 use super::old_watches;
+use super::srvr::{self, Outstanding};
 use super::{Conn, ConnId, Ensemble, Event, Millis};
 use crate::executor::ProcessId;
 use crate::messages::Requests;
@@ -53,6 +54,7 @@ impl Ensemble {
             reader: None,
             exchange: Some(exchange),
             unread: Vec::new(),
+            outstanding: Outstanding::default(),
             finished: false,
             reset: false,
             half_open: false,
@@ -70,7 +72,7 @@ impl Ensemble {
             let server = conn.server;
             self.note(|| format!("c{id} {process} to server {server}: {}", Requests(bytes)));
         }
-        let mut bytes = if self.profile.replaces_watches {
+        let mut bytes = if self.profile.replaces_watches && bytes != srvr::WORD {
             old_watches::ask(bytes)
         } else {
             bytes.to_vec()
