@@ -42,6 +42,10 @@
 //! # }
 //! ```
 //!
+//! Give bulk transfers a client of their own, not a clone. A session's heartbeats wait behind its
+//! earlier requests, so a backlog of about half the session timeout costs it its locks and
+//! leadership, even while replies keep arriving.
+//!
 //! # Server list and read-only mode
 //!
 //! Host names are resolved on every connection attempt. [`update_servers`](Client::update_servers)

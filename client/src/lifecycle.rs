@@ -215,8 +215,8 @@ impl Client {
     /// leader, which advances [`session_deadline`](Client::session_deadline). If the leader does
     /// not respond through the connected server, the client fails over after a quarter of the
     /// timeout, or after up to five seconds if the deadline allows. A client with only one address
-    /// stays until a second connection to that address gets a response. Replies arrive in order, so
-    /// a read that follows a heartbeat waits for the leader too.
+    /// stays until a second connection to that address finds a working server. Replies arrive in
+    /// order, so a read that follows a heartbeat waits for the leader too.
     ///
     /// # Examples
     ///

@@ -5,29 +5,23 @@
 //! the connection to a dead server. The silence is the same in both cases, so the client keeps
 //! waiting, and meanwhile opens a second connection to the host: the canary.
 //!
-//! The canary opens a session of its own, since resuming the client's would close the first
-//! connection. It then sends a `sync`, which passes through the leader like the request that the
-//! client is waiting for. A paused or slow server therefore responds to the older request first.
+//! A client without a session lets the canary open one. Otherwise the canary only sends `srvr`:
+//! resuming the session would close the first connection, and opening another would add writes to
+//! an ensemble that may already be struggling.
 
-use std::future::pending;
 use std::time::Duration;
 
-use quorate_proto::jute::Encode;
-use quorate_proto::{Extensions, OpCode, PathRecord};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
 use crate::connect_string::Server;
 use crate::net::dial::{Handshake, HandshakeParams, dial};
 use crate::net::error::{ConnectError, is_permanent};
-use crate::net::reconnect::{History, is_slow_failure, plan, short_attempt};
+use crate::net::evidence::{Evidence, Verdict};
+use crate::net::probe::four_letter_word;
+use crate::net::reconnect::{History, Timing, is_slow_failure, plan, short_attempt};
 use crate::net::resolver::ServerNames;
-use crate::net::transport::{Security, Transport};
-use crate::net::wire::{Wire, write_request};
-
-/// The timeout to request for a session that is never used. An attempt that the canary abandons may
-/// still create one.
-const UNUSED_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::net::transport::Security;
 
 /// A second connection to the only host.
 pub(crate) struct Canary {
@@ -46,12 +40,14 @@ impl Canary {
         security: Security,
         history: History,
     ) -> Self {
+        // The canary ends with the wait that it accompanies, so it needs no countdown of its own.
+        let can_save_session = history.time_left().is_some();
         let history = History {
             untried: false,
             failures: 0,
             slow_failures: 0,
             is_overtaken: true,
-            silence: None,
+            silence: can_save_session.then_some(Duration::ZERO),
             ..history
         };
         Canary {
@@ -86,61 +82,52 @@ impl Canary {
                 }
                 outcome => return outcome,
             }
-            self.count_failure(begun.elapsed());
-            sleep_until(begun + plan(&self.history, fastrand::f64()).after).await;
+            self.back_off(begun).await;
         }
     }
 
-    fn count_failure(&mut self, took: Duration) {
+    /// Completes once there is [`Evidence`] that a new connection would serve the client better,
+    /// and its first connection has had time to respond too.
+    pub(crate) async fn overtake(mut self) {
+        let mut evidence = Evidence::default();
+        // The first probes of a stalled server follow quickly, because it may only be busy.
+        let mut pause = short_attempt(&self.history) / 4;
+        let longest_pause = Timing::new(self.history.timeout).sync.max(pause);
+        loop {
+            let begun = Instant::now();
+            match self.probe(&mut evidence).await {
+                Verdict::Overtaken => break,
+                Verdict::Unavailable => self.back_off(begun).await,
+                Verdict::Stalled => {
+                    sleep(pause).await;
+                    pause = (pause * 2).min(longest_pause);
+                }
+            }
+        }
+        // A server that wakes from a pause serves its connections in any order.
+        sleep(self.history.timeout / 50).await;
+    }
+
+    /// Sends `srvr`, which servers enable regardless of their whitelist.
+    async fn probe(&self, evidence: &mut Evidence) -> Verdict {
+        let response = four_letter_word(&self.server, &self.security, "srvr");
+        match timeout(short_attempt(&self.history), response).await {
+            Ok(Ok(response)) => evidence.responded(&response),
+            Ok(Err(error)) => {
+                debug!(server = %self.server, %error, "second connection failed");
+                Verdict::Unavailable
+            }
+            Err(_) => evidence.timed_out(),
+        }
+    }
+
+    /// Counts the failure of an attempt that started at `begun`, and waits until the next is due.
+    async fn back_off(&mut self, begun: Instant) {
         let history = &mut self.history;
         history.failures = history.failures.saturating_add(1);
-        if is_slow_failure(took) {
+        if is_slow_failure(begun.elapsed()) {
             history.slow_failures = history.slow_failures.saturating_add(1);
         }
-    }
-
-    /// Completes once a server has responded to the canary, and the client's first connection has
-    /// had time to respond too. `last_zxid` is the last zxid that the client has seen.
-    pub(crate) async fn overtake(mut self, last_zxid: i64) {
-        let params = HandshakeParams {
-            session: None,
-            last_zxid,
-            timeout: UNUSED_SESSION_TIMEOUT,
-            read_only: false,
-        };
-        let session = loop {
-            let begun = Instant::now();
-            // A rejection is a response too.
-            let Ok(Handshake { mut wire, .. }) = self.open_session(&params).await else {
-                break None;
-            };
-            // A server opens a local session without its leader.
-            if timeout(short_attempt(&self.history), sync(&mut wire))
-                .await
-                .is_ok()
-            {
-                break Some(wire);
-            }
-            self.count_failure(begun.elapsed());
-        };
-        // A server that wakes from a pause serves its connections in any order.
-        let end = Instant::now() + self.history.timeout / 50;
-        if let Some(mut wire) = session {
-            write_request(wire.output(), 2, OpCode::CloseSession, |_| {});
-            // If this fails, the session expires.
-            let _ = timeout_at(end, wire.exchange()).await;
-        }
-        sleep_until(end).await;
-    }
-}
-
-/// Sends a `sync`, and completes when the server responds to it.
-async fn sync(wire: &mut Wire<Transport>) {
-    let path = Extensions::PATH;
-    write_request(wire.output(), 1, OpCode::Sync, |out| {
-        PathRecord { path }.encode(out);
-    });
-    if wire.exchange().await.is_err() {
-        pending::<()>().await;
+        sleep_until(begun + plan(history, fastrand::f64()).after).await;
     }
 }

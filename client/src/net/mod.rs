@@ -3,6 +3,7 @@
 pub(crate) mod canary;
 pub(crate) mod dial;
 pub(crate) mod error;
+mod evidence;
 pub(crate) mod host_provider;
 pub(crate) mod kerberos;
 pub(crate) mod probe;

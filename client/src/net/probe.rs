@@ -1,5 +1,5 @@
-//! The search for a read-write server while connected to a read-only one
-//! (spec: client behaviour, section 8).
+//! Probes with four-letter words, and their use to find a read-write server while connected to a
+//! read-only one (spec: client behaviour, section 8).
 
 use std::collections::VecDeque;
 use std::io;
@@ -47,13 +47,23 @@ pub(crate) async fn find_writer(
 /// Returns whether a server may accept writes. Any response other than `ro` or `null` counts,
 /// because `isro` is often not whitelisted.
 async fn may_write(server: &Server, security: &Security) -> io::Result<bool> {
+    let response = four_letter_word(server, security, "isro").await?;
+    Ok(!matches!(response.as_str(), "" | "ro" | "null"))
+}
+
+/// Sends a four-letter word on a new connection, and returns the response.
+pub(super) async fn four_letter_word(
+    server: &Server,
+    security: &Security,
+    word: &str,
+) -> io::Result<String> {
     let mut stream = security.open_any(server).await?;
-    stream.write_all(b"isro").await?;
+    stream.write_all(word.as_bytes()).await?;
     stream.flush().await?;
     let mut answer = Vec::new();
     stream
         .take(MAX_ANSWER_BYTES)
         .read_to_end(&mut answer)
         .await?;
-    Ok(!answer.is_empty() && answer != b"ro" && answer != b"null")
+    Ok(String::from_utf8_lossy(&answer).into_owned())
 }

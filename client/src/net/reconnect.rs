@@ -34,7 +34,7 @@ pub(crate) struct History {
     pub(crate) failures: u32,
     /// The number of attempts since the last handshake that were slow to fail.
     pub(crate) slow_failures: u32,
-    /// Whether a [canary](crate::net::canary) has shown that some connections to the only host
+    /// Whether a [canary](crate::net::canary) suggests that some connections to the only host
     /// reach a dead server.
     pub(crate) is_overtaken: bool,
     /// The duration of the fastest successful attempt.
@@ -47,6 +47,13 @@ pub(crate) struct History {
     pub(crate) silence: Option<Duration>,
     /// The number of consecutive earlier sessions that expired soon after they were established.
     pub(crate) short_lived: u32,
+}
+
+impl History {
+    /// Returns the time until the session may expire; `None` after that, or without a session.
+    pub(crate) fn time_left(&self) -> Option<Duration> {
+        self.timeout.checked_sub(self.silence?)
+    }
 }
 
 /// The plan for the next connection attempt.
@@ -101,17 +108,15 @@ fn divisor(number: usize) -> u32 {
 /// the ensemble itself was down, and only a server can determine that.
 pub(crate) fn plan(history: &History, chance: f64) -> Attempt {
     let servers = history.servers.max(1);
-    let left = history
-        .silence
-        .and_then(|silence| history.timeout.checked_sub(silence));
+    let left = history.time_left();
     let mut after = pause(history, servers, chance);
     if let Some(left) = left {
         // While the session can still be saved, the delay must leave time for attempts.
         after = after.min(left / divisor(2 * servers));
-    }
-    if history.is_held {
-        // After the longest stall that a guard survives, a tenth of the timeout is left.
-        after = after.min(history.timeout / 50);
+        if history.is_held {
+            // After the longest stall that a guard survives, a tenth of the timeout is left.
+            after = after.min(history.timeout / 50);
+        }
     }
     // Each server gets an equal share of the time left to save the session, or else of the session
     // timeout.

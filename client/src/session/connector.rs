@@ -199,9 +199,9 @@ impl Connector {
             return;
         }
         if self.canary.is_none()
-            && let Some(canary) = self.new_canary(self.history(timeout, None))
+            && let Some(canary) = self.new_canary(self.history(timeout, Some(Instant::now())))
         {
-            self.canary = Some(Box::pin(canary.overtake(self.status.last_zxid())));
+            self.canary = Some(Box::pin(canary.overtake()));
         }
         if let Some(canary) = &mut self.canary
             && canary.as_mut().poll(cx).is_ready()
@@ -378,7 +378,7 @@ async fn race_canary(
     }
     // The attempt must be repeated afterwards, so the canary starts early.
     sleep(expected / 2).await;
-    Box::pin(canary.overtake(params.last_zxid)).await;
+    Box::pin(canary.overtake()).await;
     Err(ConnectError::Overtaken)
 }
 

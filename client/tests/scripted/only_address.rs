@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use quorate_client::{Client, SessionHold, State};
 use quorate_proto::OpCode;
-use quorate_testkit::raw::Nothing;
 use quorate_testkit::soon;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeats::report_renewal;
 use super::network::{BUFFER_BYTES, client_builder};
@@ -24,19 +23,42 @@ async fn holder(server: &Server) -> (Client, SessionHold, Peer, Request) {
     (client, hold, peer, sync)
 }
 
-/// Opens a session for a canary, which must close it again.
-async fn serve_canary(server: &Server) {
+/// Returns a response to `srvr`.
+fn srvr(mode: &str, outstanding: i32, zxid: u64) -> String {
+    format!(
+        "Zookeeper version: 3.9.5\nConnections: 2\nOutstanding: {outstanding}\n\
+         Zxid: {zxid:#x}\nMode: {mode}\nNode count: 5\n"
+    )
+}
+
+/// Responds to the next connection, which must send `srvr`.
+async fn respond(server: &Server, response: &str) {
     let mut canary = server.accept().await;
-    assert_eq!(canary.hello().await.session, 0);
-    canary.answer_hello(SESSION + 1, TIMEOUT, false).await;
-    canary.answer(OpCode::Sync, &"/").await;
-    canary.answer(OpCode::CloseSession, &Nothing).await;
+    canary.four_letter_word("srvr", response).await;
+}
+
+/// Responds to a canary as an idle follower.
+async fn serve_canary(server: &Server) {
+    respond(server, &srvr("follower", 0, 7)).await;
+}
+
+/// Gives every canary the same response for half of the session timeout. Returns their number.
+async fn keep_responding(server: &Server, response: &str) -> usize {
+    let mut probes = 0;
+    let responding = async {
+        loop {
+            respond(server, response).await;
+            probes += 1;
+        }
+    };
+    let _ = timeout(TIMEOUT / 2, responding).await;
+    probes
 }
 
 /// Plays a load balancer that sends this many connections to a dead server.
 async fn lose_connections(server: &Server, count: usize) {
     for _ in 0..count {
-        server.accept().await.gone().await;
+        server.accept().await.ignore().await;
     }
 }
 
@@ -74,14 +96,90 @@ async fn holder_stays_if_a_waking_server_responds_to_the_canary_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn holder_stays_if_the_canary_gets_a_session_but_no_response_from_the_leader() {
+async fn holder_stays_if_the_canary_finds_no_server_that_accepts_writes() {
+    let leaderless = "This ZooKeeper instance is not currently serving requests\n";
+    for response in ["", leaderless, &srvr("read-only", 0, 7)] {
+        let server = Server::start();
+        let (client, _hold, _peer, _) = holder(&server).await;
+        keep_responding(&server, response).await;
+        assert_eq!(client.state(), State::Connected, "{response}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_waits_for_a_stalled_disk_with_few_probes() {
+    for mode in ["standalone", "leader", "follower"] {
+        let server = Server::start();
+        let (client, _hold, _peer, _) = holder(&server).await;
+        let probes = keep_responding(&server, &srvr(mode, 1, 7)).await;
+        assert_eq!(client.state(), State::Connected, "{mode}");
+        assert_eq!(probes, 7, "{mode}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_waits_for_the_second_commit_of_a_slow_disk() {
     let server = Server::start();
     let (client, _hold, _peer, _) = holder(&server).await;
-    let sent = Instant::now();
-    while sent.elapsed() < TIMEOUT / 2 {
-        server.serve(TIMEOUT).await.gone().await;
+    // One of the servers lags.
+    for zxid in [0x1a, 0x2b, 0x1a] {
+        respond(&server, &srvr("follower", 1, zxid)).await;
     }
+    keep_responding(&server, &srvr("follower", 1, 0x2b)).await;
     assert_eq!(client.state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_stays_with_a_stalled_standalone_server_that_misses_a_probe() {
+    let server = Server::start();
+    let (client, _hold, _peer, _) = holder(&server).await;
+    lose_connections(&server, 1).await;
+    keep_responding(&server, &srvr("standalone", 1, 7)).await;
+    assert_eq!(client.state(), State::Connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_leaves_a_broken_connection_to_a_working_server() {
+    let idle = [srvr("standalone", 0, 7)];
+    let busy = [0x1a, 0x1b, 0x1c].map(|zxid| srvr("standalone", 9, zxid));
+    for responses in [&idle[..], &busy] {
+        let server = Server::start();
+        let (_client, _hold, peer, _) = holder(&server).await;
+        let sent = Instant::now();
+        for response in responses {
+            respond(&server, response).await;
+        }
+        peer.gone().await;
+        assert_eq!(sent.elapsed(), TIMEOUT / 4);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_leaves_a_dead_server_for_a_busy_one() {
+    let server = Server::start();
+    let (_client, _hold, peer, _) = holder(&server).await;
+    let sent = Instant::now();
+    lose_connections(&server, 1).await;
+    respond(&server, &srvr("follower", 9, 7)).await;
+    peer.gone().await;
+    assert_eq!(sent.elapsed(), TIMEOUT / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_backs_off_once_no_guard_can_be_saved() {
+    let session = Duration::from_secs(5);
+    let server = Server::start();
+    let (client, mut peer) = connect_with(client_builder(), &server, "", session).await;
+    let _hold = client.hold_session();
+    peer.expect(OpCode::Sync).await;
+    drop(peer);
+    let lost = Instant::now();
+    while lost.elapsed() < session * 2 {
+        server.accept().await;
+    }
+    let rejected = Instant::now();
+    server.accept().await;
+    assert!(rejected.elapsed() > Duration::from_millis(400));
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,7 +233,7 @@ async fn slow_handshake_opens_and_resumes_a_session() {
     peer.welcome(TIMEOUT).await;
     soon("the session", client.connected()).await.unwrap();
     // A second handshake for the same session would have closed the first connection.
-    assert_eq!(server.accept().await.hello().await.session, 0);
+    assert_eq!(server.accept().await.ignore().await, b"srvr");
 }
 
 #[tokio::test(start_paused = true)]

@@ -265,6 +265,13 @@ impl Peer {
         self.stream.read_exact(&mut vec![0; bytes]).await.unwrap();
     }
 
+    /// Waits until the client closes the connection, and returns its unparsed input.
+    pub(crate) async fn ignore(mut self) -> Vec<u8> {
+        let input = self.stream.read_to_end(&mut self.input);
+        soon("the end of the connection", input).await.unwrap();
+        self.input
+    }
+
     /// Waits until the client closes the connection, discarding its input.
     pub(crate) async fn gone(mut self) {
         while self.frame().await.is_some() {}
