@@ -15,7 +15,6 @@ use quorate_server::{Ensemble, Server};
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ports::free_port;
-use quorate_testkit::process::Settings;
 use tempfile::TempDir;
 use tokio::task::{block_in_place, spawn_blocking};
 
@@ -81,10 +80,7 @@ impl Servers {
 
     /// Like [`start`](Servers::start), for a test that [restarts](Servers::restart) servers.
     pub(crate) async fn start_restartable(tick: Duration) -> Self {
-        // Guards on Apache need commits within a twelfth of the session timeout, which a busy disk
-        // exceeds for the short sessions of these tests. A killed process loses no unsynced write.
-        let unsynced = || Arc::new(apache(Cluster::settings().with("forceSync", "no")));
-        Servers::start_with(tick, unsynced).await
+        Servers::start_with(tick, || Arc::new(apache())).await
     }
 
     async fn start_with(tick: Duration, apache: fn() -> Arc<Cluster>) -> Self {
@@ -230,15 +226,15 @@ pub(crate) async fn apache_has_applied_all_writes() {
 fn shared() -> Arc<Cluster> {
     let mut shared = SHARED.lock().unwrap();
     shared.upgrade().unwrap_or_else(|| {
-        let cluster = Arc::new(apache(Cluster::settings()));
+        let cluster = Arc::new(apache());
         *shared = Arc::downgrade(&cluster);
         cluster
     })
 }
 
 /// Starts an ensemble that allows every session timeout that the tests use.
-fn apache(settings: Settings) -> Cluster {
-    let settings = settings
+fn apache() -> Cluster {
+    let settings = Cluster::settings()
         .with("tickTime", 50)
         .with("initLimit", 200)
         .with("syncLimit", 100);
