@@ -19,7 +19,7 @@ use crate::internal::grants::succession::{First, Succession};
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::{RetryLoop, delay_if_closed, wait_for_outcome};
-use crate::internal::runtime::timeout::within_or_try;
+use crate::internal::runtime::timeout::{Deadline, Timeout};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::CleanupOnDrop;
 use crate::layout::{Child, Layout, abridgement};
@@ -98,9 +98,14 @@ impl Election {
     ///
     /// This method is cancel safe. Dropping the future withdraws the candidate and deletes its
     /// znode.
-    #[instrument(name = "Election::campaign", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn campaign(&self) -> Result<Leadership, Error> {
-        self.campaign_notifying(|| {}).await
+        self.campaign_by(Deadline::NEVER).await
+    }
+
+    #[instrument(name = "Election::campaign", level = "debug", skip_all, fields(path = self.path()))]
+    async fn campaign_by(&self, deadline: Deadline<'_>) -> Result<Leadership, Error> {
+        let guard = self.wait_queue().acquire(deadline).await?;
+        Ok(self.elected(guard))
     }
 
     /// Campaigns, and calls `on_enqueued` once the candidate is visible to other clients.
@@ -108,8 +113,9 @@ impl Election {
         &self,
         on_enqueued: impl FnMut() + Send,
     ) -> Result<Leadership, Error> {
-        let guard = self.wait_queue().acquire_notifying(on_enqueued).await?;
-        Ok(self.elected(guard))
+        let queue = self.wait_queue();
+        let acquire = queue.acquire_notifying(Deadline::NEVER, on_enqueued);
+        Ok(self.elected(acquire.await?))
     }
 
     async fn try_campaign(&self) -> Result<Option<Leadership>, Error> {
@@ -129,9 +135,9 @@ impl Election {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`campaign`](Self::campaign).
     pub async fn campaign_timeout(&self, time: Duration) -> Result<Leadership, Error> {
-        let client = &self.settings.client;
-        let path = self.path();
-        within_or_try(client, path, time, self.campaign(), || self.try_campaign()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        let campaign = self.campaign_by(timeout.deadline());
+        timeout.acquire(campaign, || self.try_campaign()).await
     }
 
     /// Waits until this candidate is the leader, runs `work`, and resigns. Cancels `work` as soon

@@ -20,7 +20,7 @@ use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::supervision::supervise;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::timeout::finishing;
+use crate::internal::runtime::progress::finishing;
 use crate::internal::writes::in_doubt::InDoubt;
 use crate::internal::writes::protect::Protected;
 

@@ -21,6 +21,7 @@ use crate::internal::requests::{Found, Requests};
 use crate::internal::runtime::background::{RetryLoop, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
+use crate::internal::runtime::timeout::Deadline;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::in_doubt::InDoubt;
 use crate::layout::Layout;
@@ -421,10 +422,11 @@ impl Job {
     async fn claim(&self, schedule: Schedule, mut moment: SystemTime) -> Result<Claim, Error> {
         let lock = self.lock();
         let mut queued = Instant::now();
+        let queue = lock.wait_queue();
         let guard = tokio::select! {
             biased;
             taken = self.has_run(schedule, moment) => return taken.map(|()| Claim::Taken),
-            guard = lock.wait_queue().acquire_notifying(|| queued = Instant::now()) => guard?,
+            guard = queue.acquire_notifying(Deadline::NEVER, || queued = Instant::now()) => guard?,
         };
         let client = guard.client();
         let found = Requests::new(client).get(&self.record_path()).await?;

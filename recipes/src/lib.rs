@@ -99,13 +99,15 @@
 //! respond.
 //!
 //! A waiter for a lock, a permit or the leadership leaves its queue only if another contender is
-//! still ahead of it, and takes the grant otherwise. Behind a holder that stays, the call therefore
-//! ends one commit after its timeout. If the queue has moved during the wait, that can take a few
-//! commits. The call is never more than a second late, and is not late while the client is
-//! disconnected.
+//! still ahead of it, and takes the grant otherwise. The time that this takes past the timeout is
+//! called *overtime*. It is one commit behind a lock's holder that stays, and a few commits in a
+//! queue that moves, for a semaphore and for a multi-lock. The call is never more than a second
+//! late, and is not late while the client is disconnected.
 //!
-//! `tokio::time::timeout` gives a strict limit, but a dropped future cannot take a grant. If demand
-//! exceeds the [capacity](guide#capacity), such calls can all time out while the resource is free.
+//! Only a recipe's own timeout gets overtime. `tokio::time::timeout` and
+//! [`Requests::timeout`](toolkit::Requests::timeout) drop the waiter, which then cannot take a grant.
+//! If demand exceeds the [capacity](guide#capacity), such calls can all time out while the resource
+//! is free.
 //!
 //! # Metrics
 //!

@@ -22,7 +22,8 @@ use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::timeout::{finishing, within};
+use crate::internal::runtime::progress::finishing;
+use crate::internal::runtime::timeout::Timeout;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::Cleanup;
 
@@ -161,7 +162,8 @@ impl DoubleBarrier {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`enter`](Self::enter).
     pub async fn enter_timeout(&self, time: Duration) -> Result<Inside, Error> {
-        within(&self.settings.client, self.path(), time, self.enter()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        timeout.run(self.enter()).await
     }
 
     /// Returns all members, inside or waiting to enter, in order of arrival.
@@ -258,7 +260,7 @@ impl Inside {
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`leave`](Self::leave).
     pub async fn leave_timeout(self, time: Duration) -> Result<Departures, Error> {
         let Settings { client, path, .. } = self.presence.znodes.settings.clone();
-        within(&client, &path, time, self.leave()).await
+        Timeout::start(&client, &path, time).run(self.leave()).await
     }
 }
 

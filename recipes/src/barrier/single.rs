@@ -10,7 +10,7 @@ use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::within;
+use crate::internal::runtime::timeout::Timeout;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::{after_all_cleanups, after_cleanups};
 use crate::internal::writes::stored::{self, is_empty_parent};
@@ -199,6 +199,7 @@ impl Barrier {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`wait`](Self::wait).
     pub async fn wait_timeout(&self, time: Duration) -> Result<(), Error> {
-        within(&self.settings.client, self.path(), time, self.wait()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        timeout.run(self.wait()).await
     }
 }

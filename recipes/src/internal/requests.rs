@@ -8,7 +8,7 @@ use quorate_client::{Client, Error as ClientError, OneshotWatch, RetryPolicy, St
 use quorate_proto::abridgement::Abridgement;
 
 use crate::error::Error;
-use crate::internal::runtime::timeout::blocked;
+use crate::internal::runtime::progress::report_blocked;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::in_doubt::InDoubt;
 
@@ -142,7 +142,7 @@ impl<'a> Requests<'a> {
 
     /// Waits for another client, which a timeout may interrupt.
     pub(crate) async fn wait<T>(self, event: impl Future<Output = T>) -> T {
-        let _blocked = blocked();
+        report_blocked();
         event.await
     }
 }

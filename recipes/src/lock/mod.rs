@@ -3,6 +3,7 @@
 mod lease;
 mod mutex;
 mod permit_agreement;
+mod permit_attempt;
 mod permit_holders;
 mod reentrant;
 mod revocation;

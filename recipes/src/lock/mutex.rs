@@ -1,9 +1,7 @@
 //! The exclusive lock and the multi-lock.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
 use quorate_client::Client;
 use tracing::instrument;
 
@@ -15,7 +13,7 @@ use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::paths::server_path;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::{give_up_if, within_or_try};
+use crate::internal::runtime::timeout::{Deadline, Timeout};
 use crate::internal::settings::{Settings, setters};
 use crate::multi_guard::MultiGuard;
 
@@ -119,9 +117,13 @@ impl Lock {
     ///
     /// This method is cancel safe. Dropping the future deletes the waiter's znode. The znode is
     /// also deleted if the future is not polled within five seconds of a wake-up.
-    #[instrument(name = "Lock::acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        self.wait_queue().acquire().await
+        self.acquire_by(Deadline::NEVER).await
+    }
+
+    #[instrument(name = "Lock::acquire", level = "debug", skip_all, fields(path = self.path()))]
+    async fn acquire_by(&self, deadline: Deadline<'_>) -> Result<Guard, Error> {
+        self.wait_queue().acquire(deadline).await
     }
 
     /// Like [`acquire`](Self::acquire), but times out after `time`. Even a timeout of zero acquires a
@@ -155,9 +157,14 @@ impl Lock {
     ///
     /// This method is cancel safe.
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let client = &self.settings.client;
-        let path = self.path();
-        within_or_try(client, path, time, self.acquire(), || self.try_acquire()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        self.acquire_within(&timeout).await
+    }
+
+    /// Acquires the lock within a timeout that has already started.
+    pub(super) async fn acquire_within(&self, timeout: &Timeout<'_>) -> Result<Guard, Error> {
+        let acquire = self.acquire_by(timeout.deadline());
+        timeout.acquire(acquire, || self.try_acquire()).await
     }
 
     /// Acquires the lock if it has no holder or waiter, and returns `None` otherwise. This waits
@@ -331,9 +338,13 @@ impl MultiLock {
     ///
     /// This method is cancel safe. Dropping the future releases the locks acquired so far.
     pub async fn acquire(&self) -> Result<MultiGuard, Error> {
+        self.acquire_by(Deadline::NEVER).await
+    }
+
+    async fn acquire_by(&self, deadline: Deadline<'_>) -> Result<MultiGuard, Error> {
         let mut backoff = Backoff::default();
         loop {
-            match self.acquire_each().await {
+            match self.acquire_each(deadline).await {
                 // An earlier lock was lost, and all others have been released: start over.
                 Err(Error::Lost { .. }) => backoff.wait().await,
                 acquired => return acquired,
@@ -341,20 +352,10 @@ impl MultiLock {
         }
     }
 
-    async fn acquire_each(&self) -> Result<MultiGuard, Error> {
+    async fn acquire_each(&self, deadline: Deadline<'_>) -> Result<MultiGuard, Error> {
         let mut guards: Vec<Guard> = Vec::with_capacity(self.locks.len());
-        let requested = AtomicUsize::new(0);
-        // Its reply may arrive after the next grant, so one check spans all locks.
-        let mut timed_out = Box::pin(give_up_if(async {
-            is_any_taken(&self.locks[requested.load(Ordering::Relaxed)..]).await
-        }));
         for lock in &self.locks {
-            requested.fetch_add(1, Ordering::Relaxed);
-            tokio::select! {
-                biased;
-                never = &mut timed_out => match never {},
-                guard = lock.acquire() => guards.push(guard?),
-            }
+            guards.push(lock.acquire_by(deadline).await?);
             for guard in &guards {
                 guard.check()?;
             }
@@ -377,9 +378,10 @@ impl MultiLock {
             return self.acquire().await;
         };
         let paths: Vec<_> = self.locks.iter().map(Lock::path).collect();
-        let client = &first.settings.client;
         let path = paths.join(" and ");
-        within_or_try(client, &path, time, self.acquire(), || self.try_acquire()).await
+        let timeout = Timeout::start(first.client(), &path, time);
+        let acquire = self.acquire_by(timeout.deadline());
+        timeout.acquire(acquire, || self.try_acquire()).await
     }
 
     /// Acquires the locks if none of them has a holder or waiter, and returns `None` otherwise.
@@ -401,13 +403,4 @@ impl MultiLock {
         }
         Ok(Some(MultiGuard::new(guards)))
     }
-}
-
-/// Returns whether one of `locks` has a holder or a waiter, according to its connected server.
-async fn is_any_taken(locks: &[Lock]) -> bool {
-    let reads: Vec<_> = locks
-        .iter()
-        .map(|it| it.wait_queue().seems_taken())
-        .collect();
-    join_all(reads).await.contains(&true)
 }

@@ -11,8 +11,7 @@ use super::mutex::Lock;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::hold::Hold;
-use crate::internal::requests::Requests;
-use crate::internal::runtime::timeout::within;
+use crate::internal::runtime::timeout::{Deadline, Timeout};
 
 /// A [`Lock`] that its owner can acquire again while holding it.
 ///
@@ -92,7 +91,8 @@ impl ReentrantLock {
     ///
     /// This method is cancel safe.
     pub async fn acquire(&self, owner: &str) -> Result<ReentrantGuard, Error> {
-        self.reenter_or(owner, self.lock.acquire()).await
+        let acquire = self.lock.acquire();
+        self.reenter_or(owner, Deadline::NEVER, acquire).await
     }
 
     /// Like [`acquire`](Self::acquire), but times out after `time`; see
@@ -111,15 +111,17 @@ impl ReentrantLock {
         owner: &str,
         time: Duration,
     ) -> Result<ReentrantGuard, Error> {
-        // The inner timeout turns a time of zero into an attempt that does not join an occupied queue.
-        let acquire = self.reenter_or(owner, Box::pin(self.lock.acquire_timeout(time)));
-        within(self.lock.client(), self.lock.path(), time, acquire).await
+        let timeout = Timeout::start(self.lock.client(), self.lock.path(), time);
+        let acquire = Box::pin(self.lock.acquire_within(&timeout));
+        self.reenter_or(owner, timeout.deadline(), acquire).await
     }
 
-    /// Returns another guard if `owner` holds the lock, and runs `acquire` otherwise.
+    /// Returns another guard if `owner` holds the lock, and runs `acquire` otherwise. The
+    /// `deadline` limits the wait for the owner's other tasks.
     async fn reenter_or(
         &self,
         owner: &str,
+        deadline: Deadline<'_>,
         acquire: impl Future<Output = Result<Guard, Error>>,
     ) -> Result<ReentrantGuard, Error> {
         let slot = {
@@ -132,11 +134,7 @@ impl ReentrantLock {
         }
         let _acquiring = match slot.acquiring.try_lock() {
             Ok(acquiring) => acquiring,
-            Err(_) => {
-                Requests::new(self.lock.client())
-                    .wait(slot.acquiring.lock())
-                    .await
-            }
+            Err(_) => deadline.wait(slot.acquiring.lock()).await?,
         };
         if let Some(guard) = slot.reenter()? {
             return Ok(guard);

@@ -14,7 +14,7 @@ use crate::internal::grants::hold::confirm;
 use crate::internal::grants::role::Role;
 use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::within_or_try;
+use crate::internal::runtime::timeout::{Deadline, Timeout};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::protect::Protected;
 use crate::layout::Child;
@@ -101,9 +101,13 @@ impl RwLock {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future deletes the waiter's znode.
-    #[instrument(name = "RwLock::read", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn read(&self) -> Result<Guard, Error> {
-        self.wait_queue(Access::Read).acquire().await
+        self.read_by(Deadline::NEVER).await
+    }
+
+    #[instrument(name = "RwLock::read", level = "debug", skip_all, fields(path = self.path()))]
+    async fn read_by(&self, deadline: Deadline<'_>) -> Result<Guard, Error> {
+        self.wait_queue(Access::Read).acquire(deadline).await
     }
 
     /// Acquires exclusive write access, waiting for all earlier contenders.
@@ -129,9 +133,13 @@ impl RwLock {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future deletes the waiter's znode.
-    #[instrument(name = "RwLock::write", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn write(&self) -> Result<WriteGuard, Error> {
-        let guard = self.wait_queue(Access::Write).acquire().await?;
+        self.write_by(Deadline::NEVER).await
+    }
+
+    #[instrument(name = "RwLock::write", level = "debug", skip_all, fields(path = self.path()))]
+    async fn write_by(&self, deadline: Deadline<'_>) -> Result<WriteGuard, Error> {
+        let guard = self.wait_queue(Access::Write).acquire(deadline).await?;
         Ok(self.writing(guard))
     }
 
@@ -141,9 +149,9 @@ impl RwLock {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`read`](Self::read).
     pub async fn read_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let client = &self.settings.client;
-        let path = self.path();
-        within_or_try(client, path, time, self.read(), || self.try_read()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        let read = self.read_by(timeout.deadline());
+        timeout.acquire(read, || self.try_read()).await
     }
 
     /// Like [`write`](Self::write), but times out after `time`.
@@ -152,9 +160,9 @@ impl RwLock {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`write`](Self::write).
     pub async fn write_timeout(&self, time: Duration) -> Result<WriteGuard, Error> {
-        let client = &self.settings.client;
-        let path = self.path();
-        within_or_try(client, path, time, self.write(), || self.try_write()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        let write = self.write_by(timeout.deadline());
+        timeout.acquire(write, || self.try_write()).await
     }
 
     /// Acquires read access if no writer holds or is waiting for the lock, and returns `None`

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{Either, select, select_all, try_join, try_join3};
-use futures::{FutureExt, TryFutureExt};
-use quorate_client::{Client, Error as ClientError, OneshotWatch, Stat};
+use futures::FutureExt;
+use futures::future::{Either, select, select_all, try_join};
+use quorate_client::{Client, Error as ClientError, OneshotWatch};
 use quorate_proto::recipes::names;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::instrument;
 
 use super::turn::{Turn, create_in_turn, turn_queue};
@@ -24,7 +24,7 @@ use crate::internal::requests::{Requests, optional};
 use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::in_any_session;
 use crate::internal::runtime::backoff::Backoff;
-use crate::internal::runtime::timeout::{Progress, give_up_if, overtime, within_or_try};
+use crate::internal::runtime::timeout::{Deadline, Timeout};
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::path_creation::CreatePath;
@@ -32,9 +32,6 @@ use crate::internal::writes::protect::NodeSpec;
 use crate::layout::{Layout, reject_foreign};
 use crate::multi_guard::MultiGuard;
 use crate::payload::excerpt;
-
-/// How long [`Semaphore::try_acquire`] waits for contenders that arrived earlier.
-const TRY_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A fair, distributed counting semaphore, shared by all processes that use the same path.
 ///
@@ -127,9 +124,13 @@ impl Semaphore {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future deletes the waiter's znode.
-    #[instrument(name = "Semaphore::acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn acquire(&self) -> Result<Guard, Error> {
-        let mut guards = self.take(1).await?;
+        self.acquire_by(Deadline::NEVER).await
+    }
+
+    #[instrument(name = "Semaphore::acquire", level = "debug", skip_all, fields(path = self.path()))]
+    async fn acquire_by(&self, deadline: Deadline<'_>) -> Result<Guard, Error> {
+        let mut guards = self.take(1, deadline).await?;
         guards.pop().ok_or_else(|| self.too_many(1, 0))
     }
 
@@ -143,9 +144,17 @@ impl Semaphore {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    #[instrument(name = "Semaphore::acquire_many", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn acquire_many(&self, number: usize) -> Result<MultiGuard, Error> {
-        self.take(number).await.map(MultiGuard::new)
+        self.acquire_many_by(number, Deadline::NEVER).await
+    }
+
+    #[instrument(name = "Semaphore::acquire_many", level = "debug", skip_all, fields(path = self.path()))]
+    async fn acquire_many_by(
+        &self,
+        number: usize,
+        deadline: Deadline<'_>,
+    ) -> Result<MultiGuard, Error> {
+        self.take(number, deadline).await.map(MultiGuard::new)
     }
 
     /// Like [`acquire`](Self::acquire), but times out after `time`. A timeout of zero waits only
@@ -155,18 +164,42 @@ impl Semaphore {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, time: Duration) -> Result<Guard, Error> {
-        let client = &self.settings.client;
-        let path = self.path();
-        within_or_try(client, path, time, self.acquire(), || self.try_acquire()).await
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        let acquire = self.acquire_by(timeout.deadline());
+        timeout.acquire(acquire, || self.try_acquire()).await
+    }
+
+    /// Like [`acquire_many`](Self::acquire_many), but times out after `time`. A timeout of zero
+    /// waits only as [`try_acquire`](Self::try_acquire) does.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TimedOut`] if `time` elapses; otherwise the same as
+    /// [`acquire_many`](Self::acquire_many). No permit is held after an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn acquire_many_timeout(
+        &self,
+        number: usize,
+        time: Duration,
+    ) -> Result<MultiGuard, Error> {
+        let timeout = Timeout::start(&self.settings.client, self.path(), time);
+        let acquire = self.acquire_many_by(number, timeout.deadline());
+        let try_acquire = || async { Ok(self.try_take(number).await?.map(MultiGuard::new)) };
+        timeout.acquire(acquire, try_acquire).await
     }
 
     /// Acquires a permit if one is free, and returns `None` otherwise.
     ///
     /// This does not wait for a release, but does wait for contenders that are currently taking
     /// permits: ten concurrent calls all succeed if ten permits are free. Each of those
-    /// contenders counts as taking a permit, so excess demand is rejected instead of queued. Behind
-    /// a contender that needs more permits than are free, this returns `None` after one second in
-    /// which no permit is taken or released.
+    /// contenders counts as taking a permit, so excess demand is rejected instead of queued.
+    ///
+    /// A call can therefore wait for as many grants as there are permits. It checks the permits
+    /// once per second meanwhile, and returns `None` if all are taken, or if none was taken or
+    /// released in that second, as behind a contender that needs more permits than are free.
     ///
     /// # Examples
     ///
@@ -186,62 +219,10 @@ impl Semaphore {
     /// Same as [`acquire`](Self::acquire).
     #[instrument(name = "Semaphore::try_acquire", level = "debug", skip_all, fields(path = self.path()))]
     pub async fn try_acquire(&self) -> Result<Option<Guard>, Error> {
-        let started = Instant::now();
-        let semaphore = self.in_this_session();
-        semaphore.check_request(1).await?;
-        let turns = semaphore.turns();
-        after_cleanups(&turns.client, &turns.path).await;
-        after_cleanups(&turns.client, &semaphore.permits().path).await;
-        let ((), limit) =
-            try_join(semaphore.check_layout(), semaphore.limit_unless_claimed()).await?;
-        let Some(limit) = limit else {
-            return Ok(None);
-        };
-        let mut backoff = Backoff::default();
-        loop {
-            let progress = Progress::default();
-            let turn = tokio::select! {
-                biased;
-                hopeless = semaphore.until_exhausted(&progress) => return hopeless.map(|()| None),
-                // Concurrent calls may all have found the queue short.
-                turn = progress.track(turn_queue(&turns).acquire_among_first(limit)) => turn?,
-            };
-            let Some(turn) = turn else {
-                return Ok(None);
-            };
-            if !turn.with_watchdog(semaphore.has_room(1, None)).await? {
-                return Ok(None);
-            }
-            let create = semaphore.create(1, &turn, CreatePath::OnDemand);
-            if let Some(mut guards) = turn.with_watchdog(create).await? {
-                granted_after(Role::Permit, started);
-                return Ok(guards.pop());
-            }
-            drop(turn);
-            backoff.wait().await;
-        }
+        Ok(self.try_take(1).await?.and_then(|mut guards| guards.pop()))
     }
 
-    /// Returns the number of permits; `None` if there is a holder or a waiter for each of them.
-    async fn limit_unless_claimed(&self) -> Result<Option<usize>, Error> {
-        let requests = self.settings.requests();
-        let turns = self.turns().path;
-        let read = || async {
-            // In this order, a waiter that becomes a holder is not counted twice.
-            let reads = try_join3(self.count(), requests.stat(&turns).err_into(), self.limit());
-            let (taken, queue, (limit, _)) = reads.await?;
-            // The first waiter may already have its permit, as Curator takes two commits for a grant.
-            let waiting = child_count(queue).saturating_sub(1);
-            Ok::<_, Error>((taken + waiting < limit).then_some(limit))
-        };
-        if let Some(limit) = read().await? {
-            return Ok(Some(limit));
-        }
-        // Only a rejection has to see every release.
-        requests.synced(&turns, || read().map(Ok)).await?
-    }
-
-    fn in_this_session(&self) -> Self {
+    pub(super) fn in_this_session(&self) -> Self {
         Semaphore {
             settings: self.settings.in_this_session(),
             limit: self.limit.clone(),
@@ -279,33 +260,32 @@ impl Semaphore {
         }
     }
 
-    async fn take(&self, number: usize) -> Result<Vec<Guard>, Error> {
+    async fn take(&self, number: usize, deadline: Deadline<'_>) -> Result<Vec<Guard>, Error> {
         let started = Instant::now();
-        let _overtime = overtime();
-        let guards = in_any_session(&self.settings.client, || self.take_in_session(number)).await?;
+        let attempt = || self.take_in_session(number, deadline);
+        let guards = in_any_session(&self.settings.client, attempt).await?;
         granted_after(Role::Permit, started);
         Ok(guards)
     }
 
-    fn take_in_session(&self, number: usize) -> Boxed<'_, Result<Vec<Guard>, Error>> {
+    fn take_in_session<'a>(
+        &'a self,
+        number: usize,
+        deadline: Deadline<'a>,
+    ) -> Boxed<'a, Result<Vec<Guard>, Error>> {
         Box::pin(async move {
             let semaphore = self.in_this_session();
             semaphore.check_request(number).await?;
             let mut backoff = Backoff::default();
             loop {
-                let mut timed_out = Box::pin(give_up_if(semaphore.lacks_permits(number)));
-                let next = tokio::select! {
-                    biased;
-                    next = semaphore.next_turn() => next?,
-                    never = &mut timed_out => match never {},
-                };
+                let next = semaphore.next_turn(deadline).await?;
                 let turn = next.guard;
                 let permits = async {
+                    let free = semaphore.until_free(number, &turn, next.taken, deadline);
                     let has_turn = tokio::select! {
                         biased;
-                        has_turn = semaphore.until_free(number, &turn, next.taken) => has_turn?,
+                        has_turn = free => has_turn?,
                         _ = turn.lost() => false,
-                        never = timed_out => match never {},
                     };
                     if !has_turn {
                         // Re-queue within this session.
@@ -321,21 +301,13 @@ impl Semaphore {
         })
     }
 
-    /// Returns whether fewer than `number` permits are free, according to the connected server.
-    async fn lacks_permits(&self, number: usize) -> bool {
-        let path = self.permits().path;
-        let permits = self.settings.requests().stat(&path).err_into();
-        let found = try_join(permits, self.limit()).await;
-        found.is_ok_and(|(permits, (limit, _))| number > limit.saturating_sub(child_count(permits)))
-    }
-
     /// Waits for the turn. Checks the layout and counts the permits in the first round trip.
-    async fn next_turn(&self) -> Result<Turn, Error> {
+    async fn next_turn(&self, deadline: Deadline<'_>) -> Result<Turn, Error> {
         let turns = self.turns();
         let acquire = |create_path| {
             let mut queue = turn_queue(&turns);
             queue.spec.create_path = create_path;
-            queue.acquire()
+            queue.acquire(deadline)
         };
         // Until the layout is checked, a new path could land among the permits of another layout.
         let turn = pin!(acquire(CreatePath::Never));
@@ -393,6 +365,7 @@ impl Semaphore {
         number: usize,
         turn: &Guard,
         mut taken: Option<usize>,
+        deadline: Deadline<'_>,
     ) -> Result<bool, Error> {
         let requests = Requests::new(turn.client());
         loop {
@@ -410,14 +383,18 @@ impl Semaphore {
             if requests.stat(turn.node()).await?.is_none() {
                 return Ok(false);
             }
-            requests.wait(usage.changed()).await?;
+            deadline.wait(usage.changed()).await??;
         }
     }
 
     /// Returns whether `number` permits are free. For the holder of the turn this needs no sync: it
     /// has seen the release of every earlier turn, and so the permits taken in them. `taken` is a
     /// count that was already made in this turn.
-    async fn has_room(&self, number: usize, taken: Option<usize>) -> Result<bool, Error> {
+    pub(super) async fn has_room(
+        &self,
+        number: usize,
+        taken: Option<usize>,
+    ) -> Result<bool, Error> {
         // In this order, both hold when the limit is read: only the turn's holder adds permits.
         let connection = self.settings.client.watch_state();
         let count = async {
@@ -435,7 +412,7 @@ impl Semaphore {
     }
 
     /// Creates permits while holding the turn; `None` if the turn is lost.
-    async fn create(
+    pub(super) async fn create(
         &self,
         number: usize,
         turn: &Guard,
@@ -461,24 +438,6 @@ impl Semaphore {
             }
         }
         Ok(Some(guards))
-    }
-
-    /// Waits until no permit is free, or none was taken or released for [`TRY_ACQUIRE_TIMEOUT`]
-    /// after the request for the `turn` has found another waiter ahead.
-    async fn until_exhausted(&self, turn: &Progress) -> Result<(), Error> {
-        let mut unchanged = None;
-        loop {
-            let usage = self.usage().await?;
-            let taken = usage.taken;
-            if taken >= usage.limit || unchanged == Some(taken) {
-                return Ok(());
-            }
-            unchanged = tokio::select! {
-                biased;
-                changed = usage.changed() => changed.map(|()| None)?,
-                () = turn.until_blocked().then(|()| sleep(TRY_ACQUIRE_TIMEOUT)) => Some(taken),
-            };
-        }
     }
 
     /// Reads and watches the usage. Syncs with the leader before reading.
@@ -515,7 +474,7 @@ impl Semaphore {
     }
 
     /// Returns how many permits there are, and a watch for changes.
-    async fn limit(&self) -> Result<(usize, Option<OneshotWatch>), Error> {
+    pub(super) async fn limit(&self) -> Result<(usize, Option<OneshotWatch>), Error> {
         let path = match &self.limit {
             Limit::Fixed(limit) => return Ok((*limit, None)),
             Limit::At(path) => path,
@@ -535,7 +494,7 @@ impl Semaphore {
     }
 
     /// Checks that `number` permits can be acquired at all.
-    async fn check_request(&self, number: usize) -> Result<(), Error> {
+    pub(super) async fn check_request(&self, number: usize) -> Result<(), Error> {
         match self.limit {
             Limit::Fixed(limit) => self.check_size(number, limit),
             Limit::At(_) if number <= 1 => Ok(()),
@@ -556,11 +515,6 @@ impl Semaphore {
         let path = self.settings.path.clone();
         Error::TooMany { path, asked, limit }
     }
-}
-
-/// Returns the number of children of a znode that may not exist.
-fn child_count(stat: Option<Stat>) -> usize {
-    stat.map_or(0, |stat| usize::try_from(stat.num_children).unwrap_or(0))
 }
 
 /// How many permits there are, and how many are taken.

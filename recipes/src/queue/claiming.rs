@@ -26,7 +26,7 @@ use crate::internal::reads::watched_read::MAX_READS_IN_FLIGHT;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::{now, unique};
-use crate::internal::runtime::timeout::finishing;
+use crate::internal::runtime::progress::finishing;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::Protected;

@@ -20,7 +20,7 @@ use crate::exactly_once::ExactlyOnce;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::timeout::within_or_try;
+use crate::internal::runtime::timeout::Timeout;
 use crate::internal::settings::Settings;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::layout::Layout;
@@ -118,10 +118,11 @@ impl<T: Payload> Items<T> {
     ///
     /// [`Error::TimedOut`] if `time` elapses; otherwise the same as [`take`](Self::take).
     pub async fn take_timeout(&self, time: Duration) -> Result<Item<T>, Error> {
-        within_or_try(self.client(), self.path(), time, self.take(), || {
-            self.try_take()
-        })
-        .await
+        let timeout = Timeout::start(self.client(), self.path(), time);
+        if time.is_zero() {
+            return timeout.try_once(|| self.try_take()).await;
+        }
+        timeout.run(self.take()).await
     }
 
     /// Claims the first available, decodable item, or returns `None` if there is none. Syncs with

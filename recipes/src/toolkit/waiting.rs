@@ -8,7 +8,7 @@ use quorate_client::{EventKind, Stat};
 use crate::error::Error;
 use crate::internal::requests::{IN_ANY_SESSION, Requests, optional};
 use crate::internal::runtime::background::in_any_session;
-use crate::internal::runtime::timeout::within;
+use crate::internal::runtime::timeout::Timeout;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::in_doubt::InDoubt;
 
@@ -109,8 +109,9 @@ impl Requests<'_> {
     ///
     /// An attempt that is still running after both `time` and one second is cancelled, even during
     /// a write or the work of [`Lock::run`](crate::Lock::run). To limit only the wait for a lock,
-    /// put the acquisition in `attempt`, and [run](crate::Guard::run) the work on its guard.
-    /// An acquisition leaves its queue when the time is up, and has up to one more second for that.
+    /// call [`acquire_timeout`](crate::Lock::acquire_timeout), and [run](crate::Guard::run) the work
+    /// on its guard. That also keeps an overloaded lock in use, whereas this timeout cancels even a
+    /// waiter that is about to get its grant.
     ///
     /// # Examples
     ///
@@ -121,14 +122,13 @@ impl Requests<'_> {
     /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// use std::time::Duration;
     ///
+    /// use quorate_recipes::Error;
     /// use quorate_recipes::toolkit::Requests;
-    /// use quorate_recipes::{Error, Semaphore};
     ///
-    /// let permits = Semaphore::new(&client, "/permits", 2);
-    /// let _one = permits.acquire().await?;
-    /// let time = Duration::from_millis(10);
-    /// let both = Requests::new(&client).timeout("/permits", time, permits.acquire_many(2)).await;
-    /// assert!(matches!(both, Err(Error::TimedOut { .. })));
+    /// let requests = Requests::new(&client);
+    /// let created = requests.wait_until("/decision", |znode| znode.map(drop));
+    /// let outcome = requests.timeout("/decision", Duration::from_millis(10), created).await;
+    /// assert!(matches!(outcome, Err(Error::TimedOut { .. })));
     /// # Ok(()) }
     /// ```
     ///
@@ -142,6 +142,6 @@ impl Requests<'_> {
         time: Duration,
         attempt: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        within(self.client, path, time, attempt).await
+        Timeout::start(self.client, path, time).run(attempt).await
     }
 }

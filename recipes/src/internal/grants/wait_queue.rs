@@ -26,7 +26,8 @@ use crate::internal::runtime::Boxed;
 use crate::internal::runtime::background::{detaching, in_any_session};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env::unique;
-use crate::internal::runtime::timeout::{Timeouts, overtime};
+use crate::internal::runtime::progress::has_timeout;
+use crate::internal::runtime::timeout::Deadline;
 use crate::internal::session::require_writable;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::NodeSpec;
@@ -40,39 +41,44 @@ pub(crate) struct WaitQueue<'a> {
 }
 
 impl<'a> WaitQueue<'a> {
-    /// Waits until all earlier contenders are gone, and returns a guard.
-    pub(crate) async fn acquire(self) -> Result<Guard, Error> {
-        self.acquire_notifying(|| {}).await
+    /// Waits until all earlier contenders are gone, and returns a guard. Times out if one of them
+    /// remains at the `deadline`.
+    pub(crate) async fn acquire(self, deadline: Deadline<'_>) -> Result<Guard, Error> {
+        self.acquire_notifying(deadline, || {}).await
     }
 
     /// Like [`acquire`](WaitQueue::acquire), but calls `entered` each time it joins the queue.
     pub(crate) async fn acquire_notifying(
         self,
+        deadline: Deadline<'_>,
         entered: impl FnMut() + Send,
     ) -> Result<Guard, Error> {
-        let _overtime = overtime();
         let entered = Mutex::new(entered);
         let enter = || (*entered.lock())();
         let started = Instant::now();
-        let guard = in_any_session(self.spec.client, || self.acquire_in_session(&enter)).await?;
+        let attempt = || self.acquire_in_session(deadline, &enter);
+        let guard = in_any_session(self.spec.client, attempt).await?;
         granted_after(self.role, started);
         Ok(guard)
     }
 
-    fn acquire_in_session(self, entered: &'a (dyn Fn() + Sync)) -> Boxed<'a, Result<Guard, Error>> {
+    fn acquire_in_session(
+        self,
+        deadline: Deadline<'a>,
+        entered: &'a (dyn Fn() + Sync),
+    ) -> Boxed<'a, Result<Guard, Error>> {
         Box::pin(async move {
             let client = self.spec.client.this_session();
             let queue = self.with_client(&client);
-            // A future that outlives its timeout was only borrowed. It must not withdraw for each
-            // later one, or it could starve.
-            let timeouts = Timeouts::current();
             let stays = |_: &Position| {
                 entered();
                 true
             };
             let mut backoff = Backoff::default();
             loop {
-                if let Some(guard) = queue.contend(1, stays, &timeouts).await? {
+                // Parking saves the requests of waiters that will only time out.
+                let parking = has_timeout().then(|| Parking::new(&client, self.spec.path));
+                if let Some(guard) = queue.contend(1, stays, parking, deadline).await? {
                     return Ok(guard);
                 }
                 backoff.wait().await;
@@ -92,7 +98,7 @@ impl<'a> WaitQueue<'a> {
             let mut backoff = Backoff::default();
             while queue.is_free().await? {
                 let stays = |position: &Position| *position == Position::First;
-                if let Some(guard) = queue.contend(1, stays, &Timeouts::default()).await? {
+                if let Some(guard) = queue.contend(1, stays, None, Deadline::NEVER).await? {
                     granted_after(self.role, started);
                     return Ok(Some(guard));
                 }
@@ -116,7 +122,7 @@ impl<'a> WaitQueue<'a> {
                     is_too_far = matches!(position, Position::Behind(it) if it.count >= limit);
                     !is_too_far
                 };
-                let guard = self.contend(limit, stays, &Timeouts::default()).await?;
+                let guard = self.contend(limit, stays, None, Deadline::NEVER).await?;
                 if guard.is_some() || is_too_far {
                     return Ok(guard);
                 }
@@ -137,12 +143,6 @@ impl<'a> WaitQueue<'a> {
         Parking::new(self.spec.client, self.spec.path).is_crowded()
     }
 
-    /// Returns whether the connected server lists a contender that a new one would wait for.
-    pub(crate) async fn seems_taken(self) -> bool {
-        let listing = shared_listing(self.spec.client, self.spec.path, None, 1).await;
-        listing.is_ok_and(|listing| self.view(&listing).is_ok_and(|view| !view.is_free()))
-    }
-
     /// Joins the queue once, and waits for the grant if it `stays` at its initial position. Returns
     /// `None` if the waiter has left or lost its place. That position counts the contenders ahead
     /// at least up to `counted`.
@@ -150,17 +150,18 @@ impl<'a> WaitQueue<'a> {
         self,
         counted: usize,
         stays: impl FnOnce(&Position) -> bool,
-        timeouts: &Timeouts,
+        parking: Option<Parking>,
+        deadline: Deadline<'_>,
     ) -> Result<Option<Guard>, Error> {
         let client = self.spec.client;
         let prefix = self.spec.naming.prefix(unique(client));
-        let parking =
-            (!timeouts.is_empty()).then(|| Arc::new(Parking::new(client, self.spec.path)));
+        let parking = parking.map(Arc::new);
         let eviction = Arc::new(Eviction::new(self.spec, &prefix, parking.as_ref()));
         let acquired = async {
             let cleanups = after_cleanups(client, self.spec.path);
+            let parking = parking.as_deref();
             let (waiter, position) =
-                Waiter::enter(self.spec, self.role, prefix, counted, parking.as_deref()).await?;
+                Waiter::enter(self.spec, self.role, prefix, counted, parking, deadline).await?;
             if !stays(&position) {
                 return Ok(None);
             }
@@ -169,7 +170,7 @@ impl<'a> WaitQueue<'a> {
             if position != Position::First {
                 cleanups.await;
             }
-            let granted = waiter.wait(position, timeouts).await?;
+            let granted = waiter.wait(position, deadline).await?;
             Ok(granted.filter(|_| eviction.claim()))
         };
         let acquired = pin!(acquired);

@@ -1,8 +1,6 @@
 //! One contender of a wait queue, from the creation of its znode to its grant or withdrawal (spec:
 //! recipes, section 3.1).
 
-use std::pin::pin;
-
 use futures::future::OptionFuture;
 use quorate_client::__private::Listing;
 use quorate_client::{SessionHold, State};
@@ -23,7 +21,8 @@ use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::timeout::{Overdue, Timeouts, blocked};
+use crate::internal::runtime::progress::report_blocked;
+use crate::internal::runtime::timeout::Deadline;
 use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::Sequence;
 
@@ -36,7 +35,6 @@ pub(super) struct Waiter<'a> {
     /// The zxid that created the znode.
     czxid: i64,
     sequence: Sequence,
-    parking: Option<&'a Parking>,
     /// The state of the connection, marked as seen before the latest listing.
     connection: watch::Receiver<State>,
     /// Keeps the session confirmed, so that the grant does not have to wait for that.
@@ -69,13 +67,14 @@ pub(super) struct Blockers {
 impl<'a> Waiter<'a> {
     /// Joins the back of the queue with a znode whose name starts with `prefix`, and determines its
     /// position, in which the contenders ahead are counted at least up to `counted`. In a crowd, a
-    /// waiter with `parking` first waits until it is near the front.
+    /// waiter with `parking` first waits until it is near the front, or times out at the `deadline`.
     pub(super) async fn enter(
         spec: NodeSpec<'a>,
         role: Role,
         prefix: String,
         counted: usize,
-        parking: Option<&'a Parking>,
+        parking: Option<&Parking>,
+        deadline: Deadline<'_>,
     ) -> Result<(Self, Position), Error> {
         // The guard needs a confirmed session; starting now overlaps that latency.
         let session = spec.client.hold_session();
@@ -94,15 +93,14 @@ impl<'a> Waiter<'a> {
             sequence: sequence_of(&node, spec)?,
             node,
             czxid,
-            parking,
             connection,
             _session: session,
         };
         if let Some(parking) = parking.filter(|_| !waiter.sequence.is_ambiguous()) {
             let near_front = parking.join(czxid, role != Role::Reader);
             if parks {
-                let parked = parking.park(spec.client, near_front);
-                Requests::new(spec.client).wait(parked).await;
+                // A parked waiter cannot be first, so it needs no conditional withdrawal.
+                deadline.wait(parking.park(spec.client, near_front)).await?;
             }
         }
         let listed = match listing {
@@ -181,27 +179,32 @@ impl<'a> Waiter<'a> {
 
     /// Waits until no conflicting predecessor remains, and converts the waiter into a guard; `None`
     /// if it has lost its place. Watches one contender at a time, so a release wakes one waiter.
+    /// At the `deadline`, it times out unless it proves to be first.
     pub(super) async fn wait(
         mut self,
         mut position: Position,
-        timeouts: &Timeouts,
+        deadline: Deadline<'_>,
     ) -> Result<Option<Guard>, Error> {
         let mut own = None;
         let has_waited = position != Position::First;
-        let mut overdue = pin!(timeouts.elapsed());
         loop {
             let blockers = match position {
                 Position::First => break,
                 Position::Behind(blockers) => blockers,
                 Position::Misplaced => {
-                    drop(blocked());
+                    report_blocked();
                     return Ok(None);
                 }
                 Position::Vanished => return Ok(None),
             };
             position = tokio::select! {
                 biased;
-                overdue = &mut overdue => return Box::pin(self.time_out(overdue, blockers)).await,
+                timeout = deadline.passed() => {
+                    // Overtime requires this report, and `advance` may not have got that far.
+                    report_blocked();
+                    let guard = Box::pin(self.withdraw_unless_first(blockers)).await;
+                    return guard.map(Some).ok_or_else(|| timeout.error());
+                }
                 position = self.advance(&blockers.nearest, &mut own) => position?,
             };
         }
@@ -233,22 +236,6 @@ impl<'a> Waiter<'a> {
             return Ok(Position::First);
         }
         self.refresh().await
-    }
-
-    /// Lets the call time out, unless the waiter proves to be first.
-    async fn time_out(self, overdue: Overdue, blockers: Blockers) -> Result<Option<Guard>, Error> {
-        // The overtime is for waiters that have been blocked, however briefly.
-        drop(blocked());
-        let parking = self.parking;
-        let guard = self.withdraw_unless_first(blockers).await;
-        if guard.is_none() {
-            // If the timeout has only borrowed this future, it is not dropped.
-            if let Some(parking) = parking {
-                parking.leave();
-            }
-            overdue.give_up().await;
-        }
-        Ok(guard)
     }
 
     /// Leaves the queue, or returns a guard if no conflicting contender is ahead. After any error,

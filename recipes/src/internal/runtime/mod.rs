@@ -5,6 +5,7 @@ pub(crate) mod backoff;
 pub(crate) mod batches;
 pub(crate) mod env;
 pub(crate) mod future_set;
+pub(crate) mod progress;
 pub(crate) mod timeout;
 
 /// A large future. The body of an `async fn` is compiled again in each crate that awaits it, but

@@ -10,7 +10,7 @@ use quorate_client::{Client, path};
 use tokio::sync::{oneshot, watch};
 
 use crate::internal::paths::server_path;
-use crate::internal::runtime::timeout::blocked;
+use crate::internal::runtime::progress::report_blocked;
 
 /// Waits for the cleanups of `path` and its children that the client has begun so far, except for
 /// those that a server has rejected: a rejection can last until an operator intervenes.
@@ -24,7 +24,7 @@ pub(crate) async fn after_all_cleanups(client: &Client, path: &str) {
     // A cleanup that fails may begin another, so the set is read again after each.
     while let Some(mut cleanup) = earlier(client, path).next() {
         if cleanup.wait_for(|is_rejected| *is_rejected).await.is_ok() {
-            let _blocked = blocked();
+            report_blocked();
             while cleanup.changed().await.is_ok() {}
         }
     }

@@ -36,6 +36,43 @@ fn ten_concurrent_attempts_get_ten_free_permits() {
 }
 
 #[test]
+fn concurrent_attempts_get_free_permits_however_slow_the_grants_are() {
+    for fsync in [300, 1_500] {
+        simulate(async move |host| {
+            let handles = handles(host, PERMITS).await?;
+            let _first = handles[0].acquire().await?;
+            configure(host, |profile| profile.latency.fsync = fsync);
+            let guards = try_join_all(handles[1..].iter().map(Semaphore::try_acquire)).await?;
+            assert!(guards.iter().all(Option::is_some), "{fsync} ms per fsync");
+            Ok(())
+        })
+        .unwrap();
+    }
+}
+
+#[test]
+fn attempt_does_not_wait_for_a_release_behind_a_blocked_waiter() {
+    // The first request leaves either no permit, or too few for the second.
+    for taken in [PERMITS, 1] {
+        simulate(async move |host| {
+            let semaphore = handles(host, 1).await?.remove(0);
+            semaphore.acquire().await?.release().await?;
+            let attempt = async {
+                let start = Instant::now();
+                assert!(semaphore.try_acquire().await?.is_none());
+                Result::Ok(start.elapsed())
+            };
+            let first = semaphore.acquire_many(taken);
+            let second = semaphore.acquire_many_timeout(PERMITS, 5 * SLOWEST);
+            let (first, _, took) = tokio::join!(biased; first, second, attempt);
+            assert!(took? < Duration::from_millis(2_500));
+            first.map(drop)
+        })
+        .unwrap();
+    }
+}
+
+#[test]
 fn attempts_beyond_the_capacity_are_rejected_promptly() {
     const SECONDS: usize = 5;
     // The capacity is about 16 grants per second.

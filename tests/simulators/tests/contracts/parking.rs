@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::{LocalBoxFuture, join, select_all};
-use quorate_recipes::toolkit::Requests;
+use futures::future::{LocalBoxFuture, join, join_all, select_all};
 use quorate_recipes::{Error, Guard, Lock};
 use quorate_server::tree::Tree;
 use quorate_testkit::assert_matches;
 use tokio::time::{Instant, timeout};
 
-use super::{PATH, Result, Server, advance, connect, simulate};
+use super::{PATH, Result, Server, advance, configure, connect, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -62,12 +61,28 @@ fn waiters_that_have_timed_out_keep_no_other_parked() {
         let client = connect(host, Server::Follower).await?;
         let lock = Lock::new(&client, PATH);
         let holder = lock.acquire().await?;
-        let mut waiters = Vec::from_iter((0..CROWD).map(|_| lock.acquire().boxed()));
-        let first = select_all(&mut waiters).map(|(outcome, ..)| outcome);
-        let outcome = Requests::new(&client).timeout(PATH, SECOND, first).await;
-        assert_matches!(outcome, Err(Error::TimedOut { .. }));
+        let mut waiters = Vec::from_iter((0..CROWD).map(|_| lock.acquire_timeout(SECOND).boxed()));
+        for outcome in join_all(&mut waiters).await {
+            assert_matches!(outcome, Err(Error::TimedOut { .. }));
+        }
         holder.release().await?;
         lock.acquire_timeout(2 * SECOND).await.map(drop)
+    })
+    .unwrap();
+}
+
+#[test]
+fn parked_waiter_times_out_without_overtime() {
+    simulate(async |host| {
+        let lock = Lock::new(&connect(host, Server::Follower).await?, PATH);
+        let _holder = lock.acquire().await?;
+        let _waiters = queue_up(&lock, CROWD).await;
+        configure(host, |profile| profile.latency.client = 10);
+        let start = Instant::now();
+        let outcome = lock.acquire_timeout(SECOND).await;
+        assert_matches!(outcome, Err(Error::TimedOut { .. }));
+        assert_eq!(start.elapsed(), SECOND);
+        Ok(())
     })
     .unwrap();
 }

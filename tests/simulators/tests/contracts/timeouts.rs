@@ -31,12 +31,14 @@ const LATENCY: Latency = Latency {
 };
 /// The milliseconds of one write. All other times here are milliseconds too.
 const COMMIT: u64 = 2 * LATENCY.client + 2 * LATENCY.peer + LATENCY.fsync;
+/// The overtime of a waiter that becomes first, and then finds its permit or next lock taken.
+const FEW_COMMITS: u64 = 5 * COMMIT;
 const SECOND: u64 = 1_000;
 /// The times between the calls of neighbours in the queue.
 const GAPS: [u64; 4] = [0, 1, COMMIT / 2, 2 * COMMIT];
 
 #[test]
-fn timeouts_behind_a_holder_are_at_most_one_commit_late() {
+fn timeouts_behind_a_holder_are_one_commit_late_or_a_few_for_a_permit() {
     for gap in GAPS {
         for_each_case(async move |case| {
             case.assert_neighbours_are_punctual(gap, COMMIT).await;
@@ -46,7 +48,7 @@ fn timeouts_behind_a_holder_are_at_most_one_commit_late() {
 }
 
 #[test]
-fn timeouts_behind_the_next_holder_are_at_most_two_commits_late() {
+fn timeouts_behind_the_next_holder_are_two_commits_late_or_a_few_for_a_permit() {
     for gap in GAPS {
         for_each_case(async move |case| {
             let grant = case.grant.take();
@@ -67,14 +69,14 @@ fn timeouts_behind_the_next_holder_are_at_most_two_commits_late() {
 }
 
 #[test]
-fn multi_lock_timeouts_behind_a_holder_of_the_last_lock_are_at_most_one_commit_late() {
+fn multi_lock_timeouts_behind_a_holder_of_the_last_lock_are_a_few_commits_late() {
     let rows = GAPS.map(|gap| {
         let outcome = simulate(async move |host| {
             let mut case = Case::new(host, Resource::MultiLock, 500).await?;
             case.grant = None;
             let last = Lock::new(&case.holder, case.resource.parents()[1]);
             let _guard = last.acquire().await?;
-            case.assert_neighbours_are_punctual(gap, COMMIT).await;
+            case.assert_neighbours_are_punctual(gap, FEW_COMMITS).await;
             Ok(())
         });
         (gap, outcome)
@@ -261,7 +263,12 @@ impl Case {
     }
 
     /// Makes five calls that are `gap` apart, each of which must time out at most `limit` late.
+    /// A semaphore always has [`FEW_COMMITS`].
     async fn assert_neighbours_are_punctual(&self, gap: u64, limit: u64) {
+        let limit = match self.resource {
+            Resource::Semaphore(_) => FEW_COMMITS,
+            _ => limit,
+        };
         let neighbours = (0..5).map(async |number| {
             advance(number * gap).await;
             self.time_out().await

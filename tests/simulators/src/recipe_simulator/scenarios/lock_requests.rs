@@ -106,10 +106,11 @@ impl Kind {
             Kind::ReadWrite => {
                 request!(wait, shared, write, try_write, write_timeout).map(Held::Writing)
             }
-            Kind::Semaphore if matches!(wait, Wait::For(_)) || fastrand::bool() => {
-                request!(wait, semaphore).map(Held::One)
-            }
-            Kind::Semaphore => Some(Held::Several(semaphore.acquire_many(PERMITS).await?)),
+            Kind::Semaphore if fastrand::bool() => request!(wait, semaphore).map(Held::One),
+            Kind::Semaphore => Some(Held::Several(match wait {
+                Wait::For(time) => semaphore.acquire_many_timeout(PERMITS, time).await?,
+                Wait::Forever | Wait::Never => semaphore.acquire_many(PERMITS).await?,
+            })),
             Kind::Election => Some(Held::Leading(match wait {
                 Wait::For(time) => election.campaign_timeout(time).await?,
                 Wait::Forever | Wait::Never => election.campaign().await?,
