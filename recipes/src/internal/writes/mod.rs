@@ -7,3 +7,4 @@ pub(crate) mod in_doubt;
 pub(crate) mod path_creation;
 pub(crate) mod protect;
 pub(crate) mod stored;
+pub(crate) mod update_turn;

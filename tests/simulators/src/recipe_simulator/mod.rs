@@ -5,6 +5,7 @@
 
 pub mod demand_sweep;
 mod longer_timeouts;
+pub mod meter;
 mod recovery;
 mod replay_bug;
 pub mod scenarios;

@@ -5,13 +5,14 @@ mod abandoned_calls;
 mod cache_lag;
 mod current_state;
 mod load_shedding;
-mod meter;
+mod overtime;
 mod parking;
 mod permissions;
 mod round_trips;
 mod slow_servers;
 mod suspension;
 mod timeouts;
+mod updates;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use quorate_recipes::{Client, CreateMode, Error};
 use quorate_simulation::Checked;
 use quorate_simulation::executor::lock;
 use quorate_simulation::world::Host;
+use quorate_simulators::recipe_simulator::meter;
 use quorate_simulators::recipe_simulator::script::{configure, run_script};
 use tokio::time::sleep;
 

@@ -16,7 +16,7 @@ use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, SimWorld, broken};
 use tokio::time::timeout;
 
-use super::calls::{Period, maybe_cancel};
+use super::calls::{Period, cancel, maybe_cancel};
 use super::{
     Bypass, Fail, Main, Recipe, Round, Scenario, Through, check_open, participants, parts, rounds,
     written,
@@ -306,8 +306,23 @@ impl Scenario for Values {
 }
 
 impl Values {
-    /// Appends a mark.
+    /// Appends up to three marks concurrently, sometimes while an earlier call is not polled.
     async fn change(&self, host: &Host, client: &Client) -> Round {
+        let mut unpolled = Box::pin(self.append(host, client));
+        let is_started = fastrand::u32(..4) == 0;
+        if is_started && let Some(round) = cancel(host, "polling", &mut unpolled).await {
+            return round;
+        }
+        let calls = (0..fastrand::u32(1..=3)).map(|_| self.append(host, client));
+        join_all(calls).await.into_iter().collect::<Round>()?;
+        if is_started {
+            unpolled.await?;
+        }
+        Ok(())
+    }
+
+    /// Appends a mark.
+    async fn append(&self, host: &Host, client: &Client) -> Round {
         let config: Config<String> = Config::new(client, PATH);
         self.next.set(self.next.get() + 1);
         let mark = format!("<{}>", self.next.get());
