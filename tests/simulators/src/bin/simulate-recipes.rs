@@ -3,7 +3,7 @@
 //! `--seed S --recipe R` replays one run, and prints the end of its trace if it fails. `--bypasses`
 //! disables each safeguard in turn, and reports how many seeds it took to detect that.
 //! `--sweep-workers` measures the policy of `coordination` instead, and `--sweep-demand` the
-//! recipes under too much demand.
+//! recipes under too much demand, and their cost to the ensemble.
 
 mod seeds;
 
@@ -12,7 +12,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_simulators::recipe_simulator::demand_sweep::{self, Resource};
+use quorate_simulation::Checked;
+use quorate_simulators::recipe_simulator::demand_sweep::{self, BURSTS, Cost, Idle, Resource};
 use quorate_simulators::recipe_simulator::run;
 use quorate_simulators::recipe_simulator::scenarios::{Bypass, RECIPES, Recipe};
 use quorate_simulators::recipe_simulator::worker_sweep::{Cell, measure};
@@ -44,7 +45,8 @@ struct Options {
     /// these words.
     #[arg(long, num_args = 0.., value_name = "WORD")]
     sweep_workers: Option<Vec<String>>,
-    /// Check and print the grants under each kind of demand whose name contains all these words.
+    /// Check and print the grants or the costs under each kind of demand whose name contains all
+    /// these words.
     #[arg(long, num_args = 0.., value_name = "WORD")]
     sweep_demand: Option<Vec<String>>,
     /// Print the trace even if the seed passes.
@@ -191,26 +193,51 @@ fn all_bypasses(options: &Options, recipe: &Recipe) -> io::Result<bool> {
 }
 
 fn sweep_demand(words: &[String], seed: u64) -> io::Result<ExitCode> {
-    writeln!(
-        io::stdout(),
-        "cell\tcapacity per s\tgranted %\tlate ms\tresult"
-    )?;
-    let mut status = ExitCode::SUCCESS;
+    let is_wanted = |name: String| words.iter().all(|word| name.contains(word));
+    let mut results = Vec::new();
     for resource in Resource::ALL {
         let mut cells = demand_sweep::Cell::all(resource);
-        cells.retain(|cell| words.iter().all(|word| cell.to_string().contains(word)));
+        cells.retain(|cell| is_wanted(cell.to_string()));
         if cells.is_empty() {
             continue;
+        }
+        if results.is_empty() {
+            let header = "cell\tcapacity per s\tgranted %\tlate ms\tresult";
+            writeln!(io::stdout(), "{header}")?;
         }
         let capacity = demand_sweep::capacity(resource, seed)
             .map_err(|violation| io::Error::other(format!("{resource:?}: {violation}")))?;
         for cell in cells {
-            if !check_demand(cell, capacity, seed)? {
-                status = ExitCode::FAILURE;
-            }
+            results.push(check_demand(cell, capacity, seed)?);
         }
     }
-    Ok(status)
+    for burst in BURSTS.iter().filter(|it| is_wanted(it.to_string())) {
+        results.push(check_costs(&burst.to_string(), burst.measure(seed))?);
+    }
+    for idle in Idle::all().iter().filter(|it| is_wanted(it.to_string())) {
+        results.push(check_costs(&idle.to_string(), idle.measure(seed))?);
+    }
+    if results.is_empty() {
+        return Err(io::Error::other(format!("no row contains {words:?}")));
+    }
+    Ok(ExitCode::from(u8::from(results.contains(&false))))
+}
+
+/// Prints a row of costs, and returns whether it has passed.
+fn check_costs(name: &str, costs: Checked<Vec<Cost>>) -> io::Result<bool> {
+    let mut out = io::stdout();
+    let costs = match costs {
+        Ok(costs) => costs,
+        Err(violation) => {
+            writeln!(out, "{name}\tFAILED: {violation}")?;
+            return Ok(false);
+        }
+    };
+    let passed = costs.iter().all(Cost::is_acceptable);
+    let result = if passed { "ok" } else { "FAILED: too costly" };
+    let columns = Vec::from_iter(costs.iter().map(Cost::to_string));
+    writeln!(out, "{name}\t{}\t{result}", columns.join("\t"))?;
+    Ok(passed)
 }
 
 /// Runs a cell, prints its row, and returns whether it has passed.

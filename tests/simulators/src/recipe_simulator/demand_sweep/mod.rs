@@ -1,8 +1,15 @@
 //! Measures the recipes that have a wait queue under demand below and far above their capacity.
 //! Each combination is a [`Cell`], and one simulated run.
+//!
+//! Also measures the demand that every recipe puts on the ensemble: in a [`Burst`] of calls, and
+//! while [`Idle`] during a fault.
 
+mod burst;
 mod cell;
+mod cost;
+mod idle;
 mod model;
+mod participant;
 mod resource;
 mod service;
 
@@ -16,7 +23,10 @@ use quorate_simulation::executor::lock;
 use tokio::time::{Instant, sleep};
 
 use super::script::run_script;
+pub use burst::{BURSTS, Burst, HERD};
 pub use cell::{Callers, Cell};
+pub use cost::Cost;
+pub use idle::Idle;
 pub use resource::{Grant, Resource};
 use service::Service;
 
