@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{try_join, try_join3};
 use futures::{FutureExt, TryFutureExt};
 use quorate_client::Stat;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::semaphore::Semaphore;
 use super::turn::turn_queue;
@@ -19,7 +19,7 @@ use crate::internal::runtime::progress::Progress;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::path_creation::CreatePath;
 
-/// How often an attempt checks the permits while it waits for its turn.
+/// The longest time between two checks of the permits, while an attempt waits for its turn.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Semaphore {
@@ -96,17 +96,24 @@ impl Semaphore {
     async fn until_exhausted_or_stalled(&self, number: usize) -> Result<(), Error> {
         let requests = self.settings.requests();
         let mut current = self.supply().await?;
+        let mut stalled_at = Instant::now() + CHECK_INTERVAL;
+        // The earlier contenders often take the last permits within a few commits.
+        let mut pause = CHECK_INTERVAL / 8;
         while number <= current.free {
+            sleep_until(stalled_at.min(Instant::now() + pause)).await;
+            pause = CHECK_INTERVAL.min(pause * 3);
             let previous = current;
-            sleep(CHECK_INTERVAL).await;
             current = self.supply().await?;
-            if current == previous {
+            if current == previous && Instant::now() >= stalled_at {
                 // The server may lag, or a grant may be waiting for a slow disk.
                 requests.sync(self.path()).await?;
                 current = self.supply().await?;
+                if current == previous {
+                    break;
+                }
             }
-            if current == previous {
-                break;
+            if current != previous {
+                stalled_at = Instant::now() + CHECK_INTERVAL;
             }
         }
         Ok(())

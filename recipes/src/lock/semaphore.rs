@@ -198,8 +198,8 @@ impl Semaphore {
     /// contenders counts as taking a permit, so excess demand is rejected instead of queued.
     ///
     /// A call can therefore wait for as many grants as there are permits. It checks the permits
-    /// once per second meanwhile, and returns `None` if all are taken, or if none was taken or
-    /// released in that second, as behind a contender that needs more permits than are free.
+    /// at least once per second meanwhile, and returns `None` if all are taken, or if none was
+    /// taken or released for a second, as behind a contender that needs more permits than are free.
     ///
     /// # Examples
     ///

@@ -53,7 +53,7 @@ fn concurrent_attempts_get_free_permits_however_slow_the_grants_are() {
 #[test]
 fn attempt_does_not_wait_for_a_release_behind_a_blocked_waiter() {
     // The first request leaves either no permit, or too few for the second.
-    for taken in [PERMITS, 1] {
+    for (taken, limit) in [(PERMITS, 1_000), (1, 2_500)] {
         simulate(async move |host| {
             let semaphore = handles(host, 1).await?.remove(0);
             semaphore.acquire().await?.release().await?;
@@ -65,7 +65,7 @@ fn attempt_does_not_wait_for_a_release_behind_a_blocked_waiter() {
             let first = semaphore.acquire_many(taken);
             let second = semaphore.acquire_many_timeout(PERMITS, 5 * SLOWEST);
             let (first, _, took) = tokio::join!(biased; first, second, attempt);
-            assert!(took? < Duration::from_millis(2_500));
+            assert!(took? < Duration::from_millis(limit));
             first.map(drop)
         })
         .unwrap();
