@@ -178,11 +178,11 @@ impl<T: Payload> Config<T> {
     /// Updates the value atomically, and returns the resulting value.
     ///
     /// `change` receives the current value, or `None` if the znode does not exist, and returns the
-    /// new value, or `None` to leave it unchanged. It is called again if another write comes
-    /// first. The update is applied exactly once, even across a connection loss.
+    /// new value, or `None` to leave it unchanged. It may be called again if there is another
+    /// writer. The update is applied exactly once, even across a connection loss.
     ///
     /// Concurrent updates of one client take turns in no particular order, also if they use
-    /// different handles. Each needs two round trips and one transaction, unless another client
+    /// different handles. A turn takes two round trips and one transaction, unless another client
     /// interferes. An update that is no longer polled, or whose `change` blocks, loses its turn,
     /// typically within 200 ms.
     ///
