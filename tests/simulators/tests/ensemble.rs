@@ -56,6 +56,17 @@ fn deploys_of_replicas_show_no_violation() {
 }
 
 #[test]
+fn membership_changes_show_no_violation() {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(4) {
+        assert_eq!(
+            operator::run_membership(seed, None, false).violation,
+            None,
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --operator --membership"
+        );
+    }
+}
+
+#[test]
 fn seeds_that_found_bugs_show_no_violation() {
     for (seed, severity, scenario) in [
         (
@@ -104,5 +115,27 @@ fn mutants_are_detected() {
     ] {
         let is_noticed = |seed| run(seed, Severe, Some(mutant), false).violation.is_some();
         assert!((0..200).any(is_noticed), "{mutant:?}");
+    }
+}
+
+#[test]
+fn forgotten_memberships_are_detected() {
+    use operator::MembershipBug::{OnlyAfterChange, OnlyInZooCfg};
+    for (bug, known_seed, kind) in [
+        (OnlyAfterChange, 0, "lowered version"),
+        // Two servers restart before the `reconfig` that adds them to a sole voter.
+        (OnlyAfterChange, 55, "two leaders"),
+        // An old template undoes a `reconfig`.
+        (OnlyInZooCfg, 24, "wrong members"),
+        (OnlyInZooCfg, 549, "lost write"),
+        // Members with current lines have no version to offer to one that missed a `reconfig`.
+        (OnlyInZooCfg, 37, "no leader"),
+    ] {
+        let violation = |seed, bug| operator::run_membership(seed, bug, false).violation;
+        // The search continues if a change of the code has given the known seed another course.
+        let seed = (known_seed..known_seed + 3_000)
+            .find(|seed| violation(*seed, Some(bug)).is_some_and(|it| it.what.starts_with(kind)))
+            .unwrap_or_else(|| panic!("no seed detects {bug:?} as {kind}"));
+        assert_eq!(violation(seed, None), None, "seed {seed} without {bug:?}");
     }
 }

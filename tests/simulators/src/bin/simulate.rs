@@ -10,8 +10,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
+use quorate_simulators::ensemble_simulator::operator::{self, MembershipBug};
 use quorate_simulators::ensemble_simulator::plan::Severity;
-use quorate_simulators::ensemble_simulator::{Counts, Mutant, Outcome, operator, run};
+use quorate_simulators::ensemble_simulator::{Counts, Mutant, Outcome, name_of, run};
 
 use crate::seeds::{Total, progress, show_end};
 
@@ -45,6 +46,12 @@ struct Options {
     /// With `--operator`: deploy embedded replicas with changing lists instead.
     #[arg(long, requires = "operator")]
     deploys: bool,
+    /// With `--operator`: change the members of servers whose `zoo.cfg` comes from a template instead.
+    #[arg(long, requires = "operator", conflicts_with = "deploys")]
+    membership: bool,
+    /// With `--membership`: plant this way of forgetting the members.
+    #[arg(long, requires = "membership")]
+    membership_bug: Option<MembershipBug>,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -95,6 +102,9 @@ fn main() -> io::Result<ExitCode> {
 }
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
+    if options.membership {
+        return operator::run_membership(seed, options.membership_bug, traced);
+    }
     if options.deploys {
         return operator::run_deploys(seed, traced);
     }
@@ -180,20 +190,36 @@ fn replay(options: &Options, seed: u64) -> io::Result<bool> {
         writeln!(out, "no violation")?;
         return Ok(true);
     };
-    let mutant = options
-        .mutant
-        .map(|mutant| format!(" --mutant {}", mutant.name()));
     writeln!(out, "violation of {violation}")?;
     writeln!(
         out,
-        "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}{}{}{}{}{}",
-        mutant.unwrap_or_default(),
-        if options.steady { " --steady" } else { "" },
-        if options.mild { " --mild" } else { "" },
-        if options.operator { " --operator" } else { "" },
-        if options.deploys { " --deploys" } else { "" }
+        "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed}{}",
+        replay_flags(options)
     )?;
     Ok(false)
+}
+
+/// Returns the flags that select the kind of run, each after a space.
+fn replay_flags(options: &Options) -> String {
+    let mut flags = String::new();
+    if let Some(mutant) = options.mutant {
+        flags += &format!(" --mutant {}", mutant.name());
+    }
+    for (is_set, flag) in [
+        (options.steady, " --steady"),
+        (options.mild, " --mild"),
+        (options.operator, " --operator"),
+        (options.deploys, " --deploys"),
+        (options.membership, " --membership"),
+    ] {
+        if is_set {
+            flags += flag;
+        }
+    }
+    if let Some(bug) = options.membership_bug {
+        flags += &format!(" --membership-bug {}", name_of(&bug));
+    }
+    flags
 }
 
 fn all_mutants(options: &Options) -> io::Result<bool> {

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use quorate_proto::Zxid;
 use quorate_server::ServerError;
-use quorate_server::config::DynamicFiles;
+use quorate_server::config::{Config, DynamicFiles, Ensemble};
 use quorate_server::member::{self, Backlog, DiskWork, Host, MemberDisk, Startup};
 use quorate_server::pipeline;
+use quorate_server::storage::disk::Disk;
 use quorate_server::storage::log::LogOptions;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::purge::MIN_RETAINED;
@@ -30,14 +31,16 @@ use super::links::SentTree;
 use super::member_bug::MemberBug;
 use super::network::WireEnd;
 use super::process::Call;
+use super::process_disk::{CrashPoint, ProcessDisk};
 use super::service::{self, HostedService};
+use super::zoo_cfg::{self, ZooCfg};
 
 /// The bytes returned per log read; small, so that several reads are needed.
 const READ: usize = 600;
 /// The directory of a member's snapshots and configurations.
 pub(super) const DATA: &str = "/data/version-2";
-/// The directory of an embedded replica's settings and configurations.
-pub(super) const REPLICA_DIR: &str = "/data";
+/// The `dataDir`, in which an operator's servers and replicas store their memberships.
+pub(super) const DATA_DIR: &str = "/data";
 /// The snapshot bytes serialized between two opportunities to apply transactions.
 pub(super) const TREE_BYTES: usize = 300;
 
@@ -61,8 +64,12 @@ pub struct Member {
     pub index: usize,
     /// Its server id.
     pub id: ServerId,
-    /// Whether it stores only a changed membership.
-    pub has_read_only_config: bool,
+    /// Its configuration file, if it is a server that an operator has set up.
+    pub zoo_cfg: Option<ZooCfg>,
+    /// When such a server crashes.
+    pub crash_point: CrashPoint,
+    /// The memberships that it has finished storing, oldest first.
+    pub adopted: Vec<Membership>,
     /// Whether it belongs to an embedded replica.
     pub is_replica: bool,
     /// Its clock.
@@ -91,7 +98,7 @@ pub struct Member {
     pub rot: Option<Rot>,
     /// The disk operation in progress when its last process died.
     pub interrupted: Option<Change>,
-    /// The membership in its static configuration.
+    /// The membership in its static configuration, as the operator wrote it.
     pub configured: Membership,
 }
 
@@ -235,6 +242,16 @@ pub enum Job {
     Work(DiskWork),
     /// Write a local snapshot.
     Snapshot(Snapshot),
+}
+
+impl Job {
+    /// Returns the committed membership that the job stores.
+    pub(super) fn adopted(&self) -> Option<&Membership> {
+        match self {
+            Job::Work(DiskWork::Activate(config)) if config.version != Zxid(0) => Some(config),
+            _ => None,
+        }
+    }
 }
 
 /// The side effects of a disk job outside the disk.
@@ -391,20 +408,19 @@ pub struct Boot {
 impl Member {
     /// Runs the server's startup path on `disk`.
     pub fn boot(&self, disk: &MemDisk, boot: Boot) -> Result<Found, StorageError> {
-        let (id, disk) = (self.id, FlawedDisk::put(disk, boot.flaw));
+        let id = self.id;
+        let config = self.config(disk, boot.service_tick);
+        let disk = match self.zoo_cfg {
+            Some(file) => self.process_disk(disk, file == ZooCfg::Writable),
+            None => FlawedDisk::put(disk, boot.flaw),
+        };
         let storage = Storage::on(disk.clone(), options(self.blank));
         let (handle, clock) = (Arc::<Handle>::default(), Arc::new(AtomicU64::new(boot.now)));
         let startup = Startup {
-            config: service::config(id, &self.configured, boot.service_tick),
+            files: self.dynamic_files(disk, &config, boot.settings.reconfig),
+            config,
             settings: boot.settings,
             storage: storage.clone(),
-            files: if self.is_replica {
-                DynamicFiles::within(disk, id, Path::new(REPLICA_DIR))
-            } else if self.has_read_only_config {
-                DynamicFiles::behind_lines(disk, id, Path::new(DATA))
-            } else {
-                DynamicFiles::within(disk, id, Path::new(DATA))
-            },
             clock: pipeline::Clock::simulated(Arc::clone(&clock)),
             quorum: Arc::clone(&handle) as _,
             history: None,
@@ -426,6 +442,44 @@ impl Member {
             host: DiskHost::new(storage, started.disk),
             recovered: unchanged.expect("a successful startup shows its state"),
         })
+    }
+
+    /// Returns the settings that a process finds on `disk`.
+    pub(super) fn config(&self, disk: &MemDisk, tick: Duration) -> Config {
+        let mut config = service::config(self.id, &self.configured, tick);
+        if self.zoo_cfg.is_some() {
+            let found = zoo_cfg::read(disk);
+            config.ensemble =
+                Some(Ensemble::new(self.id, found.members).with_version(found.version));
+        }
+        config
+    }
+
+    pub(super) fn process_disk(&self, disk: &MemDisk, is_config_writable: bool) -> Arc<dyn Disk> {
+        Arc::new(ProcessDisk {
+            disk: disk.clone(),
+            is_config_writable,
+            crash_point: self.crash_point.clone(),
+        })
+    }
+
+    pub(super) fn dynamic_files(
+        &self,
+        disk: Arc<dyn Disk>,
+        config: &Config,
+        reconfig_enabled: bool,
+    ) -> DynamicFiles {
+        match self.zoo_cfg {
+            None if self.is_replica => DynamicFiles::within(disk, self.id, Path::new(DATA_DIR)),
+            None => DynamicFiles::within(disk, self.id, Path::new(DATA)),
+            Some(ZooCfg::Absent) => DynamicFiles::behind_lines(disk, self.id, Path::new(DATA_DIR)),
+            Some(ZooCfg::Writable | ZooCfg::ReadOnly) => {
+                let mut config = config.clone();
+                config.file = Some(zoo_cfg::PATH.into());
+                config.reconfig_enabled = reconfig_enabled;
+                member::dynamic_files(disk, &config)
+            }
+        }
     }
 }
 

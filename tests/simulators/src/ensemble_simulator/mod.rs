@@ -27,12 +27,14 @@ pub mod operator;
 pub mod pipeline_bug;
 pub mod plan;
 mod process;
+pub mod process_disk;
 mod reconfig;
 pub mod service;
 mod show;
 mod storing;
 pub mod transcript;
 pub mod world;
+pub mod zoo_cfg;
 
 use clap::ValueEnum;
 use fastrand::Rng;
@@ -97,7 +99,7 @@ fn variants<T: ValueEnum + 'static>() -> impl Iterator<Item = T> {
 }
 
 /// Returns the command-line name of a variant.
-fn name_of(variant: &impl ValueEnum) -> String {
+pub fn name_of(variant: &impl ValueEnum) -> String {
     let value = variant.to_possible_value().expect("none is skipped");
     value.get_name().to_owned()
 }

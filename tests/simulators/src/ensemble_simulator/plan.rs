@@ -65,7 +65,7 @@ pub struct Deployment {
     pub reconfig: bool,
     /// The value of `unanimousBootstrap`.
     pub unanimous_bootstrap: bool,
-    /// Whether `zoo.cfg` is read-only, so that only a changed membership is stored.
+    /// Whether `zoo.cfg` is read-only.
     pub read_only: bool,
 }
 

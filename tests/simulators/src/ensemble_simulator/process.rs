@@ -69,7 +69,12 @@ impl World {
             let sync = member.disk.syncs() + self.rng.u64(1..8);
             member.disk.cut_power_at_sync(sync);
         }
-        let found = match member.boot(&member.disk, boot) {
+        let booted = member.boot(&member.disk, boot);
+        if self.crashes_at_crash_point(at) {
+            return Ok(());
+        }
+        let member = &mut self.members[at];
+        let found = match booted {
             Ok(found) => found,
             Err(_) if stumbles => {
                 member.disk = member.disk.lose_power(self.rng.u64(..));
@@ -543,6 +548,31 @@ impl World {
         Ok(())
     }
 
+    /// Crashes the server or the command on a host if it has reached its crash point.
+    pub(super) fn crashes_at_crash_point(&mut self, at: usize) -> bool {
+        if !self.members[at].crash_point.is_reached() {
+            return false;
+        }
+        self.note(|| format!("! {} reaches its crash point", at + 1));
+        let death = self.draw_death();
+        let member = &mut self.members[at];
+        member.crash_point.clear();
+        if member.is_up() {
+            self.crash(at, death);
+        } else if matches!(death, Death::Power) {
+            member.disk = member.disk.lose_power(self.rng.u64(..));
+        }
+        true
+    }
+
+    pub(super) fn draw_death(&mut self) -> Death {
+        if self.rng.bool() {
+            Death::Power
+        } else {
+            Death::Killed
+        }
+    }
+
     /// Crashes a member.
     pub(super) fn crash(&mut self, at: usize, death: Death) {
         let Some(mut process) = self.members[at].process.take() else {
@@ -569,6 +599,7 @@ impl World {
             Death::Power | Death::AtOutput(_) => disk.lose_power(self.rng.u64(..)),
         };
         member.paused_until = 0;
+        member.crash_point.clear();
         self.lose_connections(at, matches!(death, Death::Killed | Death::Disk));
     }
 

@@ -73,9 +73,13 @@ impl World {
             disk: disk.clone(),
             ..Effects::default()
         };
+        let adopted = job.adopted().cloned();
         let is_tried = is_checked && (!change.is_routine() || self.rng.u8(..) < 2);
         let nth = if is_tried { self.rng.u64(1..10) } else { 0 };
         let (done, midway) = disk.copy_during(nth, || process.host.execute(job, &mut effects));
+        if self.crashes_at_crash_point(at) {
+            return Ok(());
+        }
         if let Some(disk) = midway {
             self.check_recovery(at, &disk, Some(&change))?;
         }
@@ -87,6 +91,7 @@ impl World {
             self.crash(at, Death::Disk);
             return Ok(());
         }
+        self.members[at].adopted.extend(adopted);
         let (who, order) = (Name(at), &effects.order);
         demand!(
             "P14",

@@ -19,6 +19,7 @@ use super::history::History;
 use super::member::Member;
 use super::network::{Lane, Network, WireId};
 use super::plan::{Blow, Change, MILLI, Plan, Point, SECOND, Severity};
+use super::process_disk::CrashPoint;
 use super::reconfig;
 use super::service::{Ask, ConnId, Tell};
 use super::transcript::Transcript;
@@ -136,7 +137,9 @@ impl World {
         let member = |index| Member {
             index,
             id: sid(index % count),
-            has_read_only_config: plan.deployment.is_some_and(|it| it.read_only),
+            zoo_cfg: None,
+            crash_point: CrashPoint::never(),
+            adopted: Vec::new(),
             is_replica: false,
             clock: Clock::new(rng.u64(..1_000_000)),
             disk: Default::default(),

@@ -83,7 +83,7 @@ fn vote_of_a_leader_is_no_report() {
 fn empty_member_of_four_waits_for_one_silent_voter() {
     play(STATIC, |op| {
         op.deploy(THREE);
-        op.regenerate(&[4], &voters(FOUR));
+        op.reset_members(&[4], &voters(FOUR));
         op.boot(&[4]);
         op.stop(&[1, 4]);
         op.write(3);
@@ -125,7 +125,7 @@ fn new_members_vote_during_a_rolling_restart() {
         op.deploy(THREE);
         op.edit_members(&[1, 4, 5], &voters(FIVE));
         op.boot(&[4, 5]);
-        op.regenerate(&[2, 3], &voters(FIVE));
+        op.reset_members(&[2, 3], &voters(FIVE));
         op.start(&[2, 3]);
         op.expect_service(&[2, 3, 4, 5]);
     });
@@ -139,9 +139,9 @@ fn one_outdated_file_does_not_make_a_member_new() {
         op.write(5);
         op.stop(FIVE);
         op.replace_disks(&[4]);
-        op.regenerate(&[1], &voters(THREE));
+        op.reset_members(&[1], &voters(THREE));
         op.boot(&[1, 4]);
-        op.regenerate(&[1], &voters(FIVE));
+        op.reset_members(&[1], &voters(FIVE));
         op.start(&[1, 2]);
         op.expect_no_loss();
     });
@@ -165,7 +165,7 @@ fn member_is_not_new_after_a_later_epoch() {
         op.boot(&[4, 7]);
         for host in [1, 2] {
             op.boot(&[host]);
-            op.regenerate(&[host], &seven);
+            op.reset_members(&[host], &seven);
         }
         op.start(&[1, 2]);
         op.expect_no_loss();
@@ -253,7 +253,7 @@ fn older_versions_do_not_make_a_member_new() {
         op.deploy(THREE);
         let old = stored(op, 1);
         grow(op, &[4, 5], FIVE);
-        op.regenerate(&[1, 2], &old);
+        op.reset_members(&[1, 2], &old);
         op.write(3);
         op.stop(FIVE);
         op.remove_data(4);

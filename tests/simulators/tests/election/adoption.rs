@@ -40,7 +40,7 @@ fn member_joins_regenerated_ones_promptly() {
     play(RECONFIG, |op| {
         deploy_and_shrink(op);
         op.stop(THREE);
-        op.regenerate(&[1, 2], &voters(THREE));
+        op.reset_members(&[1, 2], &voters(THREE));
         op.boot(&[1, 2]);
         op.start(&[3]);
         op.expect_service_within(3 * SECOND, THREE);
@@ -51,7 +51,7 @@ fn member_joins_regenerated_ones_promptly() {
 fn regenerated_members_learn_from_an_added_one() {
     play(RECONFIG, |op| {
         deploy_and_grow(op);
-        op.regenerate(&[1, 2], &voters(THREE));
+        op.reset_members(&[1, 2], &voters(THREE));
         op.write(3);
         op.stop(FIVE);
         op.start(&[1, 4]);
@@ -95,7 +95,7 @@ fn regenerated_member_ignores_removed_ones() {
         op.deploy(FIVE);
         op.stop(&[1, 2]);
         op.reconfigure(5, &voters(&[3, 4, 5]));
-        op.regenerate(&[5], &voters(&[3, 4, 5]));
+        op.reset_members(&[5], &voters(&[3, 4, 5]));
         op.write(4);
         op.stop(FIVE);
         op.start(&[1, 2, 5]);
@@ -109,7 +109,7 @@ fn regenerated_survivor_ignores_lost_members() {
         op.deploy(FIVE);
         op.stop(FIVE);
         op.recover(&[4, 5]);
-        op.regenerate(&[4, 5], &voters(&[4, 5]));
+        op.reset_members(&[4, 5], &voters(&[4, 5]));
         op.boot(&[1, 5]);
         op.start(&[4]);
         op.expect_service(&[4, 5]);
@@ -124,7 +124,7 @@ fn regenerated_member_leads_one_with_an_older_version() {
         grow(op, &[4], FOUR);
         op.reconfigure(3, &voters(THREE));
         op.stop(FOUR);
-        op.regenerate(&[3], &voters(THREE));
+        op.reset_members(&[3], &voters(THREE));
         op.start(&[1, 3]);
         op.expect_service(&[1, 3]);
     });
@@ -137,7 +137,8 @@ fn member_regenerated_for_a_failed_change_joins() {
         op.propose(3, &voters(&[2, 3]));
         op.partition(&[3], &[1, 2]);
         op.pass(100 * MILLI);
-        op.regenerate(&[3], &voters(&[2, 3]));
+        // Lines that equal the proposal would keep the stored version.
+        op.regenerate(&[3], &edited(&[2, 3], "m3:2181", "m3:2182"));
         op.expect_service(&[1, 2]);
         op.heal();
         op.start(&[3]);

@@ -13,7 +13,7 @@ fn found_rival(op: &mut Operator) {
 /// Has servers 1 and 2 of five serve as two of three, with a newer version than that of the five.
 fn regenerate_rival(op: &mut Operator) {
     op.partition(&[1, 2], &[3, 4, 5]);
-    op.regenerate(&[1, 2], &voters(THREE));
+    op.reset_members(&[1, 2], &voters(THREE));
     op.start(&[1, 2]);
     op.write_to_rival(1);
     op.write(3);
@@ -57,7 +57,7 @@ fn members_with_old_files_rejoin_although_they_serve() {
         let old = stored(op, 1);
         grow(op, &[4, 5], FIVE);
         op.partition(&[1, 2], &[3, 4, 5]);
-        op.regenerate(&[1, 2], &old);
+        op.reset_members(&[1, 2], &old);
         op.boot(&[1, 2]);
         op.heal();
         op.expect_service(FIVE);
@@ -180,7 +180,7 @@ fn member_with_old_configuration_files_joins() {
         op.deploy(THREE);
         let old = stored(op, 1);
         grow(op, &[4, 5], FIVE);
-        op.regenerate(&[1], &old);
+        op.reset_members(&[1], &old);
         op.start(&[1]);
         op.expect_service(FIVE);
     });
@@ -203,9 +203,9 @@ fn member_that_missed_the_commit_of_a_change_joins() {
 fn versions_stop_no_member_without_reconfig_enabled() {
     play(STATIC, |op| {
         op.deploy(THREE);
-        op.regenerate(&[1], &edited(THREE, "version=0", "version=100000000"));
+        op.reset_members(&[1], &edited(THREE, "version=0", "version=100000000"));
         op.edit_members(&[2, 3], &edited(FOUR, "version=0", "version=100000001"));
-        op.regenerate(&[4], &voters(FOUR));
+        op.reset_members(&[4], &voters(FOUR));
         op.initialize(4);
         op.boot(&[2, 3, 4]);
         op.start(&[1]);
@@ -223,7 +223,7 @@ fn deposed_leader_with_the_same_members_stops_no_member() {
         op.stall(3, 9 * SECOND);
         op.pass(SECOND);
         op.partition(&[1, 2], &[3]);
-        op.regenerate(&[1, 2], &voters(THREE));
+        op.reset_members(&[1, 2], &voters(THREE));
         op.boot(&[1, 2]);
         op.heal();
         op.expect_no_outage(&[1, 2]);
@@ -238,7 +238,7 @@ fn member_with_files_from_before_an_edit_joins() {
         op.edit_members(THREE, &with_observer());
         op.start(THREE);
         op.expect_service(THREE);
-        op.regenerate(&[1], &old);
+        op.reset_members(&[1], &old);
         op.start(&[1]);
         op.expect_service(THREE);
     });
@@ -248,12 +248,12 @@ fn member_with_files_from_before_an_edit_joins() {
 fn server_that_was_tried_out_alone_joins() {
     play(RECONFIG, |op| {
         deploy_and_grow(op);
-        op.regenerate(&[6], &voters(&[6]));
+        op.reset_members(&[6], &voters(&[6]));
         op.start(&[6]);
         for _ in 0..4 {
             op.write_to_rival(6);
         }
-        op.regenerate(&[6], &voters(&[1, 2, 3, 4, 5, 6]));
+        op.reset_members(&[6], &voters(&[1, 2, 3, 4, 5, 6]));
         op.start(&[6]);
         op.expect_service(&[1, 2, 3, 4, 5, 6]);
     });
@@ -292,7 +292,7 @@ fn member_that_missed_a_change_joins_after_a_restore_in_the_next_epoch() {
 fn member_that_starts_with_only_its_own_line_stops() {
     play(READ_ONLY, |op| {
         op.deploy(THREE);
-        op.regenerate(&[1], &voters(&[1]));
+        op.reset_members(&[1], &voters(&[1]));
         op.write(3);
         op.start(&[1]);
         op.expect_no_outage(&[2, 3]);

@@ -168,7 +168,7 @@ fn id_survives_a_crash_during_synchronization() {
 fn servers_that_were_each_tried_out_alone_form_an_ensemble() {
     play(RECONFIG, |op| {
         for host in [1, 2] {
-            op.regenerate(&[host], &voters(&[host]));
+            op.reset_members(&[host], &voters(&[host]));
             op.start(&[host]);
             op.write_to_rival(host);
             op.stop(&[host]);
@@ -227,7 +227,7 @@ fn volume_with_a_higher_epoch_but_no_later_write_joins_without_an_election() {
             op.recover(&[1]);
         });
         op.copy_disk_from_other_site(1);
-        op.regenerate(&[1], &voters(THREE));
+        op.reset_members(&[1], &voters(THREE));
         op.start(&[1]);
         op.expect_no_outage(&[2, 3]);
         op.expect_service(THREE);

@@ -47,7 +47,7 @@ fn play(deployment: Deployment, scenario: impl Fn(&mut Operator)) {
 
 /// Starts new servers, and adds them with `reconfig`, so that `all` vote.
 fn grow(op: &mut Operator, joining: &[usize], all: &[usize]) {
-    op.regenerate(joining, &voters(all));
+    op.reset_members(joining, &voters(all));
     op.boot(joining);
     op.reconfigure(joining[0], &voters(all));
 }

@@ -104,7 +104,7 @@ fn lost_member_adopts_a_version_that_is_assigned_later() {
         op.deploy(FIVE);
         op.stop(FIVE);
         op.recover(&[4, 5]);
-        op.regenerate(&[4, 5], &voters(&[4, 5]));
+        op.reset_members(&[4, 5], &voters(&[4, 5]));
         op.start(&[1, 4]);
         op.pass(SECOND);
         op.start(&[5]);
@@ -131,7 +131,7 @@ fn lost_member_keeps_following_a_regenerated_survivor() {
         deploy_and_grow(op);
         op.partition(FOUR, &[5]);
         op.recover(&[5]);
-        op.regenerate(&[5], &voters(&[5]));
+        op.reset_members(&[5], &voters(&[5]));
         op.start(&[5]);
         op.write(5);
         op.heal();
@@ -260,7 +260,7 @@ fn new_server_follows_a_recovered_ensemble() {
         op.stop(THREE);
         op.recover(&[2, 3]);
         op.boot(&[2, 3]);
-        op.regenerate(&[4], &voters(&[2, 3, 4]));
+        op.reset_members(&[4], &voters(&[2, 3, 4]));
         op.start(&[4]);
         op.expect_service(&[2, 3, 4]);
     });
@@ -285,7 +285,7 @@ fn recovered_file_copy_stops_no_member() {
     play(RECONFIG, |op| {
         op.deploy(THREE);
         op.recover(&[1]);
-        op.regenerate(&[1], &edited(&[1], "m1", "other"));
+        op.reset_members(&[1], &edited(&[1], "m1", "other"));
         op.start(&[1]);
         op.expect_no_outage(&[2, 3]);
     });

@@ -112,22 +112,24 @@ impl Operator {
     pub(super) fn wrong_data(&self) -> Option<String> {
         (1..=HOSTS)
             .filter(|host| self.is_serving(*host))
-            .find_map(|host| {
-                let tree = self.world.members[self.at(host)]
-                    .process
-                    .as_ref()?
-                    .service
-                    .tree();
-                if let Some(path) = self.missing_from(&tree) {
-                    return Some(format!("lost write: {host} serves without {path}"));
-                }
-                let path = self
-                    .site
-                    .discarded
-                    .iter()
-                    .find(|path| tree.get(path).is_some())?;
-                Some(format!("discarded write: {host} serves {path}"))
-            })
+            .find_map(|host| self.wrong_data_on(host))
+    }
+
+    pub(super) fn wrong_data_on(&self, host: usize) -> Option<String> {
+        let tree = self.world.members[self.at(host)]
+            .process
+            .as_ref()?
+            .service
+            .tree();
+        if let Some(path) = self.missing_from(&tree) {
+            return Some(format!("lost write: {host} serves without {path}"));
+        }
+        let path = self
+            .site
+            .discarded
+            .iter()
+            .find(|path| tree.get(path).is_some())?;
+        Some(format!("discarded write: {host} serves {path}"))
     }
 
     pub(super) fn missing_from(&self, tree: &Tree) -> Option<&String> {

@@ -11,6 +11,7 @@
 mod clients;
 mod deploys;
 mod expectations;
+mod membership;
 mod offline;
 mod plans;
 mod replicas;
@@ -22,11 +23,13 @@ use fastrand::Rng;
 use quorate_server::zab::{Membership, QuorumPeer};
 use quorate_simulation::{Checked, Trace, catch};
 
+pub use self::membership::MembershipBug;
 pub use self::offline::Backup;
 use self::sites::Site;
 use super::checker::sid;
 use super::plan::{Death, Deployment, Plan, Ports, SECOND, Severity};
 use super::world::World;
+use super::zoo_cfg::{self, ZooCfg};
 use super::{Micros, Outcome, reconfig};
 
 /// The number of hosts per site.
@@ -54,6 +57,18 @@ pub fn run_deploys(seed: u64, traced: bool) -> Outcome {
     play(seed, deployment, traced, deploys::follow_random_deploys)
 }
 
+/// Runs a seed's random changes of the members, on hosts whose `zoo.cfg` comes from a template.
+pub fn run_membership(seed: u64, bug: Option<MembershipBug>, traced: bool) -> Outcome {
+    let deployment = Deployment {
+        reconfig: true,
+        unanimous_bootstrap: seed.is_multiple_of(4),
+        read_only: false,
+    };
+    play(seed, deployment, traced, |operator| {
+        membership::follow_random_changes(operator, bug);
+    })
+}
+
 /// Runs a scenario on empty hosts. The seed determines the timing of networks and disks.
 pub fn play(
     seed: u64,
@@ -79,6 +94,15 @@ pub fn play(
         other_site: Site::starting_at(HOSTS),
         cuts: Vec::new(),
     };
+    let file = if deployment.read_only {
+        ZooCfg::ReadOnly
+    } else {
+        ZooCfg::Writable
+    };
+    for member in &mut operator.world.members {
+        member.zoo_cfg = Some(file);
+        zoo_cfg::write(&member.disk, &member.configured);
+    }
     let checked = catch(|| {
         scenario(&mut operator);
         Ok(())

@@ -1,7 +1,7 @@
 //! Commands and edits on a host's files. Each first stops the host's server.
 //!
-//! The commands call the storage code that the program calls. Their arguments, their checks for
-//! running servers and the rewriting of `zoo.cfg` are left to the tests with real processes.
+//! The commands call the storage code that the program calls. Their arguments and their checks for
+//! running servers are left to the tests with real processes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,19 +9,31 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::Zxid;
-use quorate_server::config::DynamicFiles;
+use quorate_server::member::stored_membership;
 use quorate_server::storage::disk::{Disk as _, LatchedDisk};
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::{INITIALIZE, REPLACED_DIR, Storage, backup, epoch, snapshot};
+use quorate_server::storage::{
+    INITIALIZE, REPLACED_DIR, Storage, StorageError, backup, epoch, snapshot,
+};
 use quorate_server::tree::{Loader, Tree};
 use quorate_server::zab::Membership;
 
 use super::{Operator, voters};
-use crate::ensemble_simulator::checker::sid;
-use crate::ensemble_simulator::member::{DATA, Member, options};
+use crate::ensemble_simulator::member::{DATA, DATA_DIR, Member, options};
+use crate::ensemble_simulator::plan::USUAL_TICK;
+use crate::ensemble_simulator::zoo_cfg::{self, ZooCfg};
 
 /// The wall clock of every `restore`.
 const SINCE_1970: Duration = Duration::from_secs(500_000 * 3600);
+
+/// The user who runs a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum User {
+    /// The server's own user.
+    Server,
+    /// Root, who can also rewrite a `zoo.cfg` that is read-only for the server.
+    Root,
+}
 
 /// The result of `quorate-server backup`.
 #[derive(Debug)]
@@ -68,26 +80,49 @@ impl Operator {
     /// Runs `recover` on some of the survivors.
     pub fn recover_only(&mut self, hosts: &[usize], survivors: &[usize]) {
         self.stop(hosts);
-        self.world
-            .note(|| format!("! recover {hosts:?} of {survivors:?}"));
         for &host in hosts {
-            let storage = self.storage(host);
-            let epochs = storage
-                .raise_epochs(storage.inspect().unwrap().last_zxid)
-                .unwrap();
-            if self.has_reconfig() {
-                let version = Membership::recovery_version(epochs.current);
-                self.store(
-                    host,
-                    &Membership {
-                        version,
-                        ..voters(survivors)
-                    },
-                );
-            } else {
-                self.member(host).configured = voters(survivors);
-            }
+            self.recover_host(host, survivors, User::Server);
         }
+    }
+
+    /// Runs `recover` on a stopped host, and repeats it if the host crashes meanwhile.
+    pub(super) fn recover_host(&mut self, host: usize, survivors: &[usize], user: User) {
+        self.world
+            .note(|| format!("! recover {host} of {survivors:?} as {user:?}"));
+        let mut result = self.try_recover(host, survivors, user);
+        if self.world.crashes_at_crash_point(self.at(host)) {
+            result = self.try_recover(host, survivors, user);
+        }
+        result.unwrap();
+    }
+
+    fn try_recover(
+        &mut self,
+        host: usize,
+        survivors: &[usize],
+        user: User,
+    ) -> Result<(), StorageError> {
+        let member = self.member(host);
+        let is_writable = user == User::Root || member.zoo_cfg == Some(ZooCfg::Writable);
+        let disk = member.process_disk(&member.disk, is_writable);
+        let storage = Storage::on(Arc::clone(&disk), options(false));
+        let epochs = storage.raise_epochs(storage.inspect()?.last_zxid)?;
+        if !self.has_reconfig() {
+            self.regenerate(&[host], &voters(survivors));
+            return Ok(());
+        }
+        let recovery = Membership {
+            version: Membership::recovery_version(epochs.current),
+            ..voters(survivors)
+        };
+        let shown = stored_membership(&self.stored_tree(host));
+        let member = self.member(host);
+        let config = member.config(&member.disk, USUAL_TICK);
+        let mut files = member.dynamic_files(disk, &config, true);
+        files.load(zoo_cfg::read(&member.disk), shown)?;
+        files.activate(&recovery)?;
+        member.adopted.push(recovery);
+        Ok(())
     }
 
     /// Runs `backup` on a host that has all writes. Its server keeps running.
@@ -138,22 +173,32 @@ impl Operator {
         self.site.kept.clone_from(&backup.kept);
     }
 
-    /// Regenerates configurations in order to change the members of the ensemble.
+    /// Resets configurations in order to change the members of the ensemble.
     pub fn edit_members(&mut self, hosts: &[usize], config: &Membership) {
+        self.site.intended = config.clone();
+        self.reset_members(hosts, config);
+    }
+
+    /// Edits the `server` lines in order to change the members, and leaves the data directory unchanged.
+    pub fn edit_lines(&mut self, hosts: &[usize], config: &Membership) {
         self.site.intended = config.clone();
         self.regenerate(hosts, config);
     }
 
-    /// Edits the `server` lines of a read-only `zoo.cfg`, and leaves the data directory unchanged.
-    pub fn edit_lines(&mut self, hosts: &[usize], config: &Membership) {
+    /// Replaces `zoo.cfg`, and removes the stored membership as the manual says, so that `config` applies.
+    pub fn reset_members(&mut self, hosts: &[usize], config: &Membership) {
         self.stop(hosts);
-        self.site.intended = config.clone();
+        self.world
+            .note(|| format!("! remove the stored membership of {hosts:?}"));
         for &host in hosts {
-            self.member(host).configured = config.clone();
+            let disk = self.disk(host);
+            remove_files(&disk, files(&disk, DATA_DIR, "members.dynamic."));
+            remove_files(&disk, files(&disk, zoo_cfg::DIR, "zoo.cfg.dynamic."));
         }
+        self.regenerate(hosts, config);
     }
 
-    /// Replaces `zoo.cfg`, and with it the committed dynamic configuration. A proposed one stays.
+    /// Replaces only `zoo.cfg`, as a template does.
     pub fn regenerate(&mut self, hosts: &[usize], config: &Membership) {
         self.stop(hosts);
         self.world.note(|| {
@@ -164,12 +209,8 @@ impl Operator {
         });
         for &host in hosts {
             let member = self.member(host);
-            for file in committed_files(&member.disk) {
-                member.disk.remove(&file).unwrap();
-                member.disk.sync_dir(Path::new(DATA)).unwrap();
-            }
-            member.configured = config.clone();
-            self.store(host, config);
+            member.configured.members = config.members.clone();
+            zoo_cfg::write(&member.disk, config);
         }
     }
 
@@ -178,7 +219,9 @@ impl Operator {
         self.stop(hosts);
         self.world.note(|| format!("! new disks for {hosts:?}"));
         for host in hosts {
-            self.member(*host).disk = MemDisk::new();
+            let member = self.member(*host);
+            member.disk = MemDisk::new();
+            zoo_cfg::write(&member.disk, &member.configured);
         }
     }
 
@@ -186,7 +229,9 @@ impl Operator {
     pub fn remove_data(&mut self, host: usize) {
         let old = self.disk(host);
         self.replace_disks(&[host]);
-        for file in committed_files(&old) {
+        let mut kept = files(&old, zoo_cfg::DIR, "zoo.cfg");
+        kept.extend(committed_files(&old));
+        for file in kept {
             self.disk(host).put(&file, &old.get(&file).unwrap());
         }
     }
@@ -256,13 +301,6 @@ impl Operator {
         self.world.plan.deployment.is_some_and(|it| it.reconfig)
     }
 
-    fn store(&self, host: usize, config: &Membership) {
-        let disk = Arc::new(self.disk(host));
-        DynamicFiles::within(disk, sid(host - 1), Path::new(DATA))
-            .activate(config)
-            .unwrap();
-    }
-
     pub(super) fn stored_tree(&self, host: usize) -> Tree {
         self.storage(host)
             .state(None)
@@ -276,11 +314,22 @@ impl Operator {
     }
 }
 
-fn committed_files(disk: &MemDisk) -> Vec<PathBuf> {
-    let mut names = disk.names(DATA);
-    names.retain(|name| name.starts_with("members.") && !name.ends_with(".next"));
-    names
-        .iter()
-        .map(|name| Path::new(DATA).join(name))
-        .collect()
+/// Returns the membership files in the data directory, except for a proposal.
+pub(super) fn committed_files(disk: &MemDisk) -> Vec<PathBuf> {
+    let mut paths = files(disk, DATA_DIR, "members.");
+    paths.retain(|path| !path.ends_with("members.dynamic.next"));
+    paths
+}
+
+fn files(disk: &MemDisk, dir: &str, prefix: &str) -> Vec<PathBuf> {
+    let mut names = disk.names(dir);
+    names.retain(|name| name.starts_with(prefix));
+    names.iter().map(|name| Path::new(dir).join(name)).collect()
+}
+
+pub(super) fn remove_files(disk: &MemDisk, paths: Vec<PathBuf>) {
+    for path in paths {
+        disk.remove(&path).unwrap();
+        disk.sync_dir(path.parent().unwrap()).unwrap();
+    }
 }

@@ -127,11 +127,7 @@ impl Operator {
         };
         self.world.note(|| format!("! restart {running:?}"));
         for hosts in self.draw(&running, running.len()).chunks(batch) {
-            let death = if self.world.rng.bool() {
-                Death::Power
-            } else {
-                Death::Killed
-            };
+            let death = self.world.draw_death();
             self.crash(hosts, death);
             self.start(hosts);
             self.pass_random_time();
@@ -139,7 +135,7 @@ impl Operator {
     }
 
     /// Advances the time by up to four seconds, and often by only a few milliseconds.
-    fn pass_random_time(&mut self) {
+    pub(super) fn pass_random_time(&mut self) {
         let longest = MILLI << self.world.rng.u32(2..13);
         let time = self.world.rng.u64(..longest);
         self.pass(time);
@@ -154,7 +150,7 @@ impl Operator {
         } else {
             let joining = self.draw(&without(&ALL, &old), 1);
             new.extend(&joining);
-            self.regenerate(&joining, &voters(&new));
+            self.reset_members(&joining, &voters(&new));
             self.start(&joining);
             self.between_steps();
             self.expect_service(&new);
@@ -225,7 +221,7 @@ impl Operator {
         let members = self.let_some_lag();
         let count = self.world.rng.usize(1..=members.len());
         let hosts = self.draw(&members, count);
-        self.regenerate(&hosts, &voters(&members));
+        self.regenerate_or_reset(&hosts, &members);
         self.between_steps();
         self.start_among_faults(&members);
     }
@@ -236,7 +232,15 @@ impl Operator {
         if self.world.rng.u8(..3) == 0 {
             let count = self.world.rng.usize(1..=members.len());
             let hosts = self.draw(&members, count);
-            self.regenerate(&hosts, &voters(&members));
+            self.regenerate_or_reset(&hosts, &members);
+        }
+    }
+
+    fn regenerate_or_reset(&mut self, hosts: &[usize], members: &[usize]) {
+        if self.world.rng.bool() {
+            self.regenerate(hosts, &voters(members));
+        } else {
+            self.reset_members(hosts, &voters(members));
         }
     }
 
@@ -244,7 +248,7 @@ impl Operator {
         let members = self.let_some_lag();
         let host = self.draw(&members, 1);
         if self.world.rng.bool() {
-            self.regenerate(&host, &voters(&members));
+            self.regenerate_or_reset(&host, &members);
         }
         self.remove_data(host[0]);
         self.between_steps();

@@ -13,7 +13,7 @@ use quorate_server::replica::{
 };
 
 use super::{Operator, require};
-use crate::ensemble_simulator::member::{Process, REPLICA_DIR};
+use crate::ensemble_simulator::member::{DATA_DIR, Process};
 use crate::ensemble_simulator::plan::{Death, MILLI};
 
 /// The running replicas, by host.
@@ -239,6 +239,7 @@ impl<'a> Replicas<'a> {
         let member = self.operator.member(host);
         member.id = identity.id;
         member.is_replica = true;
+        member.zoo_cfg = None;
         // With a replica's settings, a sole voter needs the file `initialize`.
         member.blank = identity.lines.servers.len() == 1;
         member.configured.members = identity.lines;
@@ -246,7 +247,7 @@ impl<'a> Replicas<'a> {
     }
 
     fn directory(&self, host: usize) -> Directory {
-        Directory::new(Arc::new(self.operator.disk(host)), Path::new(REPLICA_DIR)).unwrap()
+        Directory::new(Arc::new(self.operator.disk(host)), Path::new(DATA_DIR)).unwrap()
     }
 
     fn process(&self, host: usize) -> Option<&Process> {

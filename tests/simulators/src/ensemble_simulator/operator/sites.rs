@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_server::zab::{Membership, QuorumPeer};
 
 use super::{HOSTS, Operator};
+use crate::ensemble_simulator::zoo_cfg;
 
 /// What the ensemble at a site owes.
 #[derive(Debug, Default)]
@@ -63,11 +64,13 @@ impl Operator {
         }
     }
 
-    /// Replaces a host's disk with a file copy from the other site's host with that number.
+    /// Replaces a host's data with a file copy from the other site's host with that number.
     pub fn copy_disk_from_other_site(&mut self, host: usize) {
         self.at_both_sites(|it| it.stop(&[host]));
         let copy = self.at_other_site(|it| it.disk(host).lose_power(0));
-        self.member(host).disk = copy;
+        let member = self.member(host);
+        zoo_cfg::write(&copy, &member.configured);
+        member.disk = copy;
     }
 
     /// Returns the leader and its epoch, if there is one.
