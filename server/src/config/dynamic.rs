@@ -113,7 +113,10 @@ impl DynamicFiles {
         configured: Membership,
         shown: Option<Membership>,
     ) -> Result<(Membership, Option<Membership>), StorageError> {
-        let decision = self.read_and_decide(configured.clone(), shown)?;
+        let facts = self.read(configured, shown)?;
+        let decision = decide(&facts);
+        self.reject_foreign(&facts, &decision)?;
+        let configured = facts.configured;
         if self.is_enabled {
             self.persist(&decision, &configured)?;
         } else if let Err(err) = self.forget_if_replaced(&configured) {
@@ -138,7 +141,10 @@ impl DynamicFiles {
         configured: Membership,
         shown: Option<Membership>,
     ) -> Result<EffectiveMembership, StorageError> {
-        Ok(self.explain(self.read_and_decide(configured, shown)?))
+        let facts = self.read(configured, shown)?;
+        let decision = decide(&facts);
+        self.reject_foreign(&facts, &decision)?;
+        Ok(self.explain(decision))
     }
 
     /// Returns the newest committed configuration in the data directory.
@@ -146,24 +152,21 @@ impl DynamicFiles {
         self.store.newest()
     }
 
-    fn read_and_decide(
+    fn read(
         &self,
         configured: Membership,
         shown: Option<Membership>,
-    ) -> Result<Decision, StorageError> {
+    ) -> Result<Facts, StorageError> {
         let stored = self.is_enabled.then(|| self.store.read()).transpose()?;
         let exported = self.export.as_ref().map(Export::read).transpose()?;
-        let facts = Facts {
+        Ok(Facts {
             id: self.id,
             has_operator: self.has_operator,
             configured,
             shown,
             stored: stored.unwrap_or_default(),
             exported: exported.unwrap_or_default(),
-        };
-        let decision = decide(&facts);
-        self.reject_foreign(&facts, &decision)?;
-        Ok(decision)
+        })
     }
 
     /// Fails if new lines show that the data directory is a copy, whose files would lead the member

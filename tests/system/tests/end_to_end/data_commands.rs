@@ -255,7 +255,7 @@ impl Site {
 
     /// Runs a command, and checks that it has changed nothing if it fails.
     fn run(&self, arguments: &str) -> CommandOutput {
-        println!("{:?} with logs in {}: {arguments}", self.kind, self.logs);
+        eprintln!("{:?} with logs in {}: {arguments}", self.kind, self.logs);
         let before = contents(self.home.dir());
         let output = run(&self.home, &format!("quorate-server {arguments}"));
         if output.code != Some(0) {

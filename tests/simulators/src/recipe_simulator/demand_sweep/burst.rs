@@ -164,7 +164,7 @@ pub const BURSTS: &[Burst] = &[
         job.run_at(UNIX_EPOCH, async |_| ()).await?
     }),
     burst!("Config::set", |it| {
-        Config::new(&it.client, PATH).set(&1_u32).await?
+        Config::new(&it.client, PATH).set(&1_u32).await?;
     }),
     burst!("Config::update", |it| {
         let config = Config::<u32>::new(&it.client, PATH);
@@ -191,20 +191,20 @@ pub const BURSTS: &[Burst] = &[
     burst!("Queue::put and take", |it| {
         let queue = Queue::<u32>::new(&it.client, PATH);
         queue.put(&1).await?;
-        queue.take().await?.done().await?
+        queue.take().await?.done().await?;
     }),
     burst!("PriorityQueue::put and take", |it| {
         let queue = PriorityQueue::<u32>::new(&it.client, PATH);
         queue.put(&1, 0).await?;
-        queue.take().await?.done().await?
+        queue.take().await?.done().await?;
     }),
     burst!("DelayQueue::put_at and take", |it| {
         let queue = DelayQueue::<u32>::new(&it.client, PATH);
         queue.put_at(&1, UNIX_EPOCH).await?;
-        queue.take().await?.done().await?
+        queue.take().await?.done().await?;
     }),
     burst!("Barrier::close", |it| {
-        Barrier::new(&it.client, PATH).close().await?
+        Barrier::new(&it.client, PATH).close().await?;
     }),
     burst!("DoubleBarrier::enter and leave", |it| {
         let barrier = DoubleBarrier::new(&it.client, PATH, it.calls);
@@ -220,16 +220,16 @@ pub const BURSTS: &[Burst] = &[
     }),
     burst!("PersistentNode::present", |it| {
         let path = format!("{PATH}/{}", it.index);
-        PersistentNode::new(&it.client, path, "").present().await?
+        PersistentNode::new(&it.client, path, "").present().await?;
     }),
     burst!("Cache::ready", |it| {
-        Cache::new(&it.client, PATH).ready().await?
+        Cache::new(&it.client, PATH).ready().await?;
     }),
     burst!("ConfigTree::ready", |it| {
-        ConfigTree::<u32>::new(&it.client, PATH).ready().await?
+        ConfigTree::<u32>::new(&it.client, PATH).ready().await?;
     }),
     burst!("Cluster::add_task", |it| {
         let cluster = Cluster::new(&it.client, PATH);
-        cluster.add_task(&it.index.to_string()).await?
+        cluster.add_task(&it.index.to_string()).await?;
     }),
 ];

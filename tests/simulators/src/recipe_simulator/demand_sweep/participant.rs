@@ -98,7 +98,7 @@ pub(super) const PARTICIPANTS: &[Participant] = &[
     participant!("Barrier", |client, _| {
         let barrier = Barrier::new(client, PATH);
         barrier.close().await?;
-        barrier.wait().await?
+        barrier.wait().await?;
     }),
     participant!("DoubleBarrier", |client, _| {
         DoubleBarrier::new(client, PATH, 100).enter().await?
