@@ -66,6 +66,13 @@ fn membership_changes_show_no_violation() {
     }
 }
 
+/// Removed servers keep electing a leader that has no quorum, and a current member keeps joining it.
+#[test]
+fn lagging_member_leaves_the_leader_of_removed_servers() {
+    let outcome = operator::run_membership(1_001_465, None, false);
+    assert_eq!(outcome.violation, None);
+}
+
 #[test]
 fn seeds_that_found_bugs_show_no_violation() {
     for (seed, severity, scenario) in [

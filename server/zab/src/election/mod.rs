@@ -339,7 +339,14 @@ impl Election {
         notification: &Notification,
         out: &mut Vec<Output>,
     ) -> Option<Decision> {
-        match self.reaction_to(from, notification) {
+        let reaction = self.reaction_to(from, notification);
+        if let Some((Reaction::Keep, theirs)) = &reaction
+            && theirs.version < self.view.configs.committed.version
+            && let State::Looking(search) = &mut self.state
+        {
+            search.respond_to_lagging(&self.view, from, notification, out);
+        }
+        match reaction {
             None | Some((Reaction::Keep, _)) => {
                 let decision = self.count(now, from, notification, out);
                 decision.or_else(|| self.join_foreign_quorum(now))

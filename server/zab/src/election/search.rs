@@ -25,6 +25,8 @@ pub(super) struct Search {
     agreement: Option<Agreement>,
     /// The non-voters that have contacted this member, and the vote last sent to each.
     pub(super) notified_nonvoters: BTreeMap<ServerId, Vote>,
+    /// The voters with an older configuration, and the round in which each last got a response.
+    lagging_voters: BTreeMap<ServerId, i64>,
     pub(super) started_at: Millis,
     resend: Resend,
     pub(super) logged: BTreeSet<Obstacle>,
@@ -66,6 +68,7 @@ impl Search {
             proposal: initial,
             agreement: None,
             notified_nonvoters: BTreeMap::new(),
+            lagging_voters: BTreeMap::new(),
             started_at: now,
             resend: Resend {
                 at: now,
@@ -143,6 +146,24 @@ impl Search {
         }
         self.propose(view, self.proposal, out);
         self.conclude(view, now, out)
+    }
+
+    /// Responds to a voter with an older configuration, if its vote will be ignored. That voter
+    /// adopts this member's configuration only while it is LOOKING, which a resend would rarely hit.
+    pub(super) fn respond_to_lagging(
+        &mut self,
+        view: &View,
+        from: ServerId,
+        vote: &Notification,
+        out: &mut Vec<Output>,
+    ) {
+        if vote.state != Role::Looking || !view.is_voter(from) || view.is_voter(vote.leader) {
+            return;
+        }
+        // Once per round, because a voter that rejects the configuration may respond in turn.
+        if self.lagging_voters.insert(from, vote.round) != Some(vote.round) {
+            out.push(self.notify(view, from));
+        }
     }
 
     fn count(

@@ -1,5 +1,7 @@
 //! The procedures that change the members. Each starts and ends with all members in service.
 
+use quorate_server::zab::QuorumPeer;
+
 use super::host::{Host, Template};
 use super::{Search, draw_zoo_cfg};
 use crate::ensemble_simulator::operator::offline::User;
@@ -170,7 +172,7 @@ impl Search<'_> {
     fn interrupt_reconfig(&mut self, new: &[usize]) {
         let config = voters(new);
         let leader = self.settled_leader();
-        let before = self.op.peer(leader, |it| it.last_zxid()).unwrap();
+        let before = self.op.peer(leader, QuorumPeer::last_zxid).unwrap();
         self.op.propose(leader, &config);
         let hosts = self.shuffled_hosts();
         for &host in &hosts {
