@@ -16,6 +16,7 @@ mod mistakes;
 mod network;
 mod old_watches;
 mod operators;
+mod outstanding;
 mod quorum;
 mod srvr;
 mod stall;
@@ -106,7 +107,7 @@ pub struct Conn {
     exchange: Option<ConnectionDriver>,
     /// The server's receive buffer.
     unread: Vec<u8>,
-    outstanding: srvr::Outstanding,
+    outstanding: outstanding::Outstanding,
     /// Whether the client has closed its end.
     finished: bool,
     /// Whether data in flight to the client is discarded.

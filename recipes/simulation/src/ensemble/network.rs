@@ -7,7 +7,8 @@ use quorate_proto::SessionId;
 
 use super::full_listings::erase_abridgements;
 use super::old_watches;
-use super::srvr::{self, Outstanding};
+use super::outstanding::Outstanding;
+use super::srvr;
 use super::{Conn, ConnId, Ensemble, Event, Millis};
 use crate::executor::ProcessId;
 use crate::messages::Requests;

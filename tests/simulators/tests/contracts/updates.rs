@@ -192,7 +192,7 @@ fn check(test: impl AsyncFn(&Host, &Client) -> Result + 'static) {
         // Lets the session that prepared the run close.
         advance(100).await;
         configure(host, |it| {
-            it.latency.client = ROUND_TRIP.as_millis() as u64 / 2
+            it.latency.client = ROUND_TRIP.as_millis() as u64 / 2;
         });
         test(host, &client).await
     })
