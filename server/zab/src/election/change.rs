@@ -1,4 +1,9 @@
 //! Leader election while a reconfiguration is pending (spec: election, section 9).
+//!
+//! Suppose that voters 1 and 2 are adding 3, 4 and 5 when all of them stop, and that only the new
+//! voters have logged the last transaction. A leader needs a quorum of both configurations. The new
+//! voters are no candidates yet, and cannot follow 1 or 2, which lag, so no election could succeed.
+//! An old voter therefore nominates the new voter with the newest history.
 
 use bytes::Bytes;
 

@@ -1,6 +1,11 @@
 //! Votes from a server of another ensemble (spec: election, section 10.2).
 //!
-//! Such a vote is never counted. It can only show that the receiver is the one in the wrong place.
+//! Suppose that a stale address leads a member to a staging ensemble. The server ids match, and the
+//! epoch there may be larger. If the member followed that leader, it would replace its data with
+//! the staging data, and could later win an election in its own ensemble with that history.
+//!
+//! A foreign vote is therefore never counted. It can only show that the receiver is the one in the
+//! wrong place.
 
 use quorate_proto::Zxid;
 

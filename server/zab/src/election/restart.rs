@@ -1,9 +1,14 @@
-//! The first election after a restart (spec: election, section 5).
+//! The first election after a restart (spec: election, section 5.2).
 //!
-//! A member cannot detect that its data directory was replaced by an older copy. Together with a
-//! lagging member it would form a quorum that lacks acknowledged writes. So until it has served,
-//! it accepts no leader that depends on its own vote while a voter that may be running has not
-//! reported its history.
+//! ```text
+//! server 1   1.1 .. 1.9    its vote is delayed
+//! server 2   1.1 .. 1.5    partitioned until now
+//! server 3   1.1 .. 1.4    had 1.1 .. 1.9 until its data directory was replaced by an older copy
+//! ```
+//!
+//! Servers 2 and 3 are a quorum that would drop 1.6 to 1.9, and server 3 cannot detect that its copy
+//! is old. So until a member has served, it accepts no leader that depends on its own vote while a
+//! voter that may be running has not reported its history.
 
 use quorate_proto::Zxid;
 

@@ -2,9 +2,15 @@
 //! (spec: election, section 10.3).
 //!
 //! A LOOKING member adopts a newer version, as in Apache ZooKeeper. That is not enough, because
-//! quorums of two configurations need not intersect: after `recover`, or after an edit of the
-//! `server` lines, one ensemble can have two leaders. The members of the superseded configuration
-//! give up their roles as soon as they receive a vote from the other.
+//! quorums of two configurations need not intersect, so one ensemble can have two leaders:
+//!
+//! - The operator takes servers 1 and 2 for lost, and runs `recover` on server 3. Servers 1 and 2
+//!   return, and are still a quorum of the three voters that they know.
+//! - An ensemble has grown from three voters to five. Servers 1 and 2 restart with the three
+//!   original `server` lines, and are a quorum of those, while 3, 4 and 5 are a quorum of five.
+//!
+//! The members of the superseded configuration therefore give up their roles as soon as they
+//! receive a vote from the other.
 //!
 //! An [`Encounter`](super::encounter::Encounter) classifies the vote in five respects, and
 //! [`react`] decides on those alone.
