@@ -1,5 +1,4 @@
 mod data_loss;
-mod exhaustive;
 mod other_ensembles;
 
 use std::collections::{BTreeMap, VecDeque};

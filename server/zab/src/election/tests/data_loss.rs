@@ -3,10 +3,10 @@
 use super::*;
 
 /// The last zxids of a lagging member and of the leader, in epoch 1.
-pub(super) const LAGGING: i64 = 0x1_0000_0005;
-pub(super) const NEWEST: i64 = 0x1_0000_0009;
+const LAGGING: i64 = 0x1_0000_0005;
+const NEWEST: i64 = 0x1_0000_0009;
 
-pub(super) fn restarted(last_zxid: i64, current_epoch: u32) -> Candidacy {
+fn restarted(last_zxid: i64, current_epoch: u32) -> Candidacy {
     Candidacy {
         has_served: false,
         ..having(last_zxid, current_epoch)
