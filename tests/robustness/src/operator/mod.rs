@@ -2,7 +2,7 @@
 //!
 //! A plan has several rounds. Each draws its steps for the current voters, runs them, heals all
 //! faults, boots every machine and checks the result. The files that a round leaves behind are the
-//! start of the next. `docs/testing.md` states the oracle and its limits.
+//! start of the next. The README of this crate states the oracle and its limits.
 
 mod execute;
 mod generate;
