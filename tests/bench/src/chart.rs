@@ -10,6 +10,12 @@ use crate::table::{rounded, thousands};
 pub(crate) struct Chart {
     /// The figure, with its unit.
     pub(crate) title: String,
+    /// The label of the vertical axis.
+    #[cfg_attr(
+        not(feature = "plot"),
+        expect(dead_code, reason = "tables have no axes")
+    )]
+    pub(crate) unit: &'static str,
     /// What the horizontal axis counts.
     pub(crate) things: &'static str,
     /// The first line has a point for each number that any line has.
@@ -25,10 +31,11 @@ pub(crate) struct Line {
 }
 
 impl Chart {
-    pub(crate) fn new(title: String, things: &'static str) -> Self {
+    pub(crate) fn new(title: String, unit: &'static str, things: &'static str) -> Self {
         let lines = Vec::new();
         Chart {
             title,
+            unit,
             things,
             lines,
         }

@@ -28,7 +28,7 @@ impl Curve {
     }
 
     fn into_chart(self, title: &str) -> Chart {
-        let mut chart = Chart::new(title.to_owned(), self.things);
+        let mut chart = Chart::new(title.to_owned(), self.unit, self.things);
         for (count, each) in self.points {
             chart.add("Quorate", count, each);
         }

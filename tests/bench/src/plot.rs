@@ -32,8 +32,10 @@ fn draw_chart(
     area: &DrawingArea<SVGBackend<'_>, Shift>,
 ) -> Result<(), Box<dyn Error>> {
     let all_points = || chart.lines.iter().flat_map(|line| &line.points);
-    let first = all_points().map(|(number, _)| *number).min().unwrap();
-    let last = all_points().map(|(number, _)| *number).max().unwrap();
+    // Each measured number gets a label.
+    let numbers = Vec::from_iter(chart.lines[0].points.iter().map(|(number, _)| *number));
+    let (first, last) = (numbers[0], numbers[numbers.len() - 1]);
+    let x_axis = (first..last).log_scale().with_key_points(numbers);
     let highest = all_points().map(|(_, value)| *value).fold(0.0, f64::max);
     let has_legend = chart.lines.len() > 1;
     let headroom = if has_legend { 1.6 } else { 1.15 };
@@ -43,13 +45,13 @@ fn draw_chart(
         .margin_right(40)
         .x_label_area_size(44)
         .y_label_area_size(50)
-        .build_cartesian_2d((first..last).log_scale(), 0.0..highest * headroom)?;
+        .build_cartesian_2d(x_axis, 0.0..highest * headroom)?;
     plot.configure_mesh()
         .max_light_lines(0)
         .label_style(LABEL_FONT)
-        .x_desc(chart.things)
-        .x_labels(5)
+        .x_desc(format!("{} (logarithmic scale)", chart.things))
         .x_label_formatter(&|number| thousands(*number))
+        .y_desc(chart.unit)
         .y_labels(5)
         .y_label_formatter(&|value| format!("{}", *value as f32))
         .draw()?;

@@ -27,7 +27,7 @@ const RECIPES: [Operation; 2] = [Operation::Lock, Operation::Semaphore];
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn demand(ours: &ZooKeeper, file: Option<&Path>) {
     let title = "Grants of one lock per second".to_owned();
-    let mut chart = Chart::new(title, "requests per second");
+    let mut chart = Chart::new(title, "grants per second", "requests per second");
     let time = Duration::from_secs(ours.effort.seconds.into());
     for server in once(ours.clone()).chain(ours.apache()) {
         let mut system = System::start(&server).await;
@@ -72,6 +72,7 @@ fn cost_charts(recipe: Operation) -> [Chart; 2] {
     let chart = |unit| {
         Chart::new(
             format!("{recipe:?}: {unit} per participant"),
+            unit,
             "participants",
         )
     };
