@@ -258,8 +258,12 @@ impl MemberApplier {
             (Preparer::new(tree.get(), rules), Mode::Standalone)
         };
         let preparer = preparer.counting(Arc::clone(&service.telemetry.quota_refusals));
-        let preparer = Box::new(preparer);
-        let Some(early) = queue.begin(term, QueueRole::Leading { epoch, preparer }) else {
+        let role = QueueRole::Leading {
+            epoch,
+            preparer: Box::new(preparer),
+            resigned: false,
+        };
+        let Some(early) = queue.begin(term, role) else {
             return;
         };
         self.role = Role::Leading;

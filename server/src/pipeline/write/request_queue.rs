@@ -1,7 +1,8 @@
 //! The queue between connections and the applier: writes, and the requests ordered behind them.
 //!
 //! The [`QueueRole`] determines how a write is handled. A leader or standalone server validates it
-//! and assigns its zxid here; a learner forwards it to the leader.
+//! and assigns its zxid here; a learner forwards it to the leader. "Changes of role" in
+//! `docs/ARCHITECTURE.md` shows when that role changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,8 +43,6 @@ pub(crate) struct RequestQueue {
     proposed: Vec<(Batch, Zxid)>,
     /// Counts announced roles, so that a role that has already ended is not started.
     term: u64,
-    /// The leader assigns no more zxids, and leads only until the remaining proposals commit.
-    resigned: bool,
     /// Packets that learners sent before this server started leading.
     deferred: Option<Vec<(Link, Packet)>>,
     /// Handshakes waiting for the leader to revalidate their session.
@@ -69,7 +68,6 @@ impl RequestQueue {
             spare: Vec::new(),
             proposed: Vec::new(),
             term: 0,
-            resigned: false,
             deferred: None,
             revalidating: HashMap::new(),
             idle: false,
@@ -80,7 +78,11 @@ impl RequestQueue {
 
     /// Returns whether requests can be queued.
     pub(crate) fn is_open(&self) -> bool {
-        !self.resigned && !matches!(self.role, QueueRole::Paused | QueueRole::Rejoining(_))
+        match self.role {
+            QueueRole::Paused | QueueRole::Rejoining(_) => false,
+            QueueRole::Leading { resigned, .. } => !resigned,
+            QueueRole::Following(_) => true,
+        }
     }
 
     /// Returns whether the server follows a leader on this link.
@@ -199,12 +201,9 @@ impl RequestQueue {
             let is_rejected = self.needs_newer_members(write);
             is_rejected.then_some(ErrorCode::UNIMPLEMENTED)
         };
-        let QueueRole::Leading { preparer, .. } = &mut self.role else {
+        let Some(preparer) = self.role.active_preparer() else {
             return;
         };
-        if self.resigned {
-            return;
-        }
         let records = &mut self.batch.records;
         let prepared = match rejection {
             Some(err) => Some(preparer.refuse(requester, err, records)),
@@ -221,12 +220,9 @@ impl RequestQueue {
     /// The current leader knows this without it. The next leader would accept the first server that
     /// claims the session, which may be one that holds a stale write.
     pub(in crate::pipeline) fn push_move(&mut self, requester: Requester<'_>) -> bool {
-        let QueueRole::Leading { preparer, .. } = &mut self.role else {
+        let Some(preparer) = self.role.active_preparer() else {
             return false;
         };
-        if self.resigned {
-            return false;
-        }
         let zxid = preparer.refuse(requester, ErrorCode::OK, &mut self.batch.records);
         self.batch.end_record(zxid);
         true
@@ -270,7 +266,7 @@ impl RequestQueue {
     ) -> bool {
         let op = write.op();
         let needs_newer_members = op == OpCode::DeleteContainer && !self.members_on_3_4.is_empty();
-        if self.stopping || self.resigned || needs_newer_members {
+        if self.stopping || !self.is_open() || needs_newer_members {
             return false;
         }
         let body = Bytes::from(match write {
@@ -559,7 +555,6 @@ impl RequestQueue {
             return None;
         }
         self.role = role;
-        self.resigned = false;
         self.idle = true;
         Some(self.deferred.take().unwrap_or_default())
     }
@@ -583,7 +578,10 @@ impl RequestQueue {
             self.term += 1;
             return true;
         }
-        self.is_leading() && !std::mem::replace(&mut self.resigned, true)
+        match &mut self.role {
+            QueueRole::Leading { resigned, .. } => !std::mem::replace(resigned, true),
+            _ => false,
+        }
     }
 
     /// Ends the role. Queued requests are left to the applier.
@@ -612,9 +610,28 @@ pub(in crate::pipeline) enum QueueRole {
     /// [fence](super::resubmission).
     Rejoining(Link),
     /// Validates writes and assigns their zxids.
-    Leading { epoch: u32, preparer: Box<Preparer> },
+    Leading {
+        epoch: u32,
+        preparer: Box<Preparer>,
+        /// The leader assigns no more zxids, and leads only until the remaining proposals commit.
+        resigned: bool,
+    },
     /// Forwards writes to the leader.
     Following(Upstream),
+}
+
+impl QueueRole {
+    /// Returns the preparer of a leader that has not resigned.
+    fn active_preparer(&mut self) -> Option<&mut Preparer> {
+        match self {
+            QueueRole::Leading {
+                preparer,
+                resigned: false,
+                ..
+            } => Some(preparer),
+            _ => None,
+        }
+    }
 }
 
 /// A learner's outgoing queue to its leader.
