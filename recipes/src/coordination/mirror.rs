@@ -1,8 +1,8 @@
 //! Keeps a local copy of a cluster's znodes up to date, at a cost that follows the changes.
 //!
 //! Unlike a [`Cache`](crate::Cache), a mirror stores no data and has no atomic updates. It passes
-//! znodes to its replica in small batches, so even a full load neither blocks the runtime nor needs
-//! a second copy.
+//! znodes to a [`LocalCopy`] in small batches, so even a full load neither blocks the runtime nor
+//! needs a second copy.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -31,7 +31,7 @@ use crate::internal::runtime::background::RetryLoop;
 const BATCH: usize = 500;
 
 /// The copy that a [`Mirror`] maintains.
-pub(super) trait Replica {
+pub(super) trait LocalCopy {
     /// Returns the names that the copy holds for a folder.
     fn names(&self, folder: Folder) -> Vec<String>;
 
@@ -124,7 +124,7 @@ impl Mirror {
 
     /// Applies all changes that the client has been notified of. Fails if the client is closed or a
     /// server rejects the first load; logs and retries other errors.
-    pub(super) async fn refresh(&mut self, replica: &mut impl Replica) -> Result<(), Error> {
+    pub(super) async fn refresh(&mut self, copy: &mut impl LocalCopy) -> Result<(), Error> {
         if self.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             for source in &mut self.sources {
                 source.changed.names.extend(source.unreadable.clone());
@@ -134,7 +134,7 @@ impl Mirror {
         let sources = self.sources.iter_mut().filter(|it| it.watch.is_none());
         futures::future::join_all(sources.map(|it| it.start_reading(&self.client))).await;
         for at in 0..self.sources.len() {
-            while let Err(error) = self.refresh_source(at, replica).await {
+            while let Err(error) = self.refresh_source(at, copy).await {
                 self.retries.back_off(error.into()).await?;
             }
         }
@@ -145,7 +145,7 @@ impl Mirror {
     async fn refresh_source(
         &mut self,
         at: usize,
-        replica: &mut impl Replica,
+        copy: &mut impl LocalCopy,
     ) -> Result<(), ClientError> {
         self.during(async {}).await;
         self.sources[at].start_reading(&self.client).await?;
@@ -156,7 +156,7 @@ impl Mirror {
                 .during(Requests::new(&client).synced_names(&path))
                 .await?;
             let source = &mut self.sources[at];
-            let known = replica.names(source.folder);
+            let known = copy.names(source.folder);
             source.reading = Changes {
                 names: listed.into_iter().chain(known).collect(),
                 is_incomplete: false,
@@ -174,7 +174,7 @@ impl Mirror {
             let source = &mut self.sources[at];
             for (path, result) in paths.iter().zip(results) {
                 let found = source.finish_read(result.map(Some));
-                replica.apply(source.folder, path, found);
+                copy.apply(source.folder, path, found);
             }
             if !source.unreadable.is_empty() {
                 self.retry_at.get_or_insert(Instant::now() + RETRY_AFTER);

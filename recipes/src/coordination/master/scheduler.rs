@@ -18,7 +18,7 @@ use crate::coordination::model::Folder;
 use crate::coordination::outcome::{Failures, RETRY_AFTER, is_committed};
 use crate::coordination::policy::blame::blame;
 use crate::coordination::policy::board::{Board, Round};
-use crate::coordination::policy::plan::{Roster, plan};
+use crate::coordination::policy::plan::{Workforce, plan};
 use crate::coordination::policy::step::{Action, MAX_STEPS, Step};
 use crate::coordination::policy::task_table::Timer;
 use crate::coordination::policy::verdicts::Updates;
@@ -96,7 +96,7 @@ impl<'a> Scheduler<'a> {
         // The previous master has counted them.
         self.board.tasks.failures = 0;
         loop {
-            let (roster, updates) = self.refresh().await?;
+            let (workforce, updates) = self.refresh().await?;
             monitor.report(&mut self.board, Instant::now());
             self.expire_drains(leadership).await?;
             if self.update_backoffs(leadership, &updates, &monitor).await? {
@@ -104,7 +104,11 @@ impl<'a> Scheduler<'a> {
             }
             let mut steps = self.requested_moves();
             if steps.is_empty() {
-                steps = plan(&roster, self.board.tasks.cohorts(), self.policy.max_moves);
+                steps = plan(
+                    &workforce,
+                    self.board.tasks.cohorts(),
+                    self.policy.max_moves,
+                );
             }
             if steps.is_empty() {
                 let deadlines = [
@@ -122,7 +126,7 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    async fn refresh(&mut self) -> Result<(Roster, Updates), Error> {
+    async fn refresh(&mut self) -> Result<(Workforce, Updates), Error> {
         let millis = self.board.tasks.cohorts().len() / COHORTS_PER_MILLISECOND;
         if millis > 0 {
             self.mirror

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::Cache;
 use crate::coordination::backoff::WorkerBackoff;
 use crate::coordination::cluster::Cluster;
-use crate::coordination::mirror::{Mirror, Replica};
+use crate::coordination::mirror::{LocalCopy, Mirror};
 use crate::coordination::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
 use crate::error::Error;
 use crate::internal::reads::watched_read::changed;
@@ -41,7 +41,7 @@ impl Overview {
     }
 }
 
-impl Replica for Overview {
+impl LocalCopy for Overview {
     fn names(&self, folder: Folder) -> Vec<String> {
         match folder {
             Folder::Tasks => self.tasks.keys().cloned().collect(),

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::overview::Overview;
 use crate::coordination::cluster::Cluster;
-use crate::coordination::mirror::{Mirror, Replica};
+use crate::coordination::mirror::{LocalCopy, Mirror};
 use crate::coordination::model::{Folder, TaskState};
 use crate::error::Error;
 use crate::fencing::FencingToken;
@@ -119,7 +119,7 @@ async fn follow(mut mirror: Mirror, mut view: watch::Sender<View>) -> Result<Inf
     }
 }
 
-impl Replica for watch::Sender<View> {
+impl LocalCopy for watch::Sender<View> {
     fn names(&self, folder: Folder) -> Vec<String> {
         self.borrow().overview.names(folder)
     }

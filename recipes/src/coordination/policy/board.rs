@@ -10,7 +10,7 @@ use super::task_table::TaskTable;
 use super::waits::{Awaited, Waits};
 use crate::coordination::backoff::WorkerBackoff;
 use crate::coordination::marker::Ending;
-use crate::coordination::mirror::Replica;
+use crate::coordination::mirror::LocalCopy;
 use crate::coordination::model::{Folder, WorkerRecord, decoded, id_of, name_of, store};
 use crate::internal::requests::Found;
 
@@ -101,7 +101,7 @@ impl Board {
     }
 }
 
-impl Replica for Board {
+impl LocalCopy for Board {
     fn names(&self, folder: Folder) -> Vec<String> {
         match folder {
             Folder::Tasks => self.tasks.names().map(str::to_owned).collect(),

@@ -12,8 +12,8 @@ use tracing::info;
 
 use super::assignments::Assignments;
 use super::controls::{Controls, Departure};
+use super::deferred_delete::DeferredDelete;
 use super::handler::Delivery;
-use super::handover::Handover;
 use super::served_task::Served;
 use super::tenure::Membership;
 use crate::coordination::backoff::FORGET_AFTER;
@@ -56,7 +56,7 @@ pub(super) struct Joined {
     /// The worker's own capacity when it last wrote the znode.
     pub(super) capacity: u32,
     pub(super) marker: Marker,
-    pub(super) handover: Arc<Handover>,
+    pub(super) deferred_delete: Arc<DeferredDelete>,
 }
 
 impl Joined {
@@ -67,7 +67,7 @@ impl Joined {
             Some(Departure::Dropped) => self.marker.exit(),
             Some(Departure::Planned) | None => drop(self.marker.delete()),
         }
-        self.handover.begin();
+        self.deferred_delete.begin();
     }
 }
 
@@ -131,8 +131,14 @@ impl Member {
     /// Serves tasks until the worker's znode is lost or an error occurs.
     async fn serve(&mut self, guard: &Arc<Guard>) -> Error {
         let controls = Arc::clone(&self.controls);
-        let handover = Arc::clone(&self.joined.borrow().handover);
-        let membership = Membership::new(&self.cluster, guard, handover, &controls, &self.served);
+        let deferred_delete = Arc::clone(&self.joined.borrow().deferred_delete);
+        let membership = Membership::new(
+            &self.cluster,
+            guard,
+            deferred_delete,
+            &controls,
+            &self.served,
+        );
         tokio::select! {
             biased;
             reason = guard.lost() => guard.lost_as(reason),
@@ -271,7 +277,7 @@ pub(super) async fn enter(
     let guard = Guard::new(None, cluster.path(), node, confirmed?.ok_or_else(lost)?);
     marker.deletes_on_drop = false;
     Ok(Joined {
-        handover: Handover::new(&guard.hold),
+        deferred_delete: DeferredDelete::new(&guard.hold),
         guard: Arc::new(guard),
         capacity: info.capacity,
         marker,

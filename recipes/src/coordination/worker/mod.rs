@@ -2,8 +2,8 @@
 
 mod assignments;
 mod controls;
+mod deferred_delete;
 mod handler;
-mod handover;
 mod legacy;
 mod member;
 mod served_task;
@@ -165,7 +165,7 @@ impl Worker {
     /// Handlers are cancelled, and tasks that are still in use are lost.
     pub fn leave(&self) {
         self.depart(Departure::Planned);
-        self.joined.borrow().handover.finish();
+        self.joined.borrow().deferred_delete.finish();
     }
 
     fn depart(&self, departure: Departure) {

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
-use super::handover::User;
+use super::deferred_delete::User;
 use crate::coordination::model::name_of;
 use crate::error::LostReason;
 use crate::fencing::{FencedTransaction, FencingToken};

@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::controls::Controls;
+use super::deferred_delete::{DeferredDelete, User};
 use super::handler::{Delivery, Outcome};
-use super::handover::{Handover, User};
 use super::served_task::{Clones, Grant, Served, ServedTask, USER_PANICKED};
 use crate::coordination::cluster::Cluster;
 use crate::coordination::model::{Task, TaskState, decoded, name_of, store, write_task};
@@ -37,7 +37,7 @@ const CLOSE_OVERDUE: &str = "the task did not close within its deadline";
 pub(super) struct Membership {
     pub(super) cluster: Cluster,
     guard: Arc<Guard>,
-    handover: Arc<Handover>,
+    deferred_delete: Arc<DeferredDelete>,
     controls: Arc<Controls>,
     served: watch::Sender<Result<Served, Error>>,
     /// Limits the requests in flight.
@@ -48,14 +48,14 @@ impl Membership {
     pub(super) fn new(
         cluster: &Cluster,
         guard: &Arc<Guard>,
-        handover: Arc<Handover>,
+        deferred_delete: Arc<DeferredDelete>,
         controls: &Arc<Controls>,
         served: &watch::Sender<Result<Served, Error>>,
     ) -> Self {
         Membership {
             cluster: cluster.bound_to(guard.client()),
             guard: Arc::clone(guard),
-            handover,
+            deferred_delete,
             controls: Arc::clone(controls),
             served: served.clone(),
             requests: Semaphore::new(MAX_READS_IN_FLIGHT),
@@ -151,7 +151,7 @@ impl<'a> Tenure<'a> {
             grant,
             recalled,
             is_counted: false,
-            user: User::new(&self.membership.handover),
+            user: User::new(&self.membership.deferred_delete),
         };
         let mut delivery = self.membership.controls.delivery.subscribe();
         let Delivery::Handler(handler) = delivery.borrow_and_update().clone() else {

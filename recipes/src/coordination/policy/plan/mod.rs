@@ -24,7 +24,7 @@ use crate::coordination::model::{TaskState, id_of};
 
 /// The workers, as planning sees them.
 #[derive(Debug, Default)]
-pub(crate) struct Roster {
+pub(crate) struct Workforce {
     /// The standing of each worker that is live or has tasks, by name.
     pub(super) standings: BTreeMap<String, Standing>,
     /// The capacity of each live worker, by name.
@@ -35,7 +35,7 @@ pub(crate) struct Roster {
     pub(super) expects_more_workers: bool,
 }
 
-impl Roster {
+impl Workforce {
     fn standing(&self, worker: &str) -> Standing {
         self.standings
             .get(worker)
@@ -63,8 +63,8 @@ impl Roster {
 }
 
 /// Returns the steps to take now, at most one per task. The master plans again afterwards.
-pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<Step> {
-    let mut planner = Planner::new(roster);
+pub(crate) fn plan(workforce: &Workforce, cohorts: &Cohorts, max_moves: usize) -> Vec<Step> {
+    let mut planner = Planner::new(workforce);
     let groups = cohorts
         .iter()
         .filter_map(|(cohort, names)| planner.group(cohort, names));
@@ -81,7 +81,7 @@ pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
     for group in groups.extract_if(.., |group| is_innocent(group.cohort)) {
         planner.add(group.names.iter(), &Action::Acquit);
     }
-    if !roster.expects_more_workers && !planner.workers.is_empty() {
+    if !workforce.expects_more_workers && !planner.workers.is_empty() {
         groups.sort_by_key(|group| planner.urgency(group));
         for group in &groups {
             planner.relocate(group, &mut budget);
@@ -91,7 +91,7 @@ pub(crate) fn plan(roster: &Roster, cohorts: &Cohorts, max_moves: usize) -> Vec<
 }
 
 struct Planner<'a> {
-    roster: &'a Roster,
+    workforce: &'a Workforce,
     workers: Vec<AvailableWorker<'a>>,
     /// The workers that receive new tasks, by id.
     by_id: BTreeMap<&'a str, usize>,
@@ -135,11 +135,11 @@ struct Budget {
 }
 
 impl<'a> Planner<'a> {
-    fn new(roster: &'a Roster) -> Self {
+    fn new(workforce: &'a Workforce) -> Self {
         let mut workers = Vec::new();
         let mut by_id = BTreeMap::new();
-        for (name, &capacity) in &roster.capacities {
-            let standing = roster.standing(name);
+        for (name, &capacity) in &workforce.capacities {
+            let standing = workforce.standing(name);
             if standing.receives_new_tasks() {
                 by_id.insert(id_of(name), workers.len());
             }
@@ -148,7 +148,7 @@ impl<'a> Planner<'a> {
             }
         }
         Planner {
-            roster,
+            workforce,
             workers,
             by_id,
             steps: Vec::new(),
@@ -157,7 +157,7 @@ impl<'a> Planner<'a> {
 
     /// Relates a cohort to the workers; `None` if the plan leaves it with an unavailable one.
     fn group(&self, cohort: &'a Cohort, names: &'a BTreeSet<Arc<str>>) -> Option<Group<'a>> {
-        let owner = self.roster.owner(cohort);
+        let owner = self.workforce.owner(cohort);
         let worker = cohort
             .worker
             .as_deref()
@@ -198,13 +198,16 @@ impl<'a> Planner<'a> {
         let home = cohort.home.as_deref().and_then(with_id);
         let current = worker.map(id_of).and_then(with_id);
         let failed_on = cohort.failed_on.as_deref();
-        let has_failed = failed_on.is_some_and(|name| self.roster.standing(name).is_live());
+        let has_failed = failed_on.is_some_and(|name| self.workforce.standing(name).is_live());
         if has_failed || is_blamed_repeatedly(cohort) {
             return (home, Rank::Failed);
         }
         // Tasks that may not return remain guests, so they keep their homes and pins.
         let home = home.filter(|at| {
-            home == host || self.roster.may_return(cohort, self.workers[*at].standing)
+            home == host
+                || self
+                    .workforce
+                    .may_return(cohort, self.workers[*at].standing)
         });
         match (home, current) {
             (Some(_), _) if cohort.pinned => (home, Rank::Pinned),
@@ -217,7 +220,7 @@ impl<'a> Planner<'a> {
 
     /// Gives out the places to groups that are sorted by rank.
     fn grant_claims(&mut self, groups: &mut [Group<'_>]) {
-        if !self.roster.expects_more_workers {
+        if !self.workforce.expects_more_workers {
             let shares = self.shares(groups);
             for (worker, share) in self.workers.iter_mut().zip(shares) {
                 worker.room = share;
@@ -251,7 +254,8 @@ impl<'a> Planner<'a> {
         };
         let claimed = |claims: &Vec<&Group<'_>>| claims.iter().map(|it| it.names.len()).sum();
         let is_unclaimed = |it: &Group<'_>| it.claim.is_none() && it.needs_place();
-        let has_crashed = |it: &Group<'_>| self.roster.owner(it.cohort) == Some(Standing::Crashed);
+        let has_crashed =
+            |it: &Group<'_>| self.workforce.owner(it.cohort) == Some(Standing::Crashed);
         let demand = Demand {
             claimed: claims.iter().map(claimed).collect(),
             unclaimed: count(groups, is_unclaimed),
@@ -299,7 +303,7 @@ impl<'a> Planner<'a> {
                 }
                 Rank::Failed => (retry_target(&self.workers, name, group.cohort), Home::Keep),
                 _ if at < group.granted => (group.claim, Home::Keep),
-                _ if self.roster.expects_more_workers => (None, Home::Keep),
+                _ if self.workforce.expects_more_workers => (None, Home::Keep),
                 _ => (self.reserve_anywhere(), group.home_of_surplus()),
             };
             let action = match target {
@@ -376,7 +380,7 @@ impl<'a> Planner<'a> {
             return Some(Action::Acquit);
         }
         let home = cohort.home.as_ref();
-        let is_homeless = home.is_some_and(|id| self.roster.retired.contains(id));
+        let is_homeless = home.is_some_and(|id| self.workforce.retired.contains(id));
         (has_recovered || is_homeless).then_some(Action::Rehome)
     }
 

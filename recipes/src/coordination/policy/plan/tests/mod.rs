@@ -132,7 +132,7 @@ impl Model {
 
     /// Executes one plan, and returns its length.
     fn plan(&mut self) -> usize {
-        let (roster, updates) = self.board.assess(Round {
+        let (workforce, updates) = self.board.assess(Round {
             now: self.now,
             grace: self.grace,
             session_timeout: self.session_timeout,
@@ -150,7 +150,7 @@ impl Model {
         if !updates.is_empty() {
             return self.plan();
         }
-        let steps = plan(&roster, self.board.tasks.cohorts(), self.max_moves);
+        let steps = plan(&workforce, self.board.tasks.cohorts(), self.max_moves);
         assert_eq!(
             BTreeSet::from_iter(steps.iter().map(|step| &step.task)).len(),
             steps.len()

@@ -1,10 +1,10 @@
-//! Collects the facts about each worker from the board, and so builds the planner's [`Roster`].
+//! Collects the facts about each worker from the board, and so builds the planner's [`Workforce`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::board::{Board, Round};
-use super::plan::Roster;
+use super::plan::Workforce;
 use super::standing::{Facts, Standing};
 use super::task_table::Loads;
 use super::verdicts::Updates;
@@ -17,46 +17,49 @@ const FLAPPING_REJOINS: u32 = 4;
 
 impl Board {
     /// Starts a round. Returns the input of its plan, and the writes that should precede that plan.
-    pub(crate) fn assess(&mut self, round: Round) -> (Roster, Updates) {
+    pub(crate) fn assess(&mut self, round: Round) -> (Workforce, Updates) {
         self.advance(round.now);
         let loads = self.tasks.loads();
         let mut updates = self.recoveries(round, &loads);
-        let roster = self.roster(round, &loads, &updates);
+        let workforce = self.workforce(round, &loads, &updates);
         updates.extend(self.faults(&loads));
-        (roster, updates)
+        (workforce, updates)
     }
 
     /// Returns the workers as planning sees them. The `recoveries` apply before they are written,
     /// so that a rejected write prolongs no backoff.
-    fn roster(&mut self, round: Round, loads: &Loads, recoveries: &Updates) -> Roster {
-        let mut roster = Roster::default();
+    fn workforce(&mut self, round: Round, loads: &Loads, recoveries: &Updates) -> Workforce {
+        let mut workforce = Workforce::default();
         for (name, (WorkerRecord { info, .. }, _)) in &self.workers {
             let is_drained = self.drained.contains_key(id_of(name));
             let capacity = if is_drained { 0 } else { info.capacity };
-            roster.capacities.insert(name.clone(), capacity);
+            workforce.capacities.insert(name.clone(), capacity);
         }
 
-        roster.standings = self.live_standings(round, &roster.capacities, recoveries);
+        workforce.standings = self.live_standings(round, &workforce.capacities, recoveries);
 
         // Neither the tasks nor the master wait for an id that is back or drained.
-        let accepting = roster.capacities.iter().filter(|(_, it)| **it > 0);
+        let accepting = workforce.capacities.iter().filter(|(_, it)| **it > 0);
         let mut present = BTreeSet::from_iter(accepting.map(|(name, _)| id_of(name).to_owned()));
         present.extend(self.drained.keys().cloned());
         let homes = self.homes();
         for id in homes.difference(&present) {
             if self.has_retired(id, round) {
-                roster.retired.insert(id.clone());
+                workforce.retired.insert(id.clone());
             }
         }
-        appoint_stand_ins(&mut roster.standings, homes.len() - roster.retired.len());
+        appoint_stand_ins(
+            &mut workforce.standings,
+            homes.len() - workforce.retired.len(),
+        );
         for name in loads.keys() {
             if !self.workers.contains_key(name) {
                 let standing = self.missing_standing(name, present.contains(id_of(name)), round);
-                roster.standings.insert(name.clone(), standing);
+                workforce.standings.insert(name.clone(), standing);
             }
         }
-        roster.expects_more_workers = self.expects_more_workers(loads, round);
-        roster
+        workforce.expects_more_workers = self.expects_more_workers(loads, round);
+        workforce
     }
 
     fn live_standings(

@@ -21,10 +21,12 @@ use crate::internal::writes::protect::Protected;
 /// How long the client's later calls wait for the delete. Cancelled handlers drop their tasks well
 /// within this time. Other clones must not hold up those calls.
 const CANCELLATION_TIME: Duration = Duration::from_millis(250);
+/// The released target of this file's log events, which filters may name.
+const LOG_TARGET: &str = "quorate_recipes::coordination::worker::handover";
 
 /// The end of one znode of a worker, whose delete lets the master reassign the worker's tasks.
 #[derive(Debug)]
-pub(super) struct Handover {
+pub(super) struct DeferredDelete {
     hold: Arc<Hold>,
     /// The number of [`User`]s.
     users: AtomicUsize,
@@ -34,9 +36,9 @@ pub(super) struct Handover {
     is_finished: watch::Sender<bool>,
 }
 
-impl Handover {
+impl DeferredDelete {
     pub(super) fn new(hold: &Arc<Hold>) -> Arc<Self> {
-        Arc::new(Handover {
+        Arc::new(DeferredDelete {
             hold: Arc::clone(hold),
             users: AtomicUsize::new(0),
             kept: Mutex::new(None),
@@ -57,7 +59,7 @@ impl Handover {
         }
         let timeout = client.session().map_or(Duration::ZERO, |it| it.timeout());
         let limit = Limit {
-            handover: Arc::downgrade(self),
+            delete: Arc::downgrade(self),
             end: Instant::now() + timeout,
         };
         let mut is_finished = self.is_finished.subscribe();
@@ -70,7 +72,7 @@ impl Handover {
                 () = detaching => {}
                 () = limit.reached(cleanup) => {}
             }
-            give_up(&limit.handover);
+            give_up(&limit.delete);
         });
     }
 
@@ -104,12 +106,12 @@ impl KeptNode {
 /// Part of every [`ServedTask`](super::ServedTask). The last one deletes the znode in its drop,
 /// which needs no runtime.
 #[derive(Debug)]
-pub(super) struct User(Arc<Handover>);
+pub(super) struct User(Arc<DeferredDelete>);
 
 impl User {
-    pub(super) fn new(handover: &Arc<Handover>) -> Self {
-        handover.users.fetch_add(1, SeqCst);
-        User(Arc::clone(handover))
+    pub(super) fn new(delete: &Arc<DeferredDelete>) -> Self {
+        delete.users.fetch_add(1, SeqCst);
+        User(Arc::clone(delete))
     }
 }
 
@@ -121,7 +123,7 @@ impl Clone for User {
 
 impl Drop for User {
     fn drop(&mut self) {
-        let Handover { users, kept, .. } = &*self.0;
+        let DeferredDelete { users, kept, .. } = &*self.0;
         if users.fetch_sub(1, SeqCst) > 1 {
             return;
         }
@@ -134,10 +136,10 @@ impl Drop for User {
     }
 }
 
-/// The time at which a handover stops waiting. It also applies after the runtime has shut down,
+/// The time at which the delete stops waiting. It also applies after the runtime has shut down,
 /// when a stored clone would otherwise keep the session alive for as long as the process.
 struct Limit {
-    handover: Weak<Handover>,
+    delete: Weak<DeferredDelete>,
     end: Instant,
 }
 
@@ -151,29 +153,30 @@ impl Limit {
 
 impl Drop for Limit {
     fn drop(&mut self) {
-        let handover = self.handover.upgrade();
-        if let Some(waiting) = handover.filter(|it| !*it.is_finished.borrow()) {
+        let delete = self.delete.upgrade();
+        if let Some(waiting) = delete.filter(|it| !*it.is_finished.borrow()) {
             let delay = self.end.saturating_duration_since(Instant::now());
-            let handover = Weak::clone(&self.handover);
-            call_without_runtime(&waiting.hold.client, delay, move || give_up(&handover));
+            let delete = Weak::clone(&self.delete);
+            call_without_runtime(&waiting.hold.client, delay, move || give_up(&delete));
         }
     }
 }
 
-/// Finishes a handover although users may remain.
-fn give_up(handover: &Weak<Handover>) {
-    let Some(handover) = handover.upgrade() else {
+/// Deletes the znode although users may remain.
+fn give_up(delete: &Weak<DeferredDelete>) {
+    let Some(delete) = delete.upgrade() else {
         return;
     };
-    let kept = handover.kept.lock().take();
+    let kept = delete.kept.lock().take();
     if kept.is_some() {
         warn!(
-            worker = handover.hold.node,
+            target: LOG_TARGET,
+            worker = delete.hold.node,
             "handing over tasks that may still be in use; drop each clone of a ServedTask once it has ended"
         );
     }
     drop(kept);
-    handover.finish();
+    delete.finish();
     // If the client was closed first, the znode lasts as long as the session does.
-    handover.hold.release_session();
+    delete.hold.release_session();
 }
