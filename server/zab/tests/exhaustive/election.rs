@@ -3,9 +3,10 @@
 use zab::EnsembleId;
 
 use crate::disk::{Disk, History};
+use crate::network::Sid;
 use crate::properties::Milestone::{
-    Abstention, AgreedId, ChangeOfEnsemble, Commit, EmptyEnsemble, ForeignVote, ReturnOfData,
-    SecondLeader, Snapshot,
+    Abstention, AgreedId, ChangeOfEnsemble, Commit, EmptyEnsemble, ForeignVote, Leader,
+    ReturnOfData, SecondLeader, Snapshot,
 };
 use crate::scenario::{Budget, Delays, Elections, Scenario, Start, Timing, Voting, scaled};
 use crate::search::verify;
@@ -16,6 +17,7 @@ const FAULTS_ANYTIME: Voting = Voting {
     votes_in_flight: 1,
     delays: Delays::Budgeted,
     disturbances: Timing::Anytime,
+    may_restart_wait_expire: true,
 };
 
 /// Every order of the votes, and faults only between elections.
@@ -47,6 +49,34 @@ fn empty_member_elects_no_lagging_one() {
         milestones: &[Abstention, Snapshot],
         ..ensemble(voting)
     });
+}
+
+#[test]
+fn older_copy_elects_no_lagging_member_while_it_waits() {
+    let voting = Voting {
+        last_round: 1,
+        votes_in_flight: scaled(1, 2),
+        may_restart_wait_expire: false,
+        ..ANY_ORDER
+    };
+    // The full search tries each of the six assignments of the disks to the servers.
+    let assignments = Sid::ALL.map(|older| older.others().map(|newest| (older, newest)));
+    for (older, newest) in assignments.into_iter().flatten().take(scaled(1, 6)) {
+        verify(&with_older_copy(older, newest, voting));
+    }
+}
+
+/// This is a documented limit (spec: election, section 5.2). It also shows that only the wait
+/// protects the write in the previous test.
+#[test]
+#[should_panic(expected = "violation: lost write")]
+fn older_copy_can_lose_a_write_once_its_wait_has_expired() {
+    let voting = Voting {
+        last_round: 1,
+        ..ANY_ORDER
+    };
+    let [newest, _, older] = Sid::ALL;
+    verify(&with_older_copy(older, newest, voting));
 }
 
 #[test]
@@ -201,7 +231,22 @@ fn member() -> Disk {
     Disk::with_write("old", 1, id)
 }
 
-/// Returns three such members that start together.
+/// Returns an ensemble in which one server has restarted with an older copy of its disk, one has
+/// every committed write, and the third lags.
+fn with_older_copy(older: Sid, newest: Sid, voting: Voting) -> Scenario {
+    let mut disks = [member(), member(), member()];
+    disks[older.third(newest).index()] = member().and_write();
+    disks[newest.index()] = member().and_write().and_write();
+    Scenario {
+        committed: disks[newest.index()].log.clone(),
+        disks,
+        start: Start::OneHasRestarted(older),
+        milestones: &[Leader],
+        ..ensemble(voting)
+    }
+}
+
+/// Returns three [`member`]s that start together.
 fn ensemble(voting: Voting) -> Scenario {
     Scenario {
         committed: member().log,

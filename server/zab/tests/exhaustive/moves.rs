@@ -74,7 +74,7 @@ impl<'a> Moves<'a> {
         }
         let is_quiet = self.due_votes().next().is_none();
         self.add_votes(voting.delays);
-        self.add_timers_and_starts(is_quiet);
+        self.add_timers_and_starts(voting, is_quiet);
         if is_quiet || is_disturbed_anytime {
             self.add_requests();
             self.add_faults();
@@ -123,12 +123,16 @@ impl<'a> Moves<'a> {
     }
 
     /// A role that does not serve although nothing is pending can only time out. That is no fault.
-    fn add_timers_and_starts(&mut self, is_quiet: bool) {
+    fn add_timers_and_starts(&mut self, voting: Voting, is_quiet: bool) {
         for sid in Sid::ALL {
             let server = self.status(sid);
             let is_deserted = server.leader == Some(sid) && !self.has_connected_follower(sid);
             let is_stuck = server.leader.is_some() && (!server.is_serving || is_deserted);
-            self.add_if(server.is_waiting, Move::Step(sid, Event::EndOfWait));
+            let may_end_wait = voting.may_restart_wait_expire || !server.awaits_reports;
+            self.add_if(
+                server.is_waiting && may_end_wait,
+                Move::Step(sid, Event::EndOfWait),
+            );
             self.add_if(is_quiet && is_stuck, Move::Step(sid, Event::Timeout));
             self.add_if(server.may_start, Move::Start(sid));
         }

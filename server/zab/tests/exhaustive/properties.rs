@@ -42,6 +42,8 @@ impl fmt::Display for Violation {
 pub(crate) enum Milestone {
     /// Clients see a new transaction.
     Commit,
+    /// A leader serves with every write that clients have seen.
+    Leader,
     /// A leader replaces one that has served.
     SecondLeader,
     /// A client's `sync` completes.
@@ -210,6 +212,7 @@ impl Witness {
         if !has_all_seen {
             return Err(Violation::LostWrite);
         }
+        coverage.add(Milestone::Leader);
         if self.epoch != 0 {
             coverage.add(Milestone::SecondLeader);
         }

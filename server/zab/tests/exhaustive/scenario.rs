@@ -1,6 +1,7 @@
 //! The start and the bounds of a search.
 
 use crate::disk::{Disk, History};
+use crate::network::Sid;
 use crate::properties::Milestone;
 
 /// Everything that defines a search.
@@ -22,6 +23,8 @@ pub(crate) enum Start {
     Together,
     /// Server 1 is down and may start at any time, and the others have just started.
     FirstIsLate,
+    /// This server has just started. The others have served, and have just lost their leader.
+    OneHasRestarted(Sid),
     /// All serve, after an election that took one fixed order of events.
     Serving,
 }
@@ -44,6 +47,8 @@ pub(crate) struct Voting {
     pub(crate) votes_in_flight: usize,
     pub(crate) delays: Delays,
     pub(crate) disturbances: Timing,
+    /// Whether a restarted server may stop waiting for a voter that has not reported.
+    pub(crate) may_restart_wait_expire: bool,
 }
 
 /// The order in which votes arrive.

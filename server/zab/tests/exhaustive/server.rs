@@ -28,6 +28,8 @@ pub(crate) struct Server {
     /// Whether it is down because it has used up its rounds. Only a fault restarts it, or elections
     /// could go on forever.
     is_out_of_rounds: bool,
+    /// Whether its first start stands for a server that has served, and has lost its leader.
+    has_served: bool,
 }
 
 /// What a power failure destroys.
@@ -105,6 +107,8 @@ pub(crate) struct Status {
     pub(crate) has_pending_write: bool,
     /// Whether its election has a quorum, and waits for further votes.
     pub(crate) is_waiting: bool,
+    /// Whether that is the longer wait after a restart (spec: election, section 5.2).
+    pub(crate) awaits_reports: bool,
     pub(crate) accepted_epoch: u32,
     pub(crate) current_epoch: u32,
     pub(crate) ensemble_id: EnsembleId,
@@ -122,13 +126,14 @@ pub(crate) struct Setup {
 
 impl Server {
     /// Returns a server that is down.
-    pub(crate) fn new(sid: Sid, disk: Disk) -> Server {
+    pub(crate) fn new(sid: Sid, disk: Disk, has_served: bool) -> Server {
         Server {
             sid,
             disk,
             seed: fingerprint(&sid),
             process: None,
             is_out_of_rounds: false,
+            has_served,
         }
     }
 
@@ -173,8 +178,12 @@ impl Server {
             reconfig: setup.is_reconfig_enabled,
             ..defaults
         };
+        let mut peer = QuorumPeer::new(settings, self.disk.recover(), self.seed, 0);
+        if std::mem::take(&mut self.has_served) {
+            peer.assume_served();
+        }
         self.process = Some(Process {
-            peer: QuorumPeer::new(settings, self.disk.recover(), self.seed, 0),
+            peer,
             pending_writes: VecDeque::new(),
             applied: last_zxid(&self.disk.log),
             upstream: None,
@@ -193,6 +202,7 @@ impl Server {
             is_voter: false,
             has_pending_write: false,
             is_waiting: false,
+            awaits_reports: false,
             accepted_epoch: self.disk.epochs.accepted,
             current_epoch: self.disk.epochs.current,
             ensemble_id: self.disk.ensemble_id(),
@@ -203,7 +213,9 @@ impl Server {
             return down;
         };
         let peer = &process.peer;
-        let has_timer = peer.deadline().is_some_and(|deadline| deadline < NEVER);
+        let is_looking = peer.role() == Role::Looking;
+        let end_of_wait = peer.deadline().filter(|end| is_looking && *end < NEVER);
+        let finalize_wait = zab::testing::settings(peer.id().0).finalize_wait;
         Status {
             role: Some(peer.role()),
             leader: peer.leader().map(Sid::from),
@@ -211,7 +223,8 @@ impl Server {
             accepts_writes: peer.is_active_leader() && !process.has_resigned,
             is_voter: peer.membership().0.is_voter(peer.id()),
             has_pending_write: !process.pending_writes.is_empty(),
-            is_waiting: peer.role() == Role::Looking && has_timer,
+            is_waiting: end_of_wait.is_some(),
+            awaits_reports: end_of_wait.is_some_and(|end| end > finalize_wait),
             ..down
         }
     }

@@ -42,7 +42,9 @@ impl Context {
 impl World {
     /// Returns the world in which the search starts.
     pub(crate) fn new(scenario: &Scenario, cx: &mut Context) -> Result<World, Violation> {
-        let server = |sid: Sid| Server::new(sid, scenario.disks[sid.index()].clone());
+        let has_served = |sid| matches!(scenario.start, Start::OneHasRestarted(it) if it != sid);
+        let server =
+            |sid: Sid| Server::new(sid, scenario.disks[sid.index()].clone(), has_served(sid));
         let histories = &mut cx.catalog.values.histories;
         let seen = histories.intern(scenario.committed.clone());
         let mut world = World {
