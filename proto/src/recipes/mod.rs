@@ -6,6 +6,7 @@ pub mod names;
 mod recognize;
 #[cfg(feature = "serde")]
 pub mod task;
+pub mod worker;
 
 pub use model::{Kind, List, Participant, Recipe, Znode, Znodes, excerpt};
 pub use recognize::recognize;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use quorate_proto::recipes::names::{BACKOFF, DRAINED, TASKS, WORKERS, worker_id};
 use quorate_proto::recipes::task::TaskRecord;
+use quorate_proto::recipes::worker::{self, Restriction};
 use quorate_proto::recipes::{Znode, Znodes, excerpt};
 use quorate_proto::{Id, SessionId, path};
 use serde_json::Value;
@@ -110,9 +111,10 @@ struct Meta {
     session: Option<SessionId>,
 }
 
-enum Backoff {
-    InForce { until: u64, reason: String },
-    Probation,
+struct Backoff {
+    restriction: Restriction,
+    until: u64,
+    reason: String,
 }
 
 struct Cluster<'a> {
@@ -128,18 +130,15 @@ impl Cluster<'_> {
     fn workers(&self, assigned: &HashMap<String, usize>) -> BTreeMap<Natural<String>, Json> {
         let drained = BTreeSet::from_iter(self.names(DRAINED));
         let backoffs = self.backoffs();
-        let state = |id: &str, is_starting| match backoffs.get(id) {
-            _ if drained.contains(id) => "drained",
-            Some(Backoff::InForce { .. }) => "backed off",
-            Some(Backoff::Probation) => "on probation",
-            None if is_starting => "starting",
-            None => "live",
+        let state = |id: &str, is_starting| {
+            let restriction = backoffs.get(id).map(|it| it.restriction);
+            worker::state(drained.contains(id), restriction, is_starting)
         };
-        let backoff = |id: &str| match backoffs.get(id)? {
-            Backoff::InForce { until, reason } => {
-                Some(object! { "until": *until, "reason": reason.as_str() })
-            }
-            Backoff::Probation => None,
+        let backoff = |id: &str| {
+            let backoff = backoffs.get(id)?;
+            let is_in_force = backoff.restriction == Restriction::BackedOff;
+            is_in_force
+                .then(|| object! { "until": backoff.until, "reason": backoff.reason.as_str() })
         };
         let absent = |id: &String| {
             let state = format!("{}, absent", state(id, false));
@@ -175,12 +174,14 @@ impl Cluster<'_> {
             let record: Value = serde_json::from_slice(data).unwrap_or_default();
             let until = record["until_millis"].as_u64().unwrap_or(0);
             let reason = text(record["reason"].as_str().unwrap_or_default());
-            let backoff = match record["stage"].as_str() {
-                Some("backed_off") => Backoff::InForce { until, reason },
-                Some("probation") => Backoff::Probation,
-                // Release 0.5.0 stores no stage.
-                None if until > self.now => Backoff::InForce { until, reason },
-                _ => return,
+            let stage = record["stage"].as_str();
+            let Some(restriction) = Restriction::from_record(stage, until, self.now) else {
+                return;
+            };
+            let backoff = Backoff {
+                restriction,
+                until,
+                reason,
             };
             backoffs.insert(id.to_owned(), backoff);
         });

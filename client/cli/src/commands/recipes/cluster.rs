@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use quorate_client::{Client, Stat};
+use quorate_proto::recipes::worker::{self, Restriction};
 use quorate_proto::recipes::{excerpt, names};
 use quorate_proto::{SessionId, path};
 use quorate_recipes::Error;
-use quorate_recipes::coordination::{BackoffStage, Cluster, Overview, Task, TaskState, WorkerInfo};
+use quorate_recipes::coordination::{Cluster, Overview, Task, TaskState, WorkerInfo};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -140,19 +141,17 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
     {
         *assigned.entry(worker).or_default() += 1;
     }
+    let is_backed_off = |id: &str| restriction(overview, id) == Some(Restriction::BackedOff);
     let backoff = |id: &str| {
-        let backoff = overview.backoffs.get(id)?;
+        let backoff = overview.backoffs.get(id).filter(|_| is_backed_off(id))?;
         let reason = excerpt(backoff.reason.as_bytes());
         let left = remaining(backoff.until_millis)?;
         Some(format!("{left} left: {reason}"))
     };
-    let stage = |id: &str| overview.backoffs.get(id)?.stage;
-    let state = |id: &str, worker: Option<&WorkerInfo>| match worker {
-        _ if overview.drained.contains(id) => "drained",
-        _ if backoff(id).is_some() || stage(id) == Some(BackoffStage::BackedOff) => "backed off",
-        _ if stage(id) == Some(BackoffStage::Probation) => "on probation",
-        Some(worker) if worker.min_ready_millis > 0 => "starting",
-        _ => "live",
+    let state = |id: &str, info: Option<&WorkerInfo>| {
+        let is_drained = overview.drained.contains(id);
+        let is_starting = info.is_some_and(|it| it.min_ready_millis > 0);
+        worker::state(is_drained, restriction(overview, id), is_starting)
     };
     let backed_off = overview.backoffs.keys().filter(|id| backoff(id).is_some());
     let mut absent = BTreeSet::from_iter(overview.drained.iter().chain(backed_off));
@@ -180,6 +179,14 @@ fn workers(overview: &Overview, sessions: &BTreeMap<String, String>, limit: usiz
     ];
     let title = format!("Workers ({})", rows.len());
     table(&title, rows.len(), heading, rows.into_iter().take(limit))
+}
+
+/// Returns how its backoff restricts the workers with this id.
+fn restriction(overview: &Overview, id: &str) -> Option<Restriction> {
+    let backoff = overview.backoffs.get(id)?;
+    let stored_stage = json!(backoff.stage);
+    let now = Timestamp::now().as_millisecond().unsigned_abs();
+    Restriction::from_record(stored_stage.as_str(), backoff.until_millis, now)
 }
 
 fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
