@@ -4,16 +4,49 @@
 //! [`Guard`](crate::Guard) describes loss and fencing in detail.
 //!
 // The chapters link to each other's files. These definitions come first, so in rustdoc they win.
-//! [Using the recipes]: #using-the-recipes
+//! [Apache timeouts]: #session-timeouts-on-apache-zookeeper
+//! [barrier]: #barrier
+//! [blocking work]: #blocking-work
+//! [cache]: #cache
+//! [config]: #config
+//! [counter]: #counter
+//! [data loss]: #tokens-after-data-loss
+//! [double barrier]: #double-barrier
+//! [election]: #election
+//! [exactly once transaction]: #exactly-once-transaction
+//! [fencing]: #fencing
+//! [group]: #group
+//! [lease]: #lease
+//! [lock]: #lock
+//! [lost guards]: #why-a-guard-was-lost
+//! [migration]: #running-a-migration-once
+//! [multi lock]: #multi-lock
+//! [overload]: #beyond-the-capacity
+//! [partitioner]: #partitioner
+//! [persistent node]: #persistent-node
+//! [queue]: #queue
+//! [readwrite lock]: #readwrite-lock
+//! [reentrant lock]: #reentrant-lock
+//! [scheduled job]: #scheduled-job
+//! [semaphore]: #semaphore
+//! [service discovery]: #service-discovery
 //! [session file]: #failover-after-a-crash
-//! [session timeout]: #choosing-the-session-timeout
+//! [sessions]: #sessions-and-lost-guards
 //! [shutdown]: #graceful-shutdown
+//! [simple lock]: #simple-lock
 //! [simulation]: #deterministic-simulation
+//! [table of recipes]: #choosing-a-recipe
 //! [timeline]: #timeline-of-a-guard
+//! [Using the recipes]: #using-the-recipes
+//! [workers]: #masters-and-workers
 //!
 #![doc = include_str!("guide/choosing.md")]
 //!
 #![doc = include_str!("guide/tasks.md")]
+//!
+#![doc = include_str!("guide/sessions.md")]
+//!
+#![doc = include_str!("guide/fencing.md")]
 //!
 #![doc = include_str!("guide/guarantees.md")]
 //!

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{env, fs};
 
 /// The name and the path of each page.
-const PAGES: [(&str, &str); 16] = [
+const PAGES: [(&str, &str); 17] = [
     ("tasks", "recipes/src/guide/tasks.md"),
     ("choosing", "recipes/src/guide/choosing.md"),
     ("client", "client/README.md"),
@@ -22,6 +22,7 @@ const PAGES: [(&str, &str); 16] = [
     ("security", "docs/manual/security.md"),
     ("server", "server/README.md"),
     ("service", "recipes/src/guide/service.md"),
+    ("sessions", "recipes/src/guide/sessions.md"),
     ("simulation", "recipes/simulation/README.md"),
     ("testing", "recipes/src/guide/testing.md"),
     ("workers", "recipes/src/guide/workers.md"),

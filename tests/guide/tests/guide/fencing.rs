@@ -10,7 +10,7 @@ use quorate_testkit::wait_until;
 use crate::markdown::block;
 use crate::postgresql::{Connection, Postgresql};
 
-const PAGE: &str = include_str!("../../../../recipes/src/guide/tasks.md");
+const PAGE: &str = include_str!("../../../../recipes/src/guide/fencing.md");
 
 /// The first holder's token, as large as those of a restored ensemble.
 const TOKEN: i64 = 500_000 << 32;

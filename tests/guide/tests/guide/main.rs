@@ -25,6 +25,7 @@ mod observed_tokio;
 mod postgresql;
 mod programs;
 mod rendezvous;
+mod sessions;
 mod simulations;
 
 /// These examples are tests.

@@ -8,6 +8,7 @@ pub(crate) mod time {
     use std::time::Duration;
 
     use quorate_simulation::Place;
+    pub(crate) use tokio::time::interval;
 
     thread_local! {
         /// The critical section of the simulation that runs on this thread.

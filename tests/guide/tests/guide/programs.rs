@@ -1,8 +1,9 @@
 //! The programs do what their pages say, also when a participant is killed or stopped.
 
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
-use quorate_recipes::{Barrier, Config};
+use quorate_recipes::{Barrier, Config, Job, Lease};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::Home;
 use quorate_testkit::program::CommandOutput;
@@ -16,6 +17,7 @@ use crate::markdown::block;
 fn short_programs_succeed() {
     let lab = Lab::new();
     for heading in [
+        "exactly_once_transaction",
         "quorate_recipes",
         "rolling_restarts",
         "running_the_examples",
@@ -183,6 +185,88 @@ fn scheduled_job_runs() {
         .start("scheduled_job", "a")
         .prints("cleaning up")
         .stop();
+}
+
+#[test]
+fn daily_job_repeats_an_interrupted_run() {
+    let lab = Lab::new();
+    let client = lab.client();
+    // After an earlier run, the job does not wait for the next night.
+    let job = Job::new(&client, "/jobs/report");
+    let earlier_run = job.run_at(UNIX_EPOCH, async |_| ());
+    client.block_on(earlier_run).unwrap();
+    lab.start("daily_job", "a").prints("a is writing").stop();
+    lab.start("daily_job", "b").prints("b is writing").stop();
+}
+
+#[test]
+fn cache_shows_a_new_znode() {
+    let lab = Lab::new();
+    let program = lab.start("cache", "a").prints("to None");
+    let client = lab.client();
+    let route = Config::new(&client, "/routes/shop");
+    client.block_on(route.set(&"10.0.0.7".to_owned())).unwrap();
+    program.prints("10.0.0.7").stop();
+}
+
+#[test]
+fn service_discovery_picks_each_instance() {
+    let lab = Lab::new();
+    let caller = lab
+        .start("service_discovery", "caller")
+        .prints("no instance");
+    let _instances = ["a", "b"].map(|name| lab.start("service_discovery", name));
+    caller.prints(r#"Some("a")"#).prints(r#"Some("b")"#).stop();
+}
+
+#[test]
+fn other_locks_have_a_holder_and_a_waiter() {
+    let lab = Lab::new();
+    contenders(&lab, "multi_lock", "/locks/accounts/17", "transferring");
+    contenders(&lab, "reentrant_lock", "/locks/ledger", "appending");
+}
+
+#[test]
+fn simple_lock_passes_on_after_a_stop() {
+    let lab = Lab::new();
+    lab.start("simple_lock", "a").prints("starting").stop();
+    lab.start("simple_lock", "b").prints("starting").stop();
+}
+
+#[test]
+fn lease_outlives_its_holder() {
+    let lab = Lab::new();
+    lab.start("lease", "a").prints("sending").exits_with(0);
+    let client = lab.client();
+    let lease = Lease::new(&client, "/leases/reminders", "b");
+    let term = client.block_on(lease.term()).unwrap();
+    assert_eq!(term.unwrap().holder, "a");
+}
+
+#[test]
+fn partitioner_gives_an_item_to_a_new_member() {
+    let lab = Lab::new();
+    let first = lab.start("partitioner", "a").prints("east").prints("west");
+    lab.start("partitioner", "b").prints("processing").stop();
+    first.stop();
+}
+
+#[test]
+fn persistent_node_is_restored() {
+    let lab = Lab::new();
+    let program = lab.start("persistent_node", "a").prints("announced");
+    let client = lab.client();
+    client.block_on(client.delete("/hosts/a", None)).unwrap();
+    lab.await_children("/hosts", 1);
+    program.stop();
+}
+
+#[test]
+fn counter_continues_in_the_next_process() {
+    let lab = Lab::new();
+    for numbers in ["visitor 1, with order 1", "visitor 2, with order 101"] {
+        lab.start("counter", "a").prints(numbers).exits_with(0);
+    }
 }
 
 #[test]

@@ -78,6 +78,16 @@ simulations! {
     "tasks", election: 1 of ["a", "b"], run;
     "tasks", semaphore: 2 of ["a", "b", "c"], run;
     "tasks", scheduled_job: 1 of ["a", "b"], run;
+    // After a run long ago, the job repeats today's run until one host has completed it.
+    "tasks", daily_job: 1 of ["a", "b"], async |client, name| {
+        let job = Job::new(client, "/jobs/report");
+        job.run_at(std::time::UNIX_EPOCH, async |_| ()).await?;
+        run(client, name).await
+    };
+    "tasks", multi_lock: 1 of ["a", "b"], run;
+    "tasks", reentrant_lock: 1 of ["a", "b"], run;
+    "tasks", simple_lock: 1 of ["a", "b"], run;
+    "tasks", partitioner: 2 of ["a", "b", "c"], run;
     // The queue never has more than one item.
     "tasks", queue: 1 of ["producer", "a", "b"], async |client, name| {
         let queue = Queue::<String>::new(client, "/queues/videos");
