@@ -59,7 +59,8 @@
 //! resume with the current state.
 //!
 //! When the session expires, the [`Client`] starts a new one automatically. Guards are then
-//! [lost](HoldState::Lost), and waiters and background tasks [resume](guide#session-expiry).
+//! [lost](HoldState::Lost), and waiters and background tasks [resume](guide#session-expiry). The
+//! guide shows how to find out [why a guard was lost](guide#why-a-guard-was-lost).
 //!
 //! Background tasks also survive other transient errors, such as a stray znode, a revoked
 //! permission or a read-only server: they log the error and retry. Streams yield the error and end.
@@ -93,21 +94,21 @@
 //! # Timeouts
 //!
 //! The timeout of a method such as [`Lock::acquire_timeout`] limits the wait for other clients, so
-//! even a timeout of zero acquires a free resource. For that, the first attempt may outlast the
-//! timeout unless the connection is lost: it has one second in all or, if the timeout is zero, one
-//! second for each response. A queue's claim that has been sent is completed as long as the servers
-//! respond.
+//! even a timeout of zero acquires a free resource. Prefer these methods to `tokio::time::timeout`
+//! and [`Requests::timeout`](toolkit::Requests::timeout), which can leave a resource unused
+//! [under overload](guide#beyond-the-capacity).
 //!
-//! A waiter for a lock, a permit or the leadership leaves its queue only if another contender is
-//! still ahead of it, and takes the grant otherwise. The time that this takes past the timeout is
-//! called *overtime*. It is one commit behind a lock's holder that stays, and a few commits in a
-//! queue that moves, for a semaphore and for a multi-lock. The call is never more than a second
-//! late, and is not late while the client is disconnected.
+//! While the client is disconnected, a call fails on time. Otherwise it can return up to a second
+//! late, for two reasons:
 //!
-//! Only a recipe's own timeout gets overtime. `tokio::time::timeout` and
-//! [`Requests::timeout`](toolkit::Requests::timeout) drop the waiter, which then cannot take a grant.
-//! If demand exceeds the [capacity](guide#capacity), such calls can all time out while the resource
-//! is free.
+//! - A waiter for a lock, a permit or the leadership checks whether its turn has come before it
+//!   gives up, and takes the grant if it has. That takes one write, or a few for a busy lock, a
+//!   semaphore or a multi-lock.
+//! - The first attempt may take one second in all, even if the timeout is shorter.
+//!
+//! Two cases can take longer, for as long as the servers keep responding. With a timeout of zero,
+//! the first attempt has one second for each response. A queue's consumer completes a claim that it
+//! has already sent.
 //!
 //! # Long waits
 //!
@@ -119,9 +120,10 @@
 //! the wait has ended recipe="semaphore" path="/downloads" seconds=42 remaining_calls=0
 //! ```
 //!
-//! `quorate-cli recipe PATH` then shows the participants. The oldest of a client's `calls` on one
-//! path represents all of them. For as long as one of them waits, the client logs at most one
-//! wait per minute for that path. Streams, partitioners and the idle consumers of a queue log none.
+//! `quorate-cli recipe PATH` then shows the participants. If several calls of a client wait on one
+//! path, the client logs only the oldest, and at most one per minute. `calls` is their number, and
+//! `remaining_calls` is the number that still wait when the logged call ends. Streams, partitioners
+//! and the idle consumers of a queue log no waits.
 //!
 //! # Metrics
 //!
