@@ -11,13 +11,15 @@
 //!
 //! # A first test
 //!
+//! The crates are not published yet. Add them from a checkout of the repository:
+//!
 //! ```toml
 //! [dependencies]
-//! quorate-recipes = "0.7"
+//! quorate-recipes = { path = "../quorate/recipes" }
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //!
 //! [dev-dependencies]
-//! quorate-simulation = "0.7"
+//! quorate-simulation = { path = "../quorate/recipes/simulation" }
 //!
 //! # Without this, each seed takes a few tenths of a second. The first build takes longer with it.
 //! [profile.dev.package."*"]
