@@ -6,6 +6,10 @@
 //! - `sh` blocks are run, except those marked `sh,no_run`.
 //! - A `text` block directly after one is its expected output; `…` matches anything.
 //! - Ports are replaced by free ones, consistently across all pages.
+//!
+//! The installation needs three hosts, so a test of its own runs those commands.
+
+mod installation;
 
 use std::collections::BTreeSet;
 use std::fs;
