@@ -227,7 +227,16 @@ fn upgrade_notes_cover_this_version() {
     assert!(is_there, "upgrading.md has no section {listed}.0");
 }
 
-/// The rendered book contains only its own pages and the images next to them.
+/// The pages of the book that refer to other files of the repository.
+const FOR_CONTRIBUTORS: [&str; 4] = [
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "DECISIONS.md",
+];
+
+/// The rendered book contains only its own pages and the images next to them. It shows other links
+/// as plain text, which is of no use to a reader without a checkout.
 #[test]
 fn book_lists_all_pages_and_has_no_links_outside() {
     let docs = root().join("docs").canonicalize().unwrap();
@@ -239,7 +248,8 @@ fn book_lists_all_pages_and_has_no_links_outside() {
         let missing: Vec<_> = missing.filter(|page| !listed.contains(page)).collect();
         assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:?}");
     }
-    for path in &listed {
+    let is_for_users = |path: &&PathBuf| !FOR_CONTRIBUTORS.iter().any(|name| path.ends_with(name));
+    for path in listed.iter().filter(is_for_users) {
         let page = without_code(&fs::read_to_string(path).unwrap());
         for (at, link) in enclosed(&page, "](", ")") {
             let file = link.split('#').next().unwrap();
