@@ -128,6 +128,7 @@ fn data_of_earlier_releases_recovers() {
         "0.5.0",
         "0.6.0",
         "0.7.0",
+        "0.8.0",
     ] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.

@@ -16,6 +16,7 @@ mod data_0_4;
 mod data_0_5;
 mod data_0_6;
 mod data_0_7;
+mod data_0_8;
 mod fixture;
 mod hosts;
 #[expect(unused_must_use, reason = "the program predates that warning")]
@@ -28,6 +29,7 @@ mod program_0_4;
 mod program_0_5;
 mod program_0_6;
 mod program_0_7;
+mod program_0_8;
 
 use quorate_server::Ensemble;
 
