@@ -20,8 +20,8 @@ use crate::internal::writes::if_version::IfVersion;
 /// [served task](crate::coordination::ServedTask). The sequence number in a znode's name would not
 /// do, because it restarts when the parent is deleted and re-created.
 ///
-/// Tokens can repeat or fall if the ensemble loses its data. The manual's page on backups lists
-/// these cases, and the [guide](crate::guide#fencing-a-database-write) shows how to fence a database.
+/// The guide's [chapter on fencing](crate::guide#fencing) shows how to fence a database, and what
+/// happens to tokens [after data loss](crate::guide#tokens-after-data-loss).
 ///
 /// It is displayed, parsed and serialized as an `i64`. Send it as text to programs that read JSON
 /// numbers as floating point, because it can exceed 2^53.
