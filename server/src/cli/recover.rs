@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use crate::cli::args::Options;
 use crate::cli::pid_file::{self, Holder};
 use crate::cli::{owner, restore, server_files};
-use crate::config::{Config, DynamicFiles};
+use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
 use crate::platform;
@@ -66,14 +66,14 @@ pub(crate) fn run(
     )?;
     writeln!(out, "its ensemble was: {}", survivor.origin)?;
     let lines = settings(&survivor.new);
+    let stored = store(config, &survivor, epoch);
+    owner::restore_ownership(config, options)?;
+    stored.map_err(|error| {
+        io::Error::other(format!(
+            "{error}; repeat this command before you start the server"
+        ))
+    })?;
     if survivor.is_versioned {
-        let stored = store(config, &survivor, epoch);
-        owner::restore_ownership(config, options)?;
-        stored.map_err(|error| {
-            io::Error::other(format!(
-                "{error}; repeat this command before you start the server"
-            ))
-        })?;
         let dir = config.data_dir.display();
         writeln!(
             out,
@@ -132,12 +132,18 @@ fn prepare(
     };
     storage.inspect().map_err(io::Error::other)?;
     let shown = stored_membership(&recovered.tree);
-    let effective = DynamicFiles::new(config).effective(ensemble.into(), shown.clone());
+    let data = DataFacts {
+        shown: shown.clone(),
+        has_epoch: true,
+    };
+    let effective = DynamicFiles::new(config).effective(ensemble.into(), data);
     let effective = effective.map_err(io::Error::other)?;
     let origin = effective.describe();
     let committed = effective.committed;
-    // A server that a pending reconfiguration adds may have survived too.
-    let mut known = effective.proposed.unwrap_or_default().members;
+    // A server that an edit omits, or that a pending reconfiguration adds, may have survived too.
+    let mut known = effective.stored.unwrap_or_default().members;
+    let proposed = effective.proposed.unwrap_or_default();
+    known.servers.extend(proposed.members.servers);
     known.servers.extend(committed.members.servers.clone());
     let mut new = Members::default();
     for id in ids.iter().copied().map(ServerId) {
@@ -196,13 +202,18 @@ fn settings(members: &Members) -> String {
     text
 }
 
-/// Stores the survivors as a server stores any membership that it adopts.
+/// Replaces the stored membership. The survivors are stored as any membership that a server adopts,
+/// unless only the `server` lines can list them.
 fn store(config: &Config, survivor: &Survivor, epoch: u32) -> Result<(), StorageError> {
+    let mut files = DynamicFiles::new(config);
+    if !survivor.is_versioned {
+        // The new lines would wait for a quorum of the stored voters.
+        return files.forget();
+    }
     if let Some(file) = &config.file {
         // If no copy can be written next to the file, the export cannot change it either.
         let _ = back_up(file);
     }
-    let mut files = DynamicFiles::new(config);
     // This records the server lines, which must not count as an edit at the next start.
     files.load(survivor.configured.clone(), survivor.shown.clone())?;
     files.activate(&Membership {

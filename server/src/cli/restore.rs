@@ -15,7 +15,7 @@ use crate::{
 use crate::cli::args::Options;
 use crate::cli::pid_file::{self, Holder};
 use crate::cli::{owner, server_files, status};
-use crate::config::DynamicFiles;
+use crate::config::{DataFacts, DynamicFiles};
 
 /// Replaces the data with the snapshot `file`, and prints where the old data was moved. Returns
 /// false on failure.
@@ -133,7 +133,7 @@ fn stopped(config: &Config, options: &Options) -> io::Result<DataLock> {
 fn running_member(config: &Config) -> Option<(ServerId, SocketAddr)> {
     let ensemble = config.ensemble.as_ref()?;
     // A read-only configuration file lacks the members that were added since.
-    let effective = DynamicFiles::new(config).effective(ensemble.into(), None);
+    let effective = DynamicFiles::new(config).effective(ensemble.into(), DataFacts::default());
     let mut members = ensemble.members.servers.clone();
     members.extend(
         effective

@@ -1,6 +1,7 @@
 //! Keeps a member's membership across restarts (spec: server semantics, section 7.3).
 //!
-//! **A restart never lowers the membership version, unless the operator has edited the members.**
+//! **Edited `server` lines take effect only with a quorum of the stored voters.** Zab enforces that;
+//! this module recognizes an edit, and never lowers the stored version of a server that has data.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -18,19 +19,21 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_proto::Zxid;
 
-use self::decision::{Decision, Facts, Source, decide};
+pub(crate) use self::decision::DataFacts;
+use self::decision::{Decision, Facts, Row, Source, Stored, decide};
 use self::export::Export;
 use self::store::Store;
-use super::effective::{EffectiveMembership, foreign_error, how_to_apply_lines, is_foreign};
+use super::effective::{EffectiveMembership, foreign_error, is_foreign};
 use super::{Config, Embedding};
-use crate::membership::{Membership, ServerId};
+use crate::membership::{Members, Membership, ServerId};
 use crate::storage::StorageError;
 use crate::storage::disk::{Disk, RealDisk};
 
 /// A member's dynamic configuration files.
 ///
 /// They are stored in the data directory. If the configuration file is writable, they are also
-/// exported next to it, where Apache ZooKeeper keeps them. Without `reconfigEnabled`, none are used.
+/// exported next to it, where Apache ZooKeeper keeps them. Without `reconfigEnabled`, the server only
+/// keeps up to date what the data directory already has.
 #[derive(Debug)]
 pub struct DynamicFiles {
     id: ServerId,
@@ -41,9 +44,9 @@ pub struct DynamicFiles {
     export: Option<Export>,
     /// Whether an operator writes the `server` lines. A replica generates its own.
     has_operator: bool,
-    /// The edited lines that the member has started with, until it adopts a membership. The store
-    /// stays unchanged for that long, so the operator can still revert a mistake.
-    edit: OnceLock<Membership>,
+    /// Edited lines, until the member adopts a newer membership. Recorded lines can count as an
+    /// outdated template, which would keep the edit from applying at a later start.
+    unrecorded_lines: OnceLock<Members>,
 }
 
 /// Returns the files that [`DynamicFiles::new`] returns, on any disk.
@@ -84,21 +87,13 @@ impl DynamicFiles {
             store: Store::new(disk, dir),
             export: None,
             has_operator: false,
-            edit: OnceLock::new(),
+            unrecorded_lines: OnceLock::new(),
         }
     }
 
-    /// Returns the files of a member whose `server` lines are not in a file, on any disk.
-    #[doc(hidden)]
-    pub fn behind_lines(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
-        DynamicFiles {
-            has_operator: true,
-            ..DynamicFiles::within(disk, id, dir)
-        }
-    }
-
-    /// Returns the last committed configuration, and a newer proposed one if there is any.
-    /// `configured` comes from the static configuration, and `shown` from the recovered history.
+    /// Returns the configuration that a member with data starts with, and a newer proposed one if
+    /// there is any. `configured` comes from the static configuration, and `shown` from the recovered
+    /// history. The result may be an edit, which takes effect only with a quorum of the stored voters.
     ///
     /// A reconfiguration counts as proposed only while the history contains it; the file merely
     /// records that one exists. A proposal that is missing from the history is discarded
@@ -113,38 +108,51 @@ impl DynamicFiles {
         configured: Membership,
         shown: Option<Membership>,
     ) -> Result<(Membership, Option<Membership>), StorageError> {
-        let facts = self.read(configured, shown)?;
-        let decision = decide(&facts);
-        self.reject_foreign(&facts, &decision)?;
-        let configured = facts.configured;
-        if self.is_enabled {
-            self.persist(&decision, &configured)?;
-        } else if let Err(err) = self.forget_if_replaced(&configured) {
-            tracing::warn!(%err, "failed to remove a stored membership that is no longer in use");
-        }
+        let data = DataFacts {
+            shown,
+            has_epoch: true,
+        };
+        let effective = self.start(configured, data)?;
+        Ok((effective.committed, effective.proposed))
+    }
+
+    /// Returns the membership that the member starts with, and brings the files up to date.
+    pub(crate) fn start(
+        &self,
+        configured: Membership,
+        data: DataFacts,
+    ) -> Result<EffectiveMembership, StorageError> {
+        let (facts, decision) = self.decide(configured, data)?;
+        self.persist(&decision, &facts.configured)?;
         let effective = self.explain(decision);
         tracing::info!("membership: {}", effective.describe());
+        if let Some(edit) = effective.pending_edit() {
+            tracing::warn!("{edit}");
+        }
         if self.has_operator
-            && let Some((what, remedy)) = effective.override_warning(&configured.members)
+            && let Some((what, remedy)) = effective.override_warning(&facts.configured.members)
         {
             tracing::warn!("{what}; {remedy}");
         }
         if let Some(proposed) = &effective.proposed {
             log_pending(proposed);
         }
-        Ok((effective.committed, effective.proposed))
+        Ok(effective)
     }
 
-    /// Returns the membership that [`load`](DynamicFiles::load) uses. Modifies nothing.
+    /// Returns the membership that [`start`](DynamicFiles::start) returns. Modifies nothing.
     pub(crate) fn effective(
         &self,
         configured: Membership,
-        shown: Option<Membership>,
+        data: DataFacts,
     ) -> Result<EffectiveMembership, StorageError> {
-        let facts = self.read(configured, shown)?;
-        let decision = decide(&facts);
-        self.reject_foreign(&facts, &decision)?;
+        let (_, decision) = self.decide(configured, data)?;
         Ok(self.explain(decision))
+    }
+
+    /// Returns whether the member stores its memberships.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.is_enabled || matches!(self.store.newest(), Ok(Some(_)))
     }
 
     /// Returns the newest committed configuration in the data directory.
@@ -152,20 +160,39 @@ impl DynamicFiles {
         self.store.newest()
     }
 
-    fn read(
+    fn decide(
         &self,
         configured: Membership,
-        shown: Option<Membership>,
-    ) -> Result<Facts, StorageError> {
-        let stored = self.is_enabled.then(|| self.store.read()).transpose()?;
+        data: DataFacts,
+    ) -> Result<(Facts, Decision), StorageError> {
         let exported = self.export.as_ref().map(Export::read).transpose()?;
-        Ok(Facts {
+        let facts = Facts {
             id: self.id,
+            is_enabled: self.is_enabled,
             has_operator: self.has_operator,
             configured,
-            shown,
-            stored: stored.unwrap_or_default(),
+            data,
+            stored: self.read_store()?,
             exported: exported.unwrap_or_default(),
+        };
+        let decision = decide(&facts);
+        self.reject_foreign(&facts, &decision)?;
+        Ok((facts, decision))
+    }
+
+    fn read_store(&self) -> Result<Stored, StorageError> {
+        if self.is_enabled {
+            return self.store.read();
+        }
+        // Without `reconfigEnabled`, leftover files do not prevent a start.
+        let stored = self.store.read().unwrap_or_else(|err| {
+            tracing::warn!(%err, "failed to read the stored membership; using only the server lines");
+            Stored::default()
+        });
+        Ok(if stored.committed.is_empty() {
+            Stored::default()
+        } else {
+            stored
         })
     }
 
@@ -176,7 +203,7 @@ impl DynamicFiles {
             return Ok(());
         }
         let committed = &decision.committed;
-        let (contacted, file) = match (decision.source, &decision.proposed) {
+        let (contacted, file) = match (decision.row.source(), &decision.proposed) {
             (Source::Stored, _) => (committed, self.store.files().committed(committed.version)),
             (_, Some(proposed)) if facts.stored.proposed.is_some() => {
                 (proposed, self.store.files().proposed())
@@ -192,17 +219,29 @@ impl DynamicFiles {
 
     /// Brings the files up to date with `decision`.
     fn persist(&self, decision: &Decision, configured: &Membership) -> Result<(), StorageError> {
-        self.store.import(&decision.import)?;
+        if decision.row == Row::NoData {
+            self.forget()?;
+        }
+        if !self.is_in_use() {
+            return Ok(());
+        }
+        if decision.row != Row::NoData {
+            self.store.import(&decision.import)?;
+        }
         self.try_export(Export::forget_removal);
         self.set_proposed(decision.proposed.as_ref())?;
-        if decision.source == Source::Edit {
-            self.edit.get_or_init(|| configured.clone());
+        if !self.is_enabled {
+            return Ok(());
+        }
+        if decision.row == Row::Edit {
+            self.unrecorded_lines
+                .get_or_init(|| configured.members.clone());
             return Ok(());
         }
         if configured.version == Zxid(0) {
             self.store.record_lines(&configured.members)?;
         }
-        if decision.source == Source::Stored {
+        if decision.row.source() == Source::Stored {
             // The previous process may have been killed before the file's name was durable.
             self.store.files().sync()?;
             self.export_committed(&decision.committed)?;
@@ -212,25 +251,14 @@ impl DynamicFiles {
         Ok(())
     }
 
-    /// Removes a stored membership that the lines replace while `reconfigEnabled` is off. It would
-    /// otherwise return with that setting, although its members may have missed writes since.
-    fn forget_if_replaced(&self, configured: &Membership) -> Result<(), StorageError> {
-        let stored = self.store.read()?;
-        let newest = stored.committed.last();
-        let is_replaced = newest.is_some_and(|it| it.members != configured.members);
-        if is_replaced && stored.is_editable(self.id) {
-            self.store.forget_after(Zxid(0))?;
-        }
-        Ok(())
-    }
-
     fn explain(&self, decision: Decision) -> EffectiveMembership {
         let version = decision.committed.version;
         let file = self.store.files().committed(version);
         EffectiveMembership {
             committed: decision.committed,
+            stored: decision.stored,
             proposed: decision.proposed,
-            file: (decision.source == Source::Stored).then_some(file),
+            file: (decision.row.source() == Source::Stored).then_some(file),
             patterns: self.patterns(),
         }
     }
@@ -251,10 +279,10 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if the data directory is not writable.
     pub fn propose(&mut self, config: &Membership) -> Result<(), StorageError> {
-        if !self.is_enabled {
+        if !self.is_in_use() {
             return Ok(());
         }
-        let is_pending = config.version > self.active_version()?;
+        let is_pending = config.version > self.stored_version()?;
         self.set_proposed(is_pending.then_some(config))
     }
 
@@ -265,10 +293,10 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if the files cannot be read, or if the data directory is not writable.
     pub fn await_tree(&mut self, shown: &Membership) -> Result<(), StorageError> {
-        if !self.is_enabled {
+        if !self.is_in_use() {
             return Ok(());
         }
-        let active = self.active_version()?;
+        let active = self.stored_version()?;
         let kept = self.store.files().read_proposed()?;
         let has_pending_change = kept.is_some_and(|it| it.is_change() && it.version > active);
         if shown.version > active && !has_pending_change {
@@ -287,13 +315,16 @@ impl DynamicFiles {
         if !self.is_enabled || config.version == Zxid(0) {
             return Ok(());
         }
-        self.store.files().write_committed(config)?;
-        if let Some(edit) = self.edit.get() {
-            // Until the lines are recorded, the next start treats them as an edit again.
-            self.store.forget_after(config.version)?;
-            self.store.record_lines(&edit.members)?;
-            warn_of_ignored_edit(edit, config, &self.patterns());
-            self.edit = OnceLock::new();
+        let is_newer = config.version > self.stored_version()?;
+        self.store(config)?;
+        if let Some(lines) = self.unrecorded_lines.get() {
+            if *lines != config.members {
+                warn_of_ignored_edit(config);
+            }
+            if is_newer {
+                self.store.record_lines(lines)?;
+                self.unrecorded_lines = OnceLock::new();
+            }
         }
         self.export_committed(config)?;
         let kept = self.store.files().read_proposed()?;
@@ -301,12 +332,19 @@ impl DynamicFiles {
         self.set_proposed(pending.as_ref())
     }
 
-    /// Returns the version of the membership that the member uses.
-    fn active_version(&self) -> Result<Zxid, StorageError> {
-        match self.edit.get() {
-            Some(edit) => Ok(edit.version),
-            None => Ok(self.store.files().versions()?.pop().unwrap_or_default()),
-        }
+    /// Durably stores a committed configuration, and leaves the `server` lines as they are.
+    pub(crate) fn store(&self, config: &Membership) -> Result<(), StorageError> {
+        self.store.files().write_committed(config)
+    }
+
+    /// Removes the stored memberships and any proposal, which no longer apply to the server's data.
+    pub(crate) fn forget(&self) -> Result<(), StorageError> {
+        self.set_proposed(None)?;
+        self.store.forget()
+    }
+
+    fn stored_version(&self) -> Result<Zxid, StorageError> {
+        Ok(self.store.files().versions()?.pop().unwrap_or_default())
     }
 
     fn set_proposed(&self, config: Option<&Membership>) -> Result<(), StorageError> {
@@ -342,23 +380,19 @@ impl DynamicFiles {
     }
 }
 
-fn warn_of_ignored_edit(edit: &Membership, adopted: &Membership, patterns: &str) {
-    if edit.members != adopted.members {
-        tracing::warn!(
-            "the server lines are ignored: the ensemble has other members. {}. Do that or revert \
-             the lines before you restart all servers, or they may start with different members \
-             and lose writes",
-            how_to_apply_lines(patterns)
-        );
-    }
+fn warn_of_ignored_edit(adopted: &Membership) {
+    tracing::warn!(
+        "the server lines are ignored: the ensemble has other members, with the voters {}. To \
+         change them, use `reconfig`, or stop all servers and start them all with the new lines",
+        adopted.voter_list()
+    );
 }
 
 fn log_pending(proposed: &Membership) {
-    let voters = Vec::from_iter(proposed.members.voters().map(|(id, _)| id.to_string()));
     tracing::info!(
         "a proposal is pending in `*.dynamic.next`, so elections also need a quorum of servers {} \
          (version {:x})",
-        voters.join(", "),
+        proposed.voter_list(),
         proposed.version
     );
 }

@@ -7,11 +7,14 @@ use std::path::PathBuf;
 use super::values;
 use crate::membership::{Member, Members, Membership, PeerAddress, ServerId, is_wildcard};
 use crate::storage::StorageError;
+use crate::zab::PendingEdit;
 
 /// The membership that a server starts with.
 #[derive(Debug)]
 pub(crate) struct EffectiveMembership {
     pub(crate) committed: Membership,
+    /// The stored membership, if `committed` is only the `server` lines.
+    pub(crate) stored: Option<Membership>,
     pub(crate) proposed: Option<Membership>,
     /// The file in the data directory that holds `committed`, if any.
     pub(crate) file: Option<PathBuf>,
@@ -22,13 +25,18 @@ pub(crate) struct EffectiveMembership {
 impl EffectiveMembership {
     /// Describes the membership and its source.
     pub(crate) fn describe(&self) -> String {
-        let voters = voters(&self.committed.members);
+        let voters = self.committed.voter_list();
         let version = self.committed.version;
         let source = match &self.file {
             Some(file) => file.display().to_string(),
             None => "the server lines".to_owned(),
         };
         format!("voters {voters} (version {version:x}), from {source}")
+    }
+
+    /// Returns the edit, if the lines need another quorum than their own to take effect.
+    pub(crate) fn pending_edit(&self) -> Option<PendingEdit<'_>> {
+        PendingEdit::new(&self.committed, self.stored.as_ref()?)
     }
 
     /// Returns a warning and its remedy if the membership differs from the `server` lines.
@@ -41,19 +49,13 @@ impl EffectiveMembership {
             members.to_string().replace('\n', " ")
         );
         let remedy = format!(
-            "this is expected after `reconfig` or `recover`, and on a server that is joining. {}",
-            how_to_apply_lines(&self.patterns)
+            "this is expected after `reconfig` or `recover`, and on a server that is joining. To \
+             change the members, use `reconfig`; or stop all servers, remove {} on each, and start \
+             them all with the new server lines, and without dynamicConfigFile",
+            self.patterns
         );
         Some((what, remedy))
     }
-}
-
-/// Returns the advice for a server that ignores its lines.
-pub(super) fn how_to_apply_lines(patterns: &str) -> String {
-    format!(
-        "To change the members, use `reconfig`; or stop all servers, remove {patterns} on each, and \
-         start them all with the new server lines, and without dynamicConfigFile"
-    )
 }
 
 /// Returns true if the `server` lines of server `own` describe another ensemble than its `stored`
@@ -125,9 +127,4 @@ fn is_alias(one: &str, other: &str) -> bool {
 fn qualifies(name: &str, short: &str) -> bool {
     name.strip_prefix(short)
         .is_some_and(|rest| rest.starts_with('.'))
-}
-
-fn voters(members: &Members) -> String {
-    let ids: Vec<String> = members.voters().map(|(id, _)| id.to_string()).collect();
-    ids.join(", ")
 }

@@ -42,6 +42,7 @@ use quorate_proto::java::text;
 
 pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
+pub(crate) use dynamic::DataFacts;
 pub use dynamic::DynamicFiles;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
@@ -106,7 +107,8 @@ impl Config {
     /// Like [`Config::may_create_database`], but also considers the stored membership. This blocks.
     pub(crate) fn may_create_database_at_startup(&self) -> bool {
         let is_sole_voter = |ensemble: &Ensemble| {
-            let effective = DynamicFiles::new(self).effective(ensemble.into(), None);
+            let effective =
+                DynamicFiles::new(self).effective(ensemble.into(), DataFacts::default());
             effective.is_ok_and(|it| {
                 let voters = it.committed.members.voters();
                 voters.map(|(id, _)| id).eq([ensemble.my_id])

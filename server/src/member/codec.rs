@@ -52,6 +52,8 @@ mod kind {
     pub(super) const COMMIT_ID: i32 = 0x5155_0004;
     /// A Quorate extension.
     pub(super) const DURABLE: i32 = 0x5155_0005;
+    /// A Quorate extension.
+    pub(super) const MEMBERS: i32 = 0x5155_0006;
 }
 
 /// An error decoding a quorum packet.
@@ -127,6 +129,13 @@ pub(super) fn encode(packet: &Packet, out: &mut Vec<u8>) {
         Packet::UpToDate => encode_parts(kind::UP_TO_DATE, NO_ZXID, None, out),
         Packet::NewLeader { epoch, config } => {
             encode_parts(kind::NEW_LEADER, Zxid::new(*epoch, 0), Some(config), out);
+        }
+        Packet::Members {
+            is_committed,
+            config,
+        } => {
+            let data = [&[u8::from(*is_committed)], &config[..]].concat();
+            encode_parts(kind::MEMBERS, NO_ZXID, Some(&data), out);
         }
         Packet::CommitAndActivate { zxid, leader } => {
             let data = leader.0.to_be_bytes();
@@ -344,6 +353,10 @@ fn packet_of(
         kind::NEW_LEADER => Packet::NewLeader {
             epoch: zxid.epoch(),
             config: data,
+        },
+        kind::MEMBERS => Packet::Members {
+            is_committed: reader.read()?,
+            config: data.slice(1..),
         },
         kind::COMMIT_AND_ACTIVATE => Packet::CommitAndActivate {
             zxid,
@@ -626,6 +639,13 @@ mod tests {
             (
                 Packet::CommitId(id),
                 "51550004 ffffffffffffffff 0000000c 00000005 00000000000000ab ffffffff",
+            ),
+            (
+                Packet::Members {
+                    is_committed: true,
+                    config: Bytes::from("ab"),
+                },
+                "51550006 ffffffffffffffff 00000003 01 6162 ffffffff",
             ),
         ];
         for (packet, bytes) in samples {

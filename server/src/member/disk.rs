@@ -45,6 +45,8 @@ pub enum DiskWork {
     },
     /// See [`Output::ProposeConfig`](crate::zab::Output::ProposeConfig).
     ProposeConfig(Membership),
+    /// See [`Output::StoreConfig`](crate::zab::Output::StoreConfig).
+    StoreConfig(Option<Membership>),
     /// See [`Output::Activate`](crate::zab::Output::Activate).
     Activate(Membership),
     /// Replace all data on disk with a snapshot from the leader.
@@ -163,6 +165,8 @@ impl MemberDisk {
             }
             DiskWork::SetAside { zxid } => self.replica.set_aside(zxid)?,
             DiskWork::ProposeConfig(config) => self.files.propose(&config)?,
+            DiskWork::StoreConfig(Some(config)) => self.files.store(&config)?,
+            DiskWork::StoreConfig(None) => self.files.forget()?,
             DiskWork::Activate(config) => self.files.activate(&config)?,
             DiskWork::Install {
                 link,

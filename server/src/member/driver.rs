@@ -199,6 +199,8 @@ impl<S: Socket> MemberDriver<S> {
                 .superseded()
                 .map(|it| format!("server {own}: {it}")),
         );
+        let edit = core.peer.waiting_edit();
+        obstacles.extend(edit.map(|it| format!("server {own}: {it}")));
         obstacles.extend(Abstention::summarize(core.peer.abstentions()));
         obstacles
     }

@@ -7,7 +7,7 @@ use quorate_proto::Zxid;
 
 use super::tree_facts::{has_client_data, stored_membership};
 use super::{Links, MemberDisk, MemberDriver, Socket};
-use crate::config::{Config, DynamicFiles};
+use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::pipeline::replay::History;
 use crate::pipeline::{Clock, QuorumHandle, Service};
 use crate::storage::recovery::RecoveryReport;
@@ -98,7 +98,6 @@ impl<S: Socket> Startup<S> {
         let configured = self.config.ensemble.as_ref().map(Membership::from);
         let logged = stored_membership(tree);
         let logged_config = logged.as_ref().map_or(Zxid(0), |config| config.version);
-        let (committed, proposed) = self.files.load(configured.unwrap_or_default(), logged)?;
         let last_zxid = report.last_zxid;
         let limits = &self.settings;
         let count = limits.commit_log_count;
@@ -110,13 +109,19 @@ impl<S: Socket> Startup<S> {
         } else {
             self.storage.epochs(last_zxid)?
         };
+        let data = DataFacts {
+            shown: logged,
+            has_epoch: epochs.current > 0,
+        };
+        let members = self.files.start(configured.unwrap_or_default(), data)?;
         Ok(Recovered {
             epochs,
             identity: self.storage.identity()?,
             last_zxid,
             recent: self.storage.recent(last_zxid, count, bytes)?,
-            committed,
-            proposed,
+            committed: members.committed,
+            stored: members.stored,
+            proposed: members.proposed,
             declared_new: report.declared_new,
             was_standalone,
             logged_config,

@@ -286,8 +286,6 @@ fn unchanged_current_and_outdated_templates_change_nothing() {
     assert_eq!(server.restart_with_lines(3), voters(3, 1 << 32));
     // This rolling edit never takes effect.
     server.restart_with_lines(7);
-    server.commit(&voters(3, 1 << 32));
-    assert_eq!(server.restart_with_lines(7), voters(3, 1 << 32));
     server.commit(&voters(4, CHANGE));
     let current = voters(5, CHANGE + 1);
     server.commit(&current);
@@ -295,6 +293,17 @@ fn unchanged_current_and_outdated_templates_change_nothing() {
         assert_eq!(server.restart_with_lines(count), current, "{count}");
         let exported = server.settings().unwrap().ensemble.unwrap();
         assert_eq!(Membership::from(&exported), current);
+    }
+}
+
+#[test]
+fn abandoned_edit_is_an_edit_again_at_the_next_start() {
+    for stored in [voters(3, 1 << 32), voters(4, CHANGE)] {
+        let server = Writable::of_three();
+        server.commit(&stored);
+        server.restart_with_lines(7);
+        server.commit(&stored);
+        assert_eq!(server.restart_with_lines(7), voters(7, 0));
     }
 }
 
@@ -317,14 +326,14 @@ fn template_from_before_a_change_stays_outdated_after_an_edit() {
 }
 
 #[test]
-fn membership_does_not_return_after_other_members_have_run_without_reconfig() {
-    for (count, expected) in [(3, voters(3, 0)), (2, voters(2, CHANGE))] {
+fn start_without_reconfig_keeps_the_stored_membership() {
+    for count in [2, 3] {
         let server = Writable::of_three();
         server.commit(&voters(2, CHANGE));
         let lines = voters(count, 0);
         server.configure(&format!("reconfigEnabled=false\n{}", lines.members));
         assert_eq!(server.restart(), lines);
-        assert_eq!(server.restart_with_lines(3), expected);
+        assert_eq!(server.restart_with_lines(3), voters(2, CHANGE));
     }
 }
 
@@ -338,21 +347,22 @@ fn second_edit_undoes_the_first() {
 }
 
 #[test]
-fn edit_replaces_a_higher_version_from_other_data() {
+fn edit_never_removes_a_higher_version() {
     let server = Writable::of_three();
-    server.commit(&voters(4, (9 << 32) + 1));
+    let stored = voters(4, (9 << 32) + 1);
+    server.commit(&stored);
     server.restart_with_lines(5);
     server.commit(&voters(5, 1 << 32));
-    assert_eq!(server.restart(), voters(5, 1 << 32));
+    assert_eq!(server.restart(), stored);
 }
 
 #[test]
-fn edit_of_the_dynamic_file_applies() {
+fn edit_of_the_dynamic_file_is_only_a_proposal() {
     let server = Writable::of_three();
     let file = server.settings().unwrap().dynamic_config_file.unwrap();
     fs::write(file, voters(5, 0).members.to_string()).unwrap();
     assert_eq!(server.restart(), voters(5, 1 << 32));
-    assert_eq!(server.restart_with_lines(5), voters(5, 1 << 32));
+    assert_eq!(server.restart_with_lines(3), voters(3, 1 << 32));
 }
 
 #[test]
@@ -502,14 +512,13 @@ fn commit_removes_an_older_proposal_from_the_other_directory() {
 #[test]
 fn adopted_lines_are_stored_and_supersede_a_proposal() {
     let change = voters(6, CHANGE);
-    // The server is joining, has the same lines, or has outdated ones.
     for count in [1, 5, 6] {
         let config = read_only_server();
         let adopted = voters(count, 2 << 32);
         let mut files = started(&config);
         files.propose(&change).unwrap();
         files.activate(&adopted).unwrap();
-        let loaded = DynamicFiles::new(&config).load(voters(5, 0), Some(change.clone()));
+        let loaded = DynamicFiles::new(&config).load(voters(count, 0), Some(change.clone()));
         assert_eq!(loaded.unwrap(), (adopted, None));
     }
 }
@@ -527,13 +536,13 @@ fn lines_of_a_pending_change_are_not_an_edit() {
 }
 
 #[test]
-fn only_an_edit_discards_a_proposed_version_of_other_lines() {
+fn edit_keeps_a_proposed_version_of_other_lines() {
     let config = read_only_server();
     let others = voters(3, 1 << 32);
     started(&config).propose(&others).unwrap();
-    assert_eq!(proposal(&config, &others), Some(others));
+    assert_eq!(proposal(&config, &others), Some(others.clone()));
     let loaded = DynamicFiles::new(&config).load(voters(6, 0), None);
-    assert_eq!(loaded.unwrap(), (voters(6, 0), None));
+    assert_eq!(loaded.unwrap(), (voters(6, 0), Some(others)));
 }
 
 #[test]

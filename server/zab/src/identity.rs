@@ -93,6 +93,7 @@ impl PeerState {
         }
         self.newest_promised_epoch = leader_epoch;
         self.newest_heard_epoch = 0;
+        self.forget_stored();
     }
 
     /// Returns `id` with a new random number.

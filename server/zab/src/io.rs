@@ -342,6 +342,11 @@ pub enum Output {
         /// The configuration.
         config: Membership,
     },
+    /// Replace the stored membership, while the member keeps using its `server` lines.
+    StoreConfig {
+        /// The committed configuration; `None` removes the stored membership.
+        config: Option<Membership>,
+    },
     /// A configuration was committed: connect to its members and to no others.
     Activate {
         /// The configuration.

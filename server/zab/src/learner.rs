@@ -386,6 +386,13 @@ impl Learner {
                 self.ensemble_id = ensemble_id.joined();
                 self.handle_leader_info(member, epoch, features)
             }
+            (
+                LearnerPhase::AwaitingSync,
+                Packet::Members {
+                    is_committed,
+                    config,
+                },
+            ) => store_members(member, is_committed, &config),
             (LearnerPhase::AwaitingSync, Packet::Snapshot { zxid }) => {
                 member.leader_committed = Some(zxid);
                 self.phase = LearnerPhase::InstallingSnapshot;
@@ -645,11 +652,16 @@ impl Learner {
         let config = String::from_utf8_lossy(text).parse::<Membership>().ok();
         // The leader may have versioned its initial configuration. An Apache ZooKeeper server
         // without `reconfigEnabled` has not, and ignores votes of members that have a newer one.
-        let counts = |config: &Membership| member.settings.reconfig || config.is_change();
+        let counts = |config: &Membership| member.is_storing_configs() || config.is_change();
         let config = config.filter(counts);
         self.config = config.filter(|config| config.version > member.committed.version);
+        let last_committed = member.last_committed().version;
         let proposed = member.proposed.as_ref();
-        match &self.config {
+        match self
+            .config
+            .as_ref()
+            .filter(|it| it.version > last_committed)
+        {
             Some(config) if proposed.is_none_or(|known| known.version != config.version) => {
                 member.propose_config(config.clone());
             }
@@ -869,4 +881,16 @@ impl Learner {
             Some(PendingAck::NewLeader { .. })
         )
     }
+}
+
+/// Handles MEMBERS.
+fn store_members(member: &mut PeerState, is_committed: bool, text: &[u8]) -> StepResult {
+    let parsed = String::from_utf8_lossy(text).parse::<Membership>();
+    let config = parsed.map_err(|_| RoleEnded::because("malformed configuration from leader"))?;
+    if is_committed {
+        member.learn_committed(config);
+    } else if member.is_storing_configs() && config.version > member.last_committed().version {
+        member.propose_config(config);
+    }
+    Ok(())
 }

@@ -10,6 +10,7 @@
 //! the disk) in order. Delays may be arbitrary.
 
 mod contents;
+mod edit;
 pub mod election;
 mod ensemble_id;
 mod entry;
@@ -31,6 +32,7 @@ pub mod testing;
 mod types;
 
 pub use contents::{ClientData, Contents, TreeSize};
+pub use edit::PendingEdit;
 pub use ensemble_id::{EnsembleId, IdProposal, Identity};
 pub use entry::{Entry, LogRead, follows};
 pub use io::{BUSY_INTERVAL, Input, Output, PacketSource};

@@ -104,6 +104,14 @@ pub enum Packet {
         /// [`Features::extended`] leaders.
         digest: Option<u64>,
     },
+    /// MEMBERS: a configuration that the learner stores before any of the leader's history. Only
+    /// between [`Features::extended`] members.
+    Members {
+        /// Whether it is committed, rather than a proposed edit.
+        is_committed: bool,
+        /// The configuration, as text.
+        config: Bytes,
+    },
     /// DIFF: keep everything; the missing transactions follow.
     Diff {
         /// The newest committed transaction.

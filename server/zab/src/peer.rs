@@ -9,8 +9,8 @@ use super::leader::Leader;
 use super::learner::{Learner, Standing};
 use super::peer_state::{PeerState, RoleEnded, StepResult};
 use super::{
-    ClientData, EnsembleId, Input, Link, Membership, Millis, Output, Packet, Recovered, Role,
-    ServerId, Settings,
+    ClientData, EnsembleId, Input, Link, Membership, Millis, Output, Packet, PendingEdit,
+    Recovered, Role, ServerId, Settings,
 };
 
 /// The Zab state machine of one server. It decides which messages are sent, and when.
@@ -73,8 +73,10 @@ impl QuorumPeer {
         let member = PeerState::new(settings, recovered, seed, now);
         let committed = member.committed.clone();
         let proposed = member.proposed.clone();
+        let mut election = Election::new(&member.settings, committed, proposed);
+        election.set_stored(member.stored.clone());
         QuorumPeer {
-            election: Election::new(&member.settings, committed, proposed),
+            election,
             member,
             state: State::Pausing {
                 next_leader: None,
@@ -191,6 +193,14 @@ impl QuorumPeer {
     /// Returns the voters that abstain from the current election, as far as this member knows.
     pub fn abstentions(&self) -> Vec<Abstention> {
         self.election.abstentions()
+    }
+
+    /// Returns the edit of the `server` lines, if it keeps this member from serving because too few
+    /// stored voters are present.
+    pub fn waiting_edit(&self) -> Option<PendingEdit<'_>> {
+        let edit = PendingEdit::new(&self.member.committed, self.member.stored.as_ref()?)?;
+        let is_present = |sid| sid == self.id() || self.hears_from(sid);
+        (!self.is_serving() && !edit.has_stored_quorum(is_present)).then_some(edit)
     }
 
     /// Returns whether a voter has sent a vote on its current election connection.
@@ -559,6 +569,7 @@ impl QuorumPeer {
             let committed = self.member.committed.clone();
             let proposed = self.member.proposed.clone();
             self.election.set_membership(committed, proposed);
+            self.election.set_stored(self.member.stored.clone());
         }
     }
 

@@ -26,8 +26,10 @@ pub struct Recovered {
     /// The last transactions of the log, without a gap up to `last_zxid`: as many as are to be kept
     /// in memory, or none.
     pub recent: Vec<Entry>,
-    /// The last configuration that this member knows to be committed.
+    /// The configuration to use: the last one known to be committed, or the `server` lines.
     pub committed: Membership,
+    /// The stored membership, if the member uses its `server` lines instead.
+    pub stored: Option<Membership>,
     /// A newer one that is in the history, but not known to be committed.
     pub proposed: Option<Membership>,
     /// Whether the operator has told a member without data to initialize a new database.
@@ -59,7 +61,11 @@ pub(super) struct PeerState {
     pub(super) identity_writes: u32,
     /// The source of the numbers of new ensemble ids.
     pub(super) random_number: u64,
+    /// The configuration in use.
     pub(super) committed: Membership,
+    /// The stored membership, while `committed` is only the `server` lines: after an
+    /// [edit](super::edit), or without `reconfigEnabled`. Every decision also needs a quorum of it.
+    pub(super) stored: Option<Membership>,
     pub(super) proposed: Option<Membership>,
     /// Whether the configurations have changed in this step.
     pub(super) reconfigured: bool,
@@ -144,10 +150,13 @@ pub(super) type StepResult = Result<(), RoleEnded>;
 impl PeerState {
     pub(super) fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
         let proposed = recovered.proposed.as_ref();
+        let last_committed = recovered.stored.as_ref().unwrap_or(&recovered.committed);
         assert!(
-            proposed.is_none_or(|proposed| proposed.version > recovered.committed.version),
+            proposed.is_none_or(|proposed| proposed.version > last_committed.version),
             "the recovered proposed configuration is not newer than the committed one"
         );
+        // The version of an edit must exceed the stored one, even if that is from other data.
+        let newest_heard_epoch = recovered.stored.as_ref().map_or(0, |it| it.version.epoch());
         let database_missing = recovered.last_zxid < Zxid(0);
         let history = History::new(
             recovered.last_zxid,
@@ -167,11 +176,12 @@ impl PeerState {
             identity_writes: 0,
             random_number: seed,
             committed: recovered.committed,
+            stored: recovered.stored,
             proposed: recovered.proposed,
             reconfigured: false,
             activated: Vec::new(),
             newest_promised_epoch: recovered.epochs.accepted,
-            newest_heard_epoch: 0,
+            newest_heard_epoch,
             needs_snapshot: false,
             database_missing,
             has_client_data: recovered.has_client_data,
@@ -218,7 +228,10 @@ impl PeerState {
     pub(super) fn append(&mut self, entries: Vec<Entry>) -> Result<Position, RoleEnded> {
         for entry in &entries {
             self.has_client_data = self.has_client_data || entry.is_client_write();
-            if let Some(config) = entry.config().map_err(RoleEnded::because)? {
+            let config = entry.config().map_err(RoleEnded::because)?;
+            // A reconfiguration that the member has already stored must not end its edit.
+            let stored = self.stored.as_ref().map(|it| it.version);
+            if let Some(config) = config.filter(|it| Some(it.version) > stored) {
                 self.activate_configs_before(config.version);
                 self.propose_config(config);
             }
@@ -258,8 +271,20 @@ impl PeerState {
 
     /// Switches to a committed configuration.
     pub(super) fn activate_config(&mut self, config: Membership) {
-        if config.version <= self.committed.version {
+        // An edit has no version of its own, so it can give way to the stored membership itself.
+        if config.version <= self.committed.version
+            || config.version < self.last_committed().version
+        {
             return;
+        }
+        if self.settings.reconfig {
+            self.stored = None;
+        } else if self.stored.is_some() {
+            self.store_config(config.clone());
+            // Without `reconfigEnabled`, only a reconfiguration replaces the lines.
+            if !config.is_change() {
+                return;
+            }
         }
         self.out.push(Output::Activate {
             config: config.clone(),
@@ -286,6 +311,12 @@ impl PeerState {
         Some(version).filter(|zxid| *zxid > self.history.applied())
     }
 
+    /// Returns the proposed configuration if it is a transaction, and so shares the fate of the history.
+    /// Proposed `server` lines may be committed without being in any history.
+    fn pending_change(&self) -> Option<&Membership> {
+        self.proposed.as_ref().filter(|it| it.is_change())
+    }
+
     /// Removes everything after a transaction from the log.
     pub(super) fn truncate(&mut self, zxid: Zxid) {
         self.truncating = true;
@@ -299,8 +330,7 @@ impl PeerState {
             Some(last) => {
                 self.history.truncate(last);
                 self.known_committed = self.known_committed.min(last);
-                let version = |config: &Membership| config.version;
-                if self.proposed.as_ref().map(version) > Some(last) {
+                if self.pending_change().is_some_and(|it| it.version > last) {
                     self.withdraw_config();
                 }
             }
@@ -332,9 +362,10 @@ impl PeerState {
         self.history.reset_to(zxid);
         // The snapshot may contain uncommitted transactions.
         self.known_committed = Zxid(0);
-        match shown.filter(|shown| shown.version > self.committed.version) {
+        match shown.filter(|shown| shown.version > self.last_committed().version) {
             Some(shown) => self.propose_config(shown),
-            None => self.withdraw_config(),
+            None if self.pending_change().is_some() => self.withdraw_config(),
+            None => {}
         }
         self.needs_snapshot = false;
         self.database_missing = false;
@@ -364,6 +395,7 @@ impl PeerState {
         self.is_disowned = true;
         self.known_committed = Zxid(0);
         self.leader_committed = None;
+        self.forget_stored();
     }
 
     /// Returns this member's election credentials.
@@ -535,7 +567,14 @@ impl PeerState {
     /// of the proposed one if there is any.
     pub(super) fn is_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
         let proposed = self.proposed.as_ref();
-        self.committed.is_quorum(&acks) && proposed.is_none_or(|config| config.is_quorum(&acks))
+        self.is_committed_quorum(&acks) && proposed.is_none_or(|config| config.is_quorum(&acks))
+    }
+
+    /// Returns whether the servers matching `acks` are a quorum of the configuration in use, and of
+    /// the stored one if that is another.
+    pub(super) fn is_committed_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
+        let stored = self.stored.as_ref();
+        self.committed.is_quorum(&acks) && stored.is_none_or(|config| config.is_quorum(&acks))
     }
 
     /// Returns whether a server votes in the committed or the proposed configuration.

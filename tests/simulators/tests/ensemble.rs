@@ -66,6 +66,17 @@ fn membership_changes_show_no_violation() {
     }
 }
 
+#[test]
+fn any_lines_show_no_violation() {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(8) {
+        assert_eq!(
+            operator::run_edits(seed, false, false).violation,
+            None,
+            "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --operator --edits"
+        );
+    }
+}
+
 /// Removed servers keep electing a leader that has no quorum, and a current member keeps joining it.
 #[test]
 fn lagging_member_leaves_the_leader_of_removed_servers() {
@@ -144,5 +155,18 @@ fn forgotten_memberships_are_detected() {
             .find(|seed| violation(*seed, Some(bug)).is_some_and(|it| it.what.starts_with(kind)))
             .unwrap_or_else(|| panic!("no seed detects {bug:?} as {kind}"));
         assert_eq!(violation(seed, None), None, "seed {seed} without {bug:?}");
+    }
+}
+
+#[test]
+fn each_mistake_loses_a_write_without_the_stored_quorum() {
+    for mistake in operator::Mistake::ALL {
+        let violation = |seed, is_planted| operator::run_edits(seed, is_planted, false).violation;
+        let mut seeds =
+            (0..16_000).filter(|seed| operator::Mistake::of_seed(*seed) == Some(mistake));
+        let seed = seeds
+            .find(|seed| violation(*seed, true).is_some_and(|it| it.what.starts_with("lost write")))
+            .unwrap_or_else(|| panic!("no seed loses a write after {mistake:?}"));
+        assert_eq!(violation(seed, false), None, "seed {seed} without the bug");
     }
 }

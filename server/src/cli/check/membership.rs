@@ -1,7 +1,9 @@
 //! Reports the membership that the server would start with.
 
+use quorate_proto::Zxid;
+
 use crate::cli::{processes, report::CheckReport};
-use crate::config::{Config, DynamicFiles, Ensemble};
+use crate::config::{Config, DataFacts, DynamicFiles, Ensemble};
 use crate::member::stored_membership;
 use crate::membership::Membership;
 use crate::storage::Storage;
@@ -15,8 +17,9 @@ pub(super) fn check(
 ) -> Option<Ensemble> {
     let configured = config.ensemble.as_ref()?;
     let mut about = report.about("membership");
-    let shown = logged(config, running);
-    let effective = match DynamicFiles::new(config).effective(configured.into(), shown) {
+    let files = DynamicFiles::new(config);
+    let data = files.is_in_use().then(|| inspect_data(config, running));
+    let effective = match files.effective(configured.into(), data.unwrap_or_default()) {
         Ok(effective) => effective,
         Err(error) => {
             about.error(error, "");
@@ -26,6 +29,9 @@ pub(super) fn check(
     about.ok(effective.describe());
     if let Some((what, remedy)) = effective.override_warning(&configured.members) {
         about.warning(what, &remedy);
+    }
+    if let Some(edit) = effective.pending_edit() {
+        about.warning(edit.reason(), edit.remedy());
     }
     let Membership { version, members } = effective.committed;
     if config.own_member().is_some() && !members.servers.contains_key(&configured.my_id) {
@@ -37,11 +43,15 @@ pub(super) fn check(
     Some(Ensemble::new(configured.my_id, members).with_version(version))
 }
 
-/// Returns the configuration in the server's history, if it can matter and the data can be loaded.
-fn logged(config: &Config, running: Option<u32>) -> Option<Membership> {
-    if !config.reconfig_enabled || running.is_some_and(|pid| !processes::has_memory_for_copy(pid)) {
-        return None;
+/// Returns what the server's data shows, as far as it can be loaded.
+fn inspect_data(config: &Config, running: Option<u32>) -> DataFacts {
+    let storage = Storage::new(config.storage_options());
+    let can_load = running.is_none_or(processes::has_memory_for_copy);
+    let state = can_load.then(|| storage.state(None).ok()?).flatten();
+    let last_zxid = state.as_ref().map_or(Zxid(0), |it| it.report.last_zxid);
+    let epochs = storage.inspect_epochs(last_zxid);
+    DataFacts {
+        shown: state.and_then(|it| stored_membership(&it.tree)),
+        has_epoch: epochs.is_ok_and(|it| it.current > 0),
     }
-    let state = Storage::new(config.storage_options()).state(None).ok()??;
-    stored_membership(&state.tree)
 }

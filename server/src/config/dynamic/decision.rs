@@ -9,14 +9,24 @@ use crate::storage::epoch::is_across_recovery;
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) id: ServerId,
+    /// The setting `reconfigEnabled`.
+    pub(super) is_enabled: bool,
     /// Whether an operator writes the `server` lines, so that they can be an edit.
     pub(super) has_operator: bool,
     /// The `server` lines, or the `dynamicConfigFile` with its version.
     pub(super) configured: Membership,
-    /// The newest membership in the recovered history.
-    pub(super) shown: Option<Membership>,
+    pub(super) data: DataFacts,
     pub(super) stored: Stored,
     pub(super) exported: Exported,
+}
+
+/// What the server's data shows.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DataFacts {
+    /// The newest membership in the recovered history.
+    pub(crate) shown: Option<Membership>,
+    /// Whether the server has data from a leader, that is, a current epoch.
+    pub(crate) has_epoch: bool,
 }
 
 /// The files in the data directory.
@@ -46,23 +56,65 @@ pub(super) struct Exported {
 /// What a server starts with.
 #[derive(Debug)]
 pub(super) struct Decision {
-    pub(super) source: Source,
+    pub(super) row: Row,
     pub(super) committed: Membership,
+    /// The stored membership, if the server needs a quorum of it in addition to one of its lines.
+    pub(super) stored: Option<Membership>,
     pub(super) proposed: Option<Membership>,
     /// Whether the settings list members that the server has no record of.
     pub(super) has_new_lines: bool,
     pub(super) import: Import,
 }
 
-/// Where the committed membership comes from.
+/// A row of the specification's table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Row {
+    NothingStored,
+    Versioned,
+    UpToDate,
+    Outdated,
+    Unexported,
+    NoData,
+    ReconfigDisabled,
+    Edit,
+}
+
+/// The last column of that table: what the server starts with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The settings, because nothing newer is stored.
-    Settings,
-    /// The settings, because the operator has edited the members. Only this lowers the version.
-    Edit,
-    /// The data directory, which has a newer version than the settings.
+    Lines,
     Stored,
+    /// The lines, which are only a proposal, and the quorums of the stored membership.
+    Both,
+}
+
+/// The inputs of that table.
+#[derive(Debug, Clone, Copy)]
+struct Case {
+    lines: Lines,
+    is_enabled: bool,
+    /// See [`Stored::is_editable`].
+    is_editable: bool,
+    has_data: bool,
+}
+
+/// How the lines relate to the stored membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lines {
+    /// Nothing is stored.
+    First,
+    /// They have a newer version.
+    Newer,
+    /// They have its version and its quorums.
+    SameVersion,
+    /// They have its version, but the operator has changed the quorums in the `dynamicConfigFile`.
+    EditedInPlace,
+    /// They equal it, or a pending reconfiguration.
+    UpToDate,
+    /// They equal earlier lines or members, and have a version or follow a change.
+    Outdated,
+    /// Any other lines.
+    New,
 }
 
 /// What Apache ZooKeeper or an earlier release has stored only next to the configuration file.
@@ -76,28 +128,88 @@ pub(super) struct Import {
 /// Decides for startup, `check` and `recover`.
 pub(super) fn decide(facts: &Facts) -> Decision {
     let import = import(facts);
-    let stored = facts.stored.with(&import);
-    let configured = &facts.configured;
-    let mut proposed = pending(facts, stored.version());
-    let has_new_lines = !stored.knows(configured, proposed.as_ref());
-    let is_edit = has_new_lines && facts.has_operator && stored.is_editable(facts.id);
-    let (source, committed) = match stored.committed.last() {
-        None => (Source::Settings, configured),
-        Some(newest) if newest.version == configured.version => (Source::Settings, configured),
-        Some(_) if is_edit => (Source::Edit, configured),
-        Some(newest) => (Source::Stored, newest),
+    let files = facts.stored.with(&import);
+    let lines = &facts.configured;
+    let proposed = pending(facts, files.version());
+    let row = row_of(Case {
+        lines: classify(facts, &files, proposed.as_ref()),
+        is_enabled: facts.is_enabled,
+        is_editable: facts.has_operator && files.is_editable(facts.id),
+        has_data: facts.data.has_epoch,
+    });
+    let newest = files.committed.last();
+    let (committed, stored) = match row.source() {
+        Source::Lines => (lines, None),
+        Source::Stored => (newest.unwrap_or(lines), None),
+        Source::Both => (lines, newest),
     };
-    if is_edit && stored.history().next().is_some() {
-        // A leader was assigning a version to the former lines. The next one would complete that.
-        proposed.take_if(|it| it.origin().is_lines() && it.members != configured.members);
-    }
     Decision {
-        source,
+        row,
         committed: committed.clone(),
-        proposed,
-        has_new_lines,
+        stored: stored.cloned(),
+        proposed: proposed.filter(|it| row != Row::NoData && it.version > committed.version),
+        has_new_lines: !files.history().any(|it| is_same(it, &lines.members)),
         import,
     }
+}
+
+/// Returns the first row that matches.
+fn row_of(case: Case) -> Row {
+    match case.lines {
+        Lines::First => Row::NothingStored,
+        Lines::Newer => Row::Versioned,
+        Lines::SameVersion if case.is_enabled => Row::Versioned,
+        Lines::UpToDate if case.is_enabled => Row::UpToDate,
+        Lines::Outdated if case.is_enabled => Row::Outdated,
+        Lines::New if case.is_enabled && !case.is_editable => Row::Unexported,
+        _ if !case.has_data => Row::NoData,
+        _ if !case.is_enabled => Row::ReconfigDisabled,
+        _ => Row::Edit,
+    }
+}
+
+impl Row {
+    pub(super) fn source(self) -> Source {
+        match self {
+            Row::NothingStored | Row::Versioned | Row::NoData => Source::Lines,
+            Row::UpToDate | Row::Outdated | Row::Unexported => Source::Stored,
+            Row::ReconfigDisabled | Row::Edit => Source::Both,
+        }
+    }
+}
+
+fn classify(facts: &Facts, files: &Stored, proposed: Option<&Membership>) -> Lines {
+    let lines = &facts.configured;
+    let Some(newest) = files.committed.last() else {
+        return Lines::First;
+    };
+    let is_listed = |members: &Members| is_same(members, &lines.members);
+    let is_pending = proposed.is_some_and(|it| it.is_change() && is_listed(&it.members));
+    // Until the first change, the operator can undo an edit with the earlier lines.
+    let can_be_outdated = files.is_changed() || lines.version != Zxid(0);
+    if lines.version > newest.version {
+        Lines::Newer
+    } else if is_edited_in_place(facts, newest) {
+        Lines::EditedInPlace
+    } else if lines.version == newest.version {
+        Lines::SameVersion
+    } else if is_listed(&newest.members) || is_pending {
+        Lines::UpToDate
+    } else if can_be_outdated && files.history().any(is_listed) {
+        Lines::Outdated
+    } else {
+        Lines::New
+    }
+}
+
+/// Compares members by their text, which omits what has no effect, such as the weight of an observer.
+fn is_same(one: &Members, other: &Members) -> bool {
+    one.to_string() == other.to_string()
+}
+
+fn is_edited_in_place(facts: &Facts, stored: &Membership) -> bool {
+    let lines = &facts.configured;
+    facts.has_operator && lines.version == stored.version && !lines.has_same_quorums(stored)
 }
 
 /// Returns the exported memberships that the data directory lacks.
@@ -108,6 +220,10 @@ fn import(facts: &Facts) -> Import {
         exported,
         ..
     } = facts;
+    let newest = stored.committed.last();
+    if !facts.is_enabled || newest.is_some_and(|it| is_edited_in_place(facts, it)) {
+        return Import::default();
+    }
     let is_pointer = configured.version != Zxid(0);
     let confirmed = if is_pointer {
         let candidates = exported.removal.iter().chain([configured]);
@@ -118,9 +234,10 @@ fn import(facts: &Facts) -> Import {
         // that one itself, the operator has since removed the stored membership on purpose.
         let candidates = exported.removal.iter().chain(exported.committed.last());
         let newest = candidates.max_by_key(|it| it.version);
-        newest.filter(|it| Some(*it) == facts.shown.as_ref() && it.version > stored.last_export)
+        newest
+            .filter(|it| Some(*it) == facts.data.shown.as_ref() && it.version > stored.last_export)
     };
-    // With the same version but other members, the operator has edited the `dynamicConfigFile`.
+    // With the same version but other members, the operator has edited addresses or observers.
     let is_missing =
         |it: &&Membership| it.version >= stored.version() && Some(*it) != stored.committed.last();
     let Some(confirmed) = confirmed.filter(is_missing) else {
@@ -148,7 +265,7 @@ fn pending(facts: &Facts, committed: Zxid) -> Option<Membership> {
     // The file only says that a change exists. It is pending while the history contains it, which a
     // history that still has the lines from before the change does not.
     let precedes = |it: &Membership| it.origin().is_lines() && it.version < kept.version;
-    let shown = facts.shown.clone();
+    let shown = facts.data.shown.clone();
     shown.filter(|it| it.version > committed && !precedes(it))
 }
 
@@ -177,38 +294,102 @@ impl Stored {
     /// Returns true if `reconfig` or `recover` has ever changed the members.
     fn is_changed(&self) -> bool {
         self.committed.iter().any(|it| {
-            // Before release 0.5, a recovery had the version of lines, and recorded no lines.
-            let is_early_recovery =
-                self.lines.is_empty() && is_across_recovery(0, it.version.epoch());
+            // Before release 0.5, a recovery had the version of lines, but matched no recorded lines.
+            let is_recorded = self.lines.iter().any(|lines| is_same(lines, &it.members));
+            let is_early_recovery = !is_recorded && is_across_recovery(0, it.version.epoch());
             !it.origin().is_lines() || is_early_recovery
         })
     }
 
-    /// Returns true if the settings are unchanged, up to date or merely outdated.
-    fn knows(&self, configured: &Membership, proposed: Option<&Membership>) -> bool {
-        // The files omit what has no effect, such as the weight of an observer.
-        let text = configured.members.to_string();
-        let is_same = |members: &Members| members.to_string() == text;
-        let is_unchanged = self.lines.last().is_some_and(is_same);
-        let pending_change = proposed.filter(|it| it.is_change());
-        let mut current = self.committed.last().into_iter().chain(pending_change);
-        let is_up_to_date = current.any(|it| is_same(&it.members));
-        // Until the first change, the operator can undo an edit with the earlier ones.
-        let can_be_outdated = self.is_changed() || configured.version != Zxid(0);
-        let is_outdated = can_be_outdated && self.history().any(is_same);
-        is_unchanged || is_up_to_date || is_outdated
-    }
-
-    /// Returns true if new lines replace the stored membership.
+    /// Returns true if new lines are an edit.
     ///
-    /// After a change, they do so only in a file that has shown that change. Read-only settings are
+    /// After a change, they are one only in a file that has shown that change. Read-only settings are
     /// expected to lag, so an operator who updates them does not mean to override the ensemble.
-    pub(super) fn is_editable(&self, id: ServerId) -> bool {
+    fn is_editable(&self, id: ServerId) -> bool {
         let mut newest_first = self.committed.iter().rev();
         let exportable = newest_first.find(|it| it.members.servers.contains_key(&id));
         // A still newer export is that of a membership that the operator has removed.
         let is_exported =
             exportable.is_some_and(|it| (it.version..=self.version()).contains(&self.last_export));
         !self.is_changed() || is_exported
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Lines::{EditedInPlace, First, New, Newer, Outdated, SameVersion, UpToDate};
+    use super::*;
+
+    const ANY_LINES: &[Lines] = &[
+        First,
+        Newer,
+        SameVersion,
+        EditedInPlace,
+        UpToDate,
+        Outdated,
+        New,
+    ];
+    /// The lines that a server without `reconfigEnabled` compares with a stored membership.
+    const NOT_NEWER: &[Lines] = &[SameVersion, EditedInPlace, UpToDate, Outdated, New];
+    const YES: &[bool] = &[true];
+    const NO: &[bool] = &[false];
+    const ANY: &[bool] = &[false, true];
+
+    /// The lines, and the values of `is_enabled`, `is_editable` and `has_data`.
+    type Inputs = (&'static [Lines], [&'static [bool]; 3]);
+
+    /// Unlike the rows of the specification, these do not overlap, so their order does not matter.
+    const TABLE: [(Inputs, Row); 12] = [
+        ((&[First], [ANY, ANY, ANY]), Row::NothingStored),
+        ((&[Newer], [ANY, ANY, ANY]), Row::Versioned),
+        ((&[SameVersion], [YES, ANY, ANY]), Row::Versioned),
+        ((&[UpToDate], [YES, ANY, ANY]), Row::UpToDate),
+        ((&[Outdated], [YES, ANY, ANY]), Row::Outdated),
+        ((&[New], [YES, NO, ANY]), Row::Unexported),
+        ((&[New], [YES, YES, NO]), Row::NoData),
+        ((&[EditedInPlace], [YES, ANY, NO]), Row::NoData),
+        ((NOT_NEWER, [NO, ANY, NO]), Row::NoData),
+        ((NOT_NEWER, [NO, ANY, YES]), Row::ReconfigDisabled),
+        ((&[New], [YES, YES, YES]), Row::Edit),
+        ((&[EditedInPlace], [YES, ANY, YES]), Row::Edit),
+    ];
+
+    fn all_cases() -> impl Iterator<Item = Case> {
+        ANY_LINES.iter().flat_map(|&lines| {
+            (0..8).map(move |bits| Case {
+                lines,
+                is_enabled: bits & 1 != 0,
+                is_editable: bits & 2 != 0,
+                has_data: bits & 4 != 0,
+            })
+        })
+    }
+
+    fn covers((lines, [is_enabled, is_editable, has_data]): Inputs, case: Case) -> bool {
+        lines.contains(&case.lines)
+            && is_enabled.contains(&case.is_enabled)
+            && is_editable.contains(&case.is_editable)
+            && has_data.contains(&case.has_data)
+    }
+
+    #[test]
+    fn every_case_has_exactly_the_specified_row() {
+        for case in all_cases() {
+            let matching = TABLE.iter().filter(|(inputs, _)| covers(*inputs, case));
+            let rows = Vec::from_iter(matching.map(|(_, row)| *row));
+            assert_eq!(rows, [row_of(case)], "{case:?}");
+        }
+    }
+
+    #[test]
+    fn server_with_data_never_gives_up_the_stored_quorums_for_other_lines() {
+        for case in all_cases().filter(|it| it.has_data) {
+            if row_of(case).source() == Source::Lines {
+                assert!(
+                    [First, Newer, SameVersion].contains(&case.lines),
+                    "{case:?}"
+                );
+            }
+        }
     }
 }

@@ -63,17 +63,15 @@ impl Store {
         newest.map_or(Ok(()), |it| self.record_export(it.version))
     }
 
-    /// Removes the memberships that are newer than `version`.
-    pub(super) fn forget_after(&self, version: Zxid) -> Result<(), StorageError> {
-        for stored in self.files.versions()? {
-            if stored > version {
-                let path = self.files.committed(stored);
-                tracing::info!(
-                    "removing {}, which the server lines have replaced",
-                    path.display()
-                );
-                self.files.remove(&path)?;
-            }
+    /// Removes the committed memberships. The newest comes last, so no older one takes its place.
+    pub(super) fn forget(&self) -> Result<(), StorageError> {
+        for version in self.files.versions()? {
+            let path = self.files.committed(version);
+            tracing::info!(
+                "removing {}, which the server lines have replaced",
+                path.display()
+            );
+            self.files.remove(&path)?;
         }
         Ok(())
     }

@@ -43,7 +43,15 @@ fn files_of(id: ServerId, disk: &MemDisk) -> DynamicFiles {
     let disk = Arc::new(disk.clone());
     DynamicFiles {
         export: Some(Export::new(disk.clone(), id, "conf/zoo.cfg".into())),
-        ..DynamicFiles::behind_lines(disk, id, Path::new("/data"))
+        ..behind_lines(disk, id, Path::new("/data"))
+    }
+}
+
+/// Returns the files of a member whose `server` lines are not in a file.
+fn behind_lines(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> DynamicFiles {
+    DynamicFiles {
+        has_operator: true,
+        ..DynamicFiles::within(disk, id, dir)
     }
 }
 
@@ -277,7 +285,7 @@ fn read_only_lines_apply_until_the_membership_has_changed() {
         (Zxid::new(210_002, 1), true, false),
     ] {
         let disk = Arc::new(disk());
-        let files = || DynamicFiles::behind_lines(disk.clone(), ServerId(2), dir);
+        let files = || behind_lines(disk.clone(), ServerId(2), dir);
         if has_record {
             files().load(membership(0, 1..=3), None).unwrap();
         }

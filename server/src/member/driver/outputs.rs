@@ -84,6 +84,7 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
             Output::Deliver { from, packet } => self.after.deliver.push((from, packet)),
             Output::ProposeConfig { config } => self.propose_config(config),
             Output::HeardOfConfig { config } => self.add_config(config),
+            Output::StoreConfig { config } => self.env.work(DiskWork::StoreConfig(config)),
             Output::Activate { config } => self.activate(config),
         }
     }

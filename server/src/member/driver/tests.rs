@@ -123,6 +123,7 @@ fn member() -> MemberDriver<SinkSocket> {
         recent: Vec::new(),
         committed: members,
         proposed: None,
+        stored: None,
         declared_new: false,
         was_standalone: false,
         logged_config: Zxid(0),

@@ -226,6 +226,7 @@ impl Cluster {
             recent: log[log.len().saturating_sub(500)..].to_vec(),
             committed: committed.clone(),
             proposed: proposed.clone(),
+            stored: None,
             declared_new: false,
             was_standalone: false,
             logged_config: Zxid(0),
@@ -486,6 +487,8 @@ impl Cluster {
             // The members restart without it, like those of an earlier release.
             DiskWork::WriteIdentity(_) => Input::IdentityWritten,
             DiskWork::SetAside { .. } => return,
+            // The members start without edits, so they only store what they are about to activate.
+            DiskWork::StoreConfig(_) => return,
             DiskWork::Install { .. } => unreachable!("snapshots are installed directly"),
         };
         if node.slow_disk {

@@ -287,7 +287,16 @@ fn snapshot_installs_its_configuration() {
     while !over {
         let (sid, input) = cluster.queue.pop_front().expect("a snapshot is sent");
         over = sid == 2 && matches!(input, Input::Installed { .. });
-        cluster.step(sid, input);
+        // Like Apache ZooKeeper, the leader sends its configuration only in the snapshot.
+        if !matches!(
+            &input,
+            Input::Received {
+                packet: Packet::Members { .. },
+                ..
+            }
+        ) {
+            cluster.step(sid, input);
+        }
     }
     let node = cluster.kill(2);
     assert_eq!(node.committed, old, "NEWLEADER was not reached");

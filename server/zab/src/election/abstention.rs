@@ -221,13 +221,15 @@ impl Search {
         }
         // Rule `superseded-hides`: a superseded voter sends the vote of an observer.
         let is_hidden = vote.zxid == Vote::NONE.zxid && view.is_candidate(from);
+        // A voter with other `server` lines can vote for a server that this member does not list.
+        let has_any_history = vote.zxid != NO_DATABASE && notification.shows_ensemble_history();
         let report = &mut view.voters.entry(from).report;
         report.ensemble_id = notification.ensemble_id;
         report.foreign = None;
         report.history = match notification.state {
             Role::Looking if is_eligible => History::AtMost(vote),
             // Rule `weightless`.
-            Role::Looking if shows_history => History::Weightless,
+            Role::Looking if has_any_history => History::Weightless,
             Role::Looking if !is_hidden => History::Ineligible,
             // Rule `looking-reports`: other versions resend their last vote on a new connection,
             // however old it is. The voter's history may have grown since.

@@ -186,6 +186,7 @@ impl Encounter<'_> {
         let is_outdated = self.ours().origin() == Origin::Lines
             && self.theirs.version < self.view.candidacy.logged_config
             && self.view.configs.proposed.is_none()
+            && self.view.configs.stored.is_none()
             && self.theirs.members != self.ours().members;
         // Rule `void`: the survivors of a recovery have since started without their data.
         let is_void = self.has_other_leader()

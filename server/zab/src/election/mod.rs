@@ -136,6 +136,11 @@ impl Election {
         self.view.configs.set(committed, proposed);
     }
 
+    /// Sets the stored membership, for as long as the member uses its `server` lines instead.
+    pub fn set_stored(&mut self, stored: Option<Membership>) {
+        self.view.configs.set_stored(stored);
+    }
+
     /// Starts an election.
     pub fn start(
         &mut self,
@@ -442,7 +447,12 @@ impl Election {
         Some((reaction, encounter.theirs))
     }
 
-    fn adopt(&mut self, now: Millis, config: Membership) -> Decision {
+    fn adopt(&mut self, now: Millis, offered: Membership) -> Decision {
+        // Rule `never-older`: a member that gives up its edit returns at least to what it has stored.
+        let stored = self.view.configs.stored.take();
+        let config = stored
+            .filter(|stored| stored.version >= offered.version)
+            .unwrap_or(offered);
         if self.view.is_serving && config.members != self.view.configs.committed.members {
             event!(ERROR,
                 version = %config.version,

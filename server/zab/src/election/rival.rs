@@ -6,8 +6,8 @@
 //!
 //! - The operator takes servers 1 and 2 for lost, and runs `recover` on server 3. Servers 1 and 2
 //!   return, and are still a quorum of the three voters that they know.
-//! - An ensemble has grown from three voters to five. Servers 1 and 2 restart with the three
-//!   original `server` lines, and are a quorum of those, while 3, 4 and 5 are a quorum of five.
+//! - An ensemble has grown from three voters to five. Servers 1 and 2 lose their stored membership,
+//!   and are a quorum of their three `server` lines, while 3, 4 and 5 are a quorum of five.
 //!
 //! The members of the superseded configuration therefore give up their roles as soon as they
 //! receive a vote from the other.

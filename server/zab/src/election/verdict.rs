@@ -34,7 +34,10 @@ pub(super) fn judge(view: &View, search: &Search, since: Millis, claim: Received
     } else {
         is_established || search.is_led_in_this_round(view, claim)
     };
-    if !has_quorum {
+    // Rule `stored-quorum`: a leader that only edited lines elect could not become active. One that is
+    // already LEADING may have a newer stored membership than this member.
+    let needs_stored_quorum = is_proposal || leader == view.id;
+    if !has_quorum || needs_stored_quorum && !has_stored_quorum(view, leader) {
         return Verdict::NoQuorum;
     }
     if search.abstains(view) && (leader == view.id || !is_proposal) {
@@ -46,6 +49,16 @@ pub(super) fn judge(view: &View, search: &Search, since: Millis, claim: Received
     } else {
         Verdict::Await(awaited)
     }
+}
+
+/// Returns whether a quorum of the stored voters votes for `leader`, if the member has an edit.
+fn has_stored_quorum(view: &View, leader: ServerId) -> bool {
+    let votes_for_leader = |sid| {
+        let ballot = view.voters[sid].report.ballot;
+        ballot.is_some_and(|ballot| ballot.vote.leader == leader)
+    };
+    let stored = view.configs.stored.as_ref();
+    stored.is_none_or(|stored| stored.is_quorum(votes_for_leader))
 }
 
 impl Search {

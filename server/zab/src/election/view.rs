@@ -41,6 +41,8 @@ pub(super) struct View {
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Configs {
     pub(super) committed: Membership,
+    /// The stored membership, while `committed` is only the `server` lines.
+    pub(super) stored: Option<Membership>,
     /// The last proposed configuration, if it is newer than the committed one.
     pub(super) proposed: Option<Membership>,
     /// The newest proposed configuration that a voter has reported in this election. The member's
@@ -59,12 +61,17 @@ impl Configs {
         self.commit(committed);
     }
 
+    pub(super) fn set_stored(&mut self, stored: Option<Membership>) {
+        self.committed_text = self.committed.announcement(stored.as_ref());
+        self.stored = stored;
+    }
+
     pub(super) fn commit(&mut self, committed: Membership) {
         self.proposed
             .take_if(|proposed| proposed.version <= committed.version);
         let proposed = self.proposed.as_ref().map(Membership::to_string);
         self.proposed_text = Bytes::from(proposed.unwrap_or_default());
-        self.committed_text = Bytes::from(committed.to_string());
+        self.committed_text = committed.announcement(self.stored.as_ref());
         self.dropped.retain(|version| *version > committed.version);
         self.committed = committed;
     }

@@ -55,7 +55,7 @@ pub(super) enum History {
     Unknown,
     /// It is LOOKING, but names no eligible candidate.
     Ineligible,
-    /// It is LOOKING, and names a candidate that has a history but weight 0.
+    /// It is LOOKING, and names a candidate that has a history, but weight 0 or no vote here.
     Weightless,
     /// It is LOOKING, and has no more than the candidate of this vote.
     AtMost(Vote),

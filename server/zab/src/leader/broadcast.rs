@@ -136,7 +136,7 @@ impl Leader {
             } else {
                 member.history.last_before(change)
             };
-            (newest > committed && member.committed.is_quorum(has_it)).then_some(newest)
+            (newest > committed && member.is_committed_quorum(has_it)).then_some(newest)
         })
     }
 

@@ -87,6 +87,7 @@ impl Leader {
         if let Some(learner) = self.learners.get_mut(&link) {
             learner.sid = sid;
             learner.observer = observer;
+            learner.config_version = config_version;
             learner.stage = JoinStage::Introduced;
             learner.id_stage = ensemble.map_or(IdStage::Unsupported, |it| IdStage::Reported(it.1));
         }
@@ -232,6 +233,8 @@ impl Leader {
     fn try_take_epoch(&mut self, member: &mut PeerState) {
         if self.is_quorum(member, |learner| learner.counts_for_epoch) {
             self.phase = LeaderPhase::WritingCurrentEpoch;
+            // Before the epoch, so that the proposal is durable when the leader counts itself.
+            member.propose_lines(self.epoch);
             member.enter_epoch(self.epoch, Leader::initial_id(member));
         }
     }
@@ -249,25 +252,10 @@ impl Leader {
             && member.durable_epochs.current == self.epoch
         {
             self.enter(member, LeaderPhase::Synchronizing);
-            self.version_initial_config(member);
             self.start_syncs(member);
             return self.try_activate(member);
         }
         Ok(())
-    }
-
-    /// Assigns a version to the ensemble's initial configuration, so that all members adopt it. A
-    /// configuration with a wildcard address stays local to each member.
-    fn version_initial_config(&self, member: &mut PeerState) {
-        let initial = member.newest_config();
-        if member.settings.reconfig
-            && initial.origin() == Origin::Lines
-            && initial.members.hidden().next().is_none()
-        {
-            let mut config = member.committed.clone();
-            config.version = Zxid::new(self.epoch, 0);
-            member.propose_config(config);
-        }
     }
 
     fn enter(&mut self, member: &PeerState, phase: LeaderPhase) {
@@ -382,5 +370,5 @@ fn is_newer_config(member: &PeerState, version: Zxid) -> bool {
     // `server` lines, and `recover` assigns a different version on each survivor.
     let is_past = !member.settings.reconfig || version.epoch() <= member.requested_epochs.current;
     let is_relabelled = is_past && Origin::of(version) != Origin::Reconfig;
-    version > member.committed.version && !is_relabelled
+    version > member.last_committed().version && !is_relabelled
 }

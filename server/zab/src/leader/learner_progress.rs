@@ -12,7 +12,9 @@ use super::ensemble_id::IdStage;
 use super::read_index::PendingSyncs;
 use super::sync_plan::{SyncPlan, plan, plan_rollback};
 use crate::peer_state::PeerState;
-use crate::{Entry, Features, Link, LogRead, Millis, NEXT_PING_SOON, Output, Packet, ServerId};
+use crate::{
+    Entry, Features, Link, LogRead, Membership, Millis, NEXT_PING_SOON, Output, Packet, ServerId,
+};
 
 /// How many [chunks](crate::Settings::chunk_bytes) may be queued for a live learner.
 const MAX_BACKLOG_CHUNKS: usize = 16;
@@ -28,6 +30,8 @@ pub(super) struct LearnerProgress {
     pub(super) sid: ServerId,
     pub(super) observer: bool,
     pub(super) features: Features,
+    /// The version of the configuration that it used when it connected.
+    pub(super) config_version: Zxid,
     pub(super) stage: JoinStage,
     pub(super) id_stage: IdStage,
     /// The time of its last packet or other progress.
@@ -136,6 +140,7 @@ impl LearnerProgress {
             sid: ServerId(0),
             observer: false,
             features: Features::default(),
+            config_version: Zxid(0),
             stage: JoinStage::Connected,
             id_stage: IdStage::Unsupported,
             last_heard: now,
@@ -165,6 +170,7 @@ impl LearnerProgress {
     /// Chooses between DIFF, TRUNC and SNAP for a learner whose history ends with `self.sent`.
     pub(super) fn begin_sync(&mut self, member: &mut PeerState, status: &LeaderStatus) {
         self.stage = JoinStage::PreparingSync;
+        self.send_members(member);
         let peer = self.sent;
         // The log is read from a transaction's predecessor, which is unknown for the first of an
         // epoch.
@@ -173,6 +179,25 @@ impl LearnerProgress {
             return self.read_log_after(member, Zxid(peer.0 - 1), peer);
         }
         self.verify_and_sync(member.history.digest_at(peer), member, status);
+    }
+
+    /// Sends the stored membership and a proposed edit of it. A learner that had the leader's history
+    /// without them could later be elected by a quorum of other voters.
+    fn send_members(&self, member: &mut PeerState) {
+        let stored = member.last_committed();
+        if !self.features.extended() || !member.is_storing_configs() || stored.version == Zxid(0) {
+            return;
+        }
+        let packet = |is_committed, config: &Membership| Packet::Members {
+            is_committed,
+            config: Bytes::from(config.to_string()),
+        };
+        let missing = (stored.version > self.config_version).then(|| packet(true, stored));
+        let edit = member.proposed.as_ref().filter(|it| !it.is_change());
+        let edit = edit.map(|it| packet(false, it));
+        for packet in missing.into_iter().chain(edit) {
+            member.send(self.link, packet);
+        }
     }
 
     /// Starts synchronization. `own` is the leader's digest at the learner's last zxid.
@@ -347,14 +372,13 @@ impl LearnerProgress {
 
     fn send_new_leader(&mut self, member: &mut PeerState, status: &LeaderStatus) {
         // An active leader's pending reconfiguration follows as a proposal, and may never commit.
-        let config = if status.active {
-            &member.committed
-        } else {
-            member.newest_config()
+        let config = match &member.proposed {
+            Some(proposed) if !status.active => Bytes::from(proposed.to_string()),
+            _ => member.committed.announcement(member.stored.as_ref()),
         };
         let packet = Packet::NewLeader {
             epoch: status.epoch,
-            config: Bytes::from(config.to_string()),
+            config,
         };
         member.send(self.link, packet);
         self.stage = JoinStage::AwaitingNewLeaderAck;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use bytes::Bytes;
 use quorate_proto::Zxid;
 
 use super::{Ensemble, Members, PeerType, ServerId};
@@ -59,6 +60,31 @@ impl Membership {
     /// Returns whether `sid` can become the leader: it votes, with a weight above 0.
     pub fn is_electable(&self, sid: ServerId) -> bool {
         self.is_voter(sid) && self.members.weight(sid) != 0
+    }
+
+    /// Returns the ids of the voters, for a message.
+    pub fn voter_list(&self) -> String {
+        let ids = self.members.voters().map(|(sid, _)| sid.to_string());
+        Vec::from_iter(ids).join(", ")
+    }
+
+    /// Returns whether both configurations have the same voters, weights and groups.
+    pub fn has_same_quorums(&self, other: &Membership) -> bool {
+        let weights = |members: &Members| {
+            Vec::from_iter(members.voters().map(|(sid, _)| (sid, members.weight(sid))))
+        };
+        self.members.groups == other.members.groups
+            && weights(&self.members) == weights(&other.members)
+    }
+
+    /// Returns the text in which a member announces that it uses this configuration. An edited
+    /// `dynamicConfigFile` keeps its version, under which other servers would adopt it as committed.
+    pub(crate) fn announcement(&self, stored: Option<&Membership>) -> Bytes {
+        let mut announced = self.clone();
+        if stored.is_some_and(|stored| stored != self) {
+            announced.version = Zxid(0);
+        }
+        Bytes::from(announced.to_string())
     }
 
     /// Returns the version that `recover` assigns in an epoch. No transaction has that zxid.

@@ -116,6 +116,7 @@ impl Disk {
             logged_config: logged.as_ref().map_or(Zxid(0), |config| config.version),
             proposed: logged.filter(|config| config.version > committed.version),
             committed,
+            stored: None,
             declared_new: false,
             was_standalone: false,
             has_client_data: self.log.iter().any(Entry::is_client_write),

@@ -52,6 +52,12 @@ struct Options {
     /// With `--membership`: plant this way of forgetting the members.
     #[arg(long, requires = "membership")]
     membership_bug: Option<MembershipBug>,
+    /// With `--operator`: give any `server` lines to any server at any restart instead.
+    #[arg(long, requires = "operator", conflicts_with_all = ["deploys", "membership"])]
+    edits: bool,
+    /// With `--edits`: plant the bug that edited lines need no quorum of the stored voters.
+    #[arg(long, requires = "edits")]
+    skip_stored_quorum: bool,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -102,6 +108,9 @@ fn main() -> io::Result<ExitCode> {
 }
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
+    if options.edits {
+        return operator::run_edits(seed, options.skip_stored_quorum, traced);
+    }
     if options.membership {
         return operator::run_membership(seed, options.membership_bug, traced);
     }
@@ -211,6 +220,8 @@ fn replay_flags(options: &Options) -> String {
         (options.operator, " --operator"),
         (options.deploys, " --deploys"),
         (options.membership, " --membership"),
+        (options.edits, " --edits"),
+        (options.skip_stored_quorum, " --skip-stored-quorum"),
     ] {
         if is_set {
             flags += flag;

@@ -66,6 +66,10 @@ pub struct Member {
     pub id: ServerId,
     /// Its configuration file, if it is a server that an operator has set up.
     pub zoo_cfg: Option<ZooCfg>,
+    /// Its `reconfigEnabled`, if the operator has set that for this server alone.
+    pub reconfig_enabled: Option<bool>,
+    /// A planted bug: it needs only a quorum of its edited lines, and none of the stored voters.
+    pub skips_stored_quorum: bool,
     /// When such a server crashes.
     pub crash_point: CrashPoint,
     /// The memberships that it has finished storing, oldest first.
@@ -249,6 +253,7 @@ impl Job {
     pub(super) fn adopted(&self) -> Option<&Membership> {
         match self {
             Job::Work(DiskWork::Activate(config)) if config.version != Zxid(0) => Some(config),
+            Job::Work(DiskWork::StoreConfig(config)) => config.as_ref(),
             _ => None,
         }
     }
@@ -409,7 +414,8 @@ impl Member {
     /// Runs the server's startup path on `disk`.
     pub fn boot(&self, disk: &MemDisk, boot: Boot) -> Result<Found, StorageError> {
         let id = self.id;
-        let config = self.config(disk, boot.service_tick);
+        let mut config = self.config(disk, boot.service_tick);
+        config.reconfig_enabled &= self.reconfig_enabled != Some(false);
         let disk = match self.zoo_cfg {
             Some(file) => self.process_disk(disk, file == ZooCfg::Writable),
             None => FlawedDisk::put(disk, boot.flaw),
@@ -433,6 +439,9 @@ impl Member {
             unchanged = Some(recovered.clone());
             if let Some(bug) = boot.bug {
                 bug.recover(id, recovered);
+            }
+            if self.skips_stored_quorum {
+                recovered.stored = None;
             }
         })?;
         Ok(Found {
@@ -472,10 +481,9 @@ impl Member {
         match self.zoo_cfg {
             None if self.is_replica => DynamicFiles::within(disk, self.id, Path::new(DATA_DIR)),
             None => DynamicFiles::within(disk, self.id, Path::new(DATA)),
-            Some(ZooCfg::Absent) => DynamicFiles::behind_lines(disk, self.id, Path::new(DATA_DIR)),
-            Some(ZooCfg::Writable | ZooCfg::ReadOnly) => {
+            Some(file) => {
                 let mut config = config.clone();
-                config.file = Some(zoo_cfg::PATH.into());
+                config.file = (file != ZooCfg::Absent).then(|| zoo_cfg::PATH.into());
                 config.reconfig_enabled = reconfig_enabled;
                 member::dynamic_files(disk, &config)
             }

@@ -178,7 +178,9 @@ impl World {
             commit_log_count: self.plan.commit_log_count,
             force_snapshot: self.plan.force_snapshot,
             observer: self.plan.observes(member),
-            reconfig: deployment.map_or(self.plan.spares > 0, |it| it.reconfig),
+            reconfig: self.members[member]
+                .reconfig_enabled
+                .unwrap_or_else(|| deployment.map_or(self.plan.spares > 0, |it| it.reconfig)),
             unanimous_bootstrap: deployment.is_some_and(|it| it.unanimous_bootstrap),
             ..member::settings(&config)
         }

@@ -44,6 +44,7 @@ impl fmt::Display for Show<'_, Packet> {
                 last_zxid, current, ..
             } => write!(f, "ACKEPOCH {}, current {current:?}", Z(*last_zxid)),
             Packet::ProposeId(_) => write!(f, "PROPOSEID"),
+            Packet::Members { .. } => write!(f, "MEMBERS"),
             Packet::CommitId(_) => write!(f, "COMMITID"),
             Packet::UpToDate => write!(f, "UPTODATE"),
             Packet::HandOver { to } => write!(f, "HANDOVER to {to}"),
@@ -101,6 +102,10 @@ impl fmt::Display for Show<'_, Output> {
             }
             Output::Deliver { from, packet } => write!(f, "deliver {} of {from:?}", Show(packet)),
             Output::ProposeConfig { config } => write!(f, "propose config {:x}", config.version),
+            Output::StoreConfig {
+                config: Some(config),
+            } => write!(f, "store config {:x}", config.version),
+            Output::StoreConfig { config: None } => write!(f, "forget the stored config"),
             Output::HeardOfConfig { config } => write!(f, "heard of {:x}", config.version),
             Output::Activate { config } => {
                 let voters: Vec<ServerId> = config.members.voters().map(|(sid, _)| sid).collect();

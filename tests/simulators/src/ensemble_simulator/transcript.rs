@@ -178,6 +178,7 @@ fn own_step(deed: &Deed) -> Option<String> {
             }
             DiskWork::Truncate { zxid } => format!("truncates its log after {}", Z(*zxid)),
             DiskWork::ProposeConfig(_) => "persists the proposed configuration".to_owned(),
+            DiskWork::StoreConfig(_) => "updates the stored membership".to_owned(),
             DiskWork::WriteIdentity(_) => "writes ensembleId".to_owned(),
             DiskWork::SetAside { .. } => "keeps a copy of its data".to_owned(),
         },

@@ -138,6 +138,8 @@ impl World {
             index,
             id: sid(index % count),
             zoo_cfg: None,
+            reconfig_enabled: None,
+            skips_stored_quorum: false,
             crash_point: CrashPoint::never(),
             adopted: Vec::new(),
             is_replica: false,

@@ -1,5 +1,6 @@
 //! The configuration file of a simulated host, which the operator writes and the server may rewrite.
 
+use fastrand::Rng;
 use quorate_proto::Zxid;
 use quorate_proto::java::{numbers, properties};
 use quorate_server::config::Members;
@@ -21,6 +22,16 @@ pub enum ZooCfg {
     ReadOnly,
     /// The server gets the content of the file from its environment, and does not know the file.
     Absent,
+}
+
+impl ZooCfg {
+    pub(super) fn draw(rng: &mut Rng) -> ZooCfg {
+        match rng.u8(..6) {
+            0..3 => ZooCfg::Writable,
+            3..5 => ZooCfg::ReadOnly,
+            _ => ZooCfg::Absent,
+        }
+    }
 }
 
 /// Replaces the file. Members with a version go to a dynamic configuration file.

@@ -7,6 +7,7 @@
 mod abstention;
 mod adoption;
 mod divergence;
+mod edits;
 mod emptiness;
 mod identity;
 mod recovery;

@@ -127,6 +127,7 @@ fn peer_with_data() -> QuorumPeer {
         recent: Vec::new(),
         committed: ensemble(3, &[]),
         proposed: None,
+        stored: None,
         declared_new: false,
         was_standalone: false,
         logged_config: Zxid(0),

@@ -46,6 +46,7 @@ impl Change {
                 DiskWork::Truncate { zxid } => Change::Truncate(*zxid),
                 DiskWork::Install { tree, .. } => Change::Install(tree.last_zxid()),
                 DiskWork::ProposeConfig(_)
+                | DiskWork::StoreConfig(_)
                 | DiskWork::Activate(_)
                 | DiskWork::WriteIdentity(_)
                 | DiskWork::SetAside { .. } => Change::Config,

@@ -43,6 +43,13 @@ impl Operator {
         self.send(leader, Ask::Request(1, reconfig_to(config)));
     }
 
+    /// Requests a `reconfig` once, and does not wait for the result.
+    pub(super) fn try_reconfigure(&mut self, host: usize, config: &Membership) {
+        if self.connect(host).is_some() {
+            self.send(host, Ask::Request(1, reconfig_to(config)));
+        }
+    }
+
     /// Returns the path of a new znode, if the server acknowledges it.
     pub(super) fn create(&mut self, host: usize) -> Option<String> {
         self.world.next_data += 1;

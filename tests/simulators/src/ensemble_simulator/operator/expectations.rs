@@ -6,7 +6,7 @@ use quorate_server::zab::{QuorumPeer, Role};
 use super::{HOSTS, Operator, TIMEOUT};
 use crate::ensemble_simulator::Micros;
 use crate::ensemble_simulator::checker::Z;
-use crate::ensemble_simulator::plan::SECOND;
+use crate::ensemble_simulator::plan::{MILLI, SECOND};
 
 /// How long a state must last. It exceeds every wait of an election with the default settings.
 const OBSERVATION: Micros = 14 * SECOND;
@@ -78,6 +78,45 @@ impl Operator {
             it.peer(host, QuorumPeer::role) == Some(Role::Leading)
         });
         assert!(!has_won, "false quorum: {}", self.describe());
+    }
+
+    /// Writes to every leader. Only one may commit, and it must have all acknowledged writes.
+    /// Returns whether one has committed.
+    pub(super) fn probe(&mut self) -> bool {
+        let leaders = Vec::from_iter(self.leaders());
+        if let [first, second, ..] = leaders[..] {
+            // A deposed leader may not have noticed yet, but it cannot commit after its successor.
+            let mut turns = [first, second, first].into_iter();
+            let are_rivals = turns.all(|host| self.commits_as_leader(host));
+            assert!(!are_rivals, "two leaders: {}", self.describe());
+        }
+        let mut has_committed = false;
+        for leader in leaders {
+            if let Some(path) = self.create(leader) {
+                self.site.kept.insert(path);
+                if let Some(wrong) = self.wrong_data_on(leader) {
+                    panic!("{wrong}: {}", self.describe());
+                }
+                has_committed = true;
+            }
+        }
+        has_committed
+    }
+
+    /// A leader that has become a follower meanwhile would forward the write.
+    fn commits_as_leader(&mut self, host: usize) -> bool {
+        self.create(host).is_some() && self.leaders().any(|it| it == host)
+    }
+
+    /// Requires that a leader comes to commit a write.
+    #[track_caller]
+    pub(super) fn expect_leader(&mut self) {
+        let deadline = self.world.now + TIMEOUT;
+        while !self.probe() {
+            let is_in_time = self.world.now < deadline;
+            assert!(is_in_time, "no leader: {}", self.describe());
+            self.pass(100 * MILLI);
+        }
     }
 
     #[track_caller]

@@ -10,6 +10,7 @@
 
 mod clients;
 mod deploys;
+mod edits;
 mod expectations;
 mod membership;
 mod offline;
@@ -23,6 +24,7 @@ use fastrand::Rng;
 use quorate_server::zab::{Membership, QuorumPeer};
 use quorate_simulation::{Checked, Trace, catch};
 
+pub use self::edits::Mistake;
 pub use self::membership::MembershipBug;
 pub use self::offline::Backup;
 use self::sites::Site;
@@ -36,6 +38,8 @@ use super::{Micros, Outcome, reconfig};
 const HOSTS: usize = 7;
 /// How long a state that must come may take. It exceeds the longest interval between two votes.
 const TIMEOUT: Micros = 150 * SECOND;
+/// Exceeds the file operations of a server that starts, synchronizes and stores a membership.
+const MOST_OPERATIONS: u64 = 160;
 
 /// Runs the random plan of a seed.
 pub fn run(seed: u64, traced: bool) -> Outcome {
@@ -66,6 +70,22 @@ pub fn run_membership(seed: u64, bug: Option<MembershipBug>, traced: bool) -> Ou
     };
     play(seed, deployment, traced, |operator| {
         membership::follow_random_changes(operator, bug);
+    })
+}
+
+/// Runs a seed's random edits, which give any `server` lines to any server at any restart.
+/// `skips_stored_quorum` plants the bug that edited lines need only a quorum of their own.
+pub fn run_edits(seed: u64, skips_stored_quorum: bool, traced: bool) -> Outcome {
+    let deployment = Deployment {
+        reconfig: true,
+        unanimous_bootstrap: seed.is_multiple_of(3),
+        read_only: false,
+    };
+    play(seed, deployment, traced, |operator| {
+        for member in &mut operator.world.members {
+            member.skips_stored_quorum = skips_stored_quorum;
+        }
+        edits::follow_random_edits(operator, Mistake::of_seed(seed));
     })
 }
 
@@ -161,6 +181,30 @@ impl Operator {
             self.world.crash(at, death);
             // Otherwise the next start may fail, and be repeated at a time that nobody chose.
             self.world.members[at].interrupted = None;
+        }
+    }
+
+    /// Kills a server, or cuts its power.
+    fn crash_anyhow(&mut self, host: usize) {
+        let death = self.world.draw_death();
+        self.crash(&[host], death);
+    }
+
+    /// Sometimes makes a host crash after one of its next file operations.
+    fn maybe_set_crash_point(&mut self, host: usize) {
+        let rng = &mut self.world.rng;
+        if rng.u8(..2) == 0 {
+            let most = MOST_OPERATIONS >> rng.u32(..3);
+            let operations = rng.u64(1..=most);
+            self.member(host).crash_point.set(operations);
+        }
+    }
+
+    /// Ends all partitions, and clears all crash points.
+    fn end_faults(&mut self) {
+        self.heal();
+        for host in 1..=HOSTS {
+            self.member(host).crash_point.clear();
         }
     }
 

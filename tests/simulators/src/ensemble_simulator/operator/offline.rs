@@ -214,6 +214,15 @@ impl Operator {
         }
     }
 
+    /// Sets `reconfigEnabled` for the next start of these servers.
+    pub fn set_reconfig_enabled(&mut self, hosts: &[usize], is_enabled: bool) {
+        self.world
+            .note(|| format!("! reconfigEnabled={is_enabled} on {hosts:?}"));
+        for &host in hosts {
+            self.member(host).reconfig_enabled = Some(is_enabled);
+        }
+    }
+
     /// Leaves only `zoo.cfg` as the operator wrote it.
     pub fn replace_disks(&mut self, hosts: &[usize]) {
         self.stop(hosts);
@@ -299,6 +308,19 @@ impl Operator {
 
     pub(super) fn has_reconfig(&self) -> bool {
         self.world.plan.deployment.is_some_and(|it| it.reconfig)
+    }
+
+    /// Returns the newest membership in a host's data directory.
+    pub(super) fn stored_config(&self, host: usize) -> Option<Membership> {
+        let disk = self.disk(host);
+        let version_of = |path: PathBuf| Some((zoo_cfg::version_of(path.to_str()?)?, path));
+        let versions = committed_files(&disk).into_iter().filter_map(version_of);
+        let (version, path) = versions.filter(|it| it.0 != Zxid(0)).max()?;
+        let text = String::from_utf8(disk.get(&path)?).unwrap();
+        Some(Membership {
+            version,
+            ..text.parse().unwrap()
+        })
     }
 
     pub(super) fn stored_tree(&self, host: usize) -> Tree {

@@ -35,7 +35,7 @@ pub(super) struct Host {
     pub(super) template: Template,
     /// The lines in the template.
     pub(super) lines: Members,
-    /// The edited lines of the last start, until the server adopts a membership.
+    /// The edited lines of the last start, until the server adopts a newer membership.
     unrecorded: Option<Members>,
     /// The other lines that the server has started with, oldest first.
     recorded: Vec<Members>,
@@ -87,19 +87,21 @@ impl Host {
         self.stored().map_or(Zxid(0), |it| it.version)
     }
 
-    /// Returns whether these lines must replace the stored membership.
+    /// Returns whether these lines propose to replace the stored membership.
     pub(super) fn is_edit(&self, lines: &Members) -> bool {
         let is_stored = |it: &Membership| it.members == *lines;
         if self.has_changed() {
             let is_known = self.recorded.contains(lines) || self.adopted.iter().any(is_stored);
             self.is_exported() && !is_known
         } else {
-            self.recorded.last() != Some(lines) && !self.stored().is_some_and(is_stored)
+            self.stored().is_some_and(|it| !is_stored(it))
         }
     }
 
     pub(super) fn adopt(&mut self, config: Membership) {
-        self.recorded.extend(self.unrecorded.take());
+        if self.stored().is_none_or(|it| it.version < config.version) {
+            self.recorded.extend(self.unrecorded.take());
+        }
         self.adopted.push(config);
     }
 

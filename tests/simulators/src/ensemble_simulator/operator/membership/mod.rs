@@ -43,7 +43,7 @@ pub(super) fn follow_random_changes(op: &mut Operator, bug: Option<MembershipBug
     let spares = op.draw(&Vec::from_iter(1..=HOSTS), HOSTS);
     let rng = &mut op.world.rng;
     let mut search = Search {
-        zoo_cfg: rng.bool().then(|| draw_zoo_cfg(rng)),
+        zoo_cfg: rng.bool().then(|| ZooCfg::draw(rng)),
         template: rng.bool().then(|| Template::draw(rng)),
         op,
         bug,
@@ -59,14 +59,6 @@ pub(super) fn follow_random_changes(op: &mut Operator, bug: Option<MembershipBug
     }
     if let Some(lowered) = search.lowered {
         panic!("{lowered}");
-    }
-}
-
-fn draw_zoo_cfg(rng: &mut Rng) -> ZooCfg {
-    match rng.u8(..6) {
-        0..3 => ZooCfg::Writable,
-        3..5 => ZooCfg::ReadOnly,
-        _ => ZooCfg::Absent,
     }
 }
 

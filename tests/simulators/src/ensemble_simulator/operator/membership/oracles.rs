@@ -1,10 +1,9 @@
-//! The four oracles: no lowered version, one leader, no lost write, and a leader once a quorum runs.
+//! The oracles that only this search has: no lowered version, and a leader once a quorum runs.
 
 use quorate_proto::Zxid;
 
 use super::Search;
-use crate::ensemble_simulator::operator::{TIMEOUT, voters};
-use crate::ensemble_simulator::plan::MILLI;
+use crate::ensemble_simulator::operator::voters;
 
 impl Search<'_> {
     /// Requires that a server that has just started has at least this version.
@@ -21,34 +20,6 @@ impl Search<'_> {
             self.op.world.note(|| format!("! {what}"));
             self.lowered.get_or_insert(what);
         }
-    }
-
-    /// Writes to every leader. Only one may commit, and it must have all acknowledged writes.
-    /// Returns whether one has committed.
-    pub(super) fn probe(&mut self) -> bool {
-        let leaders = Vec::from_iter(self.op.leaders());
-        if let [first, second, ..] = leaders[..] {
-            // A deposed leader may not have noticed yet, but it cannot commit after its successor.
-            let mut turns = [first, second, first].into_iter();
-            let are_rivals = turns.all(|host| self.commits_as_leader(host));
-            assert!(!are_rivals, "two leaders: {}", self.op.describe());
-        }
-        let mut has_committed = false;
-        for leader in leaders {
-            if let Some(path) = self.op.create(leader) {
-                self.op.site.kept.insert(path);
-                if let Some(wrong) = self.op.wrong_data_on(leader) {
-                    panic!("{wrong}: {}", self.op.describe());
-                }
-                has_committed = true;
-            }
-        }
-        has_committed
-    }
-
-    /// A leader that has become a follower meanwhile would forward the write.
-    fn commits_as_leader(&mut self, host: usize) -> bool {
-        self.op.create(host).is_some() && self.op.leaders().any(|it| it == host)
     }
 
     /// Returns whether a quorum of the members runs, and one of those has stored that membership.
@@ -73,17 +44,6 @@ impl Search<'_> {
                 .copied()
                 .filter(|it| has_data(it) == Some(true)),
         )
-    }
-
-    /// Requires that a leader comes to commit a write.
-    #[track_caller]
-    pub(super) fn expect_leader(&mut self) {
-        let deadline = self.op.world.now + TIMEOUT;
-        while !self.probe() {
-            let is_in_time = self.op.world.now < deadline;
-            assert!(is_in_time, "no leader: {}", self.op.describe());
-            self.op.pass(100 * MILLI);
-        }
     }
 
     /// Requires that these hosts serve all writes, under a leader with the right members.

@@ -2,12 +2,13 @@
 
 use quorate_server::zab::QuorumPeer;
 
+use super::Search;
 use super::host::{Host, Template};
-use super::{Search, draw_zoo_cfg};
 use crate::ensemble_simulator::operator::offline::User;
 use crate::ensemble_simulator::operator::plans::without;
 use crate::ensemble_simulator::operator::voters;
 use crate::ensemble_simulator::plan::SECOND;
+use crate::ensemble_simulator::zoo_cfg::ZooCfg;
 
 impl Search<'_> {
     /// Starts a new ensemble of one or three servers.
@@ -68,7 +69,7 @@ impl Search<'_> {
         }
         if self.one_in(3) {
             // The host is dead.
-            self.crash(leaving[0]);
+            self.op.crash_anyhow(leaving[0]);
             self.hosts.remove(&leaving[0]);
         }
         self.maybe_restart();
@@ -136,7 +137,7 @@ impl Search<'_> {
                 User::Server
             };
             self.prepare_files(host);
-            self.maybe_set_crash_point(host);
+            self.op.maybe_set_crash_point(host);
             self.op.recover_host(host, &survivors, user);
             if user == User::Root {
                 self.host(host).record_export_by_root();
@@ -165,7 +166,7 @@ impl Search<'_> {
             let leader = self.settled_leader();
             self.op.reconfigure(leader, &voters(new));
             self.commit(new);
-            self.expect_leader();
+            self.op.expect_leader();
         }
     }
 
@@ -176,7 +177,7 @@ impl Search<'_> {
         self.op.propose(leader, &config);
         let hosts = self.shuffled_hosts();
         for &host in &hosts {
-            self.maybe_set_crash_point(host);
+            self.op.maybe_set_crash_point(host);
         }
         let plan = &self.op.world.plan;
         let longest = 8 * (plan.disk.1 + plan.latency.1);
@@ -202,7 +203,7 @@ impl Search<'_> {
                 2 * others.len() > members.len()
             };
             if can_spare(&self.members) && can_spare(new) && self.one_in(2) {
-                self.crash(host);
+                self.op.crash_anyhow(host);
             }
         }
     }
@@ -210,7 +211,7 @@ impl Search<'_> {
     /// Waits until only one server considers itself the leader.
     fn settled_leader(&mut self) -> usize {
         self.op.pass(SECOND);
-        self.expect_leader();
+        self.op.expect_leader();
         self.op.wait_until(|op| op.leaders().count() == 1);
         self.op.leaders().next().unwrap()
     }
@@ -233,13 +234,13 @@ impl Search<'_> {
     fn join(&mut self, host: usize, lines: &[usize]) {
         self.set_up(host, lines);
         self.start_among_faults(host);
-        self.end_faults();
+        self.op.end_faults();
         self.start(host);
         self.expect_service(&[host]);
     }
 
     fn set_up(&mut self, host: usize, lines: &[usize]) {
-        let zoo_cfg = self.zoo_cfg.unwrap_or_else(|| draw_zoo_cfg(self.rng()));
+        let zoo_cfg = self.zoo_cfg.unwrap_or_else(|| ZooCfg::draw(self.rng()));
         let template = self.template.unwrap_or_else(|| Template::draw(self.rng()));
         self.op
             .world

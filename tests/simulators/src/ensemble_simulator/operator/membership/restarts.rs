@@ -7,9 +7,6 @@ use super::Search;
 use crate::ensemble_simulator::operator::plans::without;
 use crate::ensemble_simulator::zoo_cfg;
 
-/// Exceeds the file operations of a server that starts, synchronizes and stores a membership.
-const MOST_OPERATIONS: u64 = 160;
-
 impl Search<'_> {
     /// Restarts all servers together, or some one at a time, or none. Afterwards, all run.
     pub(super) fn maybe_restart(&mut self) {
@@ -19,7 +16,7 @@ impl Search<'_> {
                 let hosts = self.shuffled_hosts();
                 let count = self.rng().usize(1..=hosts.len());
                 for &host in &hosts[..count] {
-                    self.crash(host);
+                    self.op.crash_anyhow(host);
                     self.start_among_faults(host);
                 }
             }
@@ -44,30 +41,30 @@ impl Search<'_> {
             }
             if self.one_in(4) {
                 let victim = self.op.draw(&hosts, 1)[0];
-                self.crash(victim);
+                self.op.crash_anyhow(victim);
             }
         }
-        self.end_faults();
+        self.op.end_faults();
         for host in self.shuffled_hosts() {
             if self.is_running(host) {
                 continue;
             }
             if self.has_quorum() {
-                self.expect_leader();
+                self.op.expect_leader();
             } else {
                 self.op.pass_random_time();
-                self.probe();
+                self.op.probe();
             }
             self.start(host);
         }
-        self.expect_leader();
+        self.op.expect_leader();
     }
 
     pub(super) fn start_among_faults(&mut self, host: usize) {
-        self.maybe_set_crash_point(host);
+        self.op.maybe_set_crash_point(host);
         self.start(host);
         self.op.pass_random_time();
-        self.probe();
+        self.op.probe();
     }
 
     /// Starts a server, unless it is running.
@@ -97,30 +94,9 @@ impl Search<'_> {
         self.host(host).start_with(zoo_cfg::read(&disk))
     }
 
-    /// Sometimes makes a host crash after one of its next file operations.
-    pub(super) fn maybe_set_crash_point(&mut self, host: usize) {
-        if self.one_in(2) {
-            let most = MOST_OPERATIONS >> self.rng().u32(..3);
-            let operations = self.rng().u64(1..=most);
-            self.op.member(host).crash_point.set(operations);
-        }
-    }
-
-    pub(super) fn end_faults(&mut self) {
-        self.op.heal();
-        for host in self.hosts.keys() {
-            self.op.member(*host).crash_point.clear();
-        }
-    }
-
     pub(super) fn crash_all(&mut self) {
         for host in self.shuffled_hosts() {
-            self.crash(host);
+            self.op.crash_anyhow(host);
         }
-    }
-
-    pub(super) fn crash(&mut self, host: usize) {
-        let death = self.op.world.draw_death();
-        self.op.crash(&[host], death);
     }
 }

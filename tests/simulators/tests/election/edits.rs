@@ -1,0 +1,172 @@
+//! Edited `server` lines, which take effect only with a quorum of the stored voters.
+
+use super::*;
+
+/// Returns whether a running server has been given a proposal, and has not stored it as committed.
+fn is_amid_edit(op: &Operator, host: usize) -> bool {
+    has_pending_change(op, host) && !op.is_serving(host)
+}
+
+#[test]
+fn edit_without_a_stored_quorum_elects_no_leader() {
+    play(RECONFIG, |op| {
+        op.deploy(FIVE);
+        op.stop(&[1, 2]);
+        op.write(5);
+        op.stop(FIVE);
+        op.edit_lines(THREE, &voters(THREE));
+        op.start(&[1, 2]);
+        op.expect_not_elected(2);
+        op.start(&[3]);
+        op.expect_service(THREE);
+        op.stop(THREE);
+        op.start(&[1, 2]);
+        op.expect_service(&[1, 2]);
+    });
+}
+
+#[test]
+fn abandoned_edit_returns_to_the_stored_membership() {
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        op.stop(&[1]);
+        grow(op, &[4], FOUR);
+        op.reconfigure(3, &voters(THREE));
+        op.stop(FOUR);
+        op.regenerate(&[2], &voters(&[2]));
+        op.start(&[1, 2]);
+        op.expect_service(&[1, 2]);
+    });
+}
+
+#[test]
+fn half_done_rolling_edit_completes_at_a_full_restart() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        for host in [1, 2] {
+            op.regenerate(&[host], &voters(FIVE));
+            op.start(&[host]);
+            op.expect_service(THREE);
+        }
+        op.stop(&[3]);
+        op.write(2);
+        op.edit_lines(FIVE, &voters(FIVE));
+        op.initialize(4);
+        op.initialize(5);
+        op.start(&[3, 4, 5]);
+        op.expect_not_elected(3);
+        op.start(FIVE);
+        op.expect_service(FIVE);
+    });
+}
+
+#[test]
+fn edit_applies_although_a_needed_voter_has_missed_a_reconfig() {
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        op.stop(&[1]);
+        grow(op, &[4, 5], FIVE);
+        op.stop(FIVE);
+        op.edit_lines(&[1, 4, 5], &voters(&[1, 4, 5]));
+        op.start(&[1, 4, 5]);
+        op.expect_service(&[1, 4, 5]);
+    });
+}
+
+/// The new servers are a quorum of the lines, and have the history of the leader that proposed them.
+#[test]
+fn new_servers_do_not_complete_an_edit_that_the_stored_voters_abandon() {
+    play(RECONFIG, |op| {
+        let new = [2, 3, 4, 5, 6];
+        op.deploy(THREE);
+        op.stop(THREE);
+        op.regenerate(&new, &voters(&new));
+        op.start(&new);
+        op.wait_until(|op| op.peer(2, |it| it.epoch()) == Some(2) && op.epochs(2).accepted == 2);
+        op.wait_until(|op| is_amid_edit(op, 3));
+        op.stop(&[2]);
+        op.wait_until(|op| (4..=6).all(|host| op.epochs(host).current == 2));
+        op.stop(&new);
+        op.partition(&[1, 2], &[3, 4, 5, 6]);
+        op.start(&[1, 2]);
+        op.write(1);
+        op.start(&[4, 5, 6]);
+        op.expect_no_loss();
+    });
+}
+
+#[test]
+fn edited_dynamic_file_is_not_adopted_under_its_version() {
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        let mut edited = stored(op, 1);
+        edited.members = voters(&[1, 4]).members;
+        op.regenerate(&[1], &edited);
+        op.regenerate(&[4], &voters(&[1, 4]));
+        op.boot(&[1, 4]);
+        assert_eq!(stored(op, 4), voters(&[1, 4]));
+    });
+}
+
+#[test]
+fn empty_servers_start_no_ensemble_beside_a_voter_with_other_lines() {
+    play(UNANIMOUS, |op| {
+        let members = [1, 2, 3, 6, 7];
+        op.deploy(&members);
+        op.stop(&members);
+        op.boot(&[3, 7]);
+        op.regenerate(&[4, 5], &voters(&[3, 4, 5]));
+        op.start(&[4, 5]);
+        op.expect_not_elected(5);
+    });
+}
+
+#[test]
+fn outdated_lines_without_reconfig_enabled_need_the_stored_voters() {
+    play(READ_ONLY, |op| {
+        deploy_and_grow(op);
+        op.stop(&[1, 2]);
+        op.write(3);
+        op.stop(FIVE);
+        op.set_reconfig_enabled(FIVE, false);
+        op.start(&[1, 2]);
+        op.expect_not_elected(2);
+        op.edit_lines(THREE, &voters(THREE));
+        op.start(THREE);
+        op.expect_service(THREE);
+        // The three are now the stored voters, also once the setting is back.
+        for is_enabled in [false, true] {
+            op.stop(THREE);
+            op.set_reconfig_enabled(THREE, is_enabled);
+            op.start(&[1, 2]);
+            op.expect_service(&[1, 2]);
+        }
+    });
+}
+
+#[test]
+fn rolling_edits_without_reconfig_enabled_replace_every_stored_voter() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        op.set_reconfig_enabled(&[1, 2, 3, 4, 5, 6], false);
+        let mut members = THREE.to_vec();
+        for joining in 4..=6 {
+            members.push(joining);
+            restart_each_with(op, &members);
+            op.stop(&[members.remove(0)]);
+            restart_each_with(op, &members);
+        }
+        op.stop(&members);
+        op.start(&[5, 6]);
+        op.expect_service(&[5, 6]);
+    });
+}
+
+/// Restarts these hosts one at a time with the lines of all of them, starting with the last.
+fn restart_each_with(op: &mut Operator, hosts: &[usize]) {
+    for &host in hosts.iter().rev() {
+        op.edit_lines(&[host], &voters(hosts));
+        op.boot(&[host]);
+    }
+    op.expect_service(hosts);
+}
