@@ -3,6 +3,7 @@
 //! A procedure is a section with `sh,no_run` blocks. Its test creates the failure, runs each block
 //! on the hosts that the text names, and checks the data. A host is a directory with a `zoo.cfg`.
 
+mod edits;
 mod hosts;
 mod membership;
 mod regenerated;
@@ -15,6 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use quorate_proto::ErrorCode;
 use quorate_testkit::{files, manual, wait_until};
 
+use edits::editing_a_stopped_ensemble;
 use hosts::Hosts;
 use membership::{adding_a_server, moving_an_ensemble, server_of_another_ensemble};
 
@@ -53,9 +55,10 @@ procedures! {
     "recovery", "Member with a newer epoch" => member_with_a_newer_epoch,
     "recovery", "Replaced data" => replaced_data,
     "backup", "Restoring host by host" => restoring_host_by_host,
-    "maintenance", "Growing a standalone server" => growing_a_standalone_server,
-    "maintenance", "Adding a server without reconfig" => adding_a_server,
-    "maintenance", "Moving or copying an ensemble" => moving_an_ensemble,
+    "membership", "Editing a stopped ensemble" => editing_a_stopped_ensemble,
+    "membership", "Adding a server without reconfig" => adding_a_server,
+    "membership", "Growing a standalone server" => growing_a_standalone_server,
+    "membership", "Overriding the stored membership" => moving_an_ensemble,
 }
 
 #[test]

@@ -18,14 +18,31 @@ fn stopped_after_a_missed_reconfig(setup: &str) -> Hosts {
     hosts
 }
 
-/// Gives server 3 a `zoo.cfg` that lists no other server, and checks that it obeys that file.
-fn assert_serves_alone(hosts: &Hosts) {
+/// Gives server 3 a `zoo.cfg` that lists no other server.
+fn list_only_the_third(hosts: &Hosts) {
     let line = hosts.line(3);
     let regenerate = format!(
         "sed -i -E '/^(server\\.|dynamicConfigFile|standaloneEnabled)/d' zoo.cfg
          printf '%s\\n' '{line}' standaloneEnabled=false >> zoo.cfg"
     );
     hosts.on(&[3], &regenerate);
+}
+
+/// Checks that server 3 takes such a file for an edit, and obeys it once its stored membership is gone.
+fn assert_waits_before_it_serves_alone(hosts: &Hosts) {
+    list_only_the_third(hosts);
+    hosts.start(&[3]);
+    let reason = "(voters 3) cannot take effect, because they lack a quorum of the stored voters";
+    hosts.await_output(3, "quorate-server status zoo.cfg", reason);
+    hosts.stop(&[3]);
+    hosts.on(
+        &[3],
+        "rm -f /var/lib/quorate/members.dynamic.* zoo.cfg.dynamic.*",
+    );
+    assert_serves_alone(hosts);
+}
+
+fn assert_serves_alone(hosts: &Hosts) {
     hosts.start(&[3]);
     hosts.assert_have(&[3], "/before");
     let said = hosts.run(3, "quorate-cli config");
@@ -35,7 +52,7 @@ fn assert_serves_alone(hosts: &Hosts) {
 
 #[test]
 fn missed_reconfig_does_not_override_new_lines() {
-    assert_serves_alone(&stopped_after_a_missed_reconfig(""));
+    assert_waits_before_it_serves_alone(&stopped_after_a_missed_reconfig(""));
 }
 
 #[test]
@@ -45,6 +62,7 @@ fn missed_reconfig_does_not_undo_a_recovery() {
     hosts.on(&[3], "rmdir zoo.cfg*.tmp");
     hosts.on(&[3], "quorate-server recover --survivors 3 zoo.cfg");
     hosts.on(&[3], READ_ONLY);
+    list_only_the_third(&hosts);
     assert_serves_alone(&hosts);
 }
 
@@ -52,7 +70,7 @@ fn missed_reconfig_does_not_undo_a_recovery() {
 fn former_lines_of_a_bind_mounted_file_do_not_override_new_lines() {
     let hosts = running(BIND_MOUNT);
     hosts.stop(&hosts.ids);
-    assert_serves_alone(&hosts);
+    assert_waits_before_it_serves_alone(&hosts);
 }
 
 #[test]

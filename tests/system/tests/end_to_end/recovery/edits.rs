@@ -1,0 +1,60 @@
+//! Edited `server` lines take effect only with a quorum of the stored voters.
+
+use super::removed::READ_ONLY;
+use super::{Hosts, Procedure};
+
+const CHECK: &str = "quorate-server check zoo.cfg";
+const STATUS: &str = "quorate-server status zoo.cfg";
+
+/// Returns five stopped members, of which servers 1 and 2 have missed `/since`. Each has the lines of
+/// the first three in `zoo.cfg.new`.
+fn stopped_with_two_lagging(setup: &str) -> Hosts {
+    let hosts = Hosts::new(5, "reconfigEnabled=true");
+    hosts.on(&hosts.ids, "sed '/^server.[45]/d' zoo.cfg > zoo.cfg.new");
+    hosts.on(&hosts.ids, setup);
+    hosts.start(&hosts.ids);
+    hosts.create(1, "/before");
+    hosts.assert_have(&hosts.ids, "/before");
+    hosts.stop(&[1, 2]);
+    hosts.create(3, "/since");
+    hosts.stop(&[3, 4, 5]);
+    hosts
+}
+
+fn assert_lagging_servers_wait_for_the_third(hosts: &Hosts, start: &str) {
+    let reason =
+        "(voters 1, 2, 3) take effect only with a quorum of the stored voters 1, 2, 3, 4, 5";
+    hosts.on(&[1, 2], start);
+    for id in [1, 2] {
+        hosts.run(id, CHECK).has(reason);
+        hosts.await_output(id, STATUS, reason);
+    }
+    hosts.on(&[3], start);
+    hosts.assert_have(&[1, 2, 3], "/since");
+}
+
+pub(super) fn editing_a_stopped_ensemble(procedure: &mut Procedure) {
+    let hosts = stopped_with_two_lagging("");
+    hosts.start(&[5]);
+    hosts.on(&[5], procedure.block(0));
+    assert_lagging_servers_wait_for_the_third(&hosts, procedure.block(1));
+    hosts.confirm(&[1, 2, 3], procedure.block(2), "Mode: ");
+    hosts.stop(&[3]);
+    hosts.create(1, "/after");
+}
+
+#[test]
+fn lines_without_reconfig_enabled_wait_for_the_stored_voters() {
+    let hosts = stopped_with_two_lagging(READ_ONLY);
+    let start = "sed /^reconfigEnabled/d zoo.cfg.new > zoo.cfg; systemctl start quorate";
+    assert_lagging_servers_wait_for_the_third(&hosts, start);
+}
+
+#[test]
+fn recover_without_reconfig_enabled_removes_the_stored_membership() {
+    let hosts = stopped_with_two_lagging(READ_ONLY);
+    hosts.on(&[3], "sed /^reconfigEnabled/d zoo.cfg.new > zoo.cfg");
+    hosts.on(&[3], "quorate-server recover --survivors 3 zoo.cfg");
+    hosts.start(&[3]);
+    hosts.assert_have(&[3], "/since");
+}
