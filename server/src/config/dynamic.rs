@@ -126,7 +126,7 @@ impl DynamicFiles {
         self.persist(&decision, &facts.configured)?;
         let effective = self.explain(decision);
         tracing::info!("membership: {}", effective.describe());
-        if let Some(edit) = effective.pending_edit() {
+        for edit in effective.pending_edits() {
             tracing::warn!("{edit}");
         }
         if self.has_operator

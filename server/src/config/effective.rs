@@ -34,9 +34,13 @@ impl EffectiveMembership {
         format!("voters {voters} (version {version:x}), from {source}")
     }
 
-    /// Returns the edit, if the lines need another quorum than their own to take effect.
-    pub(crate) fn pending_edit(&self) -> Option<PendingEdit<'_>> {
-        PendingEdit::new(&self.committed, self.stored.as_ref()?)
+    /// Returns the edits for which the server needs the quorum of other voters too.
+    pub(crate) fn pending_edits(&self) -> impl Iterator<Item = PendingEdit<'_>> {
+        PendingEdit::all(
+            &self.committed,
+            self.stored.as_ref(),
+            self.proposed.as_ref(),
+        )
     }
 
     /// Returns a warning and its remedy if the membership differs from the `server` lines.

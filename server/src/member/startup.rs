@@ -111,7 +111,7 @@ impl<S: Socket> Startup<S> {
         };
         let data = DataFacts {
             shown: logged,
-            has_epoch: epochs.current > 0,
+            has_epoch: epochs.current > 0 && !was_standalone,
         };
         let members = self.files.start(configured.unwrap_or_default(), data)?;
         Ok(Recovered {

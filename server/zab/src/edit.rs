@@ -21,52 +21,92 @@ use super::membership::Origin;
 use super::peer_state::PeerState;
 use super::{Membership, Output, ServerId};
 
-/// `server` lines whose quorums differ from the stored ones. Displays what they wait for, and the
-/// remedy.
+/// An edit that needs the quorum of other voters than those in use. Displays what it waits for, and
+/// the remedy.
 #[derive(Debug, Clone, Copy)]
-pub struct PendingEdit<'a> {
-    lines: &'a Membership,
-    stored: &'a Membership,
+pub enum PendingEdit<'a> {
+    /// No leader has proposed the lines yet.
+    Lines {
+        /// The `server` lines.
+        lines: &'a Membership,
+        /// The stored membership.
+        stored: &'a Membership,
+    },
+    /// A leader has proposed these lines, and may have committed them.
+    Proposed(&'a Membership),
 }
 
 impl<'a> PendingEdit<'a> {
-    /// Returns the edit, unless every quorum of `lines` is also one of `stored` and vice versa.
-    pub fn new(lines: &'a Membership, stored: &'a Membership) -> Option<Self> {
-        (!lines.has_same_quorums(stored)).then_some(PendingEdit { lines, stored })
+    /// Returns the pending edits of a member that uses the configuration `used`.
+    pub fn all(
+        used: &'a Membership,
+        stored: Option<&'a Membership>,
+        proposed: Option<&'a Membership>,
+    ) -> impl Iterator<Item = Self> {
+        let differs = |it: &&Membership| !it.has_same_quorums(used);
+        let lines = stored.filter(differs).map(|stored| PendingEdit::Lines {
+            lines: used,
+            stored,
+        });
+        let proposed = proposed.filter(differs).filter(|it| !it.is_change());
+        lines.into_iter().chain(proposed.map(PendingEdit::Proposed))
     }
 
     /// Describes what the edit waits for.
     pub fn reason(&self) -> String {
-        let new = self.lines.voter_list();
-        let old = self.stored.voter_list();
-        if self.has_stored_quorum(|_| true) {
-            format!(
-                "the edited server lines (voters {new}) take effect only with a quorum of the \
-                 stored voters {old}"
-            )
-        } else {
-            format!(
-                "the edited server lines (voters {new}) cannot take effect, because they lack a \
-                 quorum of the stored voters {old}, which may have newer writes"
-            )
+        match self {
+            PendingEdit::Proposed(proposed) => format!(
+                "an earlier edit of the server lines may already be committed, so the next leader \
+                 needs a quorum of its voters {}",
+                proposed.voter_list()
+            ),
+            PendingEdit::Lines { lines, stored } if self.has_quorum(|_| true) => format!(
+                "the edited server lines (voters {}) take effect only with a quorum of the stored \
+                 voters {}",
+                lines.voter_list(),
+                stored.voter_list()
+            ),
+            PendingEdit::Lines { lines, stored } => format!(
+                "the edited server lines (voters {}) cannot take effect, because they lack a quorum \
+                 of the stored voters {}, which may have newer writes",
+                lines.voter_list(),
+                stored.voter_list()
+            ),
         }
     }
 
     /// Describes the steps that end the wait, starting with the harmless one.
     pub fn remedy(&self) -> &'static str {
-        if self.has_stored_quorum(|_| true) {
-            "start those servers with the same lines, or revert the lines. See \"Changing the \
-             members\" in the manual"
-        } else {
-            "revert the lines, and remove the voters with `reconfig` or in smaller steps. Only if \
-             they are lost for good, see \"Lost quorum\" in the manual"
+        match self {
+            PendingEdit::Proposed(_) => {
+                "start those servers, and change the members again afterwards if you need to. Only \
+                 if they are lost for good, see \"Lost quorum\" in the manual"
+            }
+            _ if !self.has_quorum(|_| true) => {
+                "unless this server has merely missed a `reconfig`, revert the lines, and use \
+                 `reconfig`. Only if those voters are gone for good, see \"Overriding the stored \
+                 membership\" in the manual"
+            }
+            PendingEdit::Lines { lines, .. } if lines.members.hidden().next().is_some() => {
+                "lines with a wildcard address always need that quorum, so use real addresses or \
+                 revert the lines. To keep the wildcard, see \"Overriding the stored membership\" in \
+                 the manual"
+            }
+            PendingEdit::Lines { .. } => {
+                "start those servers with the same lines, or revert the lines. See \"Changing the \
+                 members\" in the manual"
+            }
         }
     }
 
-    /// Returns whether the voters of the lines that are present form a quorum of the stored ones.
-    pub(super) fn has_stored_quorum(&self, is_present: impl Fn(ServerId) -> bool) -> bool {
-        self.stored
-            .is_quorum(|sid| self.lines.is_voter(sid) && is_present(sid))
+    /// Returns whether the servers that are present form the additional quorum.
+    pub(super) fn has_quorum(&self, is_present: impl Fn(ServerId) -> bool) -> bool {
+        match self {
+            PendingEdit::Lines { lines, stored } => {
+                stored.is_quorum(|sid| lines.is_voter(sid) && is_present(sid))
+            }
+            PendingEdit::Proposed(proposed) => proposed.is_quorum(is_present),
+        }
     }
 }
 
@@ -88,6 +128,15 @@ impl PeerState {
         self.settings.reconfig || self.stored.is_some()
     }
 
+    /// Returns the version that the member reports to its leader, which sends any newer membership.
+    pub(super) fn reported_version(&self) -> Zxid {
+        if self.is_storing_configs() {
+            self.committed.version
+        } else {
+            Zxid(0)
+        }
+    }
+
     /// As the leader of `epoch`, proposes the `server` lines with a version, so that all members
     /// adopt them. Lines with a wildcard address stay local to each member.
     pub(super) fn propose_lines(&mut self, epoch: u32) {
@@ -106,7 +155,9 @@ impl PeerState {
 
     /// Records the leader's committed configuration, before any of the leader's history.
     pub(super) fn learn_committed(&mut self, config: Membership) {
-        if config.version <= self.last_committed().version {
+        // Without `reconfigEnabled`, a `dynamicConfigFile` has a version, but is not stored.
+        let is_unstored = !self.is_storing_configs() && config.version == self.committed.version;
+        if config.version <= self.last_committed().version && !is_unstored {
             return;
         }
         let uses_lines = self.stored.is_some()

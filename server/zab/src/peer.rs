@@ -195,12 +195,13 @@ impl QuorumPeer {
         self.election.abstentions()
     }
 
-    /// Returns the edit of the `server` lines, if it keeps this member from serving because too few
-    /// stored voters are present.
+    /// Returns an edit of the `server` lines that keeps this member from serving, because too few of
+    /// the voters that it needs are present.
     pub fn waiting_edit(&self) -> Option<PendingEdit<'_>> {
-        let edit = PendingEdit::new(&self.member.committed, self.member.stored.as_ref()?)?;
+        let (committed, proposed) = self.membership();
+        let mut edits = PendingEdit::all(committed, self.member.stored.as_ref(), proposed);
         let is_present = |sid| sid == self.id() || self.hears_from(sid);
-        (!self.is_serving() && !edit.has_stored_quorum(is_present)).then_some(edit)
+        edits.find(|edit| !self.is_serving() && !edit.has_quorum(is_present))
     }
 
     /// Returns whether a voter has sent a vote on its current election connection.

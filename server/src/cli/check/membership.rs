@@ -30,7 +30,7 @@ pub(super) fn check(
     if let Some((what, remedy)) = effective.override_warning(&configured.members) {
         about.warning(what, &remedy);
     }
-    if let Some(edit) = effective.pending_edit() {
+    for edit in effective.pending_edits() {
         about.warning(edit.reason(), edit.remedy());
     }
     let Membership { version, members } = effective.committed;
@@ -49,9 +49,10 @@ fn inspect_data(config: &Config, running: Option<u32>) -> DataFacts {
     let can_load = running.is_none_or(processes::has_memory_for_copy);
     let state = can_load.then(|| storage.state(None).ok()?).flatten();
     let last_zxid = state.as_ref().map_or(Zxid(0), |it| it.report.last_zxid);
+    let has_file = matches!(storage.has_current_epoch(), Ok(true));
     let epochs = storage.inspect_epochs(last_zxid);
     DataFacts {
         shown: state.and_then(|it| stored_membership(&it.tree)),
-        has_epoch: epochs.is_ok_and(|it| it.current > 0),
+        has_epoch: has_file && epochs.is_ok_and(|it| it.current > 0),
     }
 }

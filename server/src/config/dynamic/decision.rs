@@ -25,7 +25,7 @@ pub(super) struct Facts {
 pub(crate) struct DataFacts {
     /// The newest membership in the recovered history.
     pub(crate) shown: Option<Membership>,
-    /// Whether the server has data from a leader, that is, a current epoch.
+    /// Whether the server has data from a leader, that is, a file `currentEpoch` above 0.
     pub(crate) has_epoch: bool,
 }
 

@@ -67,10 +67,7 @@ impl Store {
     pub(super) fn forget(&self) -> Result<(), StorageError> {
         for version in self.files.versions()? {
             let path = self.files.committed(version);
-            tracing::info!(
-                "removing {}, which the server lines have replaced",
-                path.display()
-            );
+            tracing::info!("removing {}, which no longer applies", path.display());
             self.files.remove(&path)?;
         }
         Ok(())

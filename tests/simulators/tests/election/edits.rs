@@ -145,6 +145,23 @@ fn outdated_lines_without_reconfig_enabled_need_the_stored_voters() {
 }
 
 #[test]
+fn replaced_server_stores_the_membership_without_reconfig_enabled() {
+    play(RECONFIG, |op| {
+        op.deploy(THREE);
+        let mut file = stored(op, 1);
+        op.set_reconfig_enabled(THREE, false);
+        op.replace_disks(&[1]);
+        op.regenerate(&[1], &file);
+        op.start(&[1]);
+        op.expect_service(THREE);
+        file.members = voters(&[1]).members;
+        op.regenerate(&[1], &file);
+        op.start(&[1]);
+        op.expect_not_elected(1);
+    });
+}
+
+#[test]
 fn rolling_edits_without_reconfig_enabled_replace_every_stored_voter() {
     play(READ_ONLY, |op| {
         op.deploy(THREE);

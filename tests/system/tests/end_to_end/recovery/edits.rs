@@ -51,6 +51,22 @@ fn lines_without_reconfig_enabled_wait_for_the_stored_voters() {
 }
 
 #[test]
+fn server_that_waits_for_a_proposed_edit_says_so() {
+    let hosts = Hosts::new(5, "reconfigEnabled=true");
+    let proposal = "{ grep ^server zoo.cfg; echo version=900000000; } > proposal";
+    hosts.on(&[1], proposal);
+    hosts.on(&[1, 2], "sed -i '/^server.[345]/d' zoo.cfg");
+    hosts.start(&[1, 2]);
+    hosts.create(1, "/before");
+    hosts.stop(&[1, 2]);
+    hosts.on(&[1], "mv proposal /var/lib/quorate/members.dynamic.next");
+    hosts.start(&[1]);
+    let reason = "the next leader needs a quorum of its voters 1, 2, 3, 4, 5";
+    hosts.run(1, CHECK).has(reason);
+    hosts.await_output(1, STATUS, reason);
+}
+
+#[test]
 fn recover_without_reconfig_enabled_removes_the_stored_membership() {
     let hosts = stopped_with_two_lagging(READ_ONLY);
     hosts.on(&[3], "sed /^reconfigEnabled/d zoo.cfg.new > zoo.cfg");
