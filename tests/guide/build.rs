@@ -8,12 +8,13 @@ use std::path::Path;
 use std::{env, fs};
 
 /// The name and the path of each page.
-const PAGES: [(&str, &str); 17] = [
+const PAGES: [(&str, &str); 18] = [
     ("tasks", "recipes/src/guide/tasks.md"),
     ("choosing", "recipes/src/guide/choosing.md"),
     ("client", "client/README.md"),
     ("comparison", "recipes/src/comparison.md"),
     ("embedding", "recipes/src/guide/embedding.md"),
+    ("fencing", "recipes/src/guide/fencing.md"),
     ("kerberos", "docs/manual/kerberos.md"),
     ("own_recipe", "recipes/src/guide/own_recipe.md"),
     ("quick_start", "docs/manual/quick-start.md"),

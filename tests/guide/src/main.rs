@@ -5,8 +5,8 @@
 use std::process::{ExitCode, Termination};
 
 macro_rules! programs {
-    ($($page:literal: $($heading:ident),+;)+) => {
-        $($(mod $heading {
+    ($($page:literal: $($(#[$condition:meta])? $heading:ident),+;)+) => {
+        $($($(#[$condition])? mod $heading {
             include!(concat!(env!("OUT_DIR"), "/", $page, "/", stringify!($heading), ".rs"));
 
             pub(crate) fn start() -> impl std::process::Termination {
@@ -16,7 +16,7 @@ macro_rules! programs {
 
         fn main() -> ExitCode {
             match std::env::var("EXAMPLE").as_deref() {
-                $($(Ok(stringify!($heading)) => $heading::start().report(),)+)+
+                $($($(#[$condition])? Ok(stringify!($heading)) => $heading::start().report(),)+)+
                 other => panic!("EXAMPLE names no example: {other:?}"),
             }
         }
@@ -27,6 +27,7 @@ programs! {
     "choosing": synchronous_programs;
     "client": quorate_client, rolling_restarts;
     "embedding": embedding_the_ensemble;
+    "fencing": #[cfg(feature = "long")] a_program_that_fences_its_transactions;
     "quick_start": write_a_program;
     "readme": your_first_lock;
     "recipes": quorate_recipes;

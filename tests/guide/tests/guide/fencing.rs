@@ -1,178 +1,210 @@
-//! The guide's SQL statements stop the writes of a former holder, on PostgreSQL.
+//! The program of the chapter on fencing bills an invoice exactly once, on PostgreSQL.
 //!
-//! Each holder bills a customer unless that has been done. The first one pauses between its read and
-//! its write: its connection stays open and sends nothing, while its successor does the same work.
+//! The program has no hooks. To catch it at a statement, a test locks the row that the statement
+//! needs, and waits until PostgreSQL reports the program as blocked.
 
-use std::thread;
+use std::time::{Duration, Instant};
 
-use quorate_testkit::wait_until;
+use quorate_recipes::Lock;
+use quorate_testkit::process::{Signal, is_paused, signal};
+use quorate_testkit::{eventually, wait_until};
 
+use crate::lab::{Lab, Program};
 use crate::markdown::block;
 use crate::postgresql::{Connection, Postgresql};
 
 const PAGE: &str = include_str!("../../../../recipes/src/guide/fencing.md");
+const LOCK: &str = "/locks/invoices";
 
-/// The first holder's token, as large as those of a restored ensemble.
-const TOKEN: i64 = 500_000 << 32;
+/// The page's timeout of ten seconds, and a margin for a loaded machine.
+const TAKEOVER: Duration = Duration::from_secs(30);
 
-/// The two ways to bill: by a new row, and in an existing one.
-const WRITES: [&str; 2] = [
-    "INSERT INTO invoices VALUES (1)",
-    "UPDATE invoices SET sent = sent + 1",
-];
-const COUNT_BILLS: &str = "SELECT sum(sent) FROM invoices";
+/// Blocks the program's debit, after which its transaction is unbalanced.
+const BLOCK_DEBIT: &str = "SELECT FROM ledger WHERE account = 'customers' FOR UPDATE";
+
+const UNBILLED: [i64; 2] = [0, 0];
+const BILLED_ONCE: [i64; 2] = [-100, 100];
 
 #[test]
-fn fence_rejects_a_holder_that_paused_before_its_transaction() {
-    for_each_write(fence(), |mut paused, mut successor, _| {
-        assert!(paused.begin_and_find_unbilled());
-        paused.commit();
-        successor.bill_once();
-        assert!(!paused.begin());
-        assert_eq!(successor.bills(), 1);
-    });
+fn program_begins_its_transactions_with_the_statements_of_the_sql_block() {
+    let program = block(PAGE, "async fn main");
+    let (_, function) = program.split_once("async fn begin_fenced").unwrap();
+    let literals = function.split('"').skip(1).step_by(2);
+    let sql = literals.filter(|literal| literal.starts_with(char::is_uppercase));
+    let in_program: Vec<&str> = sql.flat_map(statements).collect();
+
+    let sql_block = block(PAGE, "UPDATE fences");
+    assert_eq!(in_program, statements(sql_block).collect::<Vec<_>>());
 }
 
 #[test]
-fn fence_rejects_a_holder_that_resumes_after_its_successor_has_only_read() {
-    for_each_write(fence(), |mut paused, mut successor, _| {
-        assert!(paused.begin_and_find_unbilled());
-        paused.commit();
-        assert!(successor.begin_and_find_unbilled());
-        successor.commit();
-        assert!(!paused.begin());
-        successor.bill_once();
-        assert_eq!(successor.bills(), 1);
-    });
+fn cancelled_transaction_is_rolled_back_before_its_connection_is_reused() {
+    let Some(bank) = Bank::open() else { return };
+    let (holder, blocker) = bank.start_blocked_by(BLOCK_DEBIT);
+
+    let client = bank.lab.client();
+    client.block_on(client.delete_recursive(LOCK)).unwrap();
+    let holder = holder.prints("retrying after a lost lock");
+    // The debit of the cancelled work runs only now.
+    blocker.run("COMMIT");
+
+    holder.prints("invoices billed: 1").exits_with(0);
+    assert_eq!(bank.balances(), BILLED_ONCE);
 }
 
 #[test]
-fn fence_aborts_a_holder_that_paused_inside_its_transaction() {
-    for_each_write(fence(), |mut paused, mut successor, _| {
-        assert!(paused.begin_and_find_unbilled());
-        successor.bill_once();
-        let error = paused.write().unwrap_err();
-        assert!(error.contains("connection to server was lost"), "{error}");
-        assert_eq!(successor.bills(), 1);
-    });
+fn successor_replaces_a_holder_that_is_paused_before_its_transaction() {
+    let Some(bank) = Bank::open() else { return };
+    let client = bank.lab.client();
+    let lock = Lock::new(&client, LOCK);
+    let guard = client.block_on(lock.acquire()).unwrap();
+    let holder = bank.start("holder");
+    bank.lab.await_children(LOCK, 2);
+    // Keeps the holder from beginning its transaction when it acquires the lock.
+    let backend = bank.await_holder("state = 'idle'");
+    signal(backend, Signal::STOP);
+    wait_until("the backend is paused", || is_paused(backend));
+    drop(guard);
+    let holder = holder.prints("billing with token");
+    holder.pause();
+
+    bank.assert_takeover();
+    signal(backend, Signal::CONT);
+    holder.resume_until_exit();
+    assert_eq!(bank.balances(), BILLED_ONCE);
 }
 
 #[test]
-fn fence_delays_the_successor_until_a_briefly_paused_holder_commits() {
-    for_each_write(fence(), |mut paused, mut successor, observer| {
-        assert!(paused.begin_and_find_unbilled());
-        thread::scope(|scope| {
-            scope.spawn(|| successor.bill_once());
-            wait_until("the successor waits for the fence row", || {
-                observer.run("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1"
-            });
-            paused.write().unwrap();
-            paused.commit();
-        });
-        assert_eq!(successor.bills(), 1);
-    });
+fn successor_replaces_a_holder_that_is_paused_inside_its_transaction() {
+    let Some(bank) = Bank::open() else { return };
+    let (holder, blocker) = bank.start_blocked_by(BLOCK_DEBIT);
+    holder.pause();
+    blocker.run("COMMIT");
+    bank.await_holder("state = 'idle in transaction'");
+
+    bank.assert_takeover();
+    holder.resume_until_exit();
+    assert_eq!(bank.balances(), BILLED_ONCE);
 }
 
 #[test]
-fn unfenced_holder_bills_twice_after_a_pause_before_its_transaction() {
-    for_each_write("BEGIN", |mut paused, mut successor, _| {
-        assert!(paused.begin_and_find_unbilled());
-        paused.commit();
-        successor.bill_once();
-        assert!(paused.begin());
-        paused.write().unwrap();
-        paused.commit();
-        assert_eq!(successor.bills(), 2);
-    });
+fn successor_replaces_a_holder_that_is_paused_during_a_large_read() {
+    let Some(bank) = Bank::open() else { return };
+    // Several times what the buffers of a TCP connection hold.
+    let enlarge =
+        "ALTER TABLE invoices ADD scan TEXT; UPDATE invoices SET scan = repeat('x', 32 << 20)";
+    bank.admin.run(enlarge);
+    let (holder, blocker) = bank.start_blocked_by("SELECT FROM invoices FOR UPDATE");
+    holder.pause();
+    blocker.run("COMMIT");
+    bank.await_holder("wait_event = 'ClientWrite'");
+
+    bank.assert_takeover();
+    holder.resume_until_exit();
+    assert_eq!(bank.balances(), BILLED_ONCE);
+}
+
+/// A resumed holder usually notices its loss before it sends the fence, so this test stands in for
+/// the successor. Its transaction overtakes a request that is already in flight.
+#[test]
+fn fence_rejects_a_holder_that_a_later_token_has_overtaken() {
+    let Some(bank) = Bank::open() else { return };
+    let (holder, successor) = bank.start_blocked_by("UPDATE fences SET token = 1::BIGINT << 62");
+    successor.run("COMMIT");
+
+    holder.prints("has a later token").exits_with(1);
+    assert_eq!(bank.balances(), UNBILLED);
 }
 
 #[test]
-fn unfenced_holder_bills_twice_after_a_pause_inside_its_transaction() {
-    for_each_write("BEGIN", |mut paused, mut successor, _| {
-        assert!(paused.begin_and_find_unbilled());
-        successor.bill_once();
-        paused.write().unwrap();
-        paused.commit();
-        assert_eq!(successor.bills(), 2);
-    });
+fn fence_stores_the_token_of_a_holder_that_has_only_read() {
+    let Some(bank) = Bank::open() else { return };
+    bank.admin.run("DELETE FROM invoices");
+    let holder = bank.start("holder").prints("invoices billed: 0");
+
+    let token: i64 = bank.admin.column("SELECT token FROM fences")[0];
+    holder.prints(&format!("token {token}\n")).exits_with(0);
 }
 
-/// Returns the statements with which the page begins a transaction.
-fn fence() -> &'static str {
-    block(PAGE, "UPDATE fences")
+#[test]
+fn serializable_holder_fails_with_40001_if_the_former_holder_commits_while_it_waits() {
+    let Some(bank) = Bank::open() else { return };
+    let isolate = "ALTER ROLE guide SET default_transaction_isolation = serializable";
+    bank.admin.run(isolate);
+    let (holder, former) = bank.start_blocked_by("UPDATE fences SET token = 1");
+    former.run("COMMIT");
+    holder.prints("40001").exits_with(1);
+
+    bank.start("retry").exits_with(0);
+    assert_eq!(bank.balances(), BILLED_ONCE);
 }
 
 fn statements(script: &str) -> impl Iterator<Item = &str> {
-    script.trim().split_terminator(';')
+    script.trim().split_terminator(';').map(str::trim)
 }
 
-/// Runs `scenario` on new tables for each of [`WRITES`]. It receives two successive holders, which
-/// begin their transactions with `opening`, and a third connection.
-fn for_each_write(opening: &'static str, scenario: fn(Holder, Holder, &mut Connection)) {
-    let Some(server) = Postgresql::start() else {
-        return;
-    };
-    let mut admin = server.connect();
-    for write in WRITES {
-        println!("billing with {write}");
-        for statement in statements(block(PAGE, "CREATE TABLE fences")) {
-            admin.run(statement);
-        }
-        admin.run("CREATE TABLE invoices AS SELECT 0 AS sent");
-        let holder = |token| Holder {
-            connection: server.connect(),
-            token,
-            opening,
-            write,
-        };
-        scenario(holder(TOKEN), holder(TOKEN + 1), &mut admin);
-        admin.run("DROP TABLE fences, invoices");
-    }
+/// A Quorate server, and a database with the page's tables.
+struct Bank {
+    lab: Lab,
+    admin: Connection,
+    postgresql: Postgresql,
 }
 
-/// A process that believes that it holds the lock.
-struct Holder {
-    connection: Connection,
-    token: i64,
-    opening: &'static str,
-    write: &'static str,
-}
-
-impl Holder {
-    /// Begins a transaction. If the fence rejects the token, rolls back and returns false.
-    fn begin(&mut self) -> bool {
-        for statement in statements(self.opening) {
-            let bound = statement.replace("$1", &self.token.to_string());
-            if self.connection.run(&bound) == "UPDATE 0" {
-                self.connection.run("ROLLBACK");
-                return false;
-            }
-        }
-        true
+impl Bank {
+    /// Starts both servers, or reports the test as skipped if PostgreSQL is not installed.
+    fn open() -> Option<Self> {
+        let postgresql = Postgresql::start()?;
+        let admin = postgresql.connect();
+        admin.run(block(PAGE, "CREATE TABLE fences"));
+        admin.run(block(PAGE, "CREATE TABLE ledger"));
+        Some(Bank {
+            lab: Lab::new(),
+            admin,
+            postgresql,
+        })
     }
 
-    fn begin_and_find_unbilled(&mut self) -> bool {
-        assert!(self.begin(), "the fence rejected the current holder");
-        self.bills() == 0
+    fn start(&self, name: &str) -> Program {
+        let heading = "a_program_that_fences_its_transactions";
+        let url = self.postgresql.url(name);
+        self.lab
+            .start_with(heading, name, &[("DATABASE_URL", &url)])
     }
 
-    fn bills(&mut self) -> u32 {
-        self.connection.run(COUNT_BILLS).parse().unwrap()
+    /// Starts the holder, and waits until it is blocked by a transaction that has run `statement`.
+    /// Also returns the connection of that transaction.
+    fn start_blocked_by(&self, statement: &str) -> (Program, Connection) {
+        let blocker = self.postgresql.connect();
+        blocker.run("BEGIN");
+        blocker.run(statement);
+        let holder = self.start("holder");
+        self.await_holder("wait_event_type = 'Lock'");
+        (holder, blocker)
     }
 
-    fn write(&mut self) -> Result<String, String> {
-        self.connection.try_run(self.write)
+    /// Waits until the holder's connection meets `condition`, and returns its backend's process id.
+    fn await_holder(&self, condition: &str) -> u32 {
+        let query = format!(
+            "SELECT pid FROM pg_stat_activity WHERE application_name = 'holder' AND {condition}"
+        );
+        let pid: i32 = eventually(&query, || self.admin.column(&query).pop());
+        pid.cast_unsigned()
     }
 
-    fn commit(&mut self) {
-        assert_eq!(self.connection.run("COMMIT"), "COMMIT");
+    /// Checks that a second process bills the invoice in time, while the holder stays paused.
+    fn assert_takeover(&self) {
+        assert_eq!(self.balances(), UNBILLED);
+        let started = Instant::now();
+        let successor = self.start("successor").prints("invoices billed: 1");
+        let waited = started.elapsed();
+        assert!(waited < TAKEOVER, "the successor waited for {waited:?}");
+        successor.exits_with(0);
+        assert_eq!(self.balances(), BILLED_ONCE);
     }
 
-    /// Does the whole work without a pause.
-    fn bill_once(&mut self) {
-        if self.begin_and_find_unbilled() {
-            self.write().unwrap();
-        }
-        self.commit();
+    /// Returns the balances of the customers and of the sales.
+    fn balances(&self) -> Vec<i64> {
+        self.admin
+            .column("SELECT balance FROM ledger ORDER BY account")
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_recipes::blocking;
 use quorate_server::Server;
 use quorate_server::config::{Config, Source};
-use quorate_testkit::process::{Home, Running};
+use quorate_testkit::process::{Home, Running, is_paused};
 use quorate_testkit::{ports::free_port, wait_until};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
@@ -49,7 +49,13 @@ impl Lab {
 
     /// Starts the example under `heading`, with the argument `name`.
     pub(crate) fn start(&self, heading: &str, name: &str) -> Program {
+        self.start_with(heading, name, &[])
+    }
+
+    /// Like [`Self::start`], with additional environment variables.
+    pub(crate) fn start_with(&self, heading: &str, name: &str, env: &[(&str, &str)]) -> Program {
         let mut command = self.home.command(env!("CARGO_BIN_EXE_guide-example"), name);
+        command.envs(env.iter().copied());
         command.envs([
             ("EXAMPLE", heading),
             ("SERVERS", &self.servers()),
@@ -97,6 +103,18 @@ impl Program {
 
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal);
+    }
+
+    /// Sends SIGSTOP, and waits until it has taken effect.
+    pub(crate) fn pause(&self) {
+        self.signal(Signal::STOP);
+        wait_until("the program is paused", || is_paused(self.process.pid()));
+    }
+
+    /// Sends SIGCONT, and waits until the program has exited with any status.
+    pub(crate) fn resume_until_exit(self) {
+        self.signal(Signal::CONT);
+        self.process.wait().expect("the program exits");
     }
 
     pub(crate) fn kill(self) {

@@ -1,15 +1,16 @@
-//! A temporary PostgreSQL server on loopback, and connections to it through `psql`.
+//! A temporary PostgreSQL server on loopback, and connections to it.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 
 use quorate_testkit::process::{Home, Running, Signal};
 use quorate_testkit::program::CommandOutput;
 use quorate_testkit::{PATIENCE, or_skip, ports::free_port, wait_until};
 use rustix::process::geteuid;
+use tokio::runtime::{Builder, Runtime};
+use tokio_postgres::{Client, NoTls, types::FromSqlOwned};
 
 /// The user and group id of the server if the test runs as root, which PostgreSQL rejects.
 const NOBODY: u32 = 65534;
@@ -17,7 +18,6 @@ const NOBODY: u32 = 65534;
 /// A server that stops when it is dropped.
 pub(crate) struct Postgresql {
     process: Running,
-    programs: PathBuf,
     port: u16,
     home: Home,
 }
@@ -44,33 +44,24 @@ impl Postgresql {
         });
         Some(Postgresql {
             process,
-            programs,
             port,
             home,
         })
     }
 
+    /// Returns a URL whose connections have `name` as their `application_name`.
+    pub(crate) fn url(&self, name: &str) -> String {
+        let (password, port) = (self.home.read("password"), self.port);
+        format!("postgresql://guide:{password}@127.0.0.1:{port}/postgres?application_name={name}")
+    }
+
     pub(crate) fn connect(&self) -> Connection {
-        let mut psql = Command::new(self.programs.join("psql"))
-            .args([
-                "--no-psqlrc",
-                "--no-align",
-                "--tuples-only",
-                "--set=ON_ERROR_STOP=1",
-            ])
-            .arg(format!(
-                "postgresql://guide@127.0.0.1:{}/postgres",
-                self.port
-            ))
-            .env_clear()
-            .env("PGPASSWORD", self.home.read("password"))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = BufReader::new(psql.stdout.take().unwrap());
-        Connection { psql, output }
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let url = self.url("test");
+        let connecting = tokio_postgres::connect(&url, NoTls);
+        let (client, connection) = runtime.block_on(connecting).unwrap();
+        runtime.spawn(connection);
+        Connection { client, runtime }
     }
 }
 
@@ -84,34 +75,22 @@ impl Drop for Postgresql {
     }
 }
 
-/// A connection, which ends at its first error.
+/// A blocking connection, whose statements must succeed.
 pub(crate) struct Connection {
-    psql: Child,
-    output: BufReader<ChildStdout>,
+    client: Client,
+    runtime: Runtime,
 }
 
 impl Connection {
-    /// Runs a statement that prints one line: a single row, or a tag such as `UPDATE 1`.
-    pub(crate) fn try_run(&mut self, statement: &str) -> Result<String, String> {
-        writeln!(self.psql.stdin.as_mut().unwrap(), "{statement};").unwrap();
-        let mut line = String::new();
-        if self.output.read_line(&mut line).unwrap() == 0 {
-            return Err(io::read_to_string(self.psql.stderr.as_mut().unwrap()).unwrap());
-        }
-        Ok(line.trim_end().to_owned())
+    pub(crate) fn run(&self, statements: &str) {
+        let running = self.client.batch_execute(statements);
+        self.runtime.block_on(running).expect(statements);
     }
 
-    /// Like [`Self::try_run`], for a statement that must succeed.
-    #[track_caller]
-    pub(crate) fn run(&mut self, statement: &str) -> String {
-        self.try_run(statement).expect(statement)
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        let _ = self.psql.kill();
-        let _ = self.psql.wait();
+    /// Returns the first column of a query's result.
+    pub(crate) fn column<T: FromSqlOwned>(&self, query: &str) -> Vec<T> {
+        let rows = self.runtime.block_on(self.client.query(query, &[]));
+        rows.expect(query).iter().map(|row| row.get(0)).collect()
     }
 }
 
