@@ -111,7 +111,7 @@ impl<S: Socket> Startup<S> {
         };
         let data = DataFacts {
             shown: logged,
-            has_epoch: epochs.current > 0 && !was_standalone,
+            has_epoch: epochs.current > 0,
         };
         let members = self.files.start(configured.unwrap_or_default(), data)?;
         Ok(Recovered {

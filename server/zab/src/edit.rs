@@ -128,15 +128,6 @@ impl PeerState {
         self.settings.reconfig || self.stored.is_some()
     }
 
-    /// Returns the version that the member reports to its leader, which sends any newer membership.
-    pub(super) fn reported_version(&self) -> Zxid {
-        if self.is_storing_configs() {
-            self.committed.version
-        } else {
-            Zxid(0)
-        }
-    }
-
     /// As the leader of `epoch`, proposes the `server` lines with a version, so that all members
     /// adopt them. Lines with a wildcard address stay local to each member.
     pub(super) fn propose_lines(&mut self, epoch: u32) {

@@ -284,7 +284,7 @@ impl Learner {
             accepted,
             history,
             sid: member.id(),
-            config_version: member.reported_version(),
+            config_version: member.committed.version,
             ensemble: Some(ensemble),
         };
         member.send(link, info);

@@ -49,10 +49,9 @@ fn inspect_data(config: &Config, running: Option<u32>) -> DataFacts {
     let can_load = running.is_none_or(processes::has_memory_for_copy);
     let state = can_load.then(|| storage.state(None).ok()?).flatten();
     let last_zxid = state.as_ref().map_or(Zxid(0), |it| it.report.last_zxid);
-    let has_file = matches!(storage.has_current_epoch(), Ok(true));
     let epochs = storage.inspect_epochs(last_zxid);
     DataFacts {
         shown: state.and_then(|it| stored_membership(&it.tree)),
-        has_epoch: has_file && epochs.is_ok_and(|it| it.current > 0),
+        has_epoch: epochs.is_ok_and(|it| it.current > 0),
     }
 }

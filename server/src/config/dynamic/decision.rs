@@ -5,6 +5,9 @@ use quorate_proto::Zxid;
 use crate::membership::{Members, Membership, ServerId};
 use crate::storage::epoch::is_across_recovery;
 
+/// A restore takes the hours since 1970 as its epoch, which have long exceeded this.
+const FIRST_RESTORE_EPOCH: u32 = 450_000;
+
 /// Everything that the decision depends on.
 #[derive(Debug)]
 pub(super) struct Facts {
@@ -25,7 +28,7 @@ pub(super) struct Facts {
 pub(crate) struct DataFacts {
     /// The newest membership in the recovered history.
     pub(crate) shown: Option<Membership>,
-    /// Whether the server has data from a leader, that is, a file `currentEpoch` above 0.
+    /// Whether the server has data from a leader, that is, a current epoch.
     pub(crate) has_epoch: bool,
 }
 
@@ -295,8 +298,10 @@ impl Stored {
     fn is_changed(&self) -> bool {
         self.committed.iter().any(|it| {
             // Before release 0.5, a recovery had the version of lines, but matched no recorded lines.
+            let epoch = it.version.epoch();
             let is_recorded = self.lines.iter().any(|lines| is_same(lines, &it.members));
-            let is_early_recovery = !is_recorded && is_across_recovery(0, it.version.epoch());
+            let may_be_restore = epoch >= FIRST_RESTORE_EPOCH && !self.lines.is_empty();
+            let is_early_recovery = is_across_recovery(0, epoch) && !is_recorded && !may_be_restore;
             !it.origin().is_lines() || is_early_recovery
         })
     }

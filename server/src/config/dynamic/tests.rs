@@ -300,6 +300,17 @@ fn read_only_lines_apply_until_the_membership_has_changed() {
 }
 
 #[test]
+fn members_that_were_never_its_own_lines_are_no_recovery_after_a_restore() {
+    let disk = Arc::new(disk());
+    let files = || behind_lines(disk.clone(), ServerId(2), Path::new("/data"));
+    files().load(membership(0, 1..=3), None).unwrap();
+    let adopted = membership(Zxid::new(499_687, 0).0, 1..=4);
+    files().activate(&adopted).unwrap();
+    let edited = membership(0, 1..=5);
+    assert_eq!(files().load(edited.clone(), None).unwrap(), (edited, None));
+}
+
+#[test]
 fn import_is_repeated_after_a_crash() {
     let template = membership(0, 1..=2);
     let exported = membership(0x2_0000_0122, 1..=3);

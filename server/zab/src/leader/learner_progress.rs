@@ -192,7 +192,8 @@ impl LearnerProgress {
             is_committed,
             config: Bytes::from(config.to_string()),
         };
-        let missing = (stored.version > self.config_version).then(|| packet(true, stored));
+        // A learner without `reconfigEnabled` may have the same version without having stored it.
+        let missing = (stored.version >= self.config_version).then(|| packet(true, stored));
         let edit = member.proposed.as_ref().filter(|it| !it.is_change());
         let edit = edit.map(|it| packet(false, it));
         for packet in missing.into_iter().chain(edit) {

@@ -481,6 +481,12 @@ impl World {
     /// spare its data.
     pub(super) fn refuses(&mut self, at: usize, err: &StorageError) -> Checked {
         self.note(|| format!("{}: refuses: {err}", at + 1));
+        let is_about_lines = err
+            .to_string()
+            .contains("other addresses than the server lines");
+        if is_about_lines && self.members[at].may_reject_lines {
+            return Ok(());
+        }
         let rotten = self.members[at].rot.is_some();
         demand!("P8", rotten, "member {} does not start: {err}", at + 1);
         self.members[at].mend();

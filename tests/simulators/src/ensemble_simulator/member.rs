@@ -68,6 +68,8 @@ pub struct Member {
     pub zoo_cfg: Option<ZooCfg>,
     /// Its `reconfigEnabled`, if the operator has set that for this server alone.
     pub reconfig_enabled: Option<bool>,
+    /// Whether its lines may be so unrelated to its stored membership that it refuses to start.
+    pub may_reject_lines: bool,
     /// A planted bug: it needs only a quorum of its edited lines, and none of the stored voters.
     pub skips_stored_quorum: bool,
     /// When such a server crashes.

@@ -139,6 +139,7 @@ impl World {
             id: sid(index % count),
             zoo_cfg: None,
             reconfig_enabled: None,
+            may_reject_lines: false,
             skips_stored_quorum: false,
             crash_point: CrashPoint::never(),
             adopted: Vec::new(),

@@ -161,6 +161,20 @@ fn replaced_server_stores_the_membership_without_reconfig_enabled() {
     });
 }
 
+/// Nothing is stored here, as after a migration from Apache ZooKeeper.
+#[test]
+fn server_with_an_outdated_dynamic_file_does_not_lead_without_reconfig_enabled() {
+    play(STATIC, |op| {
+        op.edit_members(FIVE, &edited(FIVE, "version=0", "version=100000005"));
+        op.start(FIVE);
+        op.expect_service(FIVE);
+        op.stop(FIVE);
+        op.regenerate(&[5], &edited(&[3, 4, 5], "version=0", "version=100000000"));
+        op.boot(&[3, 4, 5]);
+        assert!(!op.is_serving(5));
+    });
+}
+
 #[test]
 fn rolling_edits_without_reconfig_enabled_replace_every_stored_voter() {
     play(READ_ONLY, |op| {

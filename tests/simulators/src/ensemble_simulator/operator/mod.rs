@@ -83,6 +83,7 @@ pub fn run_edits(seed: u64, skips_stored_quorum: bool, traced: bool) -> Outcome 
     };
     play(seed, deployment, traced, |operator| {
         for member in &mut operator.world.members {
+            member.may_reject_lines = true;
             member.skips_stored_quorum = skips_stored_quorum;
         }
         edits::follow_random_edits(operator, Mistake::of_seed(seed));
