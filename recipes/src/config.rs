@@ -8,6 +8,7 @@ use async_stream::stream;
 use futures::{Stream, StreamExt};
 use quorate_client::{Client, CreateMode, Error as ClientError, Transaction};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::error::Error;
@@ -23,15 +24,13 @@ use crate::internal::runtime::backoff::Backoff;
 use crate::internal::session::require_writable;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
+use crate::internal::writes::pending_update::PendingUpdate;
 use crate::internal::writes::stored::{self, KEEPER, is_empty_parent};
-use crate::internal::writes::update_turn::UpdateTurn;
 use crate::payload::{Payload, decode, encode};
 
 /// Backoff bounds for conflicting concurrent updates.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
-/// An update that is too slow to win against other clients must not block its own client's.
-const CONFLICTS_PER_TURN: u32 = 8;
 
 /// A typed configuration value in a znode, with atomic updates and change notifications.
 ///
@@ -181,10 +180,9 @@ impl<T: Payload> Config<T> {
     /// new value, or `None` to leave it unchanged. It may be called again if there is another
     /// writer. The update is applied exactly once, even across a connection loss.
     ///
-    /// Concurrent updates of one client take turns in no particular order, also if they use
-    /// different handles. A turn takes two round trips and one transaction, unless another client
-    /// interferes. An update that is no longer polled, or whose `change` blocks, loses its turn,
-    /// typically within 200 ms.
+    /// An attempt takes two round trips and one transaction, and never waits for another update.
+    /// After a conflict, the update waits for a random time that grows with the client's other
+    /// pending updates of the znode. In a burst, an update then costs about six transactions.
     ///
     /// # Examples
     ///
@@ -224,36 +222,24 @@ impl<T: Payload> Config<T> {
         let client = &self.settings.client;
         require_writable(client, self.path())?;
         let mut backoff = Backoff::between(INITIAL_BACKOFF, MAX_BACKOFF);
-        let mut turn = UpdateTurn::new(client, self.path());
-        let mut has_waited = false;
-        let mut conflicts = 0;
+        let mut pending = PendingUpdate::begin(client, self.path());
         loop {
-            let read = turn.read().await?;
-            let version = read.found.as_ref().map(|(_, stat)| stat.version);
-            let value = self.read(read.found.clone())?.map(|it| it.value);
+            let begun = Instant::now();
+            let found = Requests::new(client).get(self.path()).await?;
+            let version = found.as_ref().map(|(_, stat)| stat.version);
+            let value = self.read(found)?.map(|it| it.value);
             let Some(changed) = change(value)? else {
-                turn.leave_unchanged(read);
                 return Ok(self.get().await?.map(|versioned| versioned.value));
             };
-            drop(read);
-            // An update writes even if a slow `change` has cost it the turn. Otherwise, two slow
-            // updates could take the turn from each other forever.
-            if has_waited || turn.try_take() {
-                let write = Box::pin(self.compare_and_set(version, &changed));
-                if turn.keep_during(write).await? {
-                    return Ok(Some(changed));
-                }
-                // Another client wrote first. The updates that wait for the turn back off too.
-                turn.keep_during(Box::pin(backoff.wait())).await;
-                conflicts += 1;
+            if self.compare_and_set(version, &changed).await? {
+                return Ok(Some(changed));
             }
             drop(changed);
-            if conflicts == CONFLICTS_PER_TURN {
-                conflicts = 0;
-                turn = UpdateTurn::new(client, self.path());
+            let delay = pending.retry_delay(begun.elapsed());
+            if !delay.is_zero() {
+                sleep(delay).await;
             }
-            turn.take().await;
-            has_waited = true;
+            backoff.wait().await;
         }
     }
 

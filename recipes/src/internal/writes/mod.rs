@@ -5,6 +5,6 @@ pub(crate) mod deletion;
 pub(crate) mod if_version;
 pub(crate) mod in_doubt;
 pub(crate) mod path_creation;
+pub(crate) mod pending_update;
 pub(crate) mod protect;
 pub(crate) mod stored;
-pub(crate) mod update_turn;

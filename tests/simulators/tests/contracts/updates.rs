@@ -1,10 +1,10 @@
-//! One client's updates of one value take turns, and none of them can block the others.
+//! One client's updates of one value cost a bounded number of transactions, and none delays another.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{join_all, poll_immediate, try_join_all};
-use quorate_recipes::{Client, Config, Counter};
+use futures::{StreamExt, stream};
+use quorate_recipes::{Client, Config};
 use quorate_simulation::executor::lock;
 use quorate_simulation::world::Host;
 use tokio::time::{Instant, timeout};
@@ -13,14 +13,17 @@ use tokio::{join, try_join};
 use super::{PATH, Result, Server, advance, configure, connect, simulate};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
+/// An update in a burst costs about six, including its receipt.
+const MAX_TRANSACTIONS: usize = 7;
 
 #[test]
-fn updates_through_separate_handles_and_chroots_cost_one_transaction_each() {
+fn updates_through_separate_handles_and_chroots_spread_their_retries() {
     check(async |host, client| {
         let inside = client.with_chroot("/app")?;
         let before = transactions(host);
         try_join!(burst(client, PATH, 50), burst(&inside, "/p", 50))?;
-        assert_eq!(transactions(host) - before, 100);
+        let cost = transactions(host) - before;
+        assert!(cost <= 100 * MAX_TRANSACTIONS, "{cost}");
         assert_eq!(value(client).await?, 100);
         Ok(())
     });
@@ -39,18 +42,18 @@ fn updates_of_one_path_in_different_chroots_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn updates_keep_their_turns_while_the_disks_are_slow() {
+fn updates_spread_their_retries_while_the_disks_are_slow() {
     check(async |host, client| {
         configure(host, |profile| profile.latency.fsync = 2_000);
         let before = transactions(host);
-        burst(client, PATH, 10).await?;
-        assert_eq!(transactions(host) - before, 10);
+        burst(client, PATH, 30).await?;
+        assert!(transactions(host) - before <= 30 * MAX_TRANSACTIONS);
         Ok(())
     });
 }
 
 #[test]
-fn updates_keep_their_turns_through_an_outage() {
+fn updates_spread_their_retries_through_an_outage() {
     check(async |host, client| {
         let before = transactions(host);
         let outage = async {
@@ -60,64 +63,51 @@ fn updates_keep_their_turns_through_an_outage() {
             lock(&host.world.ensemble).end_outage();
         };
         join!(burst(client, PATH, 50), outage).0?;
-        // The session is resumed, and the write that was in flight may be repeated.
-        assert!(transactions(host) - before <= 52);
+        assert!(transactions(host) - before <= 50 * MAX_TRANSACTIONS);
         assert_eq!(value(client).await?, 50);
         Ok(())
     });
 }
 
 #[test]
-fn updates_that_turn_out_to_write_nothing_share_a_read() {
+fn update_is_not_delayed_by_a_buffered_batch_with_a_slow_consumer() {
     check(async |_, client| {
-        let counter = Counter::new(client, "/app/counter");
-        let calls = async {
-            let wins = try_join_all((0..100).map(|_| counter.compare_and_set(0, 1))).await?;
-            assert_eq!(wins.iter().filter(|has_won| **has_won).count(), 1);
+        let batch = async {
+            let updates = stream::iter(0..48).map(|_| increment(client, PATH));
+            let mut results = updates.buffer_unordered(16);
+            while let Some(result) = results.next().await {
+                result?;
+                // The other updates are not polled meanwhile.
+                advance(90).await;
+            }
             Ok(())
         };
-        assert_eq!(round_trips(calls).await?, 4);
-        Ok(())
-    });
-}
-
-#[test]
-fn update_does_not_inherit_a_read_from_before_its_call() {
-    check(async |host, client| {
-        let other = connect(host, Server::Leader).await?;
-        let config = Config::<u32>::new(client, PATH);
-        let replace =
-            |from, to| Box::pin(config.update(move |it| (it == Some(from)).then_some(to)));
-        // The early update waits for the winner, and is not polled when its second read returns 1.
-        let mut winner = replace(0, 1);
-        let mut early = replace(0, 1);
-        tokio::select! {
-            biased;
-            won = &mut winner => won?,
-            _ = &mut early => panic!("the second update has overtaken the first"),
+        let single_updates = async {
+            let mut durations = Vec::new();
+            for _ in 0..9 {
+                advance(200).await;
+                durations.push(round_trips(increment(client, PATH)).await?);
+            }
+            durations.sort_unstable();
+            assert!(durations[4] <= 8, "{durations:?}");
+            Ok(())
         };
-        assert!(poll_immediate(&mut early).await.is_none());
-        advance(30).await;
-        Config::new(&other, PATH).set(&2_u32).await?;
-        let mut late = replace(2, 3);
-        assert!(timeout(2 * ROUND_TRIP, &mut late).await.is_err());
-        early.await?;
-        assert_eq!(late.await?, Some(3));
-        Ok(())
+        try_join!(batch, single_updates).map(drop)
     });
 }
 
 #[test]
-fn unpolled_updates_delay_another_only_once_and_resume_later() {
-    // The holder of the turn stops during a write, and during a read.
+fn unpolled_updates_delay_no_other_and_resume_later() {
+    // The updates stop during a write, and during a read.
     for millis in [30, 50] {
         check(async move |_, client| {
             let mut unpolled = Box::pin(burst(client, PATH, 50));
             let polled_for = Duration::from_millis(millis);
             assert!(timeout(polled_for, &mut unpolled).await.is_err());
-            assert!(round_trips(burst(client, PATH, 3)).await? <= 15);
+            // The unpolled updates may hold all receipts, and a new one takes a round trip.
+            assert!(round_trips(increment(client, PATH)).await? <= 3);
             unpolled.await?;
-            assert_eq!(value(client).await?, 53);
+            assert_eq!(value(client).await?, 51);
             Ok(())
         });
     }
@@ -134,7 +124,7 @@ fn dropped_updates_delay_no_other() {
 }
 
 #[test]
-fn updates_that_are_too_slow_to_keep_a_turn_complete() {
+fn updates_that_are_rarely_polled_complete() {
     check(async |_, client| {
         let mut updates = Vec::from_iter((0..3).map(|_| Box::pin(increment(client, PATH))));
         while let Some(mut update) = updates.pop() {
@@ -145,27 +135,6 @@ fn updates_that_are_too_slow_to_keep_a_turn_complete() {
         }
         assert_eq!(value(client).await?, 3);
         Ok(())
-    });
-}
-
-#[test]
-fn update_that_always_conflicts_lets_others_take_a_turn() {
-    check(async |_, client| {
-        let config = Config::<u32>::new(client, PATH);
-        let is_over = Cell::new(false);
-        let (data, _) = client.get_data(PATH).await?;
-        let loser = config.update(|old| {
-            // The request is sent without being awaited.
-            drop(client.set_data(PATH, &data, None));
-            old.filter(|_| !is_over.get())
-        });
-        let other = async {
-            advance(100).await;
-            increment(client, PATH).await?;
-            is_over.set(true);
-            Ok(())
-        };
-        try_join!(loser, other).map(drop)
     });
 }
 
