@@ -1,9 +1,25 @@
 //! Delays the delete of a departed worker's znode while its tasks are in use (spec: recipes,
 //! section 3.14).
+//!
+//! | State | `kept` | `is_finished` | Event | Next state |
+//! |---|---|---|---|---|
+//! | Serving | `None` | false | the worker departs while a [`User`] exists | Waiting |
+//! | | | | it departs without one, or calls `leave` | Finished |
+//! | Waiting | the znode | false | the last user is dropped, or the worker calls `leave` | Finished |
+//! | | | | the [`Limit`] passes, or the client detaches | Finished, with a warning |
+//! | | | | the runtime shuts down | Orphaned |
+//! | Orphaned | the znode | false | the last user is dropped | Finished |
+//! | | | | the limit passes, on a thread of its own | Finished, with a warning |
+//! | | | | the process exits, which first waits for [`EXIT_DELAY`] | the session expires |
+//! | Finished | `None` | true | | |
+//!
+//! The step to Finished deletes the znode. If the worker has lost its znode before it departs, `kept`
+//! stays `None`, and only the exit waits for the users.
 
+use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,13 +30,17 @@ use tracing::warn;
 
 use crate::error::LostReason;
 use crate::internal::grants::hold::Hold;
-use crate::internal::runtime::background::{call_without_runtime, detaching};
+use crate::internal::runtime::background::{call_without_runtime, detaching, is_simulated};
+use crate::internal::runtime::exit::delay_thread_exit;
 use crate::internal::writes::cleanup::Cleanup;
 use crate::internal::writes::protect::Protected;
 
 /// How long the client's later calls wait for the delete. Cancelled handlers drop their tasks well
 /// within this time. Other clones must not hold up those calls.
 const CANCELLATION_TIME: Duration = Duration::from_millis(250);
+/// How long the process waits for threads to drop their tasks, once the runtime has shut down. If it
+/// exits before that, the tasks move only when its session expires.
+const EXIT_DELAY: Duration = Duration::from_secs(1);
 /// The released target of this file's log events, which filters may name.
 const LOG_TARGET: &str = "quorate_recipes::coordination::worker::handover";
 
@@ -34,6 +54,8 @@ pub(super) struct DeferredDelete {
     kept: Mutex<Option<KeptNode>>,
     /// Whether the wait for the users is over.
     is_finished: watch::Sender<bool>,
+    /// Dropped once the users are done and the znode is released, which lets the process exit.
+    exit_blockers: Mutex<Vec<mpsc::Sender<Infallible>>>,
 }
 
 impl DeferredDelete {
@@ -43,6 +65,7 @@ impl DeferredDelete {
             users: AtomicUsize::new(0),
             kept: Mutex::new(None),
             is_finished: watch::Sender::new(false),
+            exit_blockers: Mutex::default(),
         })
     }
 
@@ -54,6 +77,8 @@ impl DeferredDelete {
         if let Some(node) = KeptNode::take(&self.hold) {
             *self.kept.lock() = Some(node);
         }
+        let (exit_blocker, released) = mpsc::channel();
+        self.exit_blockers.lock().push(exit_blocker);
         if self.users.load(SeqCst) == 0 || *self.is_finished.borrow() {
             return self.finish();
         }
@@ -61,6 +86,7 @@ impl DeferredDelete {
         let limit = Limit {
             delete: Arc::downgrade(self),
             end: Instant::now() + timeout,
+            released: Mutex::new(Some(released)),
         };
         let mut is_finished = self.is_finished.subscribe();
         let detaching = detaching(client);
@@ -81,6 +107,7 @@ impl DeferredDelete {
         self.is_finished.send_replace(true);
         let kept = self.kept.lock().take();
         drop(kept);
+        self.exit_blockers.lock().clear();
     }
 }
 
@@ -133,6 +160,8 @@ impl Drop for User {
             drop(node);
             self.0.finish();
         }
+        // A worker that has lost its znode keeps none, but its tasks' guard still holds the session.
+        self.0.exit_blockers.lock().clear();
     }
 }
 
@@ -141,6 +170,8 @@ impl Drop for User {
 struct Limit {
     delete: Weak<DeferredDelete>,
     end: Instant,
+    /// Disconnects with the exit blockers. The mutex only makes the receiver `Sync`.
+    released: Mutex<Option<mpsc::Receiver<Infallible>>>,
 }
 
 impl Limit {
@@ -154,10 +185,18 @@ impl Limit {
 impl Drop for Limit {
     fn drop(&mut self) {
         let delete = self.delete.upgrade();
-        if let Some(waiting) = delete.filter(|it| !*it.is_finished.borrow()) {
-            let delay = self.end.saturating_duration_since(Instant::now());
-            let delete = Weak::clone(&self.delete);
-            call_without_runtime(&waiting.hold.client, delay, move || give_up(&delete));
+        let Some(waiting) = delete.filter(|it| !*it.is_finished.borrow()) else {
+            return;
+        };
+        // The runtime has dropped the task. No session outlives its tasks in a simulation.
+        if is_simulated(&waiting.hold.client) {
+            return;
+        }
+        let delay = self.end.saturating_duration_since(Instant::now());
+        let delete = Weak::clone(&self.delete);
+        call_without_runtime(delay, move || give_up(&delete));
+        if let Some(released) = self.released.get_mut().take() {
+            delay_thread_exit(released, EXIT_DELAY);
         }
     }
 }

@@ -29,8 +29,9 @@ pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
 ///
 /// If the [`Worker`](super::Worker) is dropped, as after an error, a panic or a return from `main`,
 /// its tasks [end](Self::ended) immediately. They move together once the last clone of any of them
-/// is dropped, or after one session timeout. If the process exits before that, they move when its
-/// session expires, as after a crash.
+/// is dropped, or after one session timeout. When `main` returns, threads get one second to drop
+/// their clones. If one remains, as in a `static`, the process exits after that second, and the tasks
+/// move when its session expires, as after a crash.
 ///
 /// [`Worker::leave`](super::Worker::leave) and [`Client::close`](crate::Client::close) do not wait
 /// for clones, and [`Worker::shutdown`](super::Worker::shutdown) waits until the worker's deadline.

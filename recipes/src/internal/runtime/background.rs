@@ -30,18 +30,18 @@ pub(crate) fn detaching(client: &Client) -> impl Future<Output = ()> + Send + us
     }
 }
 
-/// Calls `action` after `delay`, for a task that the shutdown of its runtime has dropped. In a
-/// simulation, this does nothing, because no session outlives its tasks there.
-pub(crate) fn call_without_runtime(
-    client: &Client,
-    delay: Duration,
-    action: impl FnOnce() + Send + 'static,
-) {
+/// Returns whether the client runs in a simulation.
+pub(crate) fn is_simulated(client: &Client) -> bool {
     #[cfg(feature = "simulation")]
     if client.world().is_some() {
-        return;
+        return true;
     }
     let _ = client;
+    false
+}
+
+/// Calls `action` after `delay`, for a task that the shutdown of its runtime has dropped.
+pub(crate) fn call_without_runtime(delay: Duration, action: impl FnOnce() + Send + 'static) {
     let timer = thread::Builder::new().name("quorate-timer".into());
     let spawned = timer.spawn(move || {
         thread::sleep(delay);

@@ -4,6 +4,7 @@ pub(crate) mod background;
 pub(crate) mod backoff;
 pub(crate) mod batches;
 pub(crate) mod env;
+pub(crate) mod exit;
 pub(crate) mod future_set;
 pub(crate) mod progress;
 pub(crate) mod timeout;

@@ -1,11 +1,16 @@
 //! Clones of a task that outlive their worker.
 
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_recipes::Client;
 use quorate_recipes::coordination::{ServedTask, Worker};
 use quorate_testkit::{soon, until};
+use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -29,7 +34,7 @@ async fn serving(client: &Client) -> (Worker, ServedTask) {
 async fn after_main(server: &Servers, timeout: Duration, is_worker_first: bool) -> ServedTask {
     let address = server.address().to_string();
     let main = move || {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let mut runtime = Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         let (worker, clone) =
             runtime.block_on(async { serving(&connect(&address, timeout).await).await });
@@ -120,6 +125,48 @@ async fn clone_keeps_its_task_after_a_return_from_main() {
         assert_eq!(workers(&client).await, 1);
         drop(clone);
         departure(&client).await;
+    }
+}
+
+/// Runs a worker in a `main` of its own, and gives a clone of its task to a thread that stops shortly
+/// after the task has ended. Returns whether the thread had stopped when `main` was over.
+fn main_outlasts_its_thread(address: String, mut runtime: Builder, is_spawned: bool) -> bool {
+    let has_stopped = Arc::new(AtomicBool::new(false));
+    let stop = Arc::clone(&has_stopped);
+    let main = async move || {
+        let (worker, clone) = serving(&connect(&address, LONG).await).await;
+        thread::spawn(move || {
+            while !clone.state().is_lost() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            // The last step of its work.
+            thread::sleep(TICK);
+            stop.store(true, Ordering::SeqCst);
+        });
+        if is_spawned {
+            tokio::spawn(async move {
+                let _worker = worker;
+                pending::<()>().await;
+            });
+        }
+    };
+    let process = thread::spawn(move || runtime.enable_all().build().unwrap().block_on(main()));
+    process.join().unwrap();
+    has_stopped.load(Ordering::SeqCst)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exit_waits_for_a_thread_to_drop_its_clone() {
+    for runtime in [Builder::new_multi_thread, Builder::new_current_thread] {
+        for is_spawned in [false, true] {
+            let (server, client) = one_client().await;
+            let _master = leading(cluster(&client).master("m")).await;
+            let address = server.address().to_string();
+            let main = move || main_outlasts_its_thread(address, runtime(), is_spawned);
+            let has_waited = spawn_blocking(main).await.unwrap();
+            assert!(has_waited, "spawned: {is_spawned}");
+            departure(&client).await;
+        }
     }
 }
 
