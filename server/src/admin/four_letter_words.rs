@@ -221,6 +221,14 @@ pub(crate) fn mode_name(service: &Service) -> String {
     }
 }
 
+/// Returns the number of requests that wait on this server. It includes slow commits for the clients of
+/// other servers, so that a client behind a load balancer can tell a slow ensemble from a dead server.
+fn outstanding(service: &Service) -> i64 {
+    let requests = service.telemetry.stats.outstanding.load(Relaxed);
+    let proposals = i64::try_from(service.quorum.slow_proposals()).unwrap_or(i64::MAX);
+    requests.max(proposals)
+}
+
 /// Writes the statistics shared by `srvr` and `stat`.
 fn numbers(service: &Service, out: &mut String) {
     let (zxid, nodes) = {
@@ -240,7 +248,7 @@ fn numbers(service: &Service, out: &mut String) {
         stats.received.load(Relaxed),
         stats.sent.load(Relaxed),
         service.connections.len(),
-        stats.outstanding.load(Relaxed),
+        outstanding(service),
         mode_name(service),
         nodes + COUNTED_TWICE,
     );

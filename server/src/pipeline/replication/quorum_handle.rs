@@ -22,6 +22,11 @@ pub trait QuorumHandle: Debug + Send + Sync {
         0
     }
 
+    /// Returns the number of proposals whose commit is slow. Called with no lock held.
+    fn slow_proposals(&self) -> usize {
+        0
+    }
+
     /// Returns the current leader, as far as this server knows. Called with no lock held.
     fn leader(&self) -> Option<ServerId> {
         None

@@ -171,6 +171,11 @@ impl QuorumHandle for MemberIo {
         quorum.map_or(0, |quorum| quorum.member.peer().pending_syncs())
     }
 
+    fn slow_proposals(&self) -> usize {
+        let quorum = self.quorum();
+        quorum.map_or(0, |quorum| quorum.member.slow_proposals(quorum.now()))
+    }
+
     fn leader(&self) -> Option<ServerId> {
         self.quorum()?.member.peer().leader()
     }

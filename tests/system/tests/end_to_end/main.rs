@@ -6,6 +6,7 @@
 )]
 
 mod abstention;
+mod balancer;
 mod data_commands;
 mod deploys;
 mod differential_replay;
