@@ -77,6 +77,7 @@ pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -
     platform::raise_file_limit();
     leave_root(&config, options);
     platform::return_large_buffers();
+    platform::limit_arenas();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {

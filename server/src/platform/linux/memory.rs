@@ -98,3 +98,33 @@ pub(crate) fn return_large_buffers() {
         libc::mallopt(libc::M_TRIM_THRESHOLD, 64 << 20);
     }
 }
+
+/// Limits glibc to four arenas, unless the environment sets another limit. By default each worker
+/// thread gets an arena, which caches freed buffers, so memory would grow with the number of cores.
+/// This must precede the runtime's threads, because glibc soon fixes the limit for good.
+pub(crate) fn limit_arenas() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code, reason = "there is no safe interface")]
+    if !has_arena_limit() {
+        // SAFETY: The call takes two integers by value, and no other thread is allocating yet.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 4) };
+    }
+}
+
+/// Returns true if the environment limits the arenas. glibc ignores a limit that is not a positive
+/// number.
+#[cfg(target_env = "gnu")]
+fn has_arena_limit() -> bool {
+    let variable = std::env::var("MALLOC_ARENA_MAX").unwrap_or_default();
+    let tunables = std::env::var("GLIBC_TUNABLES").unwrap_or_default();
+    let tuned = tunables
+        .split(':')
+        .filter_map(|tunable| tunable.strip_prefix("glibc.malloc.arena_max="));
+    tuned.chain([variable.as_str()]).any(|limit| {
+        let number = match limit.strip_prefix("0x") {
+            Some(digits) => u64::from_str_radix(digits, 16),
+            None => limit.parse(),
+        };
+        number.is_ok_and(|number| number > 0)
+    })
+}

@@ -61,6 +61,9 @@ pub(crate) fn lower_thread_priority() -> io::Result<()> {
 /// The allocator needs no tuning.
 pub(crate) fn return_large_buffers() {}
 
+/// Only glibc has this limit.
+pub(crate) fn limit_arenas() {}
+
 /// The allocator returns free pages by itself.
 pub(crate) fn trim_heap() {}
 
