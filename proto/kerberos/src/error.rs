@@ -5,7 +5,7 @@ use std::fmt;
 /// Why an operation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// This operating system is not supported.
+    /// This operating system or build is not supported.
     Unsupported,
     /// The GSSAPI library cannot be loaded.
     Library,
