@@ -95,6 +95,21 @@ jobs:
       - run: 'cargo +1.95 test --locked -p quorate-examples --lib embedded_tests::'
       - run: cargo +1.95 build --locked
 
+  # Real ARM64 processors reorder memory accesses, which the emulator of the release test does not.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 45
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: env -u CI cargo test --locked --workspace --no-fail-fast
+      - run: cargo run --locked -p quorate-examples --example lock
+
   # Each crate's `rust-version`. The other jobs use that of the shell.
   minimum-rust:
     strategy:
