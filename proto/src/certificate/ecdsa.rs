@@ -24,13 +24,21 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *ALGORITHMS,
         key_provider: &Keys,
-        ..ring::default_provider()
+        ..ring_provider()
     }
+}
+
+#[allow(
+    deprecated,
+    reason = "newer versions of rustls deprecate it, because it has no post-quantum algorithms"
+)]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     type Algorithm = &'static dyn SignatureVerificationAlgorithm;
-    let ring = ring::default_provider().signature_verification_algorithms;
+    let ring = ring_provider().signature_verification_algorithms;
     let mut mapping = ring.mapping.to_vec();
     mapping.push((P521_SCHEME, &[]));
     // In TLS 1.2 a scheme fixes only the digest, not the curve.
