@@ -391,7 +391,9 @@ impl Connection {
             return Drained::default();
         }
         let mut outbox = self.outbox.lock();
-        self.filled.store(false, Ordering::Release);
+        // `nudge` sets the flag without the lock. A store could overwrite it and leave the caller
+        // reading the state from before the nudge.
+        self.filled.swap(false, Ordering::AcqRel);
         out.append(&mut outbox.output);
         if outbox.output.bytes.capacity() > MAX_KEPT_BYTES {
             outbox.output.bytes = Vec::new();
