@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    fs::File,
+    fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -11,7 +11,7 @@ use crate::config::{
     Config, ConfigError, LoadedConfig, PartialConfig, Problem, ProblemKind, Source,
 };
 
-use crate::{cli::args::Options, platform};
+use crate::{cli::args::Options, platform, storage::disk::directory};
 
 /// The configuration source of one server.
 pub(crate) struct ServerFiles {
@@ -258,4 +258,15 @@ pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     let mut options = platform::private_file();
     options.write(true).create(true).truncate(true);
     options.open(path)
+}
+
+/// Writes a file atomically, with the mode and owner of `like`: settings may include passwords.
+pub(crate) fn replace(path: &Path, content: &[u8], like: &fs::Metadata) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(directory(path))?;
+    file.write_all(content)?;
+    platform::copy_owner(file.as_file(), like)?;
+    file.as_file().set_permissions(like.permissions())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    platform::sync_dir(directory(path))
 }

@@ -116,10 +116,21 @@ async fn write_file(
     // A leftover would keep its mode, or be a link. If it cannot be removed, creating fails.
     let _ = fs::remove_file(&part);
     let out = platform::create_private(&part)?;
+    // Dropping this removes the file, after an error and after a cancellation.
+    let part = PartFile(part);
     let znodes = write(&out, root, first, subtree).await?;
     out.sync_all()?;
-    fs::rename(part, file)?;
+    fs::rename(&part.0, file)?;
     Ok(znodes)
+}
+
+/// The temporary file of an export, which is removed on drop unless it was renamed.
+struct PartFile(String);
+
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
 }
 
 /// Writes an export, and returns its number of znodes.

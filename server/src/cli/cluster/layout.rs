@@ -24,7 +24,7 @@ use super::{
 use crate::cli::{
     args::{ClusterLocation, ClusterPlan},
     processes,
-    server_files::{absolute, cannot, create_private},
+    server_files::{absolute, cannot, create_private, replace},
 };
 
 /// The default ports of a new ensemble.
@@ -81,16 +81,35 @@ pub(super) fn create(
     for server in &servers {
         server.create_data(is_new)?;
     }
-    for server in &servers {
+    let mut created = Vec::new();
+    write_settings(location, &servers, settings, &mut created).inspect_err(|_| {
+        // The next `cluster start` would take some of the files for the whole ensemble.
+        for file in &created {
+            let _ = fs::remove_file(file);
+        }
+    })
+}
+
+/// Writes every `zoo.cfg` and the list of hosts, and adds each `zoo.cfg` to `created`.
+fn write_settings(
+    location: &ClusterLocation,
+    servers: &[NewServer],
+    settings: &[Line],
+    created: &mut Vec<PathBuf>,
+) -> io::Result<()> {
+    for server in servers {
         let dir = location.dir.join(format!("server-{}", server.id));
         create_dir(&dir)?;
-        let text = zoo_cfg(server, &servers)?;
+        let text = zoo_cfg(server, servers)?;
         let own = metrics_port(server, settings);
         let lines = settings.iter().chain(&own);
         let text = lines.fold(text, |text, line| line.put_into(&text));
         // The settings may include passwords.
         let file = dir.join("zoo.cfg");
-        let written = create_private(&file).and_then(|mut file| file.write_all(text.as_bytes()));
+        let written = create_private(&file).and_then(|mut out| {
+            created.push(file.clone());
+            out.write_all(text.as_bytes())
+        });
         written.map_err(|error| cannot("write", &file, &error))?;
     }
     let hosts: String = servers
@@ -402,8 +421,13 @@ pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path).map_err(|error| cannot("create", path, &error))
 }
 
+/// Writes a file. After a failure, the file has its old content, or is still missing.
 pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
-    fs::write(path, text).map_err(|error| cannot("write", path, &error))
+    let written = match fs::metadata(path) {
+        Ok(old) => fs::canonicalize(path).and_then(|file| replace(&file, text.as_bytes(), &old)),
+        Err(_) => fs::write(path, text).inspect_err(|_| drop(fs::remove_file(path))),
+    };
+    written.map_err(|error| cannot("write", path, &error))
 }
 
 #[cfg(test)]

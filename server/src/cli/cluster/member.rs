@@ -401,11 +401,16 @@ impl ManagedServer {
                 })
                 .and_then(|()| fs::rename(&part, &held))
                 .and_then(|()| platform::sync_dir(&self.config.data_dir));
-            return copied
-                .map_err(|error| io::Error::other(format!("{}: {error}", held.display())));
+            return copied.map_err(|error| {
+                let _ = fs::remove_file(&part);
+                io::Error::other(format!("{}: {error}", held.display()))
+            });
         };
         let [part, held] = [part, held].map(quote);
-        let line = format!("umask 077 && cat > {part} && sync && mv -f {part} {held} && sync");
+        let line = format!(
+            "umask 077 && cat > {part} && sync && mv -f {part} {held} && sync \
+             || {{ rm -f {part}; exit 1; }}"
+        );
         remote.feed(&line, &mut File::open(backup)?).map(drop)
     }
 
