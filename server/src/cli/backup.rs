@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, Write},
     path::Path,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -12,7 +13,7 @@ use crate::{
     config::Config,
     storage::{
         Storage, backup,
-        disk::LatchedDisk,
+        disk::{Disk, LatchedDisk, RealDisk},
         epoch::{self, EpochFile},
         recovery::Recovered,
     },
@@ -41,8 +42,14 @@ pub(crate) fn run(
         )));
     }
     let tree = read(config, at)?;
-    let disk = LatchedDisk::real();
-    let write = |directory: &Path| backup::write(&disk, directory, &tree).map_err(io::Error::other);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+    let write = |directory: &Path| {
+        backup::save(&disk, directory, &tree).map_err(|error| {
+            io::Error::other(format!(
+                "backup failed: {error}. The server's data and earlier backups are unchanged"
+            ))
+        })
+    };
     if to == Path::new("-") {
         let directory = tempfile::tempdir_in(&config.data_dir)?;
         io::copy(&mut File::open(write(directory.path())?)?, out)?;

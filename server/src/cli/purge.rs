@@ -38,7 +38,11 @@ pub(crate) fn run(config: &Config, keep: Option<u32>, out: &mut dyn Write) -> io
             Ok(true)
         }
         Err(error) => {
-            writeln!(out, "purge aborted: {error}")?;
+            writeln!(
+                out,
+                "purge aborted: {error}. The server's data is intact, and only unneeded files may \
+                 have been removed"
+            )?;
             Ok(false)
         }
     }

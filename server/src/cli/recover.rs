@@ -3,29 +3,29 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_proto::Zxid;
 use quorate_proto::java::properties;
-use tempfile::NamedTempFile;
 
 use crate::cli::args::Options;
 use crate::cli::pid_file::{self, Holder};
+use crate::cli::server_files::replace;
 use crate::cli::{owner, restore, server_files};
 use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
-use crate::platform;
-use crate::storage::disk::directory;
+use crate::storage::undo::{Failed, Left, Undo};
 use crate::storage::{DataLock, Storage, StorageError};
 
 /// Appended to the name of the configuration file for the copy of its old content.
 const BACKUP_EXTENSION: &str = "before-recovery";
 
+/// The start of the names of the stored memberships in the data directory.
+const MEMBERSHIP_PREFIX: &str = "members.dynamic.";
+
 /// A survivor that has passed all checks.
 struct Survivor {
-    /// The lock on the data directory.
-    _lock: DataLock,
     last_zxid: Zxid,
     /// The membership in the settings.
     configured: Membership,
@@ -47,17 +47,21 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> io::Result<bool> {
     let storage = Storage::new(config.storage_options());
-    let survivor = match prepare(config, options, &storage, survivors) {
-        Ok(survivor) => survivor,
+    let (_lock, survivor) = match prepare(config, options, &storage, survivors) {
+        Ok(prepared) => prepared,
         Err(error) => {
             writeln!(out, "nothing was changed: {error}")?;
             return Ok(false);
         }
     };
-    // The epochs come first: with only the new members, the survivors would reuse old epochs.
-    let raised = storage.raise_epochs(survivor.last_zxid);
+    if let Some(file) = config.file.as_ref().filter(|_| survivor.is_versioned) {
+        // If no copy can be written next to the file, the export cannot change it either.
+        let _ = back_up(file);
+    }
+    let applied = apply(&storage, DynamicFiles::new(config), &survivor);
+    // A failed recovery may have written files too.
     owner::restore_ownership(config, options)?;
-    let epoch = raised.map_err(io::Error::other)?.current;
+    let epoch = applied.map_err(|failed| explain(&failed))?;
     let id = config.server_id();
     let zxid = survivor.last_zxid;
     writeln!(
@@ -66,13 +70,6 @@ pub(crate) fn run(
     )?;
     writeln!(out, "its ensemble was: {}", survivor.origin)?;
     let lines = settings(&survivor.new);
-    let stored = store(config, &survivor, epoch);
-    owner::restore_ownership(config, options)?;
-    stored.map_err(|error| {
-        io::Error::other(format!(
-            "{error}; repeat this command before you start the server"
-        ))
-    })?;
     if survivor.is_versioned {
         let dir = config.data_dir.display();
         writeln!(
@@ -102,7 +99,7 @@ fn prepare(
     options: &Options,
     storage: &Storage,
     ids: &[i64],
-) -> io::Result<Survivor> {
+) -> io::Result<(DataLock, Survivor)> {
     let refuse = |reason: String| Err(io::Error::other(reason));
     let Some(ensemble) = &config.ensemble else {
         return refuse(
@@ -167,15 +164,15 @@ fn prepare(
         };
         return refuse(format!("server {id} is running at {address}; {remedy}"));
     }
-    Ok(Survivor {
-        _lock: lock,
+    let survivor = Survivor {
         last_zxid: recovered.report.last_zxid,
         configured: ensemble.into(),
         shown,
         origin,
         is_versioned: config.reconfig_enabled && committed.members.hidden().next().is_none(),
         new,
-    })
+    };
+    Ok((lock, survivor))
 }
 
 /// Returns another member that responds, and its address. A running survivor would follow this server
@@ -202,26 +199,63 @@ fn settings(members: &Members) -> String {
     text
 }
 
-/// Replaces the stored membership. The survivors are stored as any membership that a server adopts,
-/// unless only the `server` lines can list them.
-fn store(config: &Config, survivor: &Survivor, epoch: u32) -> Result<(), StorageError> {
-    let mut files = DynamicFiles::new(config);
+/// Raises the epochs, replaces the stored membership, and returns the current epoch. The survivors
+/// are stored as any membership that a server adopts, unless only the `server` lines can list them.
+fn apply(storage: &Storage, mut files: DynamicFiles, survivor: &Survivor) -> Result<u32, Failed> {
+    if survivor.is_versioned {
+        // This records the server lines, which must not count as an edit at the next start.
+        files.load(survivor.configured.clone(), survivor.shown.clone())?;
+    }
+    let undo = Undo::save(storage, membership_files(storage)?)?;
+    // The epochs come first: with only the new members, the survivors would reuse old epochs.
+    let epoch = match storage.raise_epochs(survivor.last_zxid) {
+        Ok(epochs) => epochs.current,
+        Err(error) => return Err(undo.revert(error)),
+    };
     if !survivor.is_versioned {
         // The new lines would wait for a quorum of the stored voters.
-        return files.forget();
+        files.forget().map_err(|error| undo.revert(error))?;
+        return Ok(epoch);
     }
-    if let Some(file) = &config.file {
-        // If no copy can be written next to the file, the export cannot change it either.
-        let _ = back_up(file);
-    }
-    // This records the server lines, which must not count as an edit at the next start.
-    files.load(survivor.configured.clone(), survivor.shown.clone())?;
-    files.activate(&Membership {
-        // Members adopt the newest version that they see in a vote, so it must exceed that of the
-        // lost members.
-        version: Membership::recovery_version(epoch),
-        members: survivor.new.clone(),
+    // Members adopt the newest version that they see in a vote, so it must exceed that of the lost
+    // members.
+    let version = Membership::recovery_version(epoch);
+    let members = survivor.new.clone();
+    let Err(error) = files.activate(&Membership { version, members }) else {
+        return Ok(epoch);
+    };
+    // This file is the commit point. The new members must never have the old epochs.
+    let name = format!("{MEMBERSHIP_PREFIX}{version:x}");
+    let committed = storage.options().data_dir.join(name);
+    Err(match storage.unlatched_disk().read(&committed, 0) {
+        Ok(None) => undo.revert(error),
+        _ => undo.keep(error),
     })
+}
+
+/// Returns the files of the stored memberships, with the highest version first.
+fn membership_files(storage: &Storage) -> Result<Vec<PathBuf>, StorageError> {
+    let dir = &storage.options().data_dir;
+    let mut entries = storage.unlatched_disk().list(dir)?;
+    entries.retain(|it| it.name.starts_with(MEMBERSHIP_PREFIX) && !it.name.ends_with(".tmp"));
+    entries.sort_by_key(|it| (it.name.len(), it.name.clone()));
+    Ok(entries.iter().rev().map(|it| dir.join(&it.name)).collect())
+}
+
+/// Returns the error for a failed recovery, which names the state of the server.
+fn explain(failed: &Failed) -> io::Error {
+    let state = match failed.left {
+        Left::Old => "The server has its old epochs and members",
+        Left::Mixed => {
+            "The server may have new epochs with its old members; repeat this command before you \
+             start it"
+        }
+        Left::New => {
+            "The server has its new epochs and members, which may not be durable yet; repeat this \
+             command before you start it"
+        }
+    };
+    io::Error::other(format!("recovery failed: {}. {state}", failed.error))
 }
 
 /// Updates the `server` lines, unless they already list only the survivors.
@@ -262,13 +296,86 @@ fn rewrite(file: &Path, members: &Members) -> io::Result<()> {
     replace(&fs::canonicalize(file)?, text.as_bytes(), &metadata)
 }
 
-/// Writes a file atomically, with the mode and owner of `like`: settings may include passwords.
-fn replace(path: &Path, content: &[u8], like: &fs::Metadata) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(directory(path))?;
-    file.write_all(content)?;
-    platform::copy_owner(file.as_file(), like)?;
-    file.as_file().set_permissions(like.permissions())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    platform::sync_dir(directory(path))
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::storage::StorageOptions;
+    use crate::storage::epoch::EpochFile;
+    use crate::storage::mem_disk::{MemDisk, Verb};
+
+    fn membership(version: i64, servers: u16) -> Membership {
+        let line = |id| format!("server.{id}=127.0.0.1:288{id}:388{id};127.0.0.1:218{id}\n");
+        let lines: String = (1..=servers).map(line).collect();
+        format!("{lines}version={version:x}").parse().unwrap()
+    }
+
+    fn open(disk: &MemDisk) -> (Storage, DynamicFiles) {
+        let disk = Arc::new(disk.clone());
+        let files = DynamicFiles::within(disk.clone(), ServerId(1), Path::new("/data"));
+        (Storage::on(disk, StorageOptions::new("/data")), files)
+    }
+
+    /// Returns the disk of a member of three that has stored two memberships.
+    fn member() -> MemDisk {
+        let disk = MemDisk::new();
+        let (storage, mut files) = open(&disk);
+        storage.recover().unwrap();
+        storage.write_epoch(EpochFile::Accepted, 2).unwrap();
+        storage.write_epoch(EpochFile::Current, 2).unwrap();
+        let id = b"id=0-00000000000000a1\nepoch=2\nproposedId=none\nproposedEpoch=0\n";
+        disk.put("/data/version-2/ensembleId", id);
+        files.load(membership(0, 3), None).unwrap();
+        files.activate(&membership(0x1_0000_0000, 3)).unwrap();
+        files.activate(&membership(0x2_0000_0001, 3)).unwrap();
+        files.load(membership(0, 3), None).unwrap();
+        disk
+    }
+
+    fn recover(disk: &MemDisk, is_versioned: bool) -> Result<u32, Failed> {
+        let survivor = Survivor {
+            last_zxid: Zxid::new(2, 1),
+            configured: membership(0, 3),
+            shown: None,
+            origin: String::new(),
+            is_versioned,
+            new: membership(0, 1).members,
+        };
+        let (storage, files) = open(disk);
+        apply(&storage, files, &survivor)
+    }
+
+    fn contents(disk: &MemDisk) -> Vec<(String, Option<Vec<u8>>)> {
+        let paths = ["/data", "/data/version-2"].into_iter().flat_map(|dir| {
+            let names = disk.names(dir).into_iter();
+            names.map(move |name| format!("{dir}/{name}"))
+        });
+        paths.map(|path| (path.clone(), disk.get(path))).collect()
+    }
+
+    #[test]
+    fn failed_recovery_leaves_the_old_or_the_new_files() {
+        let old = member();
+        let mut seen = Vec::new();
+        for is_versioned in [false, true] {
+            let new = old.kill();
+            recover(&new, is_versioned).unwrap();
+            let writes = (old.writes() + 1..=new.writes()).map(|nth| (Verb::Write, nth));
+            let syncs = (old.syncs() + 1..=new.syncs()).map(|nth| (Verb::Sync, nth));
+            for (verb, nth) in writes.chain(syncs) {
+                let what = format!("{verb:?} {nth}, versioned: {is_versioned}");
+                let disk = old.kill();
+                disk.fail(verb, nth, io::ErrorKind::StorageFull);
+                let left = recover(&disk, is_versioned).unwrap_err().left;
+                let expected = if left == Left::Old { &old } else { &new };
+                assert_ne!(left, Left::Mixed, "{what}");
+                assert_eq!(contents(&disk), contents(expected), "{what}");
+                recover(&disk, is_versioned).unwrap();
+                assert_eq!(contents(&disk), contents(&new), "{what}");
+                seen.push(left);
+            }
+        }
+        assert!(seen.contains(&Left::Old) && seen.contains(&Left::New));
+    }
 }

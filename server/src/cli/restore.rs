@@ -9,7 +9,7 @@ use crate::{
     ServerId,
     config::{Config, Member},
     probe,
-    storage::{DataLock, Restore, Restored, Storage, backup},
+    storage::{DataLock, Restore, Restored, Storage, backup, state_after_restore},
 };
 
 use crate::cli::args::Options;
@@ -46,12 +46,9 @@ pub(crate) fn run(
     owner::restore_ownership(config, options)?;
     let Restored { zxid, replaced } = match restored {
         Ok(restored) => restored,
-        Err(error) => {
-            writeln!(
-                out,
-                "{error}. No data was lost: the server has either its old data or the new data. \
-                 Repeat this command"
-            )?;
+        Err(failed) => {
+            let state = state_after_restore(failed.left);
+            writeln!(out, "restore failed: {}. {state}", failed.error)?;
             return Ok(false);
         }
     };

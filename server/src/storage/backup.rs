@@ -2,15 +2,16 @@
 //! the live data.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_proto::Zxid;
 
-use super::REPLACED_DIR;
-use super::disk::LatchedDisk;
+use super::disk::{Disk, LatchedDisk};
 use super::epoch::LAST_EPOCH;
 use super::error::StorageError;
-use super::files::{self, FileKind, Files};
+use super::files::{self, FileKind};
 use super::snapshot::{self, Compression, SnapshotTail, StillTree};
+use super::{REPLACED_DIR, Storage};
 use crate::tree::{Loader, Tree};
 
 /// The size of the copy buffer.
@@ -75,7 +76,7 @@ fn begin(path: &Path) -> Option<Zxid> {
 ///
 /// # Errors
 ///
-/// Fails on an I/O error.
+/// Fails on an I/O error. A temporary file may then remain, because `disk` has stopped.
 pub fn write(disk: &LatchedDisk, directory: &Path, tree: &Tree) -> Result<PathBuf, StorageError> {
     disk.create_dir(directory)?;
     let written = snapshot::write(
@@ -90,15 +91,39 @@ pub fn write(disk: &LatchedDisk, directory: &Path, tree: &Tree) -> Result<PathBu
     Ok(path.map_or_else(|| directory.to_owned(), |written| written.path))
 }
 
-/// Copies the snapshots and logs verbatim to a directory, creating it if needed.
-pub(super) fn copy(files: &Files, directory: &Path) -> Result<(), StorageError> {
+/// Like [`write()`], and removes the temporary file after a failure.
+pub(crate) fn save(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    tree: &Tree,
+) -> Result<PathBuf, StorageError> {
+    let latched = || LatchedDisk::new(Arc::clone(disk));
+    write(&latched(), directory, tree).inspect_err(|_| {
+        let name = files::name(FileKind::Snapshot, tree.last_zxid(), "");
+        let _ = latched().remove(&files::temporary(directory, &name));
+    })
+}
+
+/// Copies the snapshots and logs verbatim to a directory, creating it if needed. After a failure,
+/// it removes the copies that it has made.
+pub(super) fn copy(storage: &Storage, directory: &Path) -> Result<(), StorageError> {
+    let files = &storage.files;
     files.disk.create_dir(directory)?;
-    for file in files.snapshots()?.iter().chain(&files.logs()?) {
-        let copy = directory.join(file.path.file_name().unwrap_or_default());
-        files.disk.remove(&copy)?;
-        copy_file(&files.disk, &file.path, &copy)?;
-    }
-    files.disk.sync_dir(directory)
+    let mut copies = Vec::new();
+    let mut copy_all = || {
+        for file in files.snapshots()?.iter().chain(&files.logs()?) {
+            let copy = directory.join(file.path.file_name().unwrap_or_default());
+            files.disk.remove(&copy)?;
+            copies.push(copy.clone());
+            copy_file(&files.disk, &file.path, &copy)?;
+        }
+        files.disk.sync_dir(directory)
+    };
+    copy_all().inspect_err(|_| {
+        for copy in &copies {
+            let _ = storage.unlatched_disk().remove(copy);
+        }
+    })
 }
 
 /// Durably copies a file to [`REPLACED_DIR`] under `data_dir`, without overwriting earlier copies.

@@ -108,7 +108,7 @@ fn advice(error: &io::Error) -> &'static str {
             "raise the process's limit of open files (ulimit -n)"
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "free up space on that file system, then restart the server"
+            "free up space on that file system"
         }
         io::ErrorKind::PermissionDenied => "give the server's user write permission there",
         io::ErrorKind::ReadOnlyFilesystem => {

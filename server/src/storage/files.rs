@@ -71,6 +71,11 @@ pub(crate) fn name(kind: FileKind, zxid: Zxid, suffix: &str) -> String {
     format!("{}{zxid:x}{suffix}", kind.prefix())
 }
 
+/// Returns the path of the snapshot `name` in `dir` while it is being written.
+pub(super) fn temporary(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{TEMPORARY_PREFIX}{name}"))
+}
+
 /// Returns the zxid in `name` if it is the name of a file of that kind. Copies such as `log.5.bak`
 /// are not.
 pub fn parse(kind: FileKind, name: &str) -> Option<Zxid> {

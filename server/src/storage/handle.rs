@@ -37,6 +37,8 @@ use crate::zab::{EnsembleId, Identity};
 #[derive(Debug, Clone)]
 pub struct Storage {
     pub(super) files: Arc<Files>,
+    /// The disk of `files`, without its latch.
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) options: Arc<StorageOptions>,
     /// Counts truncations and snapshot installations. It is held for those, for publishing a
     /// snapshot and for purging, so that none sees another's partial work. Truncations and
@@ -62,9 +64,13 @@ impl Storage {
             data: options.data_dir.join(VERSION_DIR),
             log: options.log_dir.join(VERSION_DIR),
         };
-        let disk = LatchedDisk::new(disk);
+        let files = Files {
+            disk: LatchedDisk::new(Arc::clone(&disk)),
+            dirs,
+        };
         Storage {
-            files: Arc::new(Files { disk, dirs }),
+            files: Arc::new(files),
+            disk,
             options: Arc::new(options),
             rewrites: Arc::default(),
             writing_snapshot: Arc::default(),
@@ -87,6 +93,11 @@ impl Storage {
     /// Returns the failure that stopped the storage, if there was one.
     pub fn failure(&self) -> Option<&StorageError> {
         self.files.disk.failure()
+    }
+
+    /// Returns the disk with a new latch, for cleaning up after a failed command.
+    pub(crate) fn unlatched_disk(&self) -> LatchedDisk {
+        LatchedDisk::new(Arc::clone(&self.disk))
     }
 
     /// Recovers the state, repairs the effects of a crash, and logs all findings.
@@ -264,11 +275,17 @@ impl Storage {
         snapshot::write(disk, &dirs.data, kind, self.options.compression, source)
     }
 
-    /// Replaces the whole history by a snapshot of `source`.
-    pub(super) fn install(&self, source: &mut dyn SnapshotSource) -> Result<(), StorageError> {
+    /// Replaces the whole history by a snapshot of `source`. Calls `before_commit` once the
+    /// snapshot is durable under its temporary name.
+    pub(super) fn install(
+        &self,
+        source: &mut dyn SnapshotSource,
+        before_commit: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         let Some(snapshot) = self.write_unnamed(FileKind::Install, source)? else {
             return Ok(());
         };
+        before_commit()?;
         let mut rewrites = self.rewrites.lock();
         *rewrites += 1;
         Rewrite::install(&self.files.disk, snapshot)?.complete(&self.files, None)

@@ -6,7 +6,7 @@ use super::error::StorageError;
 use super::files::{Files, TEMPORARY_SUFFIX};
 
 /// The file's name in the snapshot directory.
-const NAME: &str = "ensembleId";
+pub(super) const NAME: &str = "ensembleId";
 /// The read limit for the file; longer than any valid content.
 const MAX_BYTES: usize = 256;
 

@@ -37,6 +37,7 @@ mod snapshot_trigger;
 pub(crate) mod space;
 #[cfg(test)]
 mod tests;
+pub(crate) mod undo;
 mod watermarks;
 
 pub use cases::{Case, Finding, RecoveryAction};
@@ -49,6 +50,6 @@ pub use handle::Storage;
 pub use lock::DataLock;
 pub use options::StorageOptions;
 #[cfg(feature = "program")]
-pub(crate) use restore::Restore;
+pub(crate) use restore::{Restore, state_after as state_after_restore};
 pub use restore::Restored;
 pub use snapshot_trigger::SnapshotTrigger;

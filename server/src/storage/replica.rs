@@ -303,6 +303,15 @@ impl Replica {
     ///
     /// Fails on an I/O error.
     pub fn install(&mut self, tree: &Tree) -> Result<(), StorageError> {
+        self.install_with(tree, || Ok(()))
+    }
+
+    /// Like [`install`](Replica::install), and calls `before_commit` when only the commit remains.
+    pub(super) fn install_with(
+        &mut self,
+        tree: &Tree,
+        before_commit: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         self.roll()?;
         // The tree is fuzzy: it may include parts of later transactions, so its digest matches no
         // zxid. Only a leader with a quorum applies those, so they are never truncated, and the
@@ -311,7 +320,7 @@ impl Replica {
         // Transaction 0 stands for no digest, and leaves the rest of the tail in place.
         received.tail.digest = Some((Zxid(0), tree.digest()));
         self.watermarks.lower(tree.last_zxid())?;
-        self.storage.install(&mut received)?;
+        self.storage.install(&mut received, before_commit)?;
         self.last_zxid = tree.last_zxid();
         // Its leader may never get a quorum.
         self.committed = self.committed.min(self.last_zxid);

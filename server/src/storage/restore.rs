@@ -6,10 +6,11 @@ use std::time::SystemTime;
 use quorate_proto::Zxid;
 
 use super::epoch::{self, EpochFile};
-use super::files::REPLACED_DIR;
+use super::files::{self, FileKind, REPLACED_DIR};
 use super::recovery::{self, Recovered};
 use super::replica::Replica;
 use super::rewrite::Rewrite;
+use super::undo::{Failed, Left, Undo};
 use super::{Case, Storage, StorageError, backup};
 use crate::tree::{Loader, Tree};
 use crate::zab::{EnsembleId, Identity};
@@ -34,6 +35,7 @@ impl Storage {
     /// data also gets a new ensemble id.
     ///
     /// The restore is atomic: after an interruption, startup finds either the old or the new data.
+    /// After an error, the old data also gets its ensemble id and epochs back, if the disk allows.
     ///
     /// # Errors
     ///
@@ -50,16 +52,32 @@ impl Storage {
         } else {
             restore.unused_epoch()
         };
-        restore.run(epoch)
+        restore.run(epoch).map_err(|failed| failed.error)
     }
 
-    /// Replaces the data of `replica` with a restored `tree`, which starts an epoch.
+    /// Replaces the data of `replica` with a restored `tree`, which starts an epoch. After a
+    /// failure, it logs which data the server has.
     pub(crate) fn install_restored(
         &self,
         replica: &mut Replica,
         tree: &Tree,
         is_member: bool,
     ) -> Result<(), StorageError> {
+        let installed = self.install_or_revert(replica, tree, is_member);
+        installed.map_err(|Failed { error, left }| {
+            tracing::error!(%error, "restore failed. {}", state_after(left));
+            error
+        })
+    }
+
+    /// Installs a restored `tree`. After a failure before the commit point, it reverts the files.
+    fn install_or_revert(
+        &self,
+        replica: &mut Replica,
+        tree: &Tree,
+        is_member: bool,
+    ) -> Result<(), Failed> {
+        let undo = Undo::save(self, Vec::new())?;
         let epoch = tree.last_zxid().epoch();
         // A member does not start with an epoch file that is older than its data.
         let update = |file| {
@@ -67,25 +85,41 @@ impl Storage {
             if is_member || self.files.has(&path)? {
                 self.write_epoch(file, epoch)?;
             }
-            Ok::<_, StorageError>(())
+            Ok(())
         };
-        // First, so that the new data never has the id of its original.
-        let identity = Identity {
-            id: EnsembleId::restored_in(epoch),
-            epoch,
-            ..Identity::default()
+        let mut is_prepared = false;
+        let installed = replica.install_with(tree, || {
+            // Before the commit, so that the new data never has the id of its original.
+            super::identity::write(restored_identity(epoch), &self.files)?;
+            update(EpochFile::Accepted)?;
+            is_prepared = true;
+            Ok(())
+        });
+        let Err(error) = installed.and_then(|()| update(EpochFile::Current)) else {
+            return Ok(());
         };
-        super::identity::write(identity, &self.files)?;
-        update(EpochFile::Accepted)?;
-        replica.install(tree)?;
-        update(EpochFile::Current)
+        let disk = self.unlatched_disk();
+        let suffix = self.options.compression.suffix();
+        let name = files::name(FileKind::Install, tree.last_zxid(), suffix);
+        let temporary = files::temporary(&self.files.dirs.data, &name);
+        // The commit renames this file, and a rename that reports an error may have taken place.
+        if is_prepared && !matches!(disk.read(&temporary, 0), Ok(Some(_))) {
+            return Err(undo.keep(error));
+        }
+        // If the file cannot be removed, the next startup removes it.
+        let _ = disk.remove(&temporary);
+        Err(undo.revert(error))
     }
 
     /// Copies the current data to [`REPLACED_DIR`]. Returns its newest transaction and the copy's
     /// path.
     pub(super) fn set_aside(&self) -> Result<(Zxid, PathBuf), StorageError> {
         let old = OldData::read(self)?;
-        Ok((old.last_zxid, old.set_aside(self)?))
+        let last_zxid = old.last_zxid;
+        let copy = old.set_aside(self);
+        // As after any other failed write of a running server.
+        let copy = copy.inspect_err(|err| self.files.disk.close(err))?;
+        Ok((last_zxid, copy))
     }
 
     /// Returns true if there are logs without a snapshot, or snapshots without the logs that they
@@ -105,6 +139,30 @@ impl Storage {
             [only] if marks != Watermarks::default() && marks.durable <= only.zxid => false,
             _ => !has_logs,
         })
+    }
+}
+
+/// Returns the identity of data that was restored in `epoch`.
+fn restored_identity(epoch: u32) -> Identity {
+    Identity {
+        id: EnsembleId::restored_in(epoch),
+        epoch,
+        ..Identity::default()
+    }
+}
+
+/// Describes the server's state after a failed restore, and what the operator must do.
+pub(crate) fn state_after(left: Left) -> &'static str {
+    match left {
+        Left::Old => "The server has its old data, epochs and ensemble id",
+        Left::Mixed => {
+            "The server has its old data, but may have a new epoch and ensemble id. Repeat the \
+             restore before you start it"
+        }
+        Left::New => {
+            "The server has the new data, which may not be durable yet. Repeat the restore before \
+             you start it"
+        }
     }
 }
 
@@ -157,21 +215,39 @@ impl<'a> Restore<'a> {
     }
 
     /// Sets the old data aside, and installs the backup as the start of `epoch`.
-    pub(crate) fn run(self, epoch: u32) -> Result<Restored, StorageError> {
+    pub(crate) fn run(self, epoch: u32) -> Result<Restored, Failed> {
         let storage = self.storage;
         storage.find_dirs()?;
         let last_zxid = self.old.last_zxid;
+        let disk = storage.unlatched_disk();
+        let aside = storage.options.data_dir.join(REPLACED_DIR);
+        let earlier = files::scan(&disk, &aside, FileKind::Snapshot)?;
+        let is_new_snapshot =
+            self.old.tree.is_ok() && earlier.iter().all(|copy| copy.zxid != last_zxid);
         let replaced = self.old.set_aside(storage)?;
         let tree = self.backup.finish_restore(Zxid::new(epoch, 0));
         let mut replica = Replica::new(storage.clone(), last_zxid);
-        storage.install_restored(&mut replica, &tree, self.is_member)?;
-        if let Some(backup) = storage.restoring()? {
-            storage.files.disk.remove(&backup)?;
-            storage.files.disk.sync_dir(&storage.options.data_dir)?;
+        if let Err(failed) = storage.install_or_revert(&mut replica, &tree, self.is_member) {
+            // The server still has this data, and may need the space.
+            if failed.left == Left::Old && is_new_snapshot {
+                let _ = disk.remove(&replaced);
+            }
+            return Err(failed);
         }
+        let left = Left::New;
+        unblock_startup(storage).map_err(|error| Failed { error, left })?;
         let zxid = tree.last_zxid();
         Ok(Restored { zxid, replaced })
     }
+}
+
+/// Removes the backup that `cluster restore` has staged, if there is one.
+fn unblock_startup(storage: &Storage) -> Result<(), StorageError> {
+    let Some(backup) = storage.restoring()? else {
+        return Ok(());
+    };
+    storage.files.disk.remove(&backup)?;
+    storage.files.disk.sync_dir(&storage.options.data_dir)
 }
 
 /// The data that is about to be replaced.
@@ -210,12 +286,12 @@ impl OldData {
     fn set_aside(self, storage: &Storage) -> Result<PathBuf, StorageError> {
         let directory = storage.options.data_dir.join(REPLACED_DIR);
         let damaged = match self.tree {
-            Ok(tree) => return backup::write(&storage.files.disk, &directory, &tree),
+            Ok(tree) => return backup::save(&storage.disk, &directory, &tree),
             Err(error) => error,
         };
         tracing::warn!(%damaged, "data cannot be recovered; setting the files aside unchanged");
         let copy = directory.join(format!("damaged.{:x}", self.last_zxid));
-        backup::copy(&storage.files, &copy)?;
+        backup::copy(storage, &copy)?;
         Ok(copy)
     }
 }

@@ -9,12 +9,13 @@ use quorate_proto::Zxid;
 
 use super::disk::{Access, DirEntry, Disk, DiskFile};
 use super::log::Entry;
-use super::mem_disk::MemDisk;
+use super::mem_disk::{MemDisk, Verb};
 use super::replica::Replica;
 use super::snapshot::StillTree;
+use super::undo::Left;
 use super::*;
 use crate::test_entries::TestEntry;
-use crate::tree::Tree;
+use crate::tree::{Loader, Tree};
 
 /// A disk that records, for each snapshot read, whether the rewrite lock is held.
 #[derive(Debug, Default)]
@@ -124,4 +125,138 @@ fn truncation_has_the_same_outcome_with_and_without_a_tree() {
         assert_eq!(without.truncate_log(zxid).unwrap(), is_possible);
         assert!(files(&shortened) == files(&rebuilt), "{zxid:#x}");
     }
+}
+
+/// Runs `command` on copies of `disk`, failing each of its writes and fsyncs in turn. Passes each
+/// copy, its error and a description of the fault to `check`.
+fn fail_each_operation<E: std::fmt::Debug>(
+    disk: &MemDisk,
+    command: impl Fn(&MemDisk) -> Result<(), E>,
+    mut check: impl FnMut(&MemDisk, E, &str),
+) {
+    let whole = disk.kill();
+    command(&whole).unwrap();
+    assert!(whole.writes() > disk.writes());
+    let writes = (disk.writes() + 1..=whole.writes()).map(|nth| (Verb::Write, nth));
+    let syncs = (disk.syncs() + 1..=whole.syncs()).map(|nth| (Verb::Sync, nth));
+    for (verb, nth) in writes.chain(syncs) {
+        let copy = disk.kill();
+        copy.fail(verb, nth, io::ErrorKind::StorageFull);
+        let error = command(&copy).unwrap_err();
+        check(&copy.kill(), error, &format!("{verb:?} {nth}"));
+    }
+}
+
+fn open(disk: &MemDisk) -> Storage {
+    Storage::on(Arc::new(disk.clone()), StorageOptions::new("/data"))
+}
+
+fn contents(disk: &MemDisk, dir: &str) -> Vec<(Option<Vec<u8>>, String)> {
+    let names = disk.names(dir).into_iter();
+    Vec::from_iter(names.map(|name| (disk.get(Path::new(dir).join(&name)), name)))
+}
+
+fn assert_no_temporary_file(disk: &MemDisk, what: &str) {
+    for dir in ["/data/version-2", "/data/replaced"] {
+        let names = disk.names(dir);
+        let is_clean = names.iter().all(|name| !name.contains("tmp"));
+        assert!(is_clean, "{what}: {names:?}");
+    }
+}
+
+const RESTORE_EPOCH: u32 = 500_000;
+
+/// Restores the empty database.
+fn restore(disk: &MemDisk) -> Result<(), undo::Failed> {
+    let storage = open(disk);
+    let mut backup = Loader::new();
+    let file = Path::new("/backups/snapshot.0");
+    snapshot::read(&storage.files.disk, file, &mut backup)?;
+    let restore = restore::Restore::prepare(&storage, backup, true)?;
+    assert!(restore.is_usable(RESTORE_EPOCH));
+    restore.run(RESTORE_EPOCH).map(drop)
+}
+
+/// Returns the disk of a stopped member that has epochs, an ensemble id and a backup.
+fn stopped_member() -> MemDisk {
+    let (disk, _) = member();
+    open(&disk).epochs(Zxid::new(2, 3)).unwrap();
+    let id = b"id=0-00000000000000a1\nepoch=2\nproposedId=none\nproposedEpoch=0\n";
+    disk.put("/data/version-2/ensembleId", id);
+    let backup = disk.get("/data/version-2/snapshot.0").unwrap();
+    disk.put("/backups/snapshot.0", &backup);
+    disk
+}
+
+#[test]
+fn failed_restore_leaves_the_old_files_or_the_new_state() {
+    let old = stopped_member();
+    let mut seen = Vec::new();
+    fail_each_operation(&old, restore, |disk, failed, what| {
+        seen.push(failed.left);
+        assert_no_temporary_file(disk, what);
+        if failed.left == Left::Old {
+            let dir = "/data/version-2";
+            assert!(contents(disk, dir) == contents(&old, dir), "{what}");
+        } else {
+            let storage = open(&disk.kill());
+            let last = storage.recover().unwrap().report.last_zxid;
+            assert_eq!(last, Zxid::new(RESTORE_EPOCH, 0), "{what}");
+            let epochs = storage.epochs(last).unwrap();
+            assert_eq!([epochs.accepted, epochs.current], [RESTORE_EPOCH; 2]);
+            let id = storage.identity().unwrap().id_in(epochs.current);
+            assert_eq!(id.restore_epoch, RESTORE_EPOCH, "{what}");
+        }
+        restore(disk).unwrap();
+    });
+    assert!(seen.contains(&Left::Old) && seen.contains(&Left::New));
+    assert!(!seen.contains(&Left::Mixed));
+}
+
+#[test]
+fn failed_copy_of_corrupt_files_leaves_no_copies() {
+    let copy = |disk: &MemDisk| backup::copy(&open(disk), Path::new("/copy"));
+    fail_each_operation(&stopped_member(), copy, |disk, _, what| {
+        assert_eq!(disk.names("/copy"), [""; 0], "{what}");
+    });
+}
+
+#[test]
+fn failed_backup_leaves_only_complete_backups() {
+    let old = stopped_member();
+    let tree = open(&old).state(None).unwrap().unwrap().tree;
+    let save =
+        |disk: &MemDisk| backup::save(&open(disk).disk, Path::new("/backups"), &tree).map(drop);
+    let new = old.kill();
+    save(&new).unwrap();
+    let allowed = [&old, &new].map(|disk| contents(disk, "/backups"));
+    fail_each_operation(&old, save, |disk, error, what| {
+        assert!(allowed.contains(&contents(disk, "/backups")), "{what}");
+        assert!(!error.to_string().contains("restart"), "{error}");
+    });
+}
+
+#[test]
+fn failed_purge_keeps_the_state() {
+    let purge = |disk: &MemDisk| open(disk).purge_to(1).map(drop);
+    fail_each_operation(&stopped_member(), purge, |disk, _, what| {
+        let report = open(disk).recover().unwrap().report;
+        assert_eq!(report.last_zxid, Zxid::new(2, 3), "{what}");
+    });
+}
+
+#[test]
+fn startup_after_a_failed_snapshot_removes_its_temporary_file() {
+    let old = stopped_member();
+    let tree = open(&old).state(None).unwrap().unwrap().tree;
+    let take = |disk: &MemDisk| {
+        open(disk)
+            .write_snapshot(&mut StillTree::new(&tree))
+            .map(drop)
+    };
+    fail_each_operation(&old, take, |disk, _, what| {
+        let report = open(disk).recover().unwrap().report;
+        assert_eq!(report.last_zxid, Zxid::new(2, 3), "{what}");
+        assert_no_temporary_file(disk, what);
+    });
 }

@@ -119,7 +119,7 @@ pub(in crate::storage) fn write(
     let begin = Instant::now();
     let head = source.head();
     let name = files::name(kind, head.zxid, compression.suffix());
-    let temporary = dir.join(format!("{}{name}", files::TEMPORARY_PREFIX));
+    let temporary = files::temporary(dir, &name);
     disk.remove(&temporary)?;
     let file = disk.create(&temporary)?;
     let Some(len) = write_content(file, compression, &head, source)? else {
