@@ -5,6 +5,7 @@
     reason = "the helpers of a test fail it like the test itself"
 )]
 
+mod arenas;
 mod check;
 mod exclusion;
 mod listeners;
