@@ -310,6 +310,11 @@ impl Ensemble {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn disk_faults(&self, id: ServerId) -> DiskFaults {
+        self.members[&id].disk.clone()
+    }
+
     /// Expires a session immediately.
     ///
     /// # Errors

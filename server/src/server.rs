@@ -33,7 +33,7 @@ use crate::storage::disk::RealDisk;
 use crate::storage::disk_faults::DiskFaults;
 use crate::storage::fsync_watchdog::FsyncWatchdog;
 use crate::storage::recovery::{Recovered, RecoveryReport};
-use crate::storage::{Case, DataLock, Storage, StorageError};
+use crate::storage::{Case, DataLock, LockOwner, SharedLock, Storage, StorageError};
 
 /// A running server.
 ///
@@ -44,8 +44,8 @@ use crate::storage::{Case, DataLock, Storage, StorageError};
 /// The member of an ensemble passes its log events to the application's subscriber on a separate
 /// thread, and drops them if that subscriber blocks. Install the subscriber before the start.
 ///
-/// Dropping it starts a shutdown, but does not wait for it: a disk write may still be in progress,
-/// and a member discards the queued ones. Await [`Server::shutdown`] before you reuse its files.
+/// Dropping it starts a shutdown, but does not wait for it. Its data directories stay locked until
+/// its last write has ended.
 ///
 /// # Examples
 ///
@@ -69,7 +69,9 @@ pub struct Server {
     quorum: Option<Arc<MemberRuntime>>,
     operators: AdminPorts,
     _background: BackgroundTasks,
-    _lock: DataLock,
+    _lock: SharedLock,
+    /// `None` during the start, whose caller has it.
+    owner: Option<LockOwner>,
     /// `None` if the server runs on its creator's runtime.
     threads: Option<OwnThreads>,
 }
@@ -82,6 +84,9 @@ impl Server {
 
     /// Binds the ports, locks the data directories, recovers the data, and starts serving.
     ///
+    /// If a server of this process is still stopping on these directories, for example because it
+    /// was just dropped, this waits for it for up to 30 seconds.
+    ///
     /// # Errors
     ///
     /// Fails if the configuration is invalid, a port cannot be bound, or the data is unreadable or
@@ -91,16 +96,21 @@ impl Server {
         let _ = config.select_krb5_conf();
         let threads = OwnThreads::start(config.ensemble.is_some()).map_err(ServerError::Thread)?;
         let (mut on_cancel, _alive) = oneshot::channel::<()>();
+        let (lock, owner) = SharedLock::register(&config.storage_options());
         let started = threads.run(Box::pin(async move {
-            // Only this step may last indefinitely. The others must not outlive the data lock.
+            // A predecessor may also have the ports.
+            wait_for_predecessors(&lock).await?;
+            // This step may last indefinitely.
             let ports = tokio::select! {
                 ports = bind_member_ports(&mut config) => ports?,
                 () = on_cancel.closed() => return Err(ServerError::Thread(Interrupted.into())),
             };
-            Server::start_with(config, ports, Faults::default(), DiskFaults::default()).await
+            let disk = DiskFaults::default();
+            Server::start_under(lock, config, ports, Faults::default(), disk).await
         }));
         let (server, threads) = started.await.map_err(|_| ServerError::Panicked)?;
         let mut server = server?;
+        server.owner = Some(owner);
         server.threads = Some(threads);
         Ok(server)
     }
@@ -120,6 +130,20 @@ impl Server {
     /// Starts an ensemble member on the pre-bound `ports`, or a standalone server. A member serves
     /// once there is a leader.
     pub(crate) async fn start_with(
+        config: Config,
+        ports: Option<Ports>,
+        links: Faults,
+        disk: DiskFaults,
+    ) -> Result<Server, ServerError> {
+        let (lock, owner) = SharedLock::register(&config.storage_options());
+        let mut server = Server::start_under(lock, config, ports, links, disk).await?;
+        server.owner = Some(owner);
+        Ok(server)
+    }
+
+    /// Like [`Server::start_with`], for a server that is already registered.
+    async fn start_under(
+        lock: SharedLock,
         mut config: Config,
         mut ports: Option<Ports>,
         links: Faults,
@@ -129,24 +153,20 @@ impl Server {
         // This must precede the process's second thread.
         let selected = config.select_krb5_conf();
         selected.map_err(|error| ServerError::Kerberos(error.into()))?;
+        wait_for_predecessors(&lock).await?;
         // Recovery modifies the data, so it runs only once every port is bound.
         let opened = ports.as_mut().and_then(|ports| ports.client.take());
         let (client_ports, admin_listeners);
         (config, client_ports, admin_listeners) =
             run_blocking(move || load_keys_and_bind(config, opened)).await?;
         let watchdog = FsyncWatchdog::start(config.fsync_warning_threshold);
-        let disk =
-            Arc::new(RealDisk::with(disk).watched_by(watchdog.map_err(ServerError::Thread)?));
+        let disk = RealDisk::with(disk).watched_by(watchdog.map_err(ServerError::Thread)?);
         let mut options = config.storage_options();
         let settings = config.clone();
         options.create_database =
             run_blocking(move || Ok(settings.may_create_database_at_startup())).await?;
-        let storage = Storage::on(disk, options);
-        // A task owns the lock, because recovery continues if the start is cancelled.
-        let recovery = tokio::spawn(lock_and_recover(config, storage.clone(), ports));
-        let (lock, replication) = recovery
-            .await
-            .map_err(|panic| ServerError::Thread(panic.into()))??;
+        let storage = Storage::locked_by(&lock, disk, options);
+        let replication = Box::pin(lock_and_recover(&lock, config, &storage, ports)).await?;
         let (service, report, logger) = replication.state();
         service.config.check_ttl_nodes(&service.tree())?;
         service.telemetry.metrics.count_start(report);
@@ -172,23 +192,26 @@ impl Server {
         // ports running. `clients.serve` fails only if it cannot load the TLS stores, and those are
         // already loaded.
         let operators = admin_listeners.serve(&service, &storage, logger);
-        clients.serve(client_ports).await?;
-        let quorum = member.map(|(quorum, ports)| {
-            quorum.serve(ports);
-            quorum
-        });
-        if let Some(audit) = &service.audit {
-            audit.server("serverStart", "success");
-        }
-        Ok(Server {
+        let (quorum, ports) = member.unzip();
+        // If the start is cancelled, dropping this stops the log thread, which shares the lock.
+        let server = Server {
             service,
             clients,
             quorum,
             operators,
             _background: background,
             _lock: lock,
+            owner: None,
             threads: None,
-        })
+        };
+        server.clients.serve(client_ports).await?;
+        if let Some((quorum, ports)) = server.quorum.as_ref().zip(ports) {
+            quorum.serve(ports);
+        }
+        if let Some(audit) = &server.service.audit {
+            audit.server("serverStart", "success");
+        }
+        Ok(server)
     }
 
     /// Returns the address of the client port, with the actual port number if 0 was configured. A
@@ -254,6 +277,7 @@ impl Server {
     ///
     /// Returns the error that had already stopped the server, if any.
     pub async fn shutdown(mut self) -> Result<(), Arc<ServerError>> {
+        self.announce_stop();
         let Some(threads) = self.threads.take() else {
             return self.leave().await;
         };
@@ -276,6 +300,23 @@ impl Server {
     ) -> Result<T, Arc<ServerError>> {
         let output = application.await;
         self.shutdown().await.map(|()| output)
+    }
+
+    /// Makes a start on the same directories wait for this server instead of failing.
+    fn announce_stop(&self) {
+        if let Some(owner) = &self.owner {
+            owner.announce_stop();
+        }
+    }
+
+    /// Drops a stopped server, and waits until other processes can lock its directories.
+    async fn unlock(mut self) {
+        let time_limit = self.service.config.shutdown_timeout;
+        let owner = self.owner.take();
+        drop(self);
+        if let Some(owner) = owner {
+            let _ = timeout(time_limit, owner.released()).await;
+        }
     }
 
     /// Transfers leadership, closes the idle connections, and stops.
@@ -309,6 +350,7 @@ impl Server {
         self.service.connections.wait_until_closed().await;
         self.operators.close().await;
         self.flush_audit_log().await;
+        self.unlock().await;
         stopped
     }
 
@@ -333,6 +375,7 @@ impl Server {
         let _ = self.stopped().await;
         self.service.connections.wait_until_closed().await;
         self.operators.close().await;
+        self.unlock().await;
     }
 
     /// Returns this member's status; `None` for a standalone server.
@@ -373,6 +416,13 @@ impl Drop for Server {
     }
 }
 
+/// Waits for the stopping servers of this process that use the same directories. A paused Tokio
+/// clock does not shorten the wait.
+async fn wait_for_predecessors(lock: &SharedLock) -> Result<(), ServerError> {
+    let lock = lock.clone();
+    run_blocking(move || Ok(lock.wait_for_predecessors()?)).await
+}
+
 /// Validates the configuration, and binds the ports of an ensemble member.
 async fn bind_member_ports(config: &mut Config) -> Result<Option<Ports>, ServerError> {
     config.validate()?;
@@ -399,7 +449,12 @@ impl Replication {
     /// Recovers a standalone server's state on a thread that may block.
     async fn standalone(config: Config, storage: &Storage) -> Result<Self, ServerError> {
         let disk = storage.clone();
-        let Recovered { tree, report } = run_blocking(move || Ok(disk.recover()?)).await?;
+        let lock = storage.share_lock();
+        let recover = move || {
+            let _lock = lock;
+            Ok(disk.recover()?)
+        };
+        let Recovered { tree, report } = run_blocking(recover).await?;
         // Unlike a member, a standalone server cannot recover its data from a leader.
         let mut findings = report.findings.iter();
         if let Some(lost) = findings.find(|finding| finding.case == Case::EmptyUnexpected) {
@@ -444,21 +499,22 @@ fn load_keys_and_bind(
 }
 
 async fn lock_and_recover(
+    lock: &SharedLock,
     config: Config,
-    storage: Storage,
+    storage: &Storage,
     ports: Option<Ports>,
-) -> Result<(DataLock, Replication), ServerError> {
+) -> Result<Replication, ServerError> {
     let settings = config.clone();
     let disk = storage.clone();
-    let lock = run_blocking(move || lock_and_make_room(&settings, &disk)).await?;
-    let replication = match ports {
+    let lock = lock.clone();
+    run_blocking(move || lock_and_make_room(&settings, &disk).map(|it| lock.hold(it))).await?;
+    match ports {
         Some(ports) => {
-            let member = MemberRuntime::recover(config, &storage, seed()).await?;
-            Replication::Member(Box::new(member), ports)
+            let member = MemberRuntime::recover(config, storage, seed()).await?;
+            Ok(Replication::Member(Box::new(member), ports))
         }
-        None => Replication::standalone(config, &storage).await?,
-    };
-    Ok((lock, replication))
+        None => Replication::standalone(config, storage).await,
+    }
 }
 
 /// Locks the data directories, and purges a full disk so that recovery can write. This blocks.
@@ -533,6 +589,8 @@ impl Builder {
     }
 }
 
+#[cfg(test)]
+mod restart_tests;
 #[cfg(test)]
 mod stall_tests;
 

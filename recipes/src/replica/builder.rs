@@ -226,6 +226,7 @@ impl ReplicaBuilder {
             _ = member.server.stopped() => on_failure,
             kind = requested(&mut stop) => kind,
         };
+        member.announce_stop();
         let closed = close(client, kind);
         drop(progress.open);
         if let Err(error) = closed.await {

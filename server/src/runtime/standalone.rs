@@ -14,7 +14,7 @@ use crate::pipeline::{QuorumHandle, Service};
 use crate::storage::disk::LatchedDisk;
 use crate::storage::recovery::RecoveryReport;
 use crate::storage::replica::Replica;
-use crate::storage::{REPLACED_DIR, Restored, Storage, backup, epoch};
+use crate::storage::{REPLACED_DIR, Restored, SharedLock, Storage, backup, epoch};
 use crate::tree::Loader;
 use crate::zab::Input;
 
@@ -70,6 +70,7 @@ pub(crate) struct Logger {
     storage: Storage,
     replica: Replica,
     snapshots: Snapshots,
+    _lock: Option<SharedLock>,
 }
 
 impl Logger {
@@ -91,6 +92,7 @@ impl Logger {
             storage: storage.clone(),
             replica: Replica::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(storage, report, seed),
+            _lock: storage.share_lock(),
         };
         let thread = thread::Builder::new()
             .name("logger".to_owned())
@@ -237,6 +239,7 @@ mod tests {
             storage: storage.clone(),
             replica: Replica::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(&storage, &report, 0),
+            _lock: None,
         };
         let restoring = thread::spawn(move || {
             logger.restore(Loader::new()).unwrap().unwrap();

@@ -13,6 +13,7 @@ use crate::runtime::listener::Listener;
 use crate::runtime::quorum::Inquirer;
 use crate::runtime::quorum::names::{loopback_obstacle, resolve_own};
 use crate::runtime::startup::run_blocking;
+use crate::storage::{SharedLock, StorageOptions};
 
 /// The arguments of a replica's start.
 pub(super) struct Joining<'a> {
@@ -29,9 +30,8 @@ impl Joining<'_> {
         &self,
         waiting: &mut Waiting,
     ) -> Result<ReplicaIdentity, ServerError> {
-        let directory = self.directory.clone();
-        let read = move || Ok((ReplicaIdentity::read(&directory)?, directory.has_data()?));
-        let (identity, has_data) = run_blocking(read).await?;
+        let read = |it: &Directory| Ok((ReplicaIdentity::read(it)?, it.has_data()?));
+        let (identity, has_data) = prepare(self.directory, read).await?;
         if let Some(identity) = identity {
             self.check_owner(&identity.address, has_data).await?;
             self.check_takeover(&identity).await?;
@@ -47,8 +47,8 @@ impl Joining<'_> {
             Entry::Join(..) if has_data => return Err(self.misplaced_data()),
             Entry::Join(id, _) => tracing::info!(address = %own, %id, "joining the ensemble"),
         }
-        let directory = self.directory.clone();
-        run_blocking(move || Ok(ReplicaIdentity::record(&directory, own, entry)?)).await
+        let record = move |directory: &_| Ok(ReplicaIdentity::record(directory, own, entry)?);
+        prepare(self.directory, record).await
     }
 
     /// Fails if the directory is known to be that of another replica.
@@ -230,6 +230,21 @@ impl Joining<'_> {
              start all others with new directories",
         )
     }
+}
+
+/// Runs a blocking step on the directory before the member locks it. The step follows the last
+/// write of a predecessor, and if the start is cancelled, a successor waits for the step.
+pub(super) async fn prepare<T: Send + 'static>(
+    directory: &Directory,
+    step: impl FnOnce(&Directory) -> Result<T, ServerError> + Send + 'static,
+) -> Result<T, ServerError> {
+    let directory = directory.clone();
+    let (lock, _owner) = SharedLock::register(&StorageOptions::new(directory.path()));
+    run_blocking(move || {
+        lock.wait_for_predecessors()?;
+        step(&directory)
+    })
+    .await
 }
 
 fn bind_peer_port(ip: IpAddr, port: u16) -> Result<Listener, ServerError> {

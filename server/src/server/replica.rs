@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Server;
-use super::joining::Joining;
+use super::joining::{Joining, prepare};
 use super::waiting::Waiting;
 use crate::admin::exposition;
 use crate::config::{Config, Embedding};
@@ -63,8 +63,8 @@ impl ReplicaMember {
             tracing::info!(%address, %list, "this replica is not in its list, and takes no vote");
         }
         waiting.for_own_name(address.host()).await?;
-        let mut config = run_blocking(move || {
-            identity.store(&directory)?;
+        let mut config = prepare(&directory, move |directory| {
+            identity.store(directory)?;
             directory.load(Embedding::Replica)
         })
         .await?;
@@ -101,6 +101,11 @@ impl ReplicaMember {
                 Ok(()) = self.blocker.changed() => {}
             }
         }
+    }
+
+    /// Makes a start on the same directory wait for this member, which is about to stop.
+    pub fn announce_stop(&self) {
+        self.server.announce_stop();
     }
 
     /// Returns the client addresses of this replica, and then those of the other listed ones.

@@ -16,6 +16,7 @@ use super::descriptors::retry_open;
 use super::disk_faults::DiskFaults;
 use super::error::StorageError;
 use super::fsync_watchdog::FsyncWatchdog;
+use super::lock::{SharedLock, WeakLock};
 use crate::blocking::assert_may_block;
 use crate::platform;
 
@@ -95,6 +96,7 @@ pub trait Disk: Debug + Send + Sync {
 pub struct RealDisk {
     faults: DiskFaults,
     watchdog: Option<Arc<FsyncWatchdog>>,
+    lock: Option<WeakLock>,
 }
 
 impl RealDisk {
@@ -102,7 +104,7 @@ impl RealDisk {
     pub(crate) fn with(faults: DiskFaults) -> Self {
         RealDisk {
             faults,
-            watchdog: None,
+            ..RealDisk::default()
         }
     }
 
@@ -110,6 +112,19 @@ impl RealDisk {
     pub(crate) fn watched_by(self, watchdog: Arc<FsyncWatchdog>) -> Self {
         let watchdog = Some(watchdog);
         RealDisk { watchdog, ..self }
+    }
+
+    /// Allows modifications only until `lock` is released.
+    pub(super) fn locked_by(self, lock: WeakLock) -> Self {
+        let lock = Some(lock);
+        RealDisk { lock, ..self }
+    }
+
+    /// Keeps the directories locked during a modification. Fails if it is too late for one.
+    fn share_lock(&self) -> io::Result<Option<SharedLock>> {
+        let released = || io::Error::other("the server has stopped and released its directories");
+        let lock = self.lock.as_ref();
+        lock.map(|it| it.upgrade().ok_or_else(released)).transpose()
     }
 
     /// Checks that no Tokio worker uses a running server's disk, which alone has a watchdog.
@@ -171,6 +186,7 @@ impl Disk for RealDisk {
         if dir.is_dir() {
             return Ok(());
         }
+        let _lock = self.share_lock()?;
         let parent = directory(dir);
         self.create_dir(parent)?;
         match fs::create_dir(dir) {
@@ -181,6 +197,10 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn DiskFile>> {
+        let _lock = match access {
+            Access::Read => None,
+            Access::Write | Access::Create => self.share_lock()?,
+        };
         let mut options = fs::OpenOptions::new();
         options.read(true);
         match access {
@@ -192,12 +212,14 @@ impl Disk for RealDisk {
     }
 
     fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let _lock = self.share_lock()?;
         let mut options = platform::private_file();
         options.read(true).write(true).create_new(true);
         self.open_with(path, &options)
     }
 
     fn create_like(&self, path: &Path, model: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let _lock = self.share_lock()?;
         let model = match fs::metadata(model) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 return self.open(path, Access::Create);
@@ -217,10 +239,12 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let _lock = self.share_lock()?;
         fs::rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        let _lock = self.share_lock()?;
         // The target of a link may be a backup, or belong to another server.
         let target = fs::read_link(path);
         fs::remove_file(path)?;
@@ -286,6 +310,7 @@ impl DiskFile for RealFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.check_thread();
+        let _lock = self.disk.share_lock()?;
         platform::write_all_at(&self.file, bytes, offset)
     }
 
@@ -294,6 +319,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let _lock = self.disk.share_lock()?;
         self.file.set_len(len)
     }
 

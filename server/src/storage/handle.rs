@@ -11,6 +11,7 @@ use quorate_proto::Zxid;
 use super::disk::{Disk, LatchedDisk, RealDisk};
 use super::epoch::{self, EpochFile, Epochs};
 use super::files::{Dirs, FileKind, Files, RESTORING, VERSION_DIR};
+use super::lock::{SharedLock, WeakLock};
 use super::log::{self, CorruptLogs, Entry, LogIndex, LogRange, LogWriter};
 use super::purge::{self, Purged};
 use super::recovery::{self, Recovered, RecoveryReport};
@@ -50,6 +51,8 @@ pub struct Storage {
     corrupt_logs: Arc<CorruptLogs>,
     /// The bytes of records that this process has logged.
     pub(super) logged_bytes: Arc<AtomicU64>,
+    /// The lock of the server that this storage belongs to, if any.
+    lock: Option<WeakLock>,
 }
 
 impl Storage {
@@ -77,7 +80,23 @@ impl Storage {
             written: Arc::default(),
             corrupt_logs: Arc::default(),
             logged_bytes: Arc::default(),
+            lock: None,
         }
+    }
+
+    /// Creates the storage of a server. It becomes read-only when `lock` is released.
+    pub(crate) fn locked_by(lock: &SharedLock, disk: RealDisk, options: StorageOptions) -> Self {
+        let disk = Arc::new(disk.locked_by(lock.downgrade()));
+        Storage {
+            lock: Some(lock.downgrade()),
+            ..Storage::on(disk, options)
+        }
+    }
+
+    /// Returns a share in the server's lock, for a thread that finishes its work after the server
+    /// has been dropped, or that writes files without this storage.
+    pub(crate) fn share_lock(&self) -> Option<SharedLock> {
+        self.lock.as_ref()?.upgrade()
     }
 
     /// Returns the options that it was created with.

@@ -48,6 +48,7 @@ pub use files::{
 };
 pub use handle::Storage;
 pub use lock::DataLock;
+pub(crate) use lock::{LockOwner, SharedLock};
 pub use options::StorageOptions;
 #[cfg(feature = "program")]
 pub(crate) use restore::{Restore, state_after as state_after_restore};

@@ -10,6 +10,7 @@ use super::MemberRuntime;
 use crate::error::ServerError;
 use crate::member::{Host, MemberDisk};
 use crate::runtime::{Snapshots, StopOnDrop};
+use crate::storage::SharedLock;
 use crate::tree::Tree;
 use crate::zab::Input;
 
@@ -25,11 +26,16 @@ const QUEUE_LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 pub(super) struct MemberLogger {
     quorum: Arc<MemberRuntime>,
     snapshots: Snapshots,
+    _lock: Option<SharedLock>,
 }
 
 impl MemberLogger {
     pub(super) fn new(quorum: Arc<MemberRuntime>, snapshots: Snapshots) -> Self {
-        MemberLogger { quorum, snapshots }
+        MemberLogger {
+            _lock: quorum.storage.share_lock(),
+            quorum,
+            snapshots,
+        }
     }
 
     /// Runs until the member stops or the disk fails. After a failure, nothing more is

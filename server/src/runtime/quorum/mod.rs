@@ -171,9 +171,9 @@ impl QuorumHandle for MemberIo {
         quorum.map_or(0, |quorum| quorum.member.peer().pending_syncs())
     }
 
-    fn slow_proposals(&self) -> usize {
+    fn uncommitted_moves(&self) -> usize {
         let quorum = self.quorum();
-        quorum.map_or(0, |quorum| quorum.member.slow_proposals(quorum.now()))
+        quorum.map_or(0, |quorum| quorum.member.peer().uncommitted_moves())
     }
 
     fn leader(&self) -> Option<ServerId> {
@@ -242,7 +242,9 @@ impl MemberRuntime {
             seed,
             now: 0,
         };
+        let lock = storage.share_lock();
         let (started, security) = run_blocking(move || {
+            let _lock = lock;
             let started = startup.run(|_| {})?;
             let security = Arc::new(MemberSecurity::new(&started.service.config)?);
             Ok((started, security))
