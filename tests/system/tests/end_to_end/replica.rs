@@ -100,6 +100,16 @@ async fn hold(replica: &Replica) {
 }
 
 #[tokio::test]
+async fn replica_restarts_immediately_after_a_drop() {
+    let service = Service::new(1, Security::none());
+    for round in 1..=3 {
+        let replica = service.start(0).await;
+        assert_eq!(count(replica.client()).await, round);
+    }
+    service.start(0).await.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn run_closes_the_session_after_a_stop_an_error_or_a_panic() {
     let service = Service::new(1, Security::none());
     for ending in ["stop", "error", "panic"] {
