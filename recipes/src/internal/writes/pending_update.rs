@@ -15,6 +15,9 @@ use crate::internal::paths::server_path;
 /// The retries are spread over a window that has the length of one attempt for this many other updates.
 /// A shorter window would waste transactions, and a longer one would leave the znode idle.
 const UPDATES_PER_ATTEMPT: u32 = 3;
+/// The longest that a first attempt counts for. It may have included a stall, or the queueing of its
+/// whole burst, and the window multiplies that time.
+const MAX_FIRST_ATTEMPT: Duration = Duration::from_millis(30);
 
 /// The number of a client's pending updates of each znode that has any.
 #[derive(Default)]
@@ -25,8 +28,8 @@ pub(crate) struct PendingUpdate {
     counts: Arc<PendingCounts>,
     /// The server path, including the chroot.
     znode: String,
-    /// The duration of its fastest attempt. A slower one may have included an outage.
-    fastest_attempt: Duration,
+    /// The duration of its fastest attempt, if it has made one.
+    fastest_attempt: Option<Duration>,
 }
 
 impl PendingUpdate {
@@ -37,15 +40,16 @@ impl PendingUpdate {
         PendingUpdate {
             counts,
             znode,
-            fastest_attempt: Duration::MAX,
+            fastest_attempt: None,
         }
     }
 
     /// Returns a random delay for the retry of an attempt that took `took`, and met a conflict.
     pub(crate) fn retry_delay(&mut self, took: Duration) -> Duration {
-        self.fastest_attempt = self.fastest_attempt.min(took);
+        let attempt = took.min(self.fastest_attempt.unwrap_or(MAX_FIRST_ATTEMPT));
+        self.fastest_attempt = Some(took.min(self.fastest_attempt.unwrap_or(took)));
         let others = self.counts.0.lock()[&self.znode] - 1;
-        let window = self.fastest_attempt / UPDATES_PER_ATTEMPT * others;
+        let window = attempt / UPDATES_PER_ATTEMPT * others;
         window.mul_f64(fastrand::f64())
     }
 }

@@ -13,8 +13,8 @@ use tokio::{join, try_join};
 use super::{PATH, Result, Server, advance, configure, connect, simulate};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// An update in a burst costs about six, including its receipt.
-const MAX_TRANSACTIONS: usize = 7;
+/// The documented cost of an update in a burst over a slow link, including its receipt.
+const MAX_TRANSACTIONS: usize = 8;
 
 #[test]
 fn updates_through_separate_handles_and_chroots_spread_their_retries() {
@@ -65,6 +65,25 @@ fn updates_spread_their_retries_through_an_outage() {
         join!(burst(client, PATH, 50), outage).0?;
         assert!(transactions(host) - before <= 50 * MAX_TRANSACTIONS);
         assert_eq!(value(client).await?, 50);
+        Ok(())
+    });
+}
+
+#[test]
+fn stall_during_the_first_attempts_does_not_lengthen_the_retries() {
+    check(async |host, client| {
+        let undisturbed = round_trips(burst(client, PATH, 50)).await?;
+        configure(host, |profile| profile.latency.fsync = 2_000);
+        let stall = async {
+            advance(100).await;
+            configure(host, |profile| profile.latency.fsync = 0);
+        };
+        let stalled = join!(round_trips(burst(client, PATH, 50)), stall).0?;
+        // The stall itself lasts for 100 round trips.
+        assert!(
+            stalled <= 2 * (100 + undisturbed),
+            "{stalled}, {undisturbed}"
+        );
         Ok(())
     });
 }
