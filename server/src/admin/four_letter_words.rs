@@ -221,12 +221,12 @@ pub(crate) fn mode_name(service: &Service) -> String {
     }
 }
 
-/// Returns the number of requests that wait on this server. It includes slow commits for the clients of
-/// other servers, so that a client behind a load balancer can tell a slow ensemble from a dead server.
+/// Returns the number of requests that wait on this server. It includes the handshakes that wait for a
+/// commit on any server, so that a client behind a load balancer can tell those from a dead server.
 fn outstanding(service: &Service) -> i64 {
     let requests = service.telemetry.stats.outstanding.load(Relaxed);
-    let proposals = i64::try_from(service.quorum.slow_proposals()).unwrap_or(i64::MAX);
-    requests.max(proposals)
+    let handshakes = i64::try_from(service.quorum.uncommitted_moves()).unwrap_or(i64::MAX);
+    requests.max(handshakes)
 }
 
 /// Writes the statistics shared by `srvr` and `stat`.

@@ -14,7 +14,6 @@ use scopeguard::defer_on_unwind;
 use self::outputs::Executor;
 use super::lost_leader::LostLeader;
 use super::metrics::RoleTimer;
-use super::uncommitted::Uncommitted;
 use super::{
     DiskWork, Flushed, Inbox, LinkEnd, LinkError, Links, MemberEnv, Received, SnapshotProgress,
     SnapshotSender, Socket, TreeReplaced, metrics,
@@ -69,7 +68,6 @@ struct RoleState {
     /// See [`Output::Ahead`].
     is_ahead: bool,
     lost_leader: Option<LostLeader>,
-    uncommitted: Uncommitted,
     /// What this member has reported in its last vote, for messages to the operator.
     own_contents: Contents,
     /// The same for each other member.
@@ -205,11 +203,6 @@ impl<S: Socket> MemberDriver<S> {
         obstacles.extend(edit.map(|it| format!("server {own}: {it}")));
         obstacles.extend(Abstention::summarize(core.peer.abstentions()));
         obstacles
-    }
-
-    /// Returns the number of proposals whose commit is slow.
-    pub fn slow_proposals(&self, now: Millis) -> usize {
-        self.core.lock().role_state.uncommitted.count_slow(now)
     }
 
     /// Stops the member. All further inputs are ignored.

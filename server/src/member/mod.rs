@@ -29,7 +29,6 @@ mod startup;
 #[cfg(test)]
 mod tests;
 mod tree_facts;
-mod uncommitted;
 
 pub use self::codec::PacketError;
 pub use self::disk::{Backlog, DiskWork, Host, MemberDisk};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::jute::{Decode, Reader};
-use quorate_proto::{OpCode, SetDataTxn, Txn, TxnEntry, TxnHeader, Zxid};
+use quorate_proto::{ErrorCode, OpCode, SetDataTxn, Txn, TxnEntry, TxnHeader, Zxid};
 
 use crate::membership::Membership;
 
@@ -32,6 +32,13 @@ impl Entry {
     /// Returns whether the transaction is a reconfiguration.
     pub fn is_reconfig(&self) -> bool {
         self.op() == Some(OpCode::Reconfig.number())
+    }
+
+    /// Returns whether the transaction records that a session has moved to another server.
+    pub(crate) fn is_session_move(&self) -> bool {
+        let is_move = |entry: TxnEntry<'_>| matches!(entry.txn, Txn::Error(ErrorCode::OK));
+        self.op() == Some(OpCode::Error.number())
+            && TxnEntry::from_slice(&self.bytes).is_ok_and(is_move)
     }
 
     /// Returns whether the transaction changes a znode for a client. It decodes the transaction.

@@ -153,6 +153,11 @@ impl History {
             .collect()
     }
 
+    /// Returns the entries that were not passed to the tree yet.
+    pub(super) fn unapplied(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.range(self.index_after(self.applied)..)
+    }
+
     /// Returns whether a transaction is known to be in the history; one before the floor is not.
     pub(super) fn contains(&self, zxid: Zxid) -> bool {
         zxid == self.floor || self.entries.binary_search_by_key(&zxid, |e| e.zxid).is_ok()

@@ -224,6 +224,12 @@ impl QuorumPeer {
         matches!(&self.state, State::Leading(leader) if leader.has_quorum_without_itself(&self.member))
     }
 
+    /// Returns the number of session moves that this member has accepted, and has not seen committed.
+    pub fn uncommitted_moves(&self) -> usize {
+        let unapplied = self.member.history.unapplied();
+        unapplied.filter(|entry| entry.is_session_move()).count()
+    }
+
     /// Returns the number of `sync`s pending on this leader.
     pub fn pending_syncs(&self) -> usize {
         match &self.state {

@@ -298,6 +298,7 @@ impl Stored {
     fn is_changed(&self) -> bool {
         self.committed.iter().any(|it| {
             // Before release 0.5, a recovery had the version of lines, but matched no recorded lines.
+            // One that followed a restore is missed. Other lines are then an edit, which is safe.
             let epoch = it.version.epoch();
             let is_recorded = self.lines.iter().any(|lines| is_same(lines, &it.members));
             let may_be_restore = epoch >= FIRST_RESTORE_EPOCH && !self.lines.is_empty();

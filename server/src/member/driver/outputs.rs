@@ -39,7 +39,6 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
             Output::SendSnapshot { link, zxid } => self.send_snapshot(link, zxid),
             Output::ReadLog { link, after, upto } => env.read_log(link, after, upto),
             Output::Append { entries, position } => {
-                self.role_state.uncommitted.accept(&entries, env.now());
                 env.work(DiskWork::Append { entries, position });
             }
             Output::WriteEpoch { file, epoch } => env.work(DiskWork::WriteEpoch { file, epoch }),
@@ -47,7 +46,6 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
             Output::SetAside { zxid } => env.work(DiskWork::SetAside { zxid }),
             Output::Truncate { zxid } => env.work(DiskWork::Truncate { zxid }),
             Output::Apply { entries } => {
-                self.role_state.uncommitted.commit(&entries);
                 service.apply(entries);
                 self.after.applies = true;
             }
@@ -61,7 +59,6 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
                 lost_leader,
             } => {
                 self.report_looking(reason, lost_leader);
-                self.role_state.uncommitted.clear();
                 service.end_role(handed_over);
             }
             Output::Resign { reason } => self.resign(reason),

@@ -22,8 +22,8 @@ pub trait QuorumHandle: Debug + Send + Sync {
         0
     }
 
-    /// Returns the number of proposals whose commit is slow. Called with no lock held.
-    fn slow_proposals(&self) -> usize {
+    /// Returns the number of session moves that wait for their commit. Called with no lock held.
+    fn uncommitted_moves(&self) -> usize {
         0
     }
 
