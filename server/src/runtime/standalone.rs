@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::{Snapshots, StopOnDrop, start_applier};
 use crate::error::ServerError;
 use crate::pipeline::{QuorumHandle, Service};
-use crate::storage::disk::LatchedDisk;
+use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::recovery::RecoveryReport;
 use crate::storage::replica::Replica;
 use crate::storage::{REPLACED_DIR, Restored, SharedLock, Storage, backup, epoch};
@@ -42,15 +42,17 @@ impl LoggerWaker {
     ///
     /// # Errors
     ///
-    /// Returns the reason if nothing was changed.
+    /// Returns the reason, and whether anything was changed.
     pub(crate) async fn restore(&self, content: Loader) -> Result<Restored, String> {
         let (asker, restored) = oneshot::channel();
         *self.backup.lock() = Some(RestoreRequest { content, asker });
         self.proposals();
-        let restored = restored.await;
-        restored.unwrap_or_else(|_| {
-            Err("the server is stopping, or a later restore superseded this one".to_owned())
-        })
+        let Ok(restored) = restored.await else {
+            let why = "the server is stopping, or a later restore superseded this one. After a disk \
+                       error, the server's log says whether it has the old data or the new";
+            return Err(why.to_owned());
+        };
+        restored.map_err(|why| format!("nothing was changed: {why}"))
     }
 }
 
@@ -180,8 +182,8 @@ impl Logger {
         // Neither recovery nor purging looks in this directory.
         let aside = self.service.config.data_dir.join(REPLACED_DIR);
         // Use a separate disk handle: a failure here must not latch the data's disk.
-        let disk = LatchedDisk::real();
-        let set_aside = backup::write(&disk, &aside, &self.service.tree());
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+        let set_aside = backup::save(&disk, &aside, &self.service.tree());
         let replaced = match set_aside {
             Ok(replaced) => replaced,
             Err(error) => {

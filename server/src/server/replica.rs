@@ -17,7 +17,7 @@ use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
 use crate::replica::{Address, Credentials, Directory, List, Reconciler};
 use crate::runtime::startup::run_blocking;
-use crate::storage::disk::{LatchedDisk, RealDisk};
+use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::{DataLock, Storage, StorageError, backup};
 
 /// How long a replica waits for names, other replicas and a leader before its start fails.
@@ -159,11 +159,10 @@ impl ReplicaView {
             storage.wait_until_written(zxid, BACKUP_TIMEOUT);
             // Reading the files keeps the live tree unlocked.
             match Storage::new(storage.options().clone()).state(Some(zxid))? {
-                Some(state) => Ok(backup::write(
-                    &LatchedDisk::real(),
-                    &directory,
-                    &state.tree,
-                )?),
+                Some(state) => {
+                    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+                    Ok(backup::save(&disk, &directory, &state.tree)?)
+                }
                 None => Err(no_backup(directory, "the member's log lags behind")),
             }
         })

@@ -137,10 +137,11 @@ impl Snapshots {
         let failed = |why: String| {
             self.restored.forget();
             metrics.restore_error_count.add(1);
-            let why = format!("restore failed, nothing was changed: {why}");
+            let why = format!("restore failed, {why}");
             refuse(StatusCode::BAD_REQUEST, &why)
         };
-        let loader = self.receive(body).await?.map_err(&failed)?;
+        let received = self.receive(body).await?;
+        let loader = received.map_err(|why| failed(format!("nothing was changed: {why}")))?;
         let restored = logger.restore(loader).await.map_err(&failed)?;
         metrics.restore_time.took(began.elapsed().max(RESOLUTION));
         let answer = object! {
