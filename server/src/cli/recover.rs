@@ -60,8 +60,9 @@ pub(crate) fn run(
     }
     let applied = apply(&storage, DynamicFiles::new(config), &survivor);
     // A failed recovery may have written files too.
-    owner::restore_ownership(config, options)?;
+    let owned = owner::restore_ownership(config, options);
     let epoch = applied.map_err(|failed| explain(&failed))?;
+    owned?;
     let id = config.server_id();
     let zxid = survivor.last_zxid;
     writeln!(
@@ -245,14 +246,14 @@ fn membership_files(storage: &Storage) -> Result<Vec<PathBuf>, StorageError> {
 /// Returns the error for a failed recovery, which names the state of the server.
 fn explain(failed: &Failed) -> io::Error {
     let state = match failed.left {
-        Left::Old => "The server has its old epochs and members",
+        Left::Old => "This attempt changed nothing: the server still has its epochs and members",
         Left::Mixed => {
             "The server may have new epochs with its old members; repeat this command before you \
              start it"
         }
         Left::New => {
-            "The server has its new epochs and members, which may not be durable yet; repeat this \
-             command before you start it"
+            "The server may have its new epochs and members, which may not be durable yet; repeat \
+             this command before you start it"
         }
     };
     io::Error::other(format!("recovery failed: {}. {state}", failed.error))

@@ -43,7 +43,7 @@ pub(crate) fn run(
     owner::create_data_dirs(config);
     let restored = restore.run(epoch);
     // A failed restore may have written files too.
-    owner::restore_ownership(config, options)?;
+    let owned = owner::restore_ownership(config, options);
     let Restored { zxid, replaced } = match restored {
         Ok(restored) => restored,
         Err(failed) => {
@@ -52,6 +52,7 @@ pub(crate) fn run(
             return Ok(false);
         }
     };
+    owned?;
     let file = file.display();
     let replaced = replaced.display();
     writeln!(out, "restored {file}; the old data is in {replaced}")?;

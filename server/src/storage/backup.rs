@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use quorate_proto::Zxid;
 
+use super::REPLACED_DIR;
 use super::disk::{Disk, LatchedDisk};
 use super::epoch::LAST_EPOCH;
 use super::error::StorageError;
-use super::files::{self, FileKind};
+use super::files::{self, FileKind, Files};
 use super::snapshot::{self, Compression, SnapshotTail, StillTree};
-use super::{REPLACED_DIR, Storage};
 use crate::tree::{Loader, Tree};
 
 /// The size of the copy buffer.
@@ -105,9 +105,12 @@ pub(crate) fn save(
 }
 
 /// Copies the snapshots and logs verbatim to a directory, creating it if needed. After a failure,
-/// it removes the copies that it has made.
-pub(super) fn copy(storage: &Storage, directory: &Path) -> Result<(), StorageError> {
-    let files = &storage.files;
+/// it removes the copies that it has made from a disk that `unlatched` returns.
+pub(super) fn copy(
+    files: &Files,
+    directory: &Path,
+    unlatched: impl Fn() -> LatchedDisk,
+) -> Result<(), StorageError> {
     files.disk.create_dir(directory)?;
     let mut copies = Vec::new();
     let mut copy_all = || {
@@ -121,7 +124,7 @@ pub(super) fn copy(storage: &Storage, directory: &Path) -> Result<(), StorageErr
     };
     copy_all().inspect_err(|_| {
         for copy in &copies {
-            let _ = storage.unlatched_disk().remove(copy);
+            let _ = unlatched().remove(copy);
         }
     })
 }

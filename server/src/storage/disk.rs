@@ -5,18 +5,18 @@
 //! [`DiskFile::sync`] on their file, and a created, renamed or removed name only after
 //! [`Disk::sync_dir`] on its directory.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::descriptors::retry_open;
 use super::disk_faults::DiskFaults;
 use super::error::StorageError;
 use super::fsync_watchdog::FsyncWatchdog;
-use super::lock::{SharedLock, WeakLock};
 use crate::blocking::assert_may_block;
 use crate::platform;
 
@@ -96,7 +96,7 @@ pub trait Disk: Debug + Send + Sync {
 pub struct RealDisk {
     faults: DiskFaults,
     watchdog: Option<Arc<FsyncWatchdog>>,
-    lock: Option<WeakLock>,
+    lock: Option<Weak<dyn Any + Send + Sync>>,
 }
 
 impl RealDisk {
@@ -115,13 +115,13 @@ impl RealDisk {
     }
 
     /// Allows modifications only until `lock` is released.
-    pub(super) fn locked_by(self, lock: WeakLock) -> Self {
+    pub(super) fn locked_by(self, lock: Weak<dyn Any + Send + Sync>) -> Self {
         let lock = Some(lock);
         RealDisk { lock, ..self }
     }
 
     /// Keeps the directories locked during a modification. Fails if it is too late for one.
-    fn share_lock(&self) -> io::Result<Option<SharedLock>> {
+    fn share_lock(&self) -> io::Result<Option<Arc<dyn Any + Send + Sync>>> {
         let released = || io::Error::other("the server has stopped and released its directories");
         let lock = self.lock.as_ref();
         lock.map(|it| it.upgrade().ok_or_else(released)).transpose()

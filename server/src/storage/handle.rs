@@ -11,7 +11,7 @@ use quorate_proto::Zxid;
 use super::disk::{Disk, LatchedDisk, RealDisk};
 use super::epoch::{self, EpochFile, Epochs};
 use super::files::{Dirs, FileKind, Files, RESTORING, VERSION_DIR};
-use super::lock::{SharedLock, WeakLock};
+use super::lock::shared::{SharedLock, WeakLock};
 use super::log::{self, CorruptLogs, Entry, LogIndex, LogRange, LogWriter};
 use super::purge::{self, Purged};
 use super::recovery::{self, Recovered, RecoveryReport};
@@ -86,7 +86,7 @@ impl Storage {
 
     /// Creates the storage of a server. It becomes read-only when `lock` is released.
     pub(crate) fn locked_by(lock: &SharedLock, disk: RealDisk, options: StorageOptions) -> Self {
-        let disk = Arc::new(disk.locked_by(lock.downgrade()));
+        let disk = Arc::new(disk.locked_by(lock.for_disk()));
         Storage {
             lock: Some(lock.downgrade()),
             ..Storage::on(disk, options)

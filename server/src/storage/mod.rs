@@ -48,9 +48,9 @@ pub use files::{
 };
 pub use handle::Storage;
 pub use lock::DataLock;
-pub(crate) use lock::{LockOwner, SharedLock};
+pub(crate) use lock::shared::{LockOwner, SharedLock};
 pub use options::StorageOptions;
+pub use restore::Restored;
 #[cfg(feature = "program")]
 pub(crate) use restore::{Restore, state_after as state_after_restore};
-pub use restore::Restored;
 pub use snapshot_trigger::SnapshotTrigger;

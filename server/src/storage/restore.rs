@@ -154,14 +154,16 @@ fn restored_identity(epoch: u32) -> Identity {
 /// Describes the server's state after a failed restore, and what the operator must do.
 pub(crate) fn state_after(left: Left) -> &'static str {
     match left {
-        Left::Old => "The server has its old data, epochs and ensemble id",
+        Left::Old => {
+            "This attempt changed nothing: the server still has its data, epochs and ensemble id"
+        }
         Left::Mixed => {
             "The server has its old data, but may have a new epoch and ensemble id. Repeat the \
              restore before you start it"
         }
         Left::New => {
-            "The server has the new data, which may not be durable yet. Repeat the restore before \
-             you start it"
+            "The server may have the new data, which may not be durable yet. Repeat the restore \
+             before you start it"
         }
     }
 }
@@ -291,7 +293,7 @@ impl OldData {
         };
         tracing::warn!(%damaged, "data cannot be recovered; setting the files aside unchanged");
         let copy = directory.join(format!("damaged.{:x}", self.last_zxid));
-        backup::copy(storage, &copy)?;
+        backup::copy(&storage.files, &copy, || storage.unlatched_disk())?;
         Ok(copy)
     }
 }

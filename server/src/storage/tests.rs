@@ -215,7 +215,12 @@ fn failed_restore_leaves_the_old_files_or_the_new_state() {
 
 #[test]
 fn failed_copy_of_corrupt_files_leaves_no_copies() {
-    let copy = |disk: &MemDisk| backup::copy(&open(disk), Path::new("/copy"));
+    let copy = |disk: &MemDisk| {
+        let storage = open(disk);
+        backup::copy(&storage.files, Path::new("/copy"), || {
+            storage.unlatched_disk()
+        })
+    };
     fail_each_operation(&stopped_member(), copy, |disk, _, what| {
         assert_eq!(disk.names("/copy"), [""; 0], "{what}");
     });

@@ -4,7 +4,7 @@
 //! lock, so it is detected by the files that it has open and by its command line.
 
 mod apache;
-mod shared;
+pub(super) mod shared;
 
 use std::fs::{self, TryLockError};
 use std::io::ErrorKind;
@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use self::shared::{LockOwner, SharedLock, WeakLock};
 use super::disk::LatchedDisk;
 use super::{StorageError, StorageOptions, VERSION_DIR};
 use crate::platform::{self, DirLock, FileId};

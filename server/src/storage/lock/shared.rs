@@ -4,6 +4,7 @@
 //! threads that must finish their work own a [`SharedLock`], and each modification of the disk owns
 //! one while it runs. Readers, which may outlive the server, only have a [`WeakLock`].
 
+use std::any::Any;
 use std::io;
 use std::path::{self, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -101,6 +102,11 @@ impl SharedLock {
     /// Returns a reference that does not keep the lock.
     pub(crate) fn downgrade(&self) -> WeakLock {
         WeakLock(Arc::downgrade(&self.0))
+    }
+
+    /// Like [`downgrade`](Self::downgrade), for the disk, which only needs to keep the lock.
+    pub(crate) fn for_disk(&self) -> Weak<dyn Any + Send + Sync> {
+        Arc::<Shared>::downgrade(&self.0)
     }
 
     fn user(&self) -> &User {
@@ -211,7 +217,7 @@ mod tests {
     fn disk_is_read_only_once_its_lock_is_released() {
         let dir = tempfile::tempdir().unwrap();
         let (lock, _owner) = SharedLock::register(&StorageOptions::new(dir.path()));
-        let disk = RealDisk::default().locked_by(lock.downgrade());
+        let disk = RealDisk::default().locked_by(lock.for_disk());
         let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
         let file = disk.create_private(&old).unwrap();
         file.write_at(b"kept", 0).unwrap();
