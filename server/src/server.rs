@@ -136,7 +136,9 @@ impl Server {
         disk: DiskFaults,
     ) -> Result<Server, ServerError> {
         let (lock, owner) = SharedLock::register(&config.storage_options());
-        let mut server = Server::start_under(lock, config, ports, links, disk).await?;
+        // Boxed, because this future would be a large part of every caller's.
+        let started = Box::pin(Server::start_under(lock, config, ports, links, disk));
+        let mut server = started.await?;
         server.owner = Some(owner);
         Ok(server)
     }

@@ -1,5 +1,7 @@
 //! Edited `server` lines, which take effect only with a quorum of the stored voters.
 
+use quorate_server::zab::QuorumPeer;
+
 use super::*;
 
 /// Returns whether a running server has been given a proposal, and has not stored it as committed.
@@ -82,7 +84,7 @@ fn new_servers_do_not_complete_an_edit_that_the_stored_voters_abandon() {
         op.stop(THREE);
         op.regenerate(&new, &voters(&new));
         op.start(&new);
-        op.wait_until(|op| op.peer(2, |it| it.epoch()) == Some(2) && op.epochs(2).accepted == 2);
+        op.wait_until(|op| op.peer(2, QuorumPeer::epoch) == Some(2) && op.epochs(2).accepted == 2);
         op.wait_until(|op| is_amid_edit(op, 3));
         op.stop(&[2]);
         op.wait_until(|op| (4..=6).all(|host| op.epochs(host).current == 2));
