@@ -107,8 +107,7 @@ fn update_is_not_delayed_by_a_buffered_batch_with_a_slow_consumer() {
                 advance(200).await;
                 durations.push(round_trips(increment(client, PATH)).await?);
             }
-            durations.sort_unstable();
-            assert!(durations[4] <= 8, "{durations:?}");
+            assert!(durations.iter().sum::<u32>() <= 90, "{durations:?}");
             Ok(())
         };
         try_join!(batch, single_updates).map(drop)
