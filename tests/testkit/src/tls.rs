@@ -1,5 +1,10 @@
 //! Test CAs and the certificate files that they issue.
 
+#![allow(
+    deprecated,
+    reason = "newer versions of rustls deprecate the ring provider, and the builders that select it"
+)]
+
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
