@@ -8,7 +8,7 @@ use async_stream::stream;
 use futures::{Stream, StreamExt};
 use quorate_client::{Client, CreateMode, Error as ClientError, Transaction};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::error::Error;
@@ -180,9 +180,12 @@ impl<T: Payload> Config<T> {
     /// new value, or `None` to leave it unchanged. It may be called again if there is another
     /// writer. The update is applied exactly once, even across a connection loss.
     ///
-    /// An attempt takes two round trips and one transaction, and never waits for another update.
-    /// After a conflict, the update waits for a random time that grows with the client's other
-    /// pending updates of the znode. In a burst, an update then costs about six transactions.
+    /// An attempt takes two round trips and one transaction. After a conflict, the update waits for
+    /// a random time that grows with the client's other pending updates of the znode, or until one
+    /// of them ends. In a burst of one client, an update then costs about six transactions.
+    ///
+    /// Updates are not served in order, so a slow `change` can keep losing to a faster writer. If
+    /// both are in your process, let them share a mutex.
     ///
     /// # Examples
     ///
@@ -229,17 +232,15 @@ impl<T: Payload> Config<T> {
             let version = found.as_ref().map(|(_, stat)| stat.version);
             let value = self.read(found)?.map(|it| it.value);
             let Some(changed) = change(value)? else {
+                pending.end_without_write();
                 return Ok(self.get().await?.map(|versioned| versioned.value));
             };
             if self.compare_and_set(version, &changed).await? {
                 return Ok(Some(changed));
             }
             drop(changed);
-            let delay = pending.retry_delay(begun.elapsed());
-            if !delay.is_zero() {
-                sleep(delay).await;
-            }
-            backoff.wait().await;
+            let took = begun.elapsed();
+            pending.wait_for_retry(took, backoff.next_delay()).await;
         }
     }
 

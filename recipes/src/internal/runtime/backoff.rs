@@ -30,10 +30,16 @@ impl Backoff {
 
     /// Sleeps before the next attempt.
     pub(crate) async fn wait(&mut self) {
-        let pause = self.next.mul_f64(fastrand::f64());
-        self.next = (self.next * 2).clamp(MIN_BACKOFF, self.max);
-        if !pause.is_zero() {
-            sleep(pause).await;
+        let delay = self.next_delay();
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
+    }
+
+    /// Returns the delay before the next attempt, for a caller that does its own waiting.
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        let delay = self.next.mul_f64(fastrand::f64());
+        self.next = (self.next * 2).clamp(MIN_BACKOFF, self.max);
+        delay
     }
 }

@@ -89,6 +89,35 @@ fn stall_during_the_first_attempts_does_not_lengthen_the_retries() {
 }
 
 #[test]
+fn updates_regain_their_speed_when_slow_disks_recover() {
+    check(async |host, client| {
+        let undisturbed = round_trips(burst(client, PATH, 50)).await?;
+        configure(host, |profile| profile.latency.fsync = 1_000);
+        let fault = async {
+            advance(6_000).await;
+            configure(host, |profile| profile.latency.fsync = 0);
+        };
+        let delayed = join!(round_trips(burst(client, PATH, 50)), fault).0?;
+        // The fault and its last fsync last for up to 350 round trips.
+        assert!(delayed <= 350 + 2 * undisturbed, "{delayed}, {undisturbed}");
+        Ok(())
+    });
+}
+
+#[test]
+fn updates_that_a_conflict_makes_unnecessary_do_not_wait_for_a_retry() {
+    check(async |_, client| {
+        let config = Config::<u32>::new(client, PATH);
+        let initialize = || config.update(|old| (old == Some(0)).then_some(1));
+        let burst = async { Ok(try_join_all((0..100).map(|_| initialize())).await?) };
+        let took = round_trips(burst).await?;
+        assert!(took <= 15, "{took}");
+        assert_eq!(value(client).await?, 1);
+        Ok(())
+    });
+}
+
+#[test]
 fn update_is_not_delayed_by_a_buffered_batch_with_a_slow_consumer() {
     check(async |_, client| {
         let batch = async {
@@ -129,6 +158,41 @@ fn unpolled_updates_delay_no_other_and_resume_later() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn update_retries_within_a_second_however_many_others_are_not_polled() {
+    check(async |host, client| {
+        let mut unpolled = Box::pin(burst(client, PATH, 1_000));
+        assert!(timeout(ROUND_TRIP / 2, &mut unpolled).await.is_err());
+        // The other client starts first, so this one's first attempt meets a conflict.
+        let other = connect(host, Server::Leader).await?;
+        increment(&other, PATH).await?;
+        let later = async {
+            advance(5).await;
+            round_trips(increment(client, PATH)).await
+        };
+        let took = try_join!(increment(&other, PATH), later)?.1;
+        assert!((4..=55).contains(&took), "{took}");
+        Ok(())
+    });
+}
+
+#[test]
+fn updates_that_change_nothing_cause_no_retries_of_others() {
+    check(async |host, client| {
+        let config = Config::<u32>::new(client, PATH);
+        let reader = async || {
+            while config.update(|_| None).await? != Some(50) {}
+            Ok(())
+        };
+        let before = transactions(host);
+        let readers = try_join_all((0..20).map(|_| reader()));
+        try_join!(burst(client, PATH, 50), readers)?;
+        let cost = transactions(host) - before;
+        assert!(cost <= 50 * MAX_TRANSACTIONS, "{cost}");
+        Ok(())
+    });
 }
 
 #[test]
