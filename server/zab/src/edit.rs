@@ -62,7 +62,7 @@ impl<'a> PendingEdit<'a> {
             ),
             PendingEdit::Lines { lines, stored } if self.has_quorum(|_| true) => format!(
                 "the edited server lines (voters {}) take effect only with a quorum of the stored \
-                 voters {}",
+                 voters {} and a quorum of the new ones",
                 lines.voter_list(),
                 stored.voter_list()
             ),
@@ -87,11 +87,6 @@ impl<'a> PendingEdit<'a> {
                  `reconfig`. Only if those voters are gone for good, see \"Overriding the stored \
                  membership\" in the manual"
             }
-            PendingEdit::Lines { lines, .. } if lines.members.hidden().next().is_some() => {
-                "lines with a wildcard address always need that quorum, so use real addresses or \
-                 revert the lines. To keep the wildcard, see \"Overriding the stored membership\" in \
-                 the manual"
-            }
             PendingEdit::Lines { .. } => {
                 "start those servers with the same lines, or revert the lines. See \"Changing the \
                  members\" in the manual"
@@ -99,11 +94,12 @@ impl<'a> PendingEdit<'a> {
         }
     }
 
-    /// Returns whether the servers that are present form the additional quorum.
+    /// Returns whether the servers that are present form the quorums that the edit adds.
     pub(super) fn has_quorum(&self, is_present: impl Fn(ServerId) -> bool) -> bool {
         match self {
             PendingEdit::Lines { lines, stored } => {
-                stored.is_quorum(|sid| lines.is_voter(sid) && is_present(sid))
+                let votes = |sid| lines.is_voter(sid) && is_present(sid);
+                lines.is_quorum(votes) && stored.is_quorum(votes)
             }
             PendingEdit::Proposed(proposed) => proposed.is_quorum(is_present),
         }
@@ -137,7 +133,7 @@ impl PeerState {
             Some(stored) => self.settings.reconfig || lines.members != stored.members,
         };
         // An earlier proposal may already be committed, so it must be completed instead.
-        if needs_version && self.proposed.is_none() && lines.members.hidden().next().is_none() {
+        if needs_version && self.proposed.is_none() && !lines.has_wildcard() {
             let mut config = lines.clone();
             config.version = Zxid::new(epoch, 0);
             self.propose_config(config);
@@ -178,7 +174,18 @@ impl PeerState {
         self.reconfigured = true;
     }
 
-    /// Removes the stored membership, because the member gives up the history that it belongs to.
+    /// Removes a stored membership with other quorums than the lines. An active leader must have the
+    /// quorums of those lines, and be unable to commit them. The stored membership would otherwise
+    /// demand its former voters forever.
+    pub(super) fn forget_outdated_stored(&mut self) {
+        let stored = self.stored.as_ref();
+        let is_outdated = stored.is_some_and(|it| !it.has_same_quorums(&self.committed));
+        if is_outdated && self.proposed.is_none() {
+            self.forget_stored();
+        }
+    }
+
+    /// Removes the stored membership, which no longer describes the member's ensemble.
     pub(super) fn forget_stored(&mut self) {
         if self.stored.take().is_some() {
             self.out.push(Output::StoreConfig { config: None });

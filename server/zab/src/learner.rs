@@ -62,6 +62,10 @@ pub(super) struct Learner {
     held_bytes: usize,
     /// The leader's configuration, if it is newer.
     config: Option<Membership>,
+    /// Whether the leader's configuration has the same quorums as the one that this member uses.
+    has_leaders_quorums: bool,
+    /// Whether the leader can commit an edit: it has sent MEMBERS, and has no wildcard address.
+    can_commit_edit: bool,
 }
 
 /// Whether the learner's history counts in its leader's ensemble.
@@ -152,6 +156,8 @@ impl Learner {
             held_packets: Vec::new(),
             held_bytes: 0,
             config: None,
+            has_leaders_quorums: false,
+            can_commit_edit: false,
         }
     }
 
@@ -392,7 +398,10 @@ impl Learner {
                     is_committed,
                     config,
                 },
-            ) => store_members(member, is_committed, &config),
+            ) => {
+                self.can_commit_edit = true;
+                store_members(member, is_committed, &config)
+            }
             (LearnerPhase::AwaitingSync, Packet::Snapshot { zxid }) => {
                 member.leader_committed = Some(zxid);
                 self.phase = LearnerPhase::InstallingSnapshot;
@@ -650,6 +659,9 @@ impl Learner {
     /// Replaces the proposed configuration by the leader's.
     fn adopt_config(&mut self, member: &mut PeerState, text: &Bytes) {
         let config = String::from_utf8_lossy(text).parse::<Membership>().ok();
+        let is_ours = |config: &Membership| config.has_same_quorums(&member.committed);
+        self.has_leaders_quorums = config.as_ref().is_some_and(is_ours);
+        self.can_commit_edit &= !config.as_ref().is_some_and(Membership::has_wildcard);
         // The leader may have versioned its initial configuration. An Apache ZooKeeper server
         // without `reconfigEnabled` has not, and ignores votes of members that have a newer one.
         let counts = |config: &Membership| member.is_storing_configs() || config.is_change();
@@ -681,6 +693,9 @@ impl Learner {
         }
         // A reconfiguration proposed in the meantime may be committed by now, too.
         member.activate_config_upto(self.committed);
+        if self.has_leaders_quorums && !self.can_commit_edit {
+            member.forget_outdated_stored();
+        }
         member.apply(self.committed);
         member.database_missing = false;
         member.failures.heard_from(self.leader, member.now);

@@ -321,6 +321,9 @@ impl Leader {
         if let Some(config) = member.proposed.take() {
             member.activate_config(config);
         }
+        if member.committed.has_wildcard() {
+            member.forget_outdated_stored();
+        }
         member.apply(self.initial_zxid);
         if !stays {
             self.admit(member);

@@ -77,6 +77,12 @@ impl Membership {
             && weights(&self.members) == weights(&other.members)
     }
 
+    /// Returns whether a member has only a wildcard address, so that no other member can use this
+    /// configuration.
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.members.hidden().next().is_some()
+    }
+
     /// Returns the text in which a member announces that it uses this configuration. An edited
     /// `dynamicConfigFile` keeps its version, under which other servers would adopt it as committed.
     pub(crate) fn announcement(&self, stored: Option<&Membership>) -> Bytes {

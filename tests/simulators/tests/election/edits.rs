@@ -1,6 +1,6 @@
 //! Edited `server` lines, which take effect only with a quorum of the stored voters.
 
-use quorate_server::zab::QuorumPeer;
+use quorate_server::zab::{QuorumPeer, ServerId};
 
 use super::*;
 
@@ -193,6 +193,100 @@ fn rolling_edits_without_reconfig_enabled_replace_every_stored_voter() {
         op.start(&[5, 6]);
         op.expect_service(&[5, 6]);
     });
+}
+
+#[test]
+fn edit_with_wildcard_addresses_needs_the_stored_voters_only_once() {
+    play(READ_ONLY, |op| {
+        op.deploy(FIVE);
+        op.stop(&[1, 2]);
+        op.write(5);
+        op.stop(FIVE);
+        for &host in THREE {
+            op.edit_lines(&[host], &edited(THREE, &format!("=m{host}"), "=0.0.0.0"));
+        }
+        op.start(&[1, 2]);
+        op.expect_not_elected(2);
+        op.start(&[3]);
+        op.expect_service(THREE);
+        for pair in [[1, 2], [2, 3]] {
+            op.stop(THREE);
+            op.start(&pair);
+            expect_service_with_any_lines(op, &pair);
+        }
+    });
+}
+
+#[test]
+fn followers_with_real_addresses_outlive_a_leader_with_a_wildcard() {
+    play(READ_ONLY, |op| {
+        op.deploy(FIVE);
+        op.stop(&[1, 2]);
+        op.write(5);
+        op.stop(FIVE);
+        op.edit_lines(THREE, &voters(THREE));
+        op.edit_lines(&[3], &edited(THREE, "=m3", "=0.0.0.0"));
+        op.start(THREE);
+        op.expect_service(THREE);
+        op.stop(THREE);
+        op.start(&[1, 2]);
+        expect_service_with_any_lines(op, &[1, 2]);
+    });
+}
+
+/// Without `reconfigEnabled`, `recover` removes the stored membership of the survivors.
+#[test]
+fn readmitted_server_gives_up_a_membership_that_its_leader_does_not_store() {
+    play(READ_ONLY, |op| {
+        let members = [1, 2, 5];
+        op.deploy(FIVE);
+        op.stop(FIVE);
+        op.set_reconfig_enabled(FIVE, false);
+        op.recover(&[1, 2]);
+        op.edit_lines(&members, &voters(&members));
+        op.start(&[1, 2]);
+        op.expect_service(&[1, 2]);
+        op.start(&[5]);
+        op.expect_service(&members);
+        op.stop(&[2]);
+        op.expect_service(&[1, 5]);
+    });
+}
+
+#[test]
+fn wrong_lines_keep_the_stored_membership_beside_a_leader_that_stores_none() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        op.stop(THREE);
+        op.set_reconfig_enabled(THREE, false);
+        op.reset_members(&[1, 2], &voters(THREE));
+        op.regenerate(&[3], &edited(THREE, "participant;m3", "observer;m3"));
+        op.start(&[1, 2]);
+        op.expect_service(&[1, 2]);
+        op.start(&[3]);
+        op.expect_service(THREE);
+        op.edit_lines(&[3], &voters(&[3]));
+        op.start(&[3]);
+        op.expect_not_elected(3);
+    });
+}
+
+#[test]
+fn edit_that_lacks_only_its_new_voters_is_reported() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        op.stop(THREE);
+        op.edit_lines(THREE, &voters(FIVE));
+        op.boot(&[1, 2]);
+        op.wait_until(|op| op.peer(1, |it| it.hears_from(ServerId(2))) == Some(true));
+        assert_eq!(op.peer(1, |it| it.waiting_edit().is_some()), Some(true));
+    });
+}
+
+/// Expects service from hosts whose lines may differ, as wildcard addresses do.
+fn expect_service_with_any_lines(op: &mut Operator, hosts: &[usize]) {
+    op.wait_until(|op| hosts.iter().all(|host| op.is_serving(*host)));
+    op.expect_no_loss();
 }
 
 /// Restarts these hosts one at a time with the lines of all of them, starting with the last.
