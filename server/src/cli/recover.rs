@@ -234,13 +234,17 @@ fn apply(storage: &Storage, mut files: DynamicFiles, survivor: &Survivor) -> Res
     })
 }
 
-/// Returns the files of the stored memberships, with the highest version first.
+/// Returns the readable files of the stored memberships, with the highest version first. Without
+/// `reconfigEnabled`, unreadable leftovers prevent neither a start nor a recovery.
 fn membership_files(storage: &Storage) -> Result<Vec<PathBuf>, StorageError> {
     let dir = &storage.options().data_dir;
-    let mut entries = storage.unlatched_disk().list(dir)?;
+    let disk = storage.unlatched_disk();
+    let mut entries = disk.list(dir)?;
     entries.retain(|it| it.name.starts_with(MEMBERSHIP_PREFIX) && !it.name.ends_with(".tmp"));
     entries.sort_by_key(|it| (it.name.len(), it.name.clone()));
-    Ok(entries.iter().rev().map(|it| dir.join(&it.name)).collect())
+    let files = entries.iter().rev().map(|it| dir.join(&it.name));
+    let is_readable = |file: &PathBuf| disk.read(file, usize::MAX).is_ok();
+    Ok(files.filter(is_readable).collect())
 }
 
 /// Returns the error for a failed recovery, which names the state of the server.

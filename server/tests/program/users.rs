@@ -1,6 +1,6 @@
 //! Who owns and who can read a server's files, and commands on a supervised server.
 
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, chown, symlink};
 
 use quorate_testkit::skip;
 
@@ -180,4 +180,17 @@ fn files_with_data_are_private() {
         let mode = site.path(dir).join(name).metadata().unwrap().mode();
         assert_eq!(mode & 0o777, 0o600, "{dir}/{name}");
     }
+}
+
+#[test]
+fn recover_without_reconfig_enabled_removes_an_unreadable_membership() {
+    let [quorum, election] = [(); 2].map(|()| free_port());
+    let lines = format!("standaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}\n");
+    let site = Site::member(1, &lines);
+    site.copy_fixture("standalone-plain");
+    // Not even root can read a link to itself.
+    let leftover = site.path("data/members.dynamic.100000000");
+    symlink(&leftover, &leftover).unwrap();
+    site.run("recover --survivors 1").ends_with(0);
+    assert!(!leftover.is_symlink());
 }

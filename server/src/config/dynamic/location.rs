@@ -153,7 +153,7 @@ impl Location {
     /// Removes a file durably, if it exists.
     pub(super) fn remove(&self, path: &Path) -> Result<(), StorageError> {
         // On a read-only file system, removing even a missing file fails.
-        if self.read(path)?.is_none() {
+        if matches!(self.read(path), Ok(None)) {
             return Ok(());
         }
         let removed = self.disk.remove(path);
