@@ -24,7 +24,7 @@ use super::{
 use crate::cli::{
     args::{ClusterLocation, ClusterPlan},
     processes,
-    server_files::{absolute, cannot, create_private, replace},
+    server_files::{absolute, cannot, create_private},
 };
 
 /// The default ports of a new ensemble.
@@ -421,13 +421,25 @@ pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path).map_err(|error| cannot("create", path, &error))
 }
 
-/// Writes a file. After a failure, the file has its old content, or is still missing.
+/// Writes a file. After a failure, it tries to restore the old content, or removes a new file.
 pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
-    let written = match fs::metadata(path) {
-        Ok(old) => fs::canonicalize(path).and_then(|file| replace(&file, text.as_bytes(), &old)),
-        Err(_) => fs::write(path, text).inspect_err(|_| drop(fs::remove_file(path))),
+    let written = match fs::read(path) {
+        Ok(old) => overwrite(path, text.as_bytes()).inspect_err(|_| drop(overwrite(path, &old))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            fs::write(path, text).inspect_err(|_| drop(fs::remove_file(path)))
+        }
+        Err(error) => Err(error),
     };
     written.map_err(|error| cannot("write", path, &error))
+}
+
+/// Writes a file in place, which keeps its owner and works for a bind mount. The file is truncated
+/// last, so that the old content still has its space if the disk is full.
+fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).open(path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -437,6 +449,17 @@ mod tests {
     use crate::config::Source;
 
     use super::*;
+
+    #[test]
+    fn write_changes_the_file_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("zoo.cfg");
+        let link = dir.path().join("link");
+        write(&file, "a long first content").unwrap();
+        fs::hard_link(&file, &link).unwrap();
+        write(&file, "short").unwrap();
+        assert_eq!(fs::read_to_string(link).unwrap(), "short");
+    }
 
     fn plan(nodes: u16, port: u16) -> ClusterPlan {
         ClusterPlan {
