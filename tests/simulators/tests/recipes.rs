@@ -78,6 +78,19 @@ fn load_does_not_rise_while_a_crash_loop_blocks_the_moves() {
     assert_eq!(outcome.violation, None);
 }
 
+/// A host crashes with any task and restarts under new ids, while a deploy replaces the others. The
+/// workers' guide states this limit. The scenario also checks safety, and the recovery afterwards.
+#[test]
+fn crash_loop_with_changing_ids_during_a_deploy_costs_only_availability() {
+    let recipe = RECIPES.iter().find(|it| it.name == "coordination-sick");
+    let outcome = run(recipe.unwrap(), None, 1_798_870_002_053, true);
+    assert_eq!(outcome.violation, None);
+    let mut lines = outcome.trace.iter();
+    let note = lines.find_map(|line| line.split_once("availability in percent: "));
+    let percent: u32 = note.unwrap().1.parse().unwrap();
+    assert!(percent >= 44, "{percent}");
+}
+
 /// Replays one seed of `life`, or the given number of seeds of every scenario.
 #[test]
 fn two_runs_of_a_seed_are_the_same() {

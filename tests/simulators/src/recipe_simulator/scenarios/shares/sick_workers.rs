@@ -333,6 +333,7 @@ impl SickWorkers {
             sleep(Duration::from_secs(1)).await;
         }
         let percent = (100 * total).div_ceil(TASKS * seconds.count());
+        host.note(|| format!("availability in percent: {percent}"));
         let poison = cluster.tasks().await?.remove(POISON).map(|it| it.failure);
         if percent < settings.min_percent() || poison == Some(None) {
             let what =
@@ -395,6 +396,8 @@ impl Settings {
     /// unavailable for a second.
     fn min_percent(self) -> usize {
         match self.sickness {
+            // While a deploy leaves few workers healthy, the sick host's processes are stand-ins.
+            Sickness::CrashesWithAnyTask if self.changes_ids && self.deploy.is_some() => 40,
             // Each process outlives `min_ready`, and then takes a share out of service.
             Sickness::CrashesWithAnyTask if self.changes_ids => 50,
             // After each backoff, a worker gets its share again, or the poison crashes a worker.
