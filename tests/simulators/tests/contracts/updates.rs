@@ -109,7 +109,7 @@ fn updates_that_a_conflict_makes_unnecessary_do_not_wait_for_a_retry() {
     check(async |_, client| {
         let config = Config::<u32>::new(client, PATH);
         let initialize = || config.update(|old| (old == Some(0)).then_some(1));
-        let burst = async { Ok(try_join_all((0..100).map(|_| initialize())).await?) };
+        let burst = try_join_all((0..100).map(|_| initialize()));
         let took = round_trips(burst).await?;
         assert!(took <= 15, "{took}");
         assert_eq!(value(client).await?, 1);
