@@ -71,7 +71,7 @@ impl PendingUpdate {
     }
 
     /// Waits after an attempt that took `took` and met a conflict. The wait lasts at most for
-    /// `backoff` and a random part of the window.
+    /// `backoff` or a random part of the window, whichever is longer.
     pub(crate) async fn wait_for_retry(&mut self, took: Duration, backoff: Duration) {
         self.has_waited = true;
         let others = self.znodes.0.lock()[&self.znode].count - 1;
@@ -79,7 +79,7 @@ impl PendingUpdate {
         tokio::select! {
             biased;
             () = self.retries.wakeups.notified() => {}
-            () = sleep(backoff + window.mul_f64(fastrand::f64())) => {}
+            () = sleep(backoff.max(window.mul_f64(fastrand::f64()))) => {}
             () = self.retries.idle() => {}
         }
         self.retries.begun.fetch_add(1, Relaxed);
