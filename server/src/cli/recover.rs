@@ -12,6 +12,7 @@ use crate::cli::args::Options;
 use crate::cli::pid_file::{self, Holder};
 use crate::cli::server_files::replace;
 use crate::cli::{owner, restore, server_files};
+use crate::config::dynamic::MAX_FILE_BYTES;
 use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
@@ -235,15 +236,17 @@ fn apply(storage: &Storage, mut files: DynamicFiles, survivor: &Survivor) -> Res
 }
 
 /// Returns the readable files of the stored memberships, with the highest version first. Without
-/// `reconfigEnabled`, unreadable leftovers prevent neither a start nor a recovery.
+/// `reconfigEnabled`, a recovery removes unreadable memberships too, but cannot put them back.
 fn membership_files(storage: &Storage) -> Result<Vec<PathBuf>, StorageError> {
     let dir = &storage.options().data_dir;
     let disk = storage.unlatched_disk();
     let mut entries = disk.list(dir)?;
     entries.retain(|it| it.name.starts_with(MEMBERSHIP_PREFIX) && !it.name.ends_with(".tmp"));
+    // A larger file is no membership, and may not fit into memory.
+    entries.retain(|it| it.len <= MAX_FILE_BYTES as u64);
     entries.sort_by_key(|it| (it.name.len(), it.name.clone()));
     let files = entries.iter().rev().map(|it| dir.join(&it.name));
-    let is_readable = |file: &PathBuf| disk.read(file, usize::MAX).is_ok();
+    let is_readable = |file: &PathBuf| disk.read(file, MAX_FILE_BYTES).is_ok();
     Ok(files.filter(is_readable).collect())
 }
 

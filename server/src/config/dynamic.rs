@@ -22,6 +22,8 @@ use quorate_proto::Zxid;
 pub(crate) use self::decision::DataFacts;
 use self::decision::{Decision, Facts, Row, Source, Stored, decide};
 use self::export::Export;
+#[cfg(feature = "program")]
+pub(crate) use self::location::MAX_FILE_BYTES;
 use self::store::Store;
 use super::effective::{EffectiveMembership, foreign_error, is_foreign};
 use super::{Config, Embedding};

@@ -182,15 +182,32 @@ fn files_with_data_are_private() {
     }
 }
 
-#[test]
-fn recover_without_reconfig_enabled_removes_an_unreadable_membership() {
+/// Returns a stopped member with data, which is its ensemble's only voter.
+fn sole_voter() -> Site {
     let [quorum, election] = [(); 2].map(|()| free_port());
     let lines = format!("standaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}\n");
     let site = Site::member(1, &lines);
     site.copy_fixture("standalone-plain");
+    site
+}
+
+#[test]
+fn recover_without_reconfig_enabled_removes_an_unreadable_membership() {
+    let site = sole_voter();
     // Not even root can read a link to itself.
     let leftover = site.path("data/members.dynamic.100000000");
     symlink(&leftover, &leftover).unwrap();
     site.run("recover --survivors 1").ends_with(0);
     assert!(!leftover.is_symlink());
+}
+
+#[test]
+fn recover_ignores_a_huge_file_that_is_named_like_a_membership() {
+    let site = sole_voter();
+    let archive = site.path("data/members.dynamic.tar");
+    // The file is sparse, so it exceeds the memory without filling the disk.
+    let file = fs::File::create(&archive).unwrap();
+    file.set_len(1 << 40).unwrap();
+    site.run("recover --survivors 1").ends_with(0);
+    assert!(archive.exists());
 }

@@ -13,7 +13,7 @@ use crate::storage::StorageError;
 use crate::storage::disk::{self, Disk, directory};
 
 /// The size limit for a dynamic configuration file.
-const MAX_FILE_BYTES: usize = 4 << 20;
+pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// A directory in which `BASE.dynamic.VERSION` holds a committed configuration, and
 /// `BASE.dynamic.next` a proposed one.
