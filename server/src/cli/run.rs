@@ -30,6 +30,9 @@ use crate::cli::{
 
 /// Runs a server until it receives a shutdown signal or fails.
 pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -> ExitCode {
+    // These must precede the log's thread.
+    platform::return_large_buffers();
+    platform::limit_arenas();
     let loaded = files.load();
     if let Ok(LoadedConfig { config, .. }) = &loaded {
         // This must precede the log's thread. The start reports a failure.
@@ -76,8 +79,6 @@ pub(crate) fn foreground(files: &ServerFiles, options: &Options, detach: bool) -
     };
     platform::raise_file_limit();
     leave_root(&config, options);
-    platform::return_large_buffers();
-    platform::limit_arenas();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -101,7 +101,7 @@ pub(crate) fn return_large_buffers() {
 
 /// Limits glibc to four arenas, unless the environment sets another limit. By default each worker
 /// thread gets an arena, which caches freed buffers, so memory would grow with the number of cores.
-/// This must precede the runtime's threads, because glibc soon fixes the limit for good.
+/// This must precede all other threads, because glibc soon fixes the limit for good.
 pub(crate) fn limit_arenas() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "there is no safe interface")]
