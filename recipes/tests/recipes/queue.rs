@@ -290,7 +290,10 @@ async fn queue_sole_consumer_reuses_its_listing() {
     assert!(lists <= ITEMS / 2 + 2, "{lists}");
     // A released item returns to the head, whichever consumer releases it.
     let next = consumer.take().await.unwrap();
+    // A consumer whose server lacks the latest claim would lose a race, and may then skip an item.
+    other.sync("/").await.unwrap();
     let theirs = queue(&other).take().await.unwrap();
+    client.sync("/").await.unwrap();
     let after = consumer.take().await.unwrap();
     let payloads = [&next, &theirs, &after].map(|item| item.payload().clone());
     assert_eq!(payloads, ["25", "26", "27"]);
