@@ -56,13 +56,7 @@ pub async fn ask(
     address: SocketAddr,
     time_limit: Duration,
 ) -> io::Result<Answer> {
-    let target = &ProbeTarget {
-        host,
-        address,
-        security: MemberSecurity::new(config)
-            .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?,
-        requires_tls: (!config.port_unification).then_some(config.ssl_quorum),
-    };
+    let target = &ProbeTarget::new(config, host, address)?;
     // With Kerberos, the server would need a ticket for the probe's address to connect back.
     let can_be_called = config.kerberos.peers.is_none();
     let config = config.ensemble.as_ref().map(Membership::from);
@@ -101,6 +95,14 @@ pub(crate) async fn responds(
     address: SocketAddr,
     time_limit: Duration,
 ) -> bool {
+    // A member completes the handshake, and then silently drops a host that is not a member. A
+    // plain proxy for a stopped server cannot complete it.
+    if config.ssl_quorum
+        && let Ok(target) = ProbeTarget::new(config, host, address)
+        && target.connect(time_limit).await.is_ok()
+    {
+        return true;
+    }
     match ask(config, host, address, time_limit).await {
         Ok(answer) => answer.sid.is_some() || answer.vote.is_some(),
         // A closed connection looks like a TLS mismatch.
@@ -116,7 +118,17 @@ pub(crate) async fn responds(
     }
 }
 
-impl ProbeTarget<'_> {
+impl<'a> ProbeTarget<'a> {
+    fn new(config: &Config, host: &'a str, address: SocketAddr) -> io::Result<Self> {
+        Ok(ProbeTarget {
+            host,
+            address,
+            security: MemberSecurity::new(config)
+                .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?,
+            requires_tls: (!config.port_unification).then_some(config.ssl_quorum),
+        })
+    }
+
     async fn connect(&self, time_limit: Duration) -> io::Result<Stream> {
         let connect = async {
             let stream = TcpStream::connect(self.address).await?;
