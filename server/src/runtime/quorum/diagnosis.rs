@@ -78,6 +78,23 @@ impl MemberRuntime {
         ))
     }
 
+    /// Explains that the voters may reject this server, if it hears from none of them. A member
+    /// closes such a connection without a reason, so this server cannot tell that from an outage.
+    pub(super) fn possible_rejection(&self) -> Option<&'static str> {
+        let own_id = self.service.config.server_id();
+        let membership = self.membership();
+        let voters = membership.members.voters().map(|(sid, _)| sid);
+        let others = Vec::from_iter(voters.filter(|sid| *sid != own_id));
+        let hears_none = !others.iter().any(|sid| self.member.peer().hears_from(*sid));
+        let is_possible = self.security.verifies_host_names() && !others.is_empty() && hears_none;
+        is_possible.then_some(
+            "if the other servers are running, they may reject this server's certificate because \
+             its host is not a member: it is yet to be added, or `reconfig` or `recover` has \
+             removed it. Check with `quorate-cli config`, and see \"Adding a server\" or \
+             \"Readmitting lost servers with reconfig\" in the manual",
+        )
+    }
+
     fn problem_of(&self, sid: ServerId, members: &Members) -> Option<String> {
         let PeerAddress {
             host,

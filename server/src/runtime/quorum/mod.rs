@@ -199,6 +199,10 @@ impl QuorumHandle for MemberIo {
         self.quorum()?.missing_quorum()
     }
 
+    fn possible_rejection(&self) -> Option<&'static str> {
+        self.quorum()?.possible_rejection()
+    }
+
     fn foreign_servers(&self) -> usize {
         let quorum = self.quorum();
         quorum.map_or(0, |quorum| quorum.election.foreign().reports().len())

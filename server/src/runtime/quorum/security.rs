@@ -17,6 +17,16 @@ use crate::runtime::stream::{Security, Stream};
 use crate::runtime::tls::{ClientCertPolicy, Tls, TlsError};
 use crate::zab::{Membership, ServerId};
 
+/// The advice for an incoming connection whose certificate names no host of the ensemble.
+const UNKNOWN_HOST_ADVICE: &str = "that host is not a member, which is expected for a server that \
+    is yet to be added, or was removed. Add it with `reconfig`, or stop it. After `recover`, set \
+    ssl.quorum.clientHostnameVerification=false. Only if the server is a member under another \
+    name, reissue its certificate";
+
+/// The advice for an outgoing connection to a host that the peer's certificate does not name.
+const WRONG_HOST_ADVICE: &str =
+    "reissue it, or accept any host with ssl.quorum.hostnameVerification=false";
+
 /// Secures the connections on the quorum and the election port.
 #[derive(Debug, Default)]
 pub(super) struct MemberSecurity {
@@ -95,6 +105,11 @@ impl MemberSecurity {
         self.accepting.tls()
     }
 
+    /// Returns whether this server uses TLS, and verifies the host names of its peers.
+    pub(super) fn verifies_host_names(&self) -> bool {
+        self.connecting.is_some() && self.verifies_host
+    }
+
     /// Records a permanent connection error for a member. Returns true if it is new.
     pub(super) fn note_obstacle(&self, sid: ServerId, reason: &str) -> bool {
         let before = self.obstacles.lock().insert(sid, reason.to_owned());
@@ -143,13 +158,7 @@ impl MemberSecurity {
             let address = address.ip().to_canonical();
             hosts.push(address.to_string());
             let reverse = self.allows_reverse_dns.then_some(address);
-            check(
-                &stream,
-                &hosts,
-                reverse,
-                "ssl.quorum.clientHostnameVerification",
-            )
-            .await?;
+            check(&stream, &hosts, reverse, UNKNOWN_HOST_ADVICE).await?;
         }
         Ok(stream)
     }
@@ -167,7 +176,7 @@ impl MemberSecurity {
         if self.verifies_host {
             let hosts = [host.to_owned()];
             let reverse = host.parse().ok().filter(|_| self.allows_reverse_dns);
-            check(&stream, &hosts, reverse, "ssl.quorum.hostnameVerification").await?;
+            check(&stream, &hosts, reverse, WRONG_HOST_ADVICE).await?;
         }
         Ok(stream)
     }
@@ -295,12 +304,12 @@ pub(super) fn is_permanent(error: &io::Error) -> bool {
 }
 
 /// Checks that the peer's certificate is valid for one of the hosts, or for the name of the address
-/// `reverse`. `key` is the setting that disables the check.
+/// `reverse`. The error ends with `advice`.
 async fn check(
     stream: &Stream,
     hosts: &[String],
     reverse: Option<IpAddr>,
-    key: &str,
+    advice: &str,
 ) -> io::Result<()> {
     let Some(peer) = stream.peer() else {
         let reason = "the peer's certificate cannot be parsed";
@@ -317,8 +326,7 @@ async fn check(
     Err(io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "the certificate of {} is valid for {}, and not for {}; reissue it, or accept any \
-             host with {key}=false",
+            "the certificate of {} is valid for {}, and not for {}; {advice}",
             peer.subject,
             peer.hosts.join(", "),
             hosts.join(", "),
