@@ -199,8 +199,10 @@ impl<S: Socket> MemberDriver<S> {
                 .superseded()
                 .map(|it| format!("server {own}: {it}")),
         );
-        let edit = core.peer.waiting_edit();
-        obstacles.extend(edit.map(|it| format!("server {own}: {it}")));
+        if let Some(edit) = core.peer.waiting_edit() {
+            let remedy = edit.remedy(|sid| sid == own || core.peer.hears_from(sid));
+            obstacles.push(format!("server {own}: {}: {remedy}", edit.reason()));
+        }
         obstacles.extend(Abstention::summarize(core.peer.abstentions()));
         obstacles
     }

@@ -22,7 +22,7 @@ use super::peer_state::PeerState;
 use super::{Membership, Output, ServerId};
 
 /// An edit that needs the quorum of other voters than those in use. Displays what it waits for, and
-/// the remedy.
+/// the remedy while no server runs.
 #[derive(Debug, Clone, Copy)]
 pub enum PendingEdit<'a> {
     /// No leader has proposed the lines yet.
@@ -75,22 +75,27 @@ impl<'a> PendingEdit<'a> {
         }
     }
 
-    /// Describes the steps that end the wait, starting with the harmless one.
-    pub fn remedy(&self) -> &'static str {
+    /// Describes the steps that end the wait, starting with the harmless one. They name the voters
+    /// that are needed and not present.
+    pub fn remedy(&self, is_present: impl Fn(ServerId) -> bool) -> String {
         match self {
-            PendingEdit::Proposed(_) => {
-                "start those servers, and change the members again afterwards if you need to. Only \
-                 if they are lost for good, see \"Lost quorum\" in the manual"
-            }
-            _ if !self.has_quorum(|_| true) => {
-                "unless this server has merely missed a `reconfig`, revert the lines, and use \
-                 `reconfig`. Only if those voters are gone for good, see \"Overriding the stored \
-                 membership\" in the manual"
-            }
-            PendingEdit::Lines { .. } => {
-                "start those servers with the same lines, or revert the lines. See \"Changing the \
-                 members\" in the manual"
-            }
+            PendingEdit::Proposed(proposed) => format!(
+                "start {} with the lines of that edit, and change the members again afterwards if \
+                 you need to. Only if a quorum is lost for good, see \"Lost quorum\" in the manual",
+                name_voters(proposed, |sid| !is_present(sid))
+            ),
+            PendingEdit::Lines { lines, .. } if self.has_quorum(|_| true) => format!(
+                "start {} with the same lines, or put the former lines back and restart the \
+                 servers. See \"Changing the members\" in the manual",
+                name_voters(lines, |sid| !is_present(sid))
+            ),
+            PendingEdit::Lines { lines, stored } => format!(
+                "unless this server has merely missed a `reconfig`, put the former lines back, \
+                 restart the servers, and start {} too. Then change the members with `reconfig`, \
+                 which needs reconfigEnabled=true and a superuser. Only if those voters are gone \
+                 for good, see \"Overriding the stored membership\" in the manual",
+                name_voters(stored, |sid| !lines.is_voter(sid))
+            ),
         }
     }
 
@@ -108,7 +113,19 @@ impl<'a> PendingEdit<'a> {
 
 impl fmt::Display for PendingEdit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.reason(), self.remedy())
+        write!(f, "{}: {}", self.reason(), self.remedy(|_| false))
+    }
+}
+
+/// Names the selected voters of `membership`, as in "server 3" or "servers 4, 5".
+fn name_voters(membership: &Membership, is_selected: impl Fn(ServerId) -> bool) -> String {
+    let voters = membership.members.voters().map(|(sid, _)| sid);
+    let selected = voters.filter(|sid| is_selected(*sid));
+    match Vec::from_iter(selected.map(|sid| sid.to_string())).as_slice() {
+        // An edit that only changes weights or groups omits no voter.
+        [] => "all stored voters".to_owned(),
+        [one] => format!("server {one}"),
+        several => format!("servers {}", several.join(", ")),
     }
 }
 

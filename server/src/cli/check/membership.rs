@@ -31,13 +31,13 @@ pub(super) fn check(
         about.warning(what, &remedy);
     }
     for edit in effective.pending_edits() {
-        about.warning(edit.reason(), edit.remedy());
+        about.warning(edit.reason(), &edit.remedy(|_| false));
     }
     let Membership { version, members } = effective.committed;
     if config.own_member().is_some() && !members.servers.contains_key(&configured.my_id) {
         about.warning(
             "this server is not a member: it follows the leader, but does not vote",
-            "pass its server line to `reconfig -add` in quorate-cli, or stop it for good",
+            "add its server line with `reconfig` in quorate-cli, or stop it for good",
         );
     }
     Some(Ensemble::new(configured.my_id, members).with_version(version))

@@ -28,6 +28,7 @@ fn assert_lagging_servers_wait_for_the_third(hosts: &Hosts, start: &str) {
     for id in [1, 2] {
         hosts.run(id, CHECK).has(reason);
         hosts.await_output(id, STATUS, reason);
+        hosts.await_output(id, STATUS, "start server 3 with the same lines");
     }
     hosts.on(&[3], start);
     hosts.assert_have(&[1, 2, 3], "/since");
@@ -64,6 +65,29 @@ fn server_that_waits_for_a_proposed_edit_says_so() {
     let reason = "the next leader needs a quorum of its voters 1, 2, 3, 4, 5";
     hosts.run(1, CHECK).has(reason);
     hosts.await_output(1, STATUS, reason);
+    hosts.await_output(
+        1,
+        STATUS,
+        "start servers 2, 3, 4, 5 with the lines of that edit",
+    );
+}
+
+#[test]
+fn remedy_for_an_impossible_edit_works_without_reconfig_enabled() {
+    let hosts = stopped_with_two_lagging(READ_ONLY);
+    hosts.on(&hosts.ids, "sed -i /^reconfigEnabled/d zoo.cfg");
+    hosts.on(&[1, 2], "sed -i.former '/^server.[345]/d' zoo.cfg");
+    hosts.start(&[1, 2]);
+    hosts.await_output(
+        1,
+        STATUS,
+        "put the former lines back, restart the servers, and start servers 3, 4, 5 too",
+    );
+    hosts.run(1, STATUS).has("needs reconfigEnabled=true");
+    hosts.stop(&[1, 2]);
+    hosts.on(&[1, 2], "mv zoo.cfg.former zoo.cfg");
+    hosts.start(&hosts.ids);
+    hosts.assert_have(&hosts.ids, "/since");
 }
 
 #[test]
