@@ -96,7 +96,7 @@ fn log_verify_tolerates_a_torn_tail_but_not_a_bad_checksum() {
         run(&["log", "verify", text(&data)])
             .ends_with(0)
             .has("were being written when the server stopped")
-            .has("0 errors, 1 warnings");
+            .has("0 errors, 1 warning\n");
         run(&["log", "dump", text(&data)]).ends_with(0);
     }
     let (data, _) = fixture("crc-error");

@@ -59,9 +59,13 @@ impl CheckReport {
                 writeln!(out, "{:8} {:<width$}  -> {}", "", "", found.advice)?;
             }
         }
-        let [errors, warnings] = [Level::Error, Level::Warning].map(|level| self.at(level).count());
+        let [errors, warnings] =
+            [Level::Error, Level::Warning].map(|level| match self.at(level).count() {
+                1 => format!("1 {level}"),
+                count => format!("{count} {level}s"),
+            });
         let all = self.findings.len();
-        writeln!(out, "{all} checked: {errors} errors, {warnings} warnings")?;
+        writeln!(out, "{all} checked: {errors}, {warnings}")?;
         Ok(self.passed())
     }
 }

@@ -112,7 +112,7 @@ fn check_reports_invalid_and_risky_settings() {
     site.say("check ./none.cfg")
         .ends_with(1)
         .has_error("settings", "error processing ./none.cfg")
-        .has("1 checked: 1 errors, 0 warnings");
+        .has("1 checked: 1 error, 0 warnings");
 }
 
 #[test]

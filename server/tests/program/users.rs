@@ -152,6 +152,28 @@ fn directories_that_root_creates_belong_to_the_owner_of_the_data() {
 }
 
 #[test]
+fn check_as_root_warns_of_a_directory_that_the_owner_cannot_write() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("root", "only root can act as another user");
+    }
+    let site = Site::new();
+    let disk = site.path("disk");
+    site.add_settings(&format!("dataLogDir={}\n", disk.display()));
+    fs::create_dir(&disk).unwrap();
+    fs::create_dir(site.data_dir()).unwrap();
+    for (name, mode) in [("", 0o755), ("disk", 0o755), ("zoo.cfg", 0o644)] {
+        fs::set_permissions(site.path(name), Permissions::from_mode(mode)).unwrap();
+    }
+    chown(site.data_dir(), Some(SERVICE), Some(SERVICE)).unwrap();
+    let warning = format!("cannot write to {}", disk.display());
+    site.run("check")
+        .ends_with(0)
+        .has_warning("permissions", &warning);
+    chown(&disk, Some(SERVICE), Some(SERVICE)).unwrap();
+    site.run("check").ends_with(0).lacks("permissions");
+}
+
+#[test]
 fn restart_does_not_replace_a_supervised_server() {
     let site = Site::new();
     let server = site.foreground("start-foreground ./zoo.cfg");

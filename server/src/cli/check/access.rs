@@ -1,7 +1,12 @@
 //! Checks that the server's user can use its files. Root can use any file, so for root the checks
 //! run with the permissions of the data directory's owner.
 
-use std::{fs, io::ErrorKind, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 use super::{certificates, kerberos};
 use crate::cli::{
@@ -41,10 +46,13 @@ pub(super) fn check(
             about.warning(problem.without_advice(), "");
         }
         closed_directories(config, &mut theirs);
-        (theirs, foreign_files(config, options, name))
+        let foreign = foreign_files(config, options, name);
+        (theirs, foreign, unwritable_directories(config))
     });
     // Root in a container may be unable to change its user; the server then stays root too.
-    let Ok((theirs, foreign)) = found else { return };
+    let Ok((theirs, foreign, unwritable)) = found else {
+        return;
+    };
     let advice = format!("give {name}, who owns the data directory, read access");
     for finding in theirs.findings {
         let is_known = report.findings.iter().any(|own| own.what == finding.what);
@@ -57,9 +65,16 @@ pub(super) fn check(
             report.about(SUBJECT).add(level, what, &advice);
         }
     }
-    // This is not an error, because a start as root repairs it.
+    // These are not errors, because a start as root can still succeed.
     if let Some(what) = foreign {
         let advice = format!("a service would not start; change their owner: chown -R {name}");
+        report.about(SUBJECT).warning(what, &advice);
+    }
+    for dir in unwritable {
+        let dir = dir.display();
+        let what = format!("{name} cannot write to {dir}");
+        let advice =
+            format!("a service would not start; make {name} the owner of the data directories");
         report.about(SUBJECT).warning(what, &advice);
     }
 }
@@ -92,6 +107,23 @@ fn closed_directories(config: &Config, report: &mut CheckReport) {
             report.about(SUBJECT).warning(what, "");
         }
     }
+}
+
+/// Returns the directories in which the current user cannot create the server's files. A missing
+/// directory is represented by its nearest existing ancestor.
+fn unwritable_directories(config: &Config) -> BTreeSet<PathBuf> {
+    let is_denied = |dir: &&Path| {
+        tempfile::tempfile_in(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let dirs = [
+        config.data_dir.clone(),
+        config.snapshot_dir(),
+        config.log_dir(),
+    ];
+    let existing = dirs
+        .iter()
+        .filter_map(|dir| dir.ancestors().find(|it| it.exists()));
+    existing.filter(is_denied).map(Path::to_owned).collect()
 }
 
 /// Describes the server's files that another user owns and the current one cannot write.

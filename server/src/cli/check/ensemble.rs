@@ -26,7 +26,7 @@ use super::{
     version,
 };
 use crate::cli::{
-    processes,
+    owner, processes,
     report::{CheckReport, Subject},
     status,
 };
@@ -238,7 +238,7 @@ pub(super) fn same_addresses(members: &Members, report: &mut CheckReport) {
     }
 }
 
-/// Checks that a reconfiguration can rewrite the configuration file.
+/// Checks that the server's user can rewrite the configuration file after a reconfiguration.
 fn rewritable(file: &Path, config: &Config, report: &mut CheckReport) {
     let mut about = report.about("reconfigEnabled");
     let dir = match file.parent() {
@@ -246,8 +246,10 @@ fn rewritable(file: &Path, config: &Config, report: &mut CheckReport) {
         _ => Path::new("."),
     };
     let shown = file.display();
-    let obstacle = match tempfile::tempfile_in(dir) {
-        Err(error) => format!("{} is not writable: {error}", dir.display()),
+    let create_file = || tempfile::tempfile_in(dir);
+    let as_owner = owner::of_server(config).and_then(|owner| owner.run(create_file).ok());
+    let obstacle = match as_owner.unwrap_or_else(create_file) {
+        Err(error) => format!("{} is not writable by the server: {error}", dir.display()),
         Ok(_) if is_mounted(file) => {
             format!("{shown} cannot be replaced, because it is a mount point")
         }
@@ -258,8 +260,8 @@ fn rewritable(file: &Path, config: &Config, report: &mut CheckReport) {
     about.warning(
         obstacle,
         &format!(
-            "membership changes are stored in {} instead, and do not appear in {shown}; to keep \
-             that file current, mount its directory and make it writable by this user",
+            "membership changes are stored in {} instead, and do not appear in {shown}; update its \
+             server lines after each change, or let the server's user write to its directory",
             config.data_dir.display()
         ),
     );
@@ -455,7 +457,8 @@ fn peer(ensemble: &Ensemble, found: &ProbeResult, with_tls: bool, report: &mut C
                     "the server at {host}:{election_port} closed the connection after the TLS \
                      handshake"
                 ),
-                "it probably rejects this server's certificate; check its log",
+                "it probably rejects this server's certificate, as it does while this host is not \
+                 a member; check `quorate-cli config` and that server's log",
             );
         }
         return about.warning(
