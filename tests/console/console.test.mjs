@@ -136,6 +136,18 @@ check('problems are absent from a healthy ensemble', async () => {
   await page.unrouteAll({ behavior: 'ignoreErrors' });
 });
 
+check('members that cannot be asked have no number of connections', async () => {
+  await amend('members', (members) => {
+    Object.assign(members[0], { connections: null });
+    Object.assign(members[1], { connections: '7' });
+  });
+  await page.reload();
+  const cells = page.getByRole('table', { name: 'Members' }).locator('td[data-label=Connections]');
+  await cells.getByText('7', { exact: true }).last().waitFor();
+  assert.deepEqual((await cells.allTextContents()).slice(1), ['', '7']);
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+});
+
 check('problems include lag, disk space and another ensemble', async () => {
   // These faults are too expensive to cause here.
   await amend('ensemble', ({ server }) => Object.assign(server, { mode: 'leader', zxid: '0x100010000' }));

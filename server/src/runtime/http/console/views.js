@@ -37,6 +37,14 @@ function membersOf({ server, members }, answers) {
 }
 
 /**
+ * Returns the number of a member's connections, or null if this server cannot ask the member.
+ * @param {any} row
+ */
+function connectionsOf({ connections }) {
+  return connections === null || connections === undefined ? null : Number(connections);
+}
+
+/**
  * @param {any[]} health the gauges of each server
  * @param {number} id
  */
@@ -82,7 +90,7 @@ export const views = {
         ['Voter', (row) => row.votes ? 'yes' : 'no'],
         ['Lag (txns)', (row) => make('span', { class: isLagging(row) && 'caution' }, number(row.behind)), true],
         ['Free disk space', (row) => freeSpace(health, row.id), true],
-        ['Connections', (row) => row.state === 'down' ? '' : number(Number(row.connections ?? 0)), true],
+        ['Connections', (row) => number(connectionsOf(row)), true],
         ['Version', (row) => row.version ?? ''],
         ['Address', (row) => row.address ?? ''],
       ], rows) : '',
