@@ -105,12 +105,14 @@ spec:
                 server.2=quorate-2.quorate-servers.$(POD_NAMESPACE).svc:2888:3888;2181
                 server.3=quorate-3.quorate-servers.$(POD_NAMESPACE).svc:2888:3888;2181
             # With unanimousBootstrap, pods that have lost their volumes cannot form a second, empty ensemble.
+            # With standaloneEnabled=false, a pod that lists only itself in ZOO_SERVERS waits instead of serving alone.
             # memoryLimit leaves room in the pod's memory for connections, and for a backup's copy of the data.
             # The ACL of / authorizes snapshots over HTTP, and any client can change it until you restrict it.
             - name: ZOO_CFG_EXTRA
               value: >-
                 unanimousBootstrap=true
                 reconfigEnabled=true
+                standaloneEnabled=false
                 quorumListenOnAllIPs=true
                 admin.serverAddress=0.0.0.0
                 admin.snapshot.enabled=false

@@ -157,6 +157,7 @@ fn packaged_settings_load_without_warnings() {
     let alone = settings("server/packaging/systemd/zoo.cfg").config;
     assert!(alone.ensemble.is_none());
     let pod = settings("server/packaging/kubernetes.yaml").config;
+    assert!(!pod.standalone_enabled);
     let members = pod.ensemble.unwrap().members;
     assert_eq!((members.voters().count(), members.servers.len()), (3, 4));
 }
