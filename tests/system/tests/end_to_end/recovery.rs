@@ -145,7 +145,7 @@ impl Hosts {
     /// Follows "Lost quorum" on `survivors`, and creates `/after` there.
     fn recover(&self, procedure: &mut Procedure, survivors: &[u16]) {
         let list: Vec<String> = survivors.iter().map(u16::to_string).collect();
-        procedure.substitute("4,5", &list.join(","));
+        procedure.substitute("--survivors 3", &format!("--survivors {}", list.join(",")));
         self.on(survivors, procedure.block(0));
         self.on(survivors, procedure.block(1));
         self.on(survivors, procedure.block(2));
@@ -171,7 +171,10 @@ fn first_steps(procedure: &mut Procedure) {
 fn finding_a_holder(procedure: &mut Procedure) {
     let hosts = Hosts::running(1, "4lw.commands.whitelist=srvr,cons");
     let address = hosts.address(1);
-    procedure.substitute("zk1 2181", &format!("{} {}", address.ip(), address.port()));
+    procedure.substitute(
+        "localhost 2181",
+        &format!("{} {}", address.ip(), address.port()),
+    );
     procedure.substitute("0x1000a7bb10c0003", "$session");
     let list = procedure.block(0).trim().to_owned();
     let look_up = procedure.block(1).trim();
@@ -429,19 +432,17 @@ fn readmission_with_reconfig(procedure: &mut Procedure) {
     let hosts = Hosts::running(3, settings);
     hosts.stop(&[1, 2]);
     hosts.recover(&mut lost_quorum_procedure(), &[3]);
-    let mut example = "server.1=zk1:2888:3888;2181".to_owned();
     for id in [1, 2] {
         hosts.on(&[id], procedure.block(0));
-        hosts.await_output(id, "quorate-server status zoo.cfg", "Mode: follower");
         hosts.stop(&[id]);
-        hosts.start(&[id]);
-        hosts.await_output(id, "quorate-server status zoo.cfg", "Mode: follower");
-        procedure.substitute(&example, &hosts.line(id));
-        example = hosts.line(id);
-        hosts
-            .run(3, procedure.block(1))
-            .ends_with(0)
-            .has(&format!("server.{id}="));
+        hosts.on(&[id], procedure.block(0));
+    }
+    let workstation = &hosts.root;
+    workstation.write("zoo.cfg", &[1, 2, 3].map(|id| hosts.line(id)).join("\n"));
+    workstation.write("super.password", "secret");
+    let changed = hosts.run_in(workstation, 3, procedure.block(1));
+    changed.ends_with(0).has("Committed");
+    for id in [1, 2] {
         hosts.confirm(&[3], procedure.block(2), &format!("server.{id}="));
     }
     hosts.assert_have(&[1, 2], "/after");

@@ -14,6 +14,8 @@ use quorate_testkit::{eventually, manual, ours, wait_until};
 const SYSTEMD: &str = r#"
 systemctl() { [ "$2" = quorate ] && quorate-server "$1" /etc/quorate/zoo.cfg; }
 journalctl() { [ "$*" = "--unit quorate" ] && cat /var/lib/quorate/quorate-server.log; }
+# A loop that waits for a state fails after a minute.
+sleep() { ((SECONDS < 60)); command sleep 0.1; }
 "#;
 
 /// The hosts of an ensemble, in the layout of `quorate-server cluster`.
