@@ -144,17 +144,10 @@ fn not_serving(name: &str, service: &Service) -> String {
     // Solr recognizes this response to `mntr` only if it is a single line.
     if name != "mntr" {
         let mut reasons = service.quorum.obstacles();
-        // Only `status` and the shell need these, so the other words respond to an ordinary outage
-        // exactly as in Apache ZooKeeper.
-        if name == "srvr" {
-            // An obstacle is the more precise cause.
-            if reasons.is_empty() {
-                reasons.extend(service.quorum.missing_quorum());
-            }
-            // This comes first, because the other remedies are wrong for a rejected server.
-            if let Some(rejection) = service.quorum.possible_rejection() {
-                reasons.insert(0, rejection.to_owned());
-            }
+        // An obstacle is the more precise cause. Only `status` and the shell need this one, so the
+        // other words respond to an ordinary outage exactly as in Apache ZooKeeper.
+        if reasons.is_empty() && name == "srvr" {
+            reasons.extend(service.quorum.missing_quorum());
         }
         text.extend(
             reasons

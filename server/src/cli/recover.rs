@@ -162,7 +162,8 @@ fn prepare(
         let remedy = if new.servers.contains_key(&id) {
             "stop all survivors, and start none until all are recovered"
         } else {
-            "stop it, and add it to --survivors if it has its data"
+            "if it has a leader, the quorum is not lost, and you must not recover. Otherwise stop \
+             it, and add it to --survivors if it has its data"
         };
         return refuse(format!("server {id} is running at {address}; {remedy}"));
     }

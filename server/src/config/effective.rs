@@ -53,9 +53,10 @@ impl EffectiveMembership {
             members.to_string().replace('\n', " ")
         );
         let remedy = format!(
-            "this is expected after `reconfig` or `recover`, and on a server that is joining. To \
-             change the members, use `reconfig`; or stop all servers, remove {} on each, and start \
-             them all with the new server lines, and without dynamicConfigFile",
+            "this is expected after `reconfig` or `recover`, and on a server that is joining. If \
+             those are the right members, copy them to the server lines. To change the members, use \
+             `reconfig`; or stop all servers, remove {} on each, and start them all with the new \
+             server lines, and without dynamicConfigFile",
             self.patterns
         );
         Some((what, remedy))

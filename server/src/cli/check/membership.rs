@@ -36,7 +36,8 @@ pub(super) fn check(
     let Membership { version, members } = effective.committed;
     if config.own_member().is_some() && !members.servers.contains_key(&configured.my_id) {
         about.warning(
-            "this server is not a member: it follows the leader, but does not vote",
+            "this server is not a member: it does not vote, and with quorum TLS the members can \
+             reject it",
             "add its server line with `reconfig` in quorate-cli, or stop it for good",
         );
     }

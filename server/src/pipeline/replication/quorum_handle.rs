@@ -48,12 +48,6 @@ pub trait QuorumHandle: Debug + Send + Sync {
         None
     }
 
-    /// Explains that the voters may reject this server as a non-member, if that is possible. Called
-    /// with no lock held.
-    fn possible_rejection(&self) -> Option<&'static str> {
-        None
-    }
-
     /// Returns the number of servers of other ensembles that have recently contacted this member.
     fn foreign_servers(&self) -> usize {
         0

@@ -78,21 +78,32 @@ impl MemberRuntime {
         ))
     }
 
-    /// Explains that the voters may reject this server, if it hears from none of them. A member
-    /// closes such a connection without a reason, so this server cannot tell that from an outage.
-    pub(super) fn possible_rejection(&self) -> Option<&'static str> {
-        let own_id = self.service.config.server_id();
+    /// Explains that the members reject this server because its host is not a member, if the
+    /// evidence suggests that. They complete the TLS handshake, and then close without a reason.
+    pub(super) fn rejection(&self) -> Option<String> {
+        let config = &self.service.config;
+        if !config.ssl_quorum || config.embedding.is_some() {
+            return None;
+        }
+        let own_id = config.server_id();
+        if !self.member.has_member(own_id) {
+            return Some(format!(
+                "server {own_id} is not a member, so the members may reject its certificate: stop \
+                 it, or see \"Adding a server\" in the manual"
+            ));
+        }
         let membership = self.membership();
-        let voters = membership.members.voters().map(|(sid, _)| sid);
-        let others = Vec::from_iter(voters.filter(|sid| *sid != own_id));
-        let hears_none = !others.iter().any(|sid| self.member.peer().hears_from(*sid));
-        let is_possible = self.security.verifies_host_names() && !others.is_empty() && hears_none;
-        is_possible.then_some(
-            "if the other servers are running, they may reject this server's certificate because \
-             its host is not a member: it is yet to be added, or `reconfig` or `recover` has \
-             removed it. Check with `quorate-cli config`, and see \"Adding a server\" or \
-             \"Readmitting lost servers with reconfig\" in the manual",
-        )
+        let mut voters = membership.members.voters().map(|(sid, _)| sid);
+        let rejects = |sid: &ServerId| {
+            self.security.has_completed_handshake(*sid) && !self.member.peer().hears_from(*sid)
+        };
+        let peer = voters.find(rejects)?;
+        Some(format!(
+            "server {peer} is running, but sends no vote after the TLS handshake. It probably \
+             rejects this server because its host is not a member: it is yet to be added, or \
+             `reconfig` or `recover` has removed it. If `quorate-cli config` lacks this server, stop \
+             it, or see \"Adding a server\" or \"Readmitting lost servers with reconfig\" in the manual"
+        ))
     }
 
     fn problem_of(&self, sid: ServerId, members: &Members) -> Option<String> {

@@ -191,16 +191,16 @@ impl QuorumHandle for MemberIo {
         };
         let mut obstacles = quorum.security.obstacles();
         obstacles.extend(quorum.election.foreign().reports());
+        // Either of those also explains a peer that sends no vote.
+        if obstacles.is_empty() {
+            obstacles.extend(quorum.rejection());
+        }
         obstacles.extend(quorum.member.obstacles());
         obstacles
     }
 
     fn missing_quorum(&self) -> Option<String> {
         self.quorum()?.missing_quorum()
-    }
-
-    fn possible_rejection(&self) -> Option<&'static str> {
-        self.quorum()?.possible_rejection()
     }
 
     fn foreign_servers(&self) -> usize {

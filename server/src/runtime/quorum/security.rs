@@ -56,6 +56,8 @@ pub(super) struct MemberSecurity {
     /// Permanent connection errors by server, each kept until a connection to that server succeeds.
     /// The entry for this member's own ID affects all servers, and is kept until it has a leader.
     obstacles: Mutex<BTreeMap<ServerId, String>>,
+    /// The servers with which the latest outgoing connection has completed a TLS handshake.
+    completed_handshakes: Mutex<BTreeSet<ServerId>>,
 }
 
 impl MemberSecurity {
@@ -105,9 +107,19 @@ impl MemberSecurity {
         self.accepting.tls()
     }
 
-    /// Returns whether this server uses TLS, and verifies the host names of its peers.
-    pub(super) fn verifies_host_names(&self) -> bool {
-        self.connecting.is_some() && self.verifies_host
+    /// Records whether the latest attempt to connect to a member has completed a TLS handshake.
+    pub(super) fn note_handshake(&self, sid: ServerId, is_completed: bool) {
+        let mut completed = self.completed_handshakes.lock();
+        if is_completed {
+            completed.insert(sid);
+        } else {
+            completed.remove(&sid);
+        }
+    }
+
+    /// Returns whether the latest attempt to connect to a member has completed a TLS handshake.
+    pub(super) fn has_completed_handshake(&self, sid: ServerId) -> bool {
+        self.completed_handshakes.lock().contains(&sid)
     }
 
     /// Records a permanent connection error for a member. Returns true if it is new.

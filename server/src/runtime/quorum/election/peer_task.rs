@@ -5,6 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -109,6 +111,7 @@ impl PeerTask {
         let over = !self.is_member() && self.events.is_empty() && self.reachable.is_some();
         if over {
             peers.remove(&self.sid);
+            self.port.security.note_handshake(self.sid, false);
             self.port.security.forget_obstacle(self.sid);
         }
         over
@@ -279,15 +282,21 @@ impl PeerTask {
 async fn dial(port: &Port, sid: ServerId, hint: &[HostPort]) -> io::Result<Option<Stream>> {
     let mut candidates = port.addresses.read().get(&sid).cloned().unwrap_or_default();
     candidates.extend_from_slice(hint);
-    let connect = |host: String, address| async move { call(port, sid, &host, address).await };
-    tcp::dial(candidates, port.connect_timeout, connect).await
+    let is_secured = &AtomicBool::new(false);
+    let connect =
+        |host: String, address| async move { call(port, sid, &host, address, is_secured).await };
+    let dialed = tcp::dial(candidates, port.connect_timeout, connect).await;
+    port.security.note_handshake(sid, is_secured.load(Relaxed));
+    dialed
 }
 
+/// Like [`dial`], for one address. Sets `is_secured` once a TLS handshake has completed.
 async fn call(
     port: &Port,
     sid: ServerId,
     host: &str,
     address: SocketAddr,
+    is_secured: &AtomicBool,
 ) -> io::Result<Option<Stream>> {
     port.faults.connect(sid).await;
     let login = port.security.prepare_login(Some(sid), host).await?;
@@ -295,6 +304,7 @@ async fn call(
     // If a vote is not acknowledged, fail quickly so that it is resent on a new connection.
     tcp::adjust(&stream, port.connect_timeout);
     let mut stream = port.security.connect(stream, host).await?;
+    is_secured.store(stream.is_secured(), Relaxed);
     // Use one write: the peer may treat its first read as the whole message.
     stream.write_all(&port.greeting()).await?;
     login.run(&mut stream).await?;
