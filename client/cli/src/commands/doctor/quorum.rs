@@ -103,20 +103,21 @@ pub(super) fn unprobed(members: &[UnprobedMember], with_tls: bool, findings: &mu
     let (port, advice) = if with_tls {
         (
             "TLS port",
-            "List the TLS ports of all servers, as in --server zk1:2281,zk2:2281,zk3:2281. The \
-             port in a server.N=… line is the plaintext one.",
+            "List the TLS ports of all servers in your profile, or as in \
+             --server zk1:2281,zk2:2281,zk3:2281.",
         )
     } else {
         (
             "client port",
-            "List all servers, as in --server zk1:2181,zk2:2181,zk3:2181, or append the client \
-             port to the server.N=… lines, as in server.1=zk1:2888:3888;2181.",
+            "List all servers in your profile, or as in --server zk1:2181,zk2:2181,zk3:2181. If \
+             they accept only TLS from other hosts, run doctor with a profile for TLS.",
         )
     };
     if !running.is_empty() {
         let running = running.join(", ");
         let what = format!(
-            "not every member was checked: the configuration lacks the {port} of {running}"
+            "not every member was checked: fewer servers are listed than there are members, and \
+             the configuration lacks the {port} of {running}"
         );
         findings.add(Severity::Warning, what, advice);
     }

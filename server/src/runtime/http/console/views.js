@@ -36,6 +36,13 @@ function membersOf({ server, members }, answers) {
   return { rows, leader };
 }
 
+/** @param {any} row */
+function role({ state, why }) {
+  // Only its election port is known to be open.
+  if (state === 'running') return make('span', {}, 'unknown; see the console of the leader');
+  return make('span', { class: MISSING.has(state) ? 'bad' : 'good', title: why }, state);
+}
+
 /**
  * Returns the number of a member's connections, or null if this server cannot ask the member.
  * @param {any} row
@@ -86,7 +93,7 @@ export const views = {
       rows.length ? make('h2', {}, 'Members') : '',
       rows.length ? table('Members', [
         ['Server', (row) => memberName(row, member)],
-        ['Role', (row) => make('span', { class: MISSING.has(row.state) ? 'bad' : 'good', title: row.why }, row.state)],
+        ['Role', role],
         ['Voter', (row) => row.votes ? 'yes' : 'no'],
         ['Lag (txns)', (row) => make('span', { class: isLagging(row) && 'caution' }, number(row.behind)), true],
         ['Free disk space', (row) => freeSpace(health, row.id), true],
