@@ -445,6 +445,8 @@ fn readmission_with_reconfig(procedure: &mut Procedure) {
     for id in [1, 2] {
         hosts.confirm(&[3], procedure.block(2), &format!("server.{id}="));
     }
+    hosts.on(&[3], "cp zoo.cfg.before-recovery zoo.cfg");
+    hosts.on(&[3], procedure.block(3));
     hosts.assert_have(&[1, 2], "/after");
     // The readmitted servers are voters, and restart as such.
     hosts.stop(&[1, 2, 3]);

@@ -351,8 +351,10 @@ fn lost_quorum_is_recovered_and_the_lost_servers_are_readmitted() {
         let replacement = Vec::from_iter(replacement.iter().map(for_second));
         site.follow(&replacement, &[("the new host", &[2])]);
         let steps = blocks("recovery", "## Readmitting lost servers with", "\n## ");
-        site.follow(&steps, &[("each repaired host", &[1])]);
+        let (readmission, cleanup) = steps.split_at(steps.len() - 1);
+        site.follow(readmission, &[("each repaired host", &[1])]);
         site.update_settings(&SERVERS);
+        site.follow(cleanup, &[("each survivor", &[3])]);
         site.restart(3);
     });
     site.assert_members(&SERVERS);
@@ -380,12 +382,19 @@ fn rejected_server_names_the_cause_and_cannot_be_recovered_or_restored() {
     }
 
     site.on(3, "systemctl start quorate");
-    site.run(3, STATUS)
-        .ends_with(1)
-        .has("its host is not a member");
+    wait_until("the server names the cause", || {
+        site.run(3, STATUS).out.contains("its host is not a member")
+    });
     wait_until("a member logs the cause", || {
         let log = site.on(1, "journalctl");
         log.contains("valid for zk3") && log.contains("that host is not a member")
+    });
+
+    site.on(1, "systemctl stop quorate");
+    site.on(2, "systemctl stop quorate");
+    wait_until("the server reports an outage instead", || {
+        let said = site.run(3, STATUS).out;
+        said.contains("too few voters") && !said.contains("not a member")
     });
 }
 

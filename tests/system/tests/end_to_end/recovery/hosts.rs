@@ -12,7 +12,10 @@ use quorate_testkit::{eventually, manual, ours, wait_until};
 
 /// Stand-ins for the commands of systemd.
 const SYSTEMD: &str = r#"
-systemctl() { [ "$2" = quorate ] && quorate-server "$1" /etc/quorate/zoo.cfg; }
+systemctl() {
+    [ "$1 $2" != "enable --now" ] || set -- start "$3"
+    [ "$2" = quorate ] && quorate-server "$1" /etc/quorate/zoo.cfg
+}
 journalctl() { [ "$*" = "--unit quorate" ] && cat /var/lib/quorate/quorate-server.log; }
 # A loop that waits for a state fails after a minute.
 sleep() { ((SECONDS < 60)); command sleep 0.1; }
