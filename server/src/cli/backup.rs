@@ -1,7 +1,7 @@
 //! `backup` and `digest`: read a point-in-time state from the files of a running or stopped server.
 
 use std::{
-    fs::File,
+    fmt::Display,
     io::{self, Write},
     path::Path,
     sync::Arc,
@@ -16,6 +16,7 @@ use crate::{
         disk::{Disk, LatchedDisk, RealDisk},
         epoch::{self, EpochFile},
         recovery::Recovered,
+        snapshot,
     },
     tree::Tree,
 };
@@ -42,20 +43,17 @@ pub(crate) fn run(
         )));
     }
     let tree = read(config, at)?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let write = |directory: &Path| {
-        backup::save(&disk, directory, &tree).map_err(|error| {
-            io::Error::other(format!(
-                "backup failed: {error}. The server's data and earlier backups are unchanged"
-            ))
-        })
+    let failed = |cause: &dyn Display| {
+        io::Error::other(format!(
+            "backup failed: {cause}. The server's data and earlier backups are unchanged"
+        ))
     };
     if to == Path::new("-") {
-        let directory = tempfile::tempdir_in(&config.data_dir)?;
-        io::copy(&mut File::open(write(directory.path())?)?, out)?;
-        out.flush()?;
+        let written = snapshot::write_to(out, &tree);
+        written.map_err(|error| failed(&format!("cannot write to standard output: {error}")))?;
     } else {
-        let file = write(to)?;
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+        let file = backup::save(&disk, to, &tree).map_err(|error| failed(&error))?;
         writeln!(out, "{}: {}", file.display(), describe(&tree))?;
     }
     Ok(true)

@@ -6,6 +6,7 @@
 )]
 
 mod arenas;
+mod backup_stream;
 mod check;
 mod exclusion;
 mod listeners;

@@ -14,5 +14,7 @@ pub use format::{Compression, SnapshotHead, SnapshotTail};
 pub(super) use loading::load;
 pub use reader::read;
 pub use stream::{TreeDump, TreeReceiver};
+#[cfg(feature = "program")]
+pub(crate) use writer::write_to;
 pub use writer::{Progress, SnapshotSource, StillTree, WrittenSnapshot};
 pub(super) use writer::{UnpublishedSnapshot, write};

@@ -157,6 +157,15 @@ impl UnpublishedSnapshot {
     }
 }
 
+/// Writes an uncompressed snapshot of `tree` to `out`, with the same bytes as in a file.
+#[cfg(feature = "program")]
+pub(crate) fn write_to(out: &mut dyn Write, tree: &Tree) -> io::Result<()> {
+    let mut source = StillTree::new(tree);
+    let head = source.head();
+    write_parts(out, &head, &mut source)?;
+    out.flush()
+}
+
 fn write_content(
     file: LatchedFile,
     compression: Compression,
@@ -164,25 +173,23 @@ fn write_content(
     source: &mut dyn SnapshotSource,
 ) -> Result<Option<u64>, StorageError> {
     let path = file.path().to_owned();
-    let mut sealer = ChecksumWriter::new(Compressor::new(compression, FileWriter::new(file)));
-    let written = write_parts(&mut sealer, head, source);
+    let mut compressor = Compressor::new(compression, FileWriter::new(file));
+    let written = write_parts(compressor.writer(), head, source);
     match written.map_err(|err| storage_error(err, &path))? {
         Progress::Abandon => Ok(None),
         _ => {
-            let len = sealer
-                .out
-                .finish()
-                .map_err(|err| storage_error(err, &path))?;
-            Ok(Some(len))
+            let len = compressor.finish();
+            Ok(Some(len.map_err(|err| storage_error(err, &path))?))
         }
     }
 }
 
 fn write_parts(
-    out: &mut ChecksumWriter,
+    out: &mut dyn Write,
     head: &SnapshotHead,
     source: &mut dyn SnapshotSource,
 ) -> io::Result<Progress> {
+    let mut out = ChecksumWriter::new(out);
     let mut buf = Vec::new();
     buf.extend_from_slice(&MAGIC);
     VERSION.encode(&mut buf);
@@ -218,13 +225,13 @@ fn write_parts(
 }
 
 /// Writes content followed by its checksum.
-struct ChecksumWriter {
-    out: Compressor,
+struct ChecksumWriter<'a> {
+    out: &'a mut dyn Write,
     adler: Adler32,
 }
 
-impl ChecksumWriter {
-    fn new(out: Compressor) -> Self {
+impl<'a> ChecksumWriter<'a> {
+    fn new(out: &'a mut dyn Write) -> Self {
         ChecksumWriter {
             out,
             adler: Adler32::new(),
@@ -266,11 +273,11 @@ impl Compressor {
         }
     }
 
-    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn writer(&mut self) -> &mut dyn Write {
         match self {
-            Compressor::Plain(out) => out.write_all(bytes),
-            Compressor::Gzip(out) => out.write_all(bytes),
-            Compressor::Snappy(out) => out.write_all(bytes),
+            Compressor::Plain(out) => out,
+            Compressor::Gzip(out) => out,
+            Compressor::Snappy(out) => out,
         }
     }
 
