@@ -24,6 +24,7 @@ use quorate_testkit::ports::{free_port, free_ports};
 use quorate_testkit::process::{Home, Signal, signal};
 use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::{LONG_SESSION, RawClient, reconfig};
+use rustix::io::Errno;
 
 use crate::PROGRAM;
 
@@ -793,4 +794,24 @@ fn host_or_directory_with_a_leading_dash_is_not_an_option() {
     let stopped = site.command("cluster stop --dir=-x");
     started.ends_with(0);
     stopped.ends_with(0);
+}
+
+#[test]
+fn set_needs_no_support_for_fsync_but_fails_on_its_other_errors() {
+    let site = Site::running(1);
+    site.write("fsync.c", include_str!("failing_fsync.c"));
+    CommandOutput::succeed(&mut site.home.command("cc", "-shared -fPIC fsync.c -o fsync.so"));
+    for (error, setting, is_applied) in [
+        (Errno::IO, "snapCount=777", false),
+        (Errno::INVAL, "snapCount=777", true),
+        (Errno::OPNOTSUPP, "commitLogCount=600", true),
+    ] {
+        site.cluster("stop").ends_with(0);
+        let line = format!("cluster start --dir zk --set {setting}");
+        let mut start = site.home.command(PROGRAM, &line);
+        start.env("LD_PRELOAD", site.path("fsync.so"));
+        start.env("FSYNC_ERROR", error.raw_os_error().to_string());
+        CommandOutput::by(&mut start).ends_with((!is_applied).into());
+        assert_eq!(site.server(1).read("zoo.cfg").contains(setting), is_applied);
+    }
 }
