@@ -427,6 +427,7 @@ fn with_shell(
         .fail_fast(true)
         // Operators must be able to list and delete a directory of any size.
         .max_reply(usize::MAX)
+        .max_frame(options.secure.max_frame())
         .session_timeout(session_timeout)
         .read_only(options.read_only);
     let mut secure = options.secure.clone();
@@ -442,6 +443,7 @@ fn with_shell(
         waits: options.waitforconnection || !io::stderr().is_terminal(),
         connects_first: options.waitforconnection,
         login_hint,
+        max_frame: secure.max_frame(),
         client,
     };
     let _context = runtime.enter();

@@ -19,6 +19,26 @@ pub fn integer<T: FromStr>(text: &str) -> Result<T, String> {
     })
 }
 
+/// Converts a number to decimal if it has a prefix of Java's `Integer.decode`: `0x` or `#` means
+/// hexadecimal, and `0` means octal.
+pub fn to_decimal(text: &str) -> Option<String> {
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let hexadecimal = ["0x", "0X", "#"]
+        .iter()
+        .find_map(|prefix| unsigned.strip_prefix(prefix));
+    let (digits, radix) = match hexadecimal {
+        Some(digits) => (digits, 16),
+        None => (unsigned.strip_prefix('0')?, 8),
+    };
+    // `from_str_radix` would accept a second sign.
+    let is_number = digits.chars().all(|digit| digit.is_digit(radix));
+    let number = i64::from_str_radix(digits, radix)
+        .ok()
+        .filter(|_| is_number)?;
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    Some(format!("{sign}{number}"))
+}
+
 /// Parses the version of a configuration, which is a zxid in hex.
 pub fn hexadecimal(text: &str) -> Result<Zxid, String> {
     let number = u64::from_str_radix(text, 16).ok();

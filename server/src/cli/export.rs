@@ -4,7 +4,7 @@
 use std::{
     fs::File,
     io::{self, BufWriter, Read, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -77,7 +77,8 @@ pub(crate) fn run(
         write(tree, node, is_undo, out)?
     } else {
         let save = || -> io::Result<u64> {
-            let mut part = NamedTempFile::new_in(directory(file))?;
+            let file = follow_links(file)?;
+            let mut part = NamedTempFile::new_in(directory(&file))?;
             let znodes = write(tree, node, is_undo, &mut part)?;
             part.as_file().sync_all()?;
             part.persist(file)?;
@@ -88,6 +89,18 @@ pub(crate) fn run(
     let summary = format!("exported {znodes} znodes of {root} as of zxid {zxid:#x}");
     writeln!(io::stderr(), "{summary}")?;
     Ok(true)
+}
+
+/// Returns the file to which symbolic links lead, which need not exist.
+fn follow_links(file: &Path) -> io::Result<PathBuf> {
+    // This rejects a loop, and a link that the system does not let this user follow.
+    file.try_exists()?;
+    let mut file = file.to_owned();
+    while let Ok(target) = file.read_link() {
+        file.pop();
+        file.push(target);
+    }
+    Ok(file)
 }
 
 /// Writes parents before their children, without ephemeral znodes. Returns the number of znodes.

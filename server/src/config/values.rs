@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::java::numbers::{integer, port};
+use quorate_proto::java::numbers::{integer, port, to_decimal};
 
 use super::auth_to_local::AuthToLocal;
 use super::types::{ClientAuth, FourLetterWords, Secret};
@@ -46,27 +46,9 @@ const DECODED: [&str; 24] = [
     "admin.idleTimeout",
 ];
 
-/// Converts the value to decimal if Apache ZooKeeper parses `key` with `Integer.decode`, for which
-/// the prefix `0x` or `#` means hexadecimal and `0` means octal.
+/// Converts the value to decimal if Apache ZooKeeper parses `key` with `Integer.decode`.
 pub(super) fn decoded(key: &str, value: &str) -> Option<String> {
-    if !DECODED.contains(&key) {
-        return None;
-    }
-    let unsigned = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let hexadecimal = ["0x", "0X", "#"]
-        .iter()
-        .find_map(|prefix| unsigned.strip_prefix(prefix));
-    let (digits, radix) = match hexadecimal {
-        Some(digits) => (digits, 16),
-        None => (unsigned.strip_prefix('0')?, 8),
-    };
-    // `from_str_radix` would accept a second sign.
-    let is_number = digits.chars().all(|digit| digit.is_digit(radix));
-    let number = i64::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| is_number)?;
-    let sign = if value.starts_with('-') { "-" } else { "" };
-    Some(format!("{sign}{number}"))
+    to_decimal(value).filter(|_| DECODED.contains(&key))
 }
 
 /// Parses and formats the values of one kind of setting.

@@ -116,3 +116,16 @@ fn export_inside_a_recursive_delete_names_the_zxid_before_it() {
     said.ends_with(0).has("exported 3 znodes");
     assert!(!said.err.contains("warning"), "{said:?}");
 }
+
+#[test]
+fn export_writes_through_a_symbolic_link() {
+    let site = Site::running();
+    std::os::unix::fs::symlink("target", site.path("link")).unwrap();
+    // The first export creates the target, and the second replaces it.
+    for path in ["/first", "/second"] {
+        assert_eq!(site.connect().create(path, b"", 0), ErrorCode::OK);
+        site.run(&format!("export {path} link")).ends_with(0);
+        assert!(site.read("target").contains(path));
+    }
+    assert!(site.path("link").is_symlink());
+}

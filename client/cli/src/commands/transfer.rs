@@ -1,7 +1,8 @@
 //! The commands `export`, `import` and `copy`.
 
 use std::fs::{self, File};
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
 
 use quorate_client::{CreateMode, Error, Session};
 use serde_json::{Value, json};
@@ -108,11 +109,11 @@ async fn write_file(
     first: Option<Znode>,
     subtree: &mut Subtree,
 ) -> Result<u64, Failure> {
-    if fs::metadata(file).is_ok_and(|found| !found.is_file()) {
-        // For example, a pipe.
-        return write(File::create(file)?, root, first, subtree).await;
-    }
-    let part = format!("{file}.part");
+    let Some(file) = replaceable(Path::new(file))? else {
+        let out = File::options().append(true).open(file)?;
+        return write(out, root, first, subtree).await;
+    };
+    let part = file.with_added_extension("part");
     // A leftover would keep its mode, or be a link. If it cannot be removed, creating fails.
     let _ = fs::remove_file(&part);
     let out = platform::create_private(&part)?;
@@ -124,8 +125,28 @@ async fn write_file(
     Ok(znodes)
 }
 
+/// Follows symbolic links, and returns the file that an export replaces or creates. Returns `None`
+/// for a pipe, a device or an open descriptor such as `/dev/stdout`, which must be written in place.
+fn replaceable(file: &Path) -> io::Result<Option<PathBuf>> {
+    match fs::metadata(file) {
+        Ok(found) if !found.is_file() => return Ok(None),
+        // This rejects a loop, and a link that the system does not let this user follow.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = file.to_owned();
+    while let Ok(target) = fs::read_link(&file) {
+        if file.starts_with("/proc") || file.starts_with("/dev/fd") {
+            return Ok(None);
+        }
+        file.pop();
+        file.push(target);
+    }
+    Ok(Some(file))
+}
+
 /// The temporary file of an export, which is removed on drop unless it was renamed.
-struct PartFile(String);
+struct PartFile(PathBuf);
 
 impl Drop for PartFile {
     fn drop(&mut self) {
@@ -168,7 +189,8 @@ fn unread(subtree: Subtree) -> Vec<Failure> {
 async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let existing = existing(args)?;
     let name = args.word(0);
-    let open = || ExportFile::open(name).map_err(Failure::Refused);
+    let max_frame = shell.settings.max_frame;
+    let open = || ExportFile::open(name, max_frame).map_err(Failure::Refused);
     let mut file = open()?;
     if file.is_repeatable {
         // Validate the whole file first, so that a corrupt export changes nothing.
@@ -176,8 +198,10 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         file = open()?;
     }
     let from = file.root.clone();
+    let client = shell.client().await?;
     let target = Target {
-        client: shell.client().await?.retrying(),
+        client: client.retrying(),
+        plain_client: client,
         to: args.words.get(1).unwrap_or(&from).clone(),
         from,
         existing,
@@ -221,6 +245,7 @@ async fn copy(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> 
     let mut subtree = Subtree::new(&source.at_root(), source.chroot(), false);
     let target = Target {
         client: target.at_root().retrying(),
+        plain_client: target.at_root(),
         from: source.chroot().to_owned(),
         to: target.chroot().to_owned(),
         existing,

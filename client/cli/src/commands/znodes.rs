@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::command::Command;
 use super::subtree;
 use crate::output::format;
-use crate::output::result::{CommandOutput, Failure};
+use crate::output::result::{CommandOutput, Failure, RAISE_MAX_FRAME};
 use crate::shell::Shell;
 use crate::syntax::args::{Args, ArgsError, Flag, option, switch};
 use crate::transfer::target::make_parents;
@@ -139,8 +139,9 @@ fn data_and_rest<'a>(
     shell: &Shell,
     args: &'a Args,
 ) -> Result<(Option<Vec<u8>>, Option<&'a String>), Failure> {
-    /// Above the size of any request, even in base64.
-    const LIMIT: u64 = 2 << 20;
+    let max_frame = shell.settings.max_frame;
+    // This is above the size of any request, even in base64.
+    let limit = 2 * (max_frame as u64 + 1);
     let second = args.words.get(1);
     let third = args.words.get(2);
     let Some(file) = args.value(FILE.name) else {
@@ -152,12 +153,15 @@ fn data_and_rest<'a>(
     let mut data = Vec::new();
     let read = match file {
         "-" if shell.reads_commands => Err(io::Error::other("standard input has the commands")),
-        "-" => io::stdin().take(LIMIT).read_to_end(&mut data),
-        _ => File::open(file).and_then(|file| file.take(LIMIT).read_to_end(&mut data)),
+        "-" => io::stdin().take(limit).read_to_end(&mut data),
+        _ => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut data)),
     };
     let reason = match read {
-        Ok(length) if (length as u64) < LIMIT => return Ok((Some(data), second)),
-        Ok(_) => "a znode holds at most 1 MiB".to_owned(),
+        Ok(length) if (length as u64) < limit => return Ok((Some(data), second)),
+        Ok(_) => format!(
+            "it exceeds the limit of {max_frame} bytes, and by default a znode holds at most 1 MiB; \
+             {RAISE_MAX_FRAME}"
+        ),
         Err(error) => error.to_string(),
     };
     Err(Failure::Refused(format!(

@@ -7,6 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_client::TlsOptions;
+use quorate_proto::frame::DEFAULT_MAX_FRAME;
+use quorate_proto::java::numbers;
 use quorate_proto::java::options::{self, AFTER_COMMAND_LINE, BEFORE_COMMAND_LINE};
 use quorate_proto::java::properties::{self, Property};
 use quorate_proto::java::tls::{self, SECURITY_FILE};
@@ -65,6 +67,16 @@ impl JavaSettings {
     /// Returns the variable or file that sets a property.
     pub(super) fn origin(&self, name: &str) -> &str {
         self.0.get(name).map_or("", |(_, origin)| origin)
+    }
+
+    /// Returns `jute.maxbuffer` if it raises the limit of a request. Other values are ignored,
+    /// because the same options may be meant for a server, or for another program.
+    pub(super) fn raised_max_frame(&self) -> Option<usize> {
+        let text = self.get("jute.maxbuffer")?.trim();
+        let decimal = numbers::to_decimal(text);
+        let bytes: i32 = numbers::integer(decimal.as_deref().unwrap_or(text)).ok()?;
+        let bytes = usize::try_from(bytes).ok()?;
+        (bytes > DEFAULT_MAX_FRAME).then_some(bytes)
     }
 
     /// Returns the TLS settings, or `None` if TLS is not enabled.

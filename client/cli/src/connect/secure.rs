@@ -1,4 +1,4 @@
-//! Options for TLS and SASL.
+//! Options for TLS and SASL, and the other settings that come from those of `zkCli.sh`.
 
 use std::env;
 use std::io::{self, IsTerminal};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{ClientBuilder, KerberosOptions, TlsOptions};
+use quorate_proto::frame::DEFAULT_MAX_FRAME;
 
 use crate::connect::jaas::JaasLogin;
 use crate::connect::java_settings::JavaSettings;
@@ -68,6 +69,8 @@ pub(crate) struct SecureArgs {
     jaas: Option<JaasLogin>,
     #[arg(skip)]
     java_tls: Option<TlsOptions>,
+    #[arg(skip)]
+    raised_max_frame: Option<usize>,
 }
 
 impl SecureArgs {
@@ -104,7 +107,13 @@ impl SecureArgs {
         if self.tls_ca.is_empty() {
             self.java_tls = java.tls()?;
         }
+        self.raised_max_frame = java.raised_max_frame();
         Ok(())
+    }
+
+    /// Returns the maximum size of a request.
+    pub(crate) fn max_frame(&self) -> usize {
+        self.raised_max_frame.unwrap_or(DEFAULT_MAX_FRAME)
     }
 
     /// Drops the login from a JAAS file, with a warning, if it has no credential.

@@ -259,6 +259,8 @@ pub(crate) struct Settings {
     pub(crate) connects_first: bool,
     /// A likely cause if the login fails.
     pub(crate) login_hint: Option<String>,
+    /// The maximum size of a request.
+    pub(crate) max_frame: usize,
     /// The client's other settings.
     pub(crate) client: ClientBuilder,
 }

@@ -138,6 +138,10 @@ pub(crate) enum Failure {
     Client(#[from] Error),
 }
 
+/// The remedy for data that exceeds the shell's limit.
+pub(crate) const RAISE_MAX_FRAME: &str = "if the servers have a higher jute.maxbuffer, give it to \
+    the shell too, with CLIENT_JVMFLAGS=-Djute.maxbuffer=BYTES";
+
 /// The exit codes for scripts: success, failure, unknown command.
 pub(crate) const SUCCESS: u8 = 0;
 const FAILURE: u8 = 1;
@@ -229,6 +233,9 @@ fn explain(command: &str, error: &Error) -> String {
              credential, which `addauth` adds; `digest` needs user:hash; `x509` needs servers with \
              client TLS)"
         ),
+        Error::TooLarge { path, size, max } => format!(
+            "{path:?}: a request of {size} bytes exceeds the limit of {max}; {RAISE_MAX_FRAME}"
+        ),
         Error::InvalidPath(PathError::Relative { path }) => {
             format!("{error}: did you mean /{path}?")
         }
@@ -258,8 +265,13 @@ fn advice(command: &str, code: ErrorCode) -> Option<&'static str> {
         }
         ("reconfig", ErrorCode::RECONFIG_DISABLED) => "set reconfigEnabled=true on the servers",
         ("reconfig", ErrorCode::BAD_ARGUMENTS) => {
-            "a joining server needs unique addresses and a client port, as in \
-             server.4=h4:2888:3888;2181; at least two voters must remain"
+            "every server needs unique addresses, and two voters must remain unless \
+             standaloneEnabled=false; -add also needs a client port, so if the current lines have \
+             none, give all lines to -file or -members instead"
+        }
+        ("reconfig", ErrorCode::NEW_CONFIG_NO_QUORUM) => {
+            "start the stopped members, or remove a failed one in the same change; with quorum TLS, \
+             a new server does not count, because it cannot connect until it is a member"
         }
         (_, ErrorCode::SESSION_CLOSED_REQUIRE_SASL_AUTH) => {
             "the servers require authentication: start the shell with --kerberos, --sasl-user or \

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Pid;
@@ -27,7 +28,7 @@ pub(crate) fn check_available(_command: &str) -> io::Result<()> {
 }
 
 /// Creates a new file that only its owner can read.
-pub(crate) fn create_private(path: &str) -> io::Result<File> {
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.write(true).create_new(true).mode(0o600).open(path)
 }

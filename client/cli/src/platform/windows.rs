@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::windows::io::AsHandle;
+use std::path::Path;
 use std::time::Duration;
 
 use crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
@@ -28,7 +29,7 @@ fn unavailable(command: &str) -> io::Error {
 }
 
 /// Creates a new file. It inherits the ACL of its directory, as documented for `CreateFileW`.
-pub(crate) fn create_private(path: &str) -> io::Result<File> {
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::create_new(path)
 }
 

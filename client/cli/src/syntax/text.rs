@@ -4,8 +4,11 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
-/// The longest line accepted; a znode usually has at most 1 MiB.
-const MAX_LINE: u64 = 1 << 28;
+use quorate_proto::frame::DEFAULT_MAX_FRAME;
+
+/// The longest line, as a multiple of the largest request. JSON needs up to six characters for a
+/// byte, and UTF-16 two bytes for a character. The data and the ACL can each fill a request.
+const LINE_BYTES_PER_FRAME_BYTE: u64 = 32;
 
 #[derive(Debug, Clone, Copy)]
 enum Encoding {
@@ -21,14 +24,18 @@ pub(crate) struct Lines<R> {
     /// Unknown until the first line is read.
     encoding: Option<Encoding>,
     number: u64,
+    /// The length of the longest line, in bytes.
+    limit: u64,
 }
 
 impl<R: BufRead> Lines<R> {
-    pub(crate) fn new(input: R) -> Self {
+    /// Accepts every line that can describe requests of `max_frame` bytes.
+    pub(crate) fn new(input: R, max_frame: usize) -> Self {
         Lines {
             input,
             encoding: None,
             number: 0,
+            limit: LINE_BYTES_PER_FRAME_BYTE * (max_frame as u64 + 1),
         }
     }
 
@@ -37,7 +44,8 @@ impl<R: BufRead> Lines<R> {
         self.number
     }
 
-    /// Reads a line; `None` at the end. Only a comment may be in another encoding.
+    /// Reads a line; `None` at the end. Only a comment may be in another encoding. The error for a
+    /// line above the limit has the kind [`io::ErrorKind::FileTooLarge`].
     pub(crate) fn read(&mut self) -> io::Result<Option<String>> {
         self.number += 1;
         let encoding = match self.encoding {
@@ -45,14 +53,17 @@ impl<R: BufRead> Lines<R> {
             None => detect(&mut self.input)?,
         };
         self.encoding = Some(encoding);
-        let mut input = (&mut self.input).take(MAX_LINE);
+        let mut input = (&mut self.input).take(self.limit);
         let line = match encoding {
-            Encoding::Utf8 => utf8_line(&mut input)?,
-            Encoding::Utf16(unit) => utf16_line(&mut input, unit)?,
+            Encoding::Utf8 => utf8_line(&mut input),
+            Encoding::Utf16(unit) => utf16_line(&mut input, unit),
         };
+        // This comes first, because the limit may have cut a character in two.
         if input.limit() == 0 {
-            return Err(io::Error::other("the line is too long"));
+            let what = format!("the line exceeds the limit of {} MiB", self.limit >> 20);
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
         }
+        let line = line?;
         let text = line.strip_suffix('\n').unwrap_or(&line);
         let text = text.strip_suffix('\r').unwrap_or(text);
         // Concatenated files have marks on later lines too.
@@ -63,7 +74,7 @@ impl<R: BufRead> Lines<R> {
 
 /// Reads a text file. An error in its content names the line.
 pub(crate) fn read_file(path: impl AsRef<Path>) -> io::Result<String> {
-    let mut lines = Lines::new(BufReader::new(File::open(path)?));
+    let mut lines = Lines::new(BufReader::new(File::open(path)?), DEFAULT_MAX_FRAME);
     let mut text = String::new();
     loop {
         match lines.read() {

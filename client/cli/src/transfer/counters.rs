@@ -128,6 +128,8 @@ async fn advance_one(client: &Client, path: &str, next: u32, left: &mut u32) -> 
             // After a lost reply, only the counter shows whether the batch was applied.
             Err(error) if error.is_transient() => {
                 *left -= batch;
+                // The servers also close the connection if their limit is lower than the shell's.
+                batch = batch.div_ceil(2);
                 let stat = client.linearizable().exists(path).await?;
                 missing = stat.map_or(0, |stat| next.saturating_sub(next_number(&stat)));
             }

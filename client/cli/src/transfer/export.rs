@@ -12,6 +12,7 @@ use quorate_proto::Acl;
 use serde::{Deserialize, Serialize};
 
 use crate::output::format;
+use crate::output::result::RAISE_MAX_FRAME;
 use crate::platform;
 use crate::syntax::text::Lines;
 
@@ -161,8 +162,9 @@ pub(crate) struct ExportFile {
 }
 
 impl ExportFile {
-    /// Opens a file, or standard input for `-`, and reads the first line.
-    pub(crate) fn open(name: &str) -> Result<Self, String> {
+    /// Opens a file, or standard input for `-`, and reads the first line. `max_frame` is the size of
+    /// the largest request, which limits the length of a line.
+    pub(crate) fn open(name: &str, max_frame: usize) -> Result<Self, String> {
         // Not through `io::stdin`, which is locked while it is read for commands.
         let input = match name {
             "-" => platform::clone_stdin(),
@@ -172,7 +174,7 @@ impl ExportFile {
         let mut file = ExportFile {
             name: name.to_owned(),
             is_repeatable: name != "-" && input.metadata().is_ok_and(|found| found.is_file()),
-            lines: Lines::new(BufReader::new(input)),
+            lines: Lines::new(BufReader::new(input), max_frame),
             root: String::new(),
             zxid: None,
             unread: 0,
@@ -223,6 +225,10 @@ impl ExportFile {
         loop {
             match self.lines.read() {
                 Ok(Some(line)) if line.trim().is_empty() => {}
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                    let reason = format!("{error}, so no request could hold it; {RAISE_MAX_FRAME}");
+                    return Err(self.wrong(&reason));
+                }
                 line => return line.map_err(|error| self.wrong(&error.to_string())),
             }
         }
@@ -288,6 +294,7 @@ pub(crate) fn moved(path: &str, from: &str, to: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use quorate_proto::Perms;
+    use quorate_proto::frame::DEFAULT_MAX_FRAME;
     use quorate_testkit::damage::damaged;
 
     use super::*;
@@ -296,7 +303,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let name = directory.path().join("export");
         std::fs::write(&name, lines).unwrap();
-        ExportFile::open(name.to_str().unwrap())
+        ExportFile::open(name.to_str().unwrap(), DEFAULT_MAX_FRAME)
     }
 
     #[test]
@@ -346,7 +353,7 @@ mod tests {
         let name = directory.path().join("export");
         damaged(&[export.into()], |_, export| {
             std::fs::write(&name, export).unwrap();
-            let Ok(mut file) = ExportFile::open(name.to_str().unwrap()) else {
+            let Ok(mut file) = ExportFile::open(name.to_str().unwrap(), DEFAULT_MAX_FRAME) else {
                 return;
             };
             while let Ok(Some(znode)) = file.next() {

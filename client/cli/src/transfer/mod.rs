@@ -3,6 +3,7 @@
 
 mod counters;
 pub(crate) mod export;
+mod large;
 pub(crate) mod replace;
 pub(crate) mod source;
 mod survey;

@@ -3,15 +3,16 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::{LocalBoxFuture, join_all, try_join};
+use futures::future::{LocalBoxFuture, join_all, ok, try_join};
 use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use quorate_client::__private::ensure_path;
 use quorate_client::{
     Client, CreateMode, CreateOptions, Created, Data, Error, OPEN_ACL, Outcome, Reply, Stat, path,
 };
 
 use super::counters::{self, Counters};
+use super::large::{self, is_large, may_exceed_limit};
 use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
 use crate::output::result::Failure;
 use crate::transfer::export::{Kind, Znode, moved};
@@ -27,7 +28,10 @@ pub(crate) enum Existing {
 /// The destination of a transfer.
 #[derive(Clone)]
 pub(crate) struct Target {
+    /// A handle that retries its requests.
     pub(crate) client: Client,
+    /// A handle to the same session that does not, for [`large`] znodes.
+    pub(crate) plain_client: Client,
     /// The root path of the source subtree.
     pub(crate) from: String,
     /// The destination path of that root.
@@ -114,9 +118,12 @@ impl Target {
         let mut writing = FuturesOrdered::new();
         let mut end = Ok(());
         let mut has_more = true;
+        // A large znode is written alone, because it may end the connection for all others.
+        let mut held_back = None;
         loop {
-            while has_more && writing.len() < IN_FLIGHT {
+            while has_more && held_back.is_none() && writing.len() < IN_FLIGHT {
                 match self.next(source, done).await {
+                    Ok(Some(znode)) if is_large(&znode) => held_back = Some(znode),
                     Ok(Some(znode)) => writing.push_back(self.write(znode)),
                     Ok(None) => has_more = false,
                     Err(failure) => {
@@ -125,7 +132,11 @@ impl Target {
                     }
                 }
             }
-            let Some((znode, written)) = writing.next().await else {
+            let (znode, written) = if let Some(outcome) = writing.next().await {
+                outcome
+            } else if let Some(znode) = held_back.take().filter(|_| end.is_ok()) {
+                self.write(znode).await
+            } else {
                 return end;
             };
             if let Err(failure) = self.settle(znode, written, done).await {
@@ -180,6 +191,20 @@ impl Target {
         })
     }
 
+    fn client_for(&self, znode: &Znode, data: Option<&[u8]>) -> &Client {
+        if data.is_some() && is_large(znode) {
+            &self.plain_client
+        } else {
+            &self.client
+        }
+    }
+
+    fn set_data(&self, znode: &Znode) -> Reply<Stat> {
+        let data = znode.data.as_deref();
+        self.client_for(znode, data)
+            .set_data(&znode.path, data, None)
+    }
+
     fn create(&self, znode: &Znode, data: Option<&[u8]>) -> Reply<Created> {
         let options = match znode.kind {
             Kind::Container => CreateOptions::new(CreateMode::Container),
@@ -188,22 +213,25 @@ impl Target {
             }
             Kind::Persistent | Kind::Ephemeral => CreateOptions::new(CreateMode::Persistent),
         };
-        self.client
+        self.client_for(znode, data)
             .create(&znode.path, data, options.acl(&znode.acl))
     }
 
     async fn finish(&self, created: Reply<Created>, znode: &Znode) -> Result<Written, Error> {
         let mut created = created.await;
-        if let Err(Error::TooLarge { .. }) = created {
-            created = self.create_then_set(znode).await;
-        }
-        let is_lost = |error: &Error| error.is_transient() && error.outcome() == Outcome::Unknown;
+        let is_lost = |error: &Error| {
+            error.is_transient() && (error.outcome() == Outcome::Unknown || is_large(znode))
+        };
         let was_lost = created.as_ref().is_err_and(is_lost);
         if was_lost {
-            created = self
-                .client
-                .retry_idempotent(|| self.create(znode, znode.data.as_deref()))
-                .await;
+            let create = || self.create(znode, znode.data.as_deref());
+            created = self.retry(znode, create).await;
+        }
+        if created
+            .as_ref()
+            .is_err_and(|error| may_exceed_limit(znode, error))
+        {
+            created = self.create_then_set(znode).await;
         }
         match created {
             Ok(_) => Ok(Written::Created),
@@ -216,14 +244,23 @@ impl Target {
         }
     }
 
+    /// Runs a write of `znode`, and retries it after transient errors.
+    async fn retry<T: 'static>(
+        &self,
+        znode: &Znode,
+        write: impl Fn() -> Reply<T>,
+    ) -> Result<T, Error> {
+        if is_large(znode) {
+            large::try_twice(&self.client, write).await
+        } else {
+            self.client.retry_idempotent(write).await
+        }
+    }
+
     /// Creates a znode whose data fits into a request only without the ACL.
     async fn create_then_set(&self, znode: &Znode) -> Result<Created, Error> {
         let created = self.create(znode, None).await?;
-        let set = || {
-            self.client
-                .set_data(&znode.path, znode.data.as_deref(), None)
-        };
-        if let Err(error) = self.client.retry_idempotent(set).await {
+        if let Err(error) = self.retry(znode, || self.set_data(znode)).await {
             // The caller reports the znode as failed, even if the empty one remains.
             let _ = self.client.delete(&znode.path, 0).await;
             return Err(error);
@@ -247,14 +284,18 @@ impl Target {
     }
 
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
-        let client = &self.client;
-        let path = &znode.path;
-        let data = client.set_data(path, znode.data.as_deref(), None);
+        let data = if is_large(znode) {
+            // The new ACL could forbid a retry, so the data must be complete first.
+            let stat = self.retry(znode, || self.set_data(znode)).await?;
+            ok(stat).left_future()
+        } else {
+            self.set_data(znode).right_future()
+        };
         if has_masked_digest(znode) {
             // Keep the existing ACL: no password matches the masked hash `x`.
             return data.await.map(drop);
         }
-        let acl = client.set_acl(path, &znode.acl, None);
+        let acl = self.client.set_acl(&znode.path, &znode.acl, None);
         try_join(data, acl).await.map(drop)
     }
 
@@ -363,6 +404,11 @@ impl Done {
                 match (&mut self.postponed, error) {
                     (Some(postponed), Error::QuotaExceeded { .. }) => {
                         postponed.insert(znode.path.clone());
+                    }
+                    (_, error) if is_large(&znode) && error.is_transient() => {
+                        let what =
+                            format!("{error}; the znode may exceed the servers' jute.maxbuffer");
+                        self.failures.add(Failure::Refused(what))?;
                     }
                     (_, error) => self.failures.add(uncreated(error))?,
                 }

@@ -9,6 +9,7 @@ mod connecting;
 mod directories;
 mod ensemble;
 mod input;
+mod large;
 mod lock;
 mod recipes;
 mod terminal;
@@ -109,8 +110,13 @@ impl Cli {
 }
 
 async fn run(args: &[&str], input: &str) -> Ran {
+    run_with_variables(args, input, &[]).await
+}
+
+async fn run_with_variables(args: &[&str], input: &str, variables: &[(&str, &str)]) -> Ran {
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorate-cli"))
         .args(args)
+        .envs(variables.iter().copied())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

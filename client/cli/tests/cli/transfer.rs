@@ -1,6 +1,7 @@
 //! Exports, imports and copies.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use quorate_client::{Acl, CreateMode, CreateOptions, Perms};
 use tempfile::TempDir;
@@ -369,5 +370,51 @@ async fn import_requires_an_unused_counter_only_in_an_undo() {
         assert_eq!(ran.code, Some(code), "{ran:?}");
         assert!(ran.err.contains("sequence counter of /a"), "{ran:?}");
     }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_writes_through_symbolic_links() {
+    let (cli, files) = (Cli::start().await, Files::new());
+    let link = files.path("link");
+    symlink("latest", &link).unwrap();
+    symlink("target", files.path("latest")).unwrap();
+    // The first export creates the target, and the second replaces it.
+    for path in ["/first", "/second"] {
+        cli.ok(&["create", path]).await;
+        cli.ok(&["export", path, &link]).await;
+        let exported = fs::read_to_string(files.path("target")).unwrap();
+        assert_eq!(exported, cli.ok(&["export", path]).await);
+    }
+    assert!(Path::new(&link).is_symlink());
+
+    let circle = files.path("circle");
+    symlink("circle", &circle).unwrap();
+    cli.fails(1, &["export", "/first", &circle]).await;
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_to_a_link_to_standard_output_keeps_the_earlier_output() {
+    let (cli, files) = (Cli::start().await, Files::new());
+    cli.ok(&["create", "/app"]).await;
+    let [link, log] = ["stdout", "log"].map(|name| files.path(name));
+    symlink("/proc/self/fd/1", &link).unwrap();
+    fs::write(&log, "earlier\n").unwrap();
+    let address = cli.server.client_addr().unwrap().to_string();
+    let mut export = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
+    export.args(["-server", &address, "export", "/app", &link]);
+    export.stdout(fs::File::options().append(true).open(&log).unwrap());
+    assert!(
+        export
+            .stderr(Stdio::null())
+            .status()
+            .await
+            .unwrap()
+            .success()
+    );
+    let expected = format!("earlier\n{}", cli.ok(&["export", "/app"]).await);
+    assert_eq!(fs::read_to_string(&log).unwrap(), expected);
+    assert!(Path::new(&link).is_symlink());
     cli.stop().await;
 }

@@ -1,0 +1,154 @@
+//! Znodes and lines above the default limit of a request.
+
+use std::fs;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::*;
+
+const LARGE: usize = 2_500_000;
+const RAISED: &str = "4194304";
+
+impl Cli {
+    async fn run_with_limit(&self, limit: &str, args: &[&str]) -> Ran {
+        let address = self.server.client_addr().unwrap().to_string();
+        let option = format!("-Djute.maxbuffer={limit}");
+        let args = [&["-server", &address], args].concat();
+        run_with_variables(&args, "", &[("JVMFLAGS", &option)]).await
+    }
+
+    async fn length_of(&self, path: &str) -> usize {
+        self.client().await.get_data(path).await.unwrap().0.len()
+    }
+}
+
+fn file_with(content: impl AsRef<[u8]>) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, content).unwrap();
+    file
+}
+
+fn name(file: &NamedTempFile) -> &str {
+    file.path().to_str().unwrap()
+}
+
+/// Returns an export of `/app` with these descendants and their data.
+fn export_of(znodes: &[(&str, &str)]) -> String {
+    let head = [
+        json!({"quorate_export": 1, "path": "/app"}),
+        json!({"path": "/app"}),
+    ];
+    let records = znodes
+        .iter()
+        .map(|(path, data)| json!({"path": path, "data": data}));
+    let lines = head
+        .into_iter()
+        .chain(records)
+        .chain([json!({"complete": true})]);
+    lines.map(|line| format!("{line}\n")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raised_limit_applies_to_every_write() {
+    let cli = Cli::start_with(|config| config.jute_max_buffer = RAISED.parse().unwrap()).await;
+    let data = "x".repeat(LARGE);
+    let value = file_with(&data);
+    let export = file_with(export_of(&[
+        ("/app/large", &data),
+        ("/app/large/child", "7"),
+    ]));
+    let address = cli.server.client_addr().unwrap();
+    let [from, to] = ["app", "copy"].map(|path| format!("{address}/{path}"));
+    cli.ok(&["create", "/set"]).await;
+    for (limit, args, written) in [
+        (RAISED, &["create", "-f", name(&value), "/new"][..], "/new"),
+        ("0x400000", &["set", "-f", name(&value), "/set"], "/set"),
+        (RAISED, &["import", "-replace", name(&export)], "/app/large"),
+        (RAISED, &["copy", &from, &to], "/copy/large"),
+    ] {
+        let refused = cli.run(args).await;
+        assert_eq!(refused.code, Some(1), "{args:?}");
+        assert!(refused.err.contains("-Djute.maxbuffer"), "{refused:?}");
+        cli.run(&["deleteall", "/copy"]).await;
+        let ran = cli.run_with_limit(limit, args).await;
+        assert_eq!(ran.code, Some(0), "{args:?}: {ran:?}");
+        assert_eq!(cli.length_of(written).await, LARGE);
+    }
+    assert_eq!(cli.ok(&["get", "/copy/large/child"]).await, "7\n");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_or_malformed_limit_is_ignored() {
+    let cli = Cli::start().await;
+    let value = file_with([b'x'; 500_000]);
+    cli.ok(&["create", "/a"]).await;
+    for limit in ["4096", "4M", "-1", "", "99999999999999999999"] {
+        let ran = cli
+            .run_with_limit(limit, &["set", "-f", name(&value), "/a"])
+            .await;
+        assert_eq!(ran.code, Some(0), "{limit}: {ran:?}");
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_above_the_limit_of_the_servers_fails_only_that_znode() {
+    let cli = Cli::start_with(|config| config.jute_max_buffer = 2 << 20).await;
+    let [oversized, fitting] = [LARGE, 1_500_000].map(|length| "x".repeat(length));
+    let export = file_with(export_of(&[
+        ("/app/before", ""),
+        ("/app/oversized", &oversized),
+        ("/app/oversized/child", ""),
+        ("/app/fitting", &fitting),
+        ("/app/small", ""),
+    ]));
+    let import = async |mode| {
+        let ran = cli
+            .run_with_limit(RAISED, &["import", mode, name(&export)])
+            .await;
+        assert_eq!(ran.code, Some(1), "{ran:?}");
+        assert!(ran.err.contains("the servers' jute.maxbuffer"), "{ran:?}");
+    };
+    import("-skip").await;
+    assert_eq!(cli.ok(&["ls", "/app"]).await, "[before, fitting, small]\n");
+    cli.ok(&["create", "/app/oversized", "kept"]).await;
+    import("-overwrite").await;
+    assert_eq!(cli.ok(&["get", "/app/oversized"]).await, "kept\n");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn line_that_no_request_could_hold_is_rejected() {
+    let cli = Cli::start().await;
+    // The limit cuts one of these characters in two.
+    for start in ["", "x"] {
+        let data = format!("{start}{}", "\u{e9}".repeat(1 << 10));
+        let export = export_of(&[("/app/huge", &data)]);
+        let file = file_with(export.replace('\u{e9}', &"\u{e9}".repeat(17 << 10)));
+        let error = cli.fails(1, &["import", name(&file)]).await;
+        assert!(
+            error.contains("line 3: the line exceeds the limit of 32 MiB"),
+            "{error}"
+        );
+        assert!(error.contains("jute.maxbuffer"), "{error}");
+    }
+    assert_eq!(cli.ok(&["ls", "/"]).await, "[zookeeper]\n");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn longest_spelling_of_a_znode_is_imported() {
+    let cli = Cli::start().await;
+    let export = format!(
+        "\u{feff}{}",
+        export_of(&[("/app/a", &"\0".repeat(1_048_000))])
+    );
+    let file = file_with(Vec::from_iter(
+        export.encode_utf16().flat_map(u16::to_le_bytes),
+    ));
+    cli.ok(&["import", name(&file)]).await;
+    assert_eq!(cli.length_of("/app/a").await, 1_048_000);
+    cli.stop().await;
+}
