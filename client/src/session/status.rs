@@ -145,6 +145,8 @@ pub(crate) struct Status {
     has_ephemerals: AtomicBool,
     /// Whether the warning about a short session timeout has been logged.
     pub(crate) has_warned: AtomicBool,
+    /// Whether a close or a detach has ended the session. The runtime's shutdown does not set this.
+    pub(crate) has_left: AtomicBool,
     pub(crate) metrics: Metrics,
     /// Notified when every server has failed permanently.
     pub(crate) permanent_failure: Notify,
@@ -227,6 +229,7 @@ impl Status {
             implicit_hold: Mutex::new(None),
             has_ephemerals: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
             metrics: Metrics::default(),
             permanent_failure: Notify::new(),
             live: Mutex::new(Live {

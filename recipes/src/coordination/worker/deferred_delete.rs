@@ -14,7 +14,7 @@
 //! | Finished | `None` | true | | |
 //!
 //! The step to Finished deletes the znode. If the worker has lost its znode before it departs, `kept`
-//! stays `None`, and only the exit waits for the users.
+//! stays `None`, and only the exit waits for the users. It does not wait once the client is closed.
 
 use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;
@@ -23,6 +23,7 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_client::__private::has_left;
 use quorate_client::SessionHold;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -195,6 +196,10 @@ impl Drop for Limit {
         let delay = self.end.saturating_duration_since(Instant::now());
         let delete = Weak::clone(&self.delete);
         call_without_runtime(delay, move || give_up(&delete));
+        // A close has already let the tasks move, so a thread would only work beside its successor.
+        if has_left(&waiting.hold.client) {
+            return;
+        }
         if let Some(released) = self.released.get_mut().take() {
             delay_thread_exit(released, EXIT_DELAY);
         }

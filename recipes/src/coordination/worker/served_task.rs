@@ -33,10 +33,12 @@ pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
 /// their clones. If one remains, as in a `static`, the process exits after that second, and the tasks
 /// move when its session expires, as after a crash. `process::exit` and `shutdown_background` do not
 /// wait, so call [`Worker::shutdown`](super::Worker::shutdown) before them. Call it also if your
-/// threads use the runtime: it has shut down before that second begins, so its timers panic.
+/// threads use the runtime: it has shut down before that second begins, so its timers panic. The
+/// second also applies after the session has expired, and to the runtime's `shutdown_timeout`.
 ///
 /// [`Worker::leave`](super::Worker::leave) and [`Client::close`](crate::Client::close) do not wait
-/// for clones, and [`Worker::shutdown`](super::Worker::shutdown) waits until the worker's deadline.
+/// for clones, nor does the exit after them. [`Worker::shutdown`](super::Worker::shutdown) waits
+/// until the worker's deadline.
 ///
 /// # Examples
 ///

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use quorate_recipes::Client;
@@ -167,6 +167,35 @@ async fn exit_waits_for_a_thread_to_drop_its_clone() {
             assert!(has_waited, "spawned: {is_spawned}");
             departure(&client).await;
         }
+    }
+}
+
+/// Closes a worker's client while a clone of its task remains. Returns how long the end of `main`
+/// then takes.
+fn exit_time_after_a_close(address: &str, mut runtime: Builder) -> Duration {
+    let main = async || {
+        let client = connect(address, LONG).await;
+        let (_worker, clone) = serving(&client).await;
+        client.close().await.unwrap();
+        (clone, Instant::now())
+    };
+    let process = move || runtime.enable_all().build().unwrap().block_on(main());
+    let (_clone, closed) = thread::scope(|scope| scope.spawn(process).join().unwrap());
+    closed.elapsed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exit_does_not_wait_for_a_clone_after_a_close() {
+    for runtime in [Builder::new_multi_thread, Builder::new_current_thread] {
+        // The wait would take a second every time, whereas a busy machine delays only some exits.
+        until("an exit without the wait", async || {
+            let (server, client) = one_client().await;
+            let _master = leading(cluster(&client).master("m")).await;
+            let address = server.address().to_string();
+            let exit = spawn_blocking(move || exit_time_after_a_close(&address, runtime()));
+            exit.await.unwrap() < Duration::from_millis(900)
+        })
+        .await;
     }
 }
 
