@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::error::Error;
+use crate::error::{Error, KEEPER};
 use crate::exactly_once::ExactlyOnce;
 use crate::followed::Followed;
 use crate::guard::Guard;
@@ -25,7 +25,7 @@ use crate::internal::session::require_writable;
 use crate::internal::settings::{Settings, setters};
 use crate::internal::writes::if_version::IfVersion;
 use crate::internal::writes::pending_update::PendingUpdate;
-use crate::internal::writes::stored::{self, KEEPER, is_empty_parent};
+use crate::internal::writes::stored::{self, is_empty_parent};
 use crate::payload::{Payload, decode, encode};
 
 /// Backoff bounds for conflicting concurrent updates.

@@ -10,9 +10,8 @@ use quorate_client::{Client, path};
 use tracing::warn;
 
 use crate::cache::{Cache, CacheEvent};
-use crate::error::Error;
+use crate::error::{Error, KEEPER};
 use crate::internal::paths::join;
-use crate::internal::writes::stored;
 use crate::payload::{Payload, decode};
 
 /// A locally cached tree of configuration values, one per znode.
@@ -157,5 +156,5 @@ impl<T> Clone for ConfigTree<T> {
 fn key(cache: &Cache, path: &str) -> Option<String> {
     let key = path.strip_prefix(cache.path().trim_end_matches('/'))?;
     let key = key.strip_prefix('/')?;
-    (path::name(path) != stored::KEEPER).then(|| key.to_owned())
+    (path::name(path) != KEEPER).then(|| key.to_owned())
 }

@@ -8,6 +8,9 @@ use quorate_client as client;
 use quorate_client::{Client, Error as ClientError, Outcome, SessionId, State};
 use thiserror::Error;
 
+/// The name of the child that keeps a container alive, because the container holds a value.
+pub(crate) const KEEPER: &str = ".keep";
+
 /// The result of a recipe's method.
 // With a default, since a glob import of this crate shadows the prelude's `Result`.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -56,8 +59,8 @@ pub enum Error {
     /// Nothing is granted while the child exists: its creator may not see this recipe's znodes, and
     /// waiting for it could block forever.
     #[error(
-        "{path:?} does not belong to this recipe: delete it, move it elsewhere, \
-         or use the layout of the program that created it"
+        "{path:?} does not belong to this recipe: {}",
+        foreign_child_remedy(path)
     )]
     ForeignChild {
         /// The znode.
@@ -138,6 +141,16 @@ pub enum Error {
         /// The cause.
         reason: LostReason,
     },
+}
+
+fn foreign_child_remedy(child: &str) -> &'static str {
+    if client::path::name(child) == KEEPER {
+        // Without this child, the servers would delete the parent with its value.
+        "its parent holds a value, such as that of a Config or a Counter, and this child preserves \
+         it; give the recipe a path of its own"
+    } else {
+        "delete it, move it elsewhere, or use the layout of the program that created it"
+    }
 }
 
 impl Error {

@@ -10,13 +10,11 @@ use quorate_client::{
 };
 use tracing::warn;
 
+use crate::error::KEEPER;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::deletion::delete_once;
-
-/// The name of the child that keeps a container parent alive.
-pub(crate) const KEEPER: &str = ".keep";
 
 /// Returns whether a znode exists only as a parent, and has never held data.
 pub(crate) fn is_empty_parent(stat: &Stat) -> bool {

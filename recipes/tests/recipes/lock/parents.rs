@@ -41,3 +41,17 @@ async fn semaphore_creates_no_path_among_the_permits_of_another_layout() {
     assert_matches!(java.acquire().await, Err(Error::ForeignChild { .. }));
     assert_eq!(children(&client, "/semaphore").await.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_at_the_path_of_a_value_does_not_advise_deleting_it() {
+    let (_server, client) = one_client().await;
+    let lock = Lock::new(&client, "/report");
+    let runs = quorate_recipes::Config::<u64>::new(&client, "/report");
+    lock.run(async |_| runs.set(&1).await)
+        .await
+        .unwrap()
+        .unwrap();
+    let error = lock.acquire().await.unwrap_err().to_string();
+    assert!(error.contains("holds a value"), "{error}");
+    assert!(!error.contains("delete"), "{error}");
+}
