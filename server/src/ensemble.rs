@@ -304,6 +304,9 @@ impl Ensemble {
     }
 
     /// Stalls or resumes a server's disk.
+    ///
+    /// Resume the disk before you stop that server. [`kill`](Self::kill), [`stop`](Self::stop) and
+    /// [`shutdown`](Self::shutdown) wait for its pending writes, so they would never return.
     pub fn hang_disk(&self, id: impl Into<ServerId>, hanging: bool) {
         if let Some(slot) = self.members.get(&id.into()) {
             slot.disk.hang(hanging);

@@ -16,12 +16,13 @@
 //! **In order.** Links and the leader's queue are FIFO, and Zab commits a prefix of an epoch's
 //! proposals. The remaining writes are therefore a suffix of their session's writes.
 //!
-//! **Never after the client has abandoned it.** A client that resumes its session elsewhere may see
+//! **Never once it is known to be abandoned.** A client that resumes its session elsewhere may see
 //! that its write was not executed, and retry it. A Quorate leader commits a record of the move
 //! before the client is served. Either that record has been applied here, and has marked the
 //! connection as [abandoned](Flag::Abandoned), or it is the current leader's, which rejects the
-//! write because another server owns the session. A connection that is closed, or whose input has
-//! ended, counts as abandoned too.
+//! write because another server owns the session. A connection counts as abandoned too once the
+//! server has closed it, or has read the end of its input. The server reads nothing after
+//! `closeSession`, so the writes ahead of that request are kept even if the client is gone.
 //!
 //! **Not forever.** A write may itself end the role, for example by exceeding the leader's packet
 //! limit. The requests behind it are then lost with it each time, so the oldest write is given up
