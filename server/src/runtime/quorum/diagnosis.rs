@@ -101,8 +101,9 @@ impl MemberRuntime {
         Some(format!(
             "server {peer} is running, but sends no vote after the TLS handshake. It probably \
              rejects this server because its host is not a member: it is yet to be added, or \
-             `reconfig` or `recover` has removed it. If `quorate-cli config` lacks this server, stop \
-             it, or see \"Adding a server\" or \"Readmitting lost servers with reconfig\" in the manual"
+             `reconfig` or `recover` has removed it. If `quorate-cli config` on a member lacks this \
+             server, stop it, or see \"Adding a server\" or \"Readmitting lost servers with \
+             reconfig\" in the manual"
         ))
     }
 

@@ -103,14 +103,14 @@ pub(super) fn unprobed(members: &[UnprobedMember], with_tls: bool, findings: &mu
     let (port, advice) = if with_tls {
         (
             "TLS port",
-            "List the TLS ports of all servers in your profile, or as in \
-             --server zk1:2281,zk2:2281,zk3:2281.",
+            "List the TLS ports of all servers in your profile. If you list them with --server, as in \
+             zk1:2281,zk2:2281,zk3:2281, also give --profile or the TLS options.",
         )
     } else {
         (
             "client port",
-            "List all servers in your profile, or as in --server zk1:2181,zk2:2181,zk3:2181. If \
-             they accept only TLS from other hosts, run doctor with a profile for TLS.",
+            "If the servers accept only TLS from other hosts, run doctor with a profile for TLS. \
+             Otherwise list all servers, as in --server zk1:2181,zk2:2181,zk3:2181.",
         )
     };
     if !running.is_empty() {
