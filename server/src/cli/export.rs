@@ -98,6 +98,15 @@ fn follow_links(file: &Path) -> io::Result<PathBuf> {
     let mut file = file.to_owned();
     while let Ok(target) = file.read_link() {
         file.pop();
+        // On Linux, the links in this directory stand for open descriptors, which cannot be replaced.
+        if file
+            .canonicalize()
+            .is_ok_and(|dir| dir.starts_with("/proc"))
+        {
+            return Err(io::Error::other(
+                "it is an open descriptor; give - for standard output",
+            ));
+        }
         file.push(target);
     }
     Ok(file)

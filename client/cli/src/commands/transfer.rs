@@ -136,10 +136,14 @@ fn replaceable(file: &Path) -> io::Result<Option<PathBuf>> {
     }
     let mut file = file.to_owned();
     while let Ok(target) = fs::read_link(&file) {
-        if file.starts_with("/proc") || file.starts_with("/dev/fd") {
+        file.pop();
+        // On Linux, the links in this directory stand for open descriptors.
+        if file
+            .canonicalize()
+            .is_ok_and(|dir| dir.starts_with("/proc"))
+        {
             return Ok(None);
         }
-        file.pop();
         file.push(target);
     }
     Ok(Some(file))

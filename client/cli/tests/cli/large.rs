@@ -96,7 +96,8 @@ async fn small_or_malformed_limit_is_ignored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn import_above_the_limit_of_the_servers_fails_only_that_znode() {
     let cli = Cli::start_with(|config| config.jute_max_buffer = 2 << 20).await;
-    let [oversized, fitting] = [LARGE, 1_500_000].map(|length| "x".repeat(length));
+    // The second value fits into a request only without an ACL.
+    let [oversized, fitting] = [LARGE, (2 << 20) - 40].map(|length| "x".repeat(length));
     let export = file_with(export_of(&[
         ("/app/before", ""),
         ("/app/oversized", &oversized),

@@ -399,7 +399,8 @@ async fn export_to_a_link_to_standard_output_keeps_the_earlier_output() {
     let (cli, files) = (Cli::start().await, Files::new());
     cli.ok(&["create", "/app"]).await;
     let [link, log] = ["stdout", "log"].map(|name| files.path(name));
-    symlink("/proc/self/fd/1", &link).unwrap();
+    symlink("/proc/self/fd", files.path("descriptors")).unwrap();
+    symlink("descriptors/1", &link).unwrap();
     fs::write(&log, "earlier\n").unwrap();
     let address = cli.server.client_addr().unwrap().to_string();
     let mut export = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
