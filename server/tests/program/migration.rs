@@ -97,6 +97,6 @@ fn script_error_names_its_cause_and_the_outermost_line() {
             .has_error("settings", place)
             .has_error("settings", cause)
             .lacks("shell expansion")
-            .has(" 1 errors");
+            .has(" 1 error,");
     }
 }
