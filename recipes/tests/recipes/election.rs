@@ -1,21 +1,23 @@
 //! Leader election.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, LostReason};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, scaled, soon, spawn, spawn_with};
 use tokio::time::sleep;
 
+use crate::clock::with_stopped_clock;
 use crate::support::{
-    OPERATIONS, PATH, Servers, assert_node_deleted, connect, contenders, dropped_at_every_await,
-    expire, next, nothing_left, one_client, queued, relayed, relayed_and_direct, two_clients,
-    with_every_fault,
+    LONG, OPERATIONS, PATH, Servers, assert_node_deleted, connect, contenders, disconnect,
+    dropped_at_every_await, expire, next, nothing_left, one_client, queued, relayed,
+    relayed_and_direct, server, stall, two_clients, with_every_fault,
 };
 
 fn election(client: &Client, who: &str) -> Election {
@@ -100,6 +102,23 @@ async fn election_observer_sees_only_leaders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn election_observer_survives_session_expiry() {
+    let (server, relay, client, other) = relayed_and_direct().await;
+    let leadership = election(&other, "").campaign().await.unwrap();
+    let mut leaders = election(&client, "").observe();
+    // The first expiry interrupts the observer's read, and the second one ends its watch.
+    for data in ["reading", "watching"] {
+        disconnect(&relay, &client).await;
+        assert!(leaders.next().now_or_never().is_none());
+        expire(&server, client.session().unwrap()).await;
+        leadership.proclaim(data).await.unwrap();
+        relay.heal();
+        let leader = next(&mut leaders).await.unwrap();
+        assert_eq!(leader.unwrap().data, data);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn election_resignation_wakes_one_candidate() {
     const CANDIDATES: usize = 100;
     let (_server, relay, client) = relayed().await;
@@ -156,6 +175,24 @@ async fn candidacy_campaigns_again_after_its_znode_is_deleted() {
     assert!(ended.is_session_over(), "{ended}");
 }
 
+/// Another candidate may lead by then, and no task of this one has run since the stall.
+#[tokio::test(flavor = "multi_thread")]
+async fn candidacy_is_not_leader_after_a_stall_of_its_runtime() {
+    let server = server().await;
+    with_stopped_clock(async || {
+        let client = server.client(LONG).await;
+        // The first call that notices the loss records it, so each method gets its own candidacy.
+        let mut candidacies = ["/a", "/b", "/c"].map(|path| Election::new(&client, path).stand());
+        for candidacy in &mut candidacies {
+            drop(candidacy.leading().await.unwrap());
+        }
+        stall();
+        assert!(!candidacies[0].is_leader());
+        assert!(candidacies[1].leadership().is_none());
+        assert!(candidacies[2].leading().now_or_never().is_none());
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn candidacy_ends_on_drop() {
     let (_server, client) = one_client().await;
@@ -203,6 +240,22 @@ async fn candidacy_resigns_to_its_successor() {
     let last = election(&client, "last").stand();
     client.close().await.unwrap();
     soon("the end", last.resign()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn candidacy_resignation_is_awaited_by_every_clone() {
+    let (_server, relay, client, other) = relayed_and_direct().await;
+    let mut candidacy = election(&client, "me").stand();
+    let leadership = soon("leadership", candidacy.leading()).await.unwrap();
+    relay.freeze();
+    let first = spawn(candidacy.clone().resign());
+    soon("the resignation", leadership.lost()).await;
+    let mut second = pin!(candidacy.resign());
+    assert!((&mut second).now_or_never().is_none());
+    relay.heal();
+    soon("the second call", second).await.unwrap();
+    assert_eq!(election(&other, "").leader().await.unwrap(), None);
+    soon("the first call", first).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

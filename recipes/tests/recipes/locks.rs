@@ -9,12 +9,12 @@ use quorate_recipes::{
     Client, Error, Json, Lock, LostReason, MultiLock, ReentrantLock, Semaphore, SimpleLock,
 };
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
+use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 use tokio::time::timeout;
 
 use crate::support::{
     LONG, OPERATIONS, Servers, assert_node_deleted, connect, contenders, dropped_at_every_await,
-    lock, nothing_left, one_client, relayed, relayed_and_direct, server, two_clients,
+    lock, nothing_left, one_client, queued, relayed, relayed_and_direct, server, two_clients,
     with_every_fault,
 };
 
@@ -154,6 +154,35 @@ async fn revoke_notifies_the_holder() {
     soon("the request", guard.revoked()).await;
     assert!(!guard.state().is_lost());
     guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_that_ignores_a_revocation_sees_the_deletion_of_its_znode() {
+    let (_server, client, operator) = two_clients().await;
+    let guard = lock(&client).acquire().await.unwrap();
+    assert!(lock(&operator).revoke().await.unwrap());
+    soon("the request", guard.revoked()).await;
+    operator.delete(guard.node(), None).await.unwrap();
+    assert_eq!(soon("loss", guard.lost()).await, LostReason::NodeDeleted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoke_spares_the_waiters_of_a_lock_and_a_semaphore() {
+    let (_server, relay, client) = relayed().await;
+    let lock = lock(&client).data("me");
+    let _held = lock.acquire().await.unwrap();
+    let _waiting = spawn_with!(lock, lock.acquire().await);
+    queued(&relay, 1).await;
+    assert!(lock.revoke().await.unwrap());
+    assert_eq!(lock.contenders().await.unwrap()[1].data, "me");
+
+    let semaphore = Semaphore::new(&client, "/permits", 1).data("me");
+    let _permit = semaphore.acquire().await.unwrap();
+    let _waiting = spawn_with!(semaphore, semaphore.acquire().await);
+    let waiters = async || semaphore.waiters().await.unwrap();
+    until("a waiter", async || waiters().await.len() == 1).await;
+    assert!(semaphore.revoke().await.unwrap());
+    assert_eq!(waiters().await[0].data, "me");
 }
 
 /// A revocation may arrive before the lock is granted.

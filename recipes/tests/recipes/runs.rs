@@ -1,20 +1,27 @@
-//! Running work on a guard, and keeping the resource with a clone.
+//! Running work on a guard, losing it in a stall, and keeping the resource with a clone.
 
 use std::future::pending;
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::FutureExt;
+use quorate_recipes::CreateMode::Persistent;
+use quorate_recipes::client::{Error as ClientError, path};
+use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::toolkit::Ephemeral;
 use quorate_recipes::{
-    Acl, Client, Election, Error, Guard, Job, Lock, MultiLock, Outcome, Perms, Queue,
-    ReentrantLock, RwLock, Semaphore, SimpleLock,
+    Acl, Client, Election, Error, Guard, HoldState, Job, Lock, LostReason, MultiLock, Outcome,
+    Perms, Queue, ReentrantLock, RwLock, Semaphore, SimpleLock,
 };
+use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, soon, spawn};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::advance;
 
+use crate::clock::with_stopped_clock;
 use crate::support::{
-    LONG, PATH, assert_node_deleted, lock, nothing_left, one_client, relayed, set_acl, two_clients,
+    LONG, PATH, Servers, assert_node_deleted, connect, disconnect, lock, nothing_left, one_client,
+    relayed, server, set_acl, stall, two_clients,
 };
 
 /// Calls `$check!` with a future that acquires each kind of guard.
@@ -36,6 +43,14 @@ macro_rules! for_each_guard {
 async fn toolkit_guard(client: &Client) -> Result<Guard, Error> {
     let znode = Ephemeral::builder(client).create_in("/own").await?;
     znode.into_guard().await
+}
+
+/// Connects a client with an empty chroot, which the znodes of stalled clients cannot block.
+async fn isolated(server: &Servers) -> Client {
+    let client = server.client(LONG).await;
+    let root = format!("/{}", client.session().unwrap().id());
+    client.create(&root, "", Persistent).await.unwrap();
+    client.with_chroot(&root).unwrap()
 }
 
 async fn ephemerals(client: &Client) -> Vec<String> {
@@ -103,35 +118,138 @@ async fn loss_cancels_the_work_of_every_kind_of_guard_with_an_unknown_outcome() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn finished_work_returns_its_value_without_a_server() {
-    let (_server, relay, client) = relayed().await;
-    for is_silent in [false, true] {
-        let fail = || {
-            if is_silent {
-                relay.freeze();
-            } else {
-                relay.cut();
-            }
+async fn stall_ends_every_kind_of_guard_before_any_task_runs() {
+    let server = server().await;
+    with_stopped_clock(async || {
+        let mut client;
+        macro_rules! check {
+            ($acquire:expr) => {
+                client = isolated(&server).await;
+                let guard = Box::pin($acquire).await.unwrap();
+                stall();
+                assert_eq!(guard.state(), HoldState::Lost(LostReason::Unconfirmed));
+            };
+        }
+        for_each_guard!(client, check);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stall_ends_reentry_and_claims_before_any_task_runs() {
+    let server = server().await;
+    with_stopped_clock(async || {
+        let client = server.client(LONG).await;
+        let reentrant = ReentrantLock::new(lock(&client));
+        let _outer = reentrant.acquire("me").await.unwrap();
+        let both = MultiLock::new(["/a", "/b"].map(|path| Lock::new(&client, path)));
+        let both = both.acquire().await.unwrap();
+        let queue = Queue::<String>::new(&client, "/queue");
+        queue.put(&"payment".to_owned()).await.unwrap();
+        let item = queue.take().await.unwrap();
+        stall();
+        let reentered = reentrant.acquire("me").now_or_never();
+        assert_matches!(reentered, Some(Err(Error::Lost { .. })));
+        assert_eq!(both.lost().now_or_never(), Some(LostReason::Unconfirmed));
+        assert!(item.state().is_lost());
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stall_ends_a_worker_and_its_tasks_before_any_task_runs() {
+    let (server, other) = one_client().await;
+    let cluster = Cluster::new(&other, PATH);
+    cluster.add_task("task").await.unwrap();
+    let _master = spawn(cluster.master("master").run());
+    with_stopped_clock(async || {
+        let client = server.client(LONG).await;
+        let serve = async |task: ServedTask| {
+            task.ready();
+            pending::<Result<(), Error>>().await
         };
-        let guard = lock(&client).acquire().await.unwrap();
-        let started = Instant::now();
-        guard.run(async |_| fail()).await.unwrap();
-        // The client would give up the connection only after a third of the timeout.
-        assert!(started.elapsed() < LONG / 4);
-        relay.heal();
-        nothing_left(&client).await;
+        let (cluster, info) = (Cluster::new(&client, PATH), WorkerInfo::new("me"));
+        let worker = Worker::start(&cluster, &info, Duration::MAX, serve)
+            .await
+            .unwrap();
+        // A round trip replaces the sleep, which would not end on this clock.
+        while worker.task("task").is_none() {
+            client.sync("/").await.unwrap();
+        }
+        stall();
+        assert!(worker.task("task").is_none());
+        assert!(worker.state().is_lost());
+    });
+}
+
+/// The work finishes within one poll, so nothing can cancel it.
+#[tokio::test(flavor = "multi_thread")]
+async fn work_that_blocks_past_the_loss_fails_on_every_kind_of_guard() {
+    let server = server().await;
+    with_stopped_clock(async || {
+        let mut client;
+        macro_rules! check {
+            ($acquire:expr) => {
+                client = isolated(&server).await;
+                let guard = Box::pin($acquire).await.unwrap();
+                assert_matches!(guard.run(async |_| stall()).await, Err(Error::Lost { .. }));
+            };
+        }
+        for_each_guard!(client, check);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_work_returns_its_value_immediately_while_disconnected() {
+    let (_server, relay, client) = relayed().await;
+    macro_rules! check {
+        ($acquire:expr) => {
+            let guard = Box::pin($acquire).await.unwrap();
+            disconnect(&relay, &client).await;
+            assert_matches!(guard.run(async |_| 7).now_or_never(), Some(Ok(7)));
+            relay.heal();
+            nothing_left(&client).await;
+        };
     }
+    for_each_guard!(client, check);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_work_returns_its_value_after_a_second_without_a_response() {
+    let server = server().await;
+    let relay = Relay::to(server.address());
+    with_stopped_clock(async || {
+        let client = connect(relay.address(), LONG).await;
+        macro_rules! check {
+            ($acquire:expr) => {
+                let guard = Box::pin($acquire).await.unwrap();
+                let run = guard.run(async |_| relay.freeze());
+                let (done, ()) = tokio::join!(biased; run, advance(Duration::from_secs(1)));
+                done.unwrap();
+                relay.heal();
+                nothing_left(&client).await;
+            };
+        }
+        for_each_guard!(client, check);
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn finished_work_returns_its_value_if_the_release_is_rejected() {
     let (_server, client) = one_client().await;
-    let acl = [Acl::world(Perms::READ | Perms::ADMIN)];
-    let lock = lock(&client);
-    let forbid = lock.run(async |_| set_acl(&client, PATH, &acl).await);
-    forbid.await.unwrap();
-    set_acl(&client, PATH, &[Acl::world(Perms::ALL)]).await;
-    nothing_left(&client).await;
+    let permit = async |perms| {
+        for znode in ephemerals(&client).await {
+            set_acl(&client, path::parent(&znode).unwrap(), &[Acl::world(perms)]).await;
+        }
+    };
+    macro_rules! check {
+        ($acquire:expr) => {
+            let guard = Box::pin($acquire).await.unwrap();
+            let forbid = guard.run(async |_| permit(Perms::READ | Perms::ADMIN).await);
+            forbid.await.unwrap();
+            permit(Perms::ALL).await;
+            nothing_left(&client).await;
+        };
+    }
+    for_each_guard!(client, check);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,6 +312,26 @@ async fn revocation_reaches_all_readers_and_all_permits() {
     assert!(shared.revoke().await.unwrap());
     soon("the request", writer.revoked()).await;
     assert_matches!(permits.release().await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_fails_only_if_it_reaches_no_holder() {
+    let (_server, client) = one_client().await;
+    let shared = RwLock::new(&client, "/rw");
+    let semaphore = Semaphore::new(&client, "/permits", 2);
+    let protected = [shared.read().await, semaphore.acquire().await].map(Result::unwrap);
+    for guard in &protected {
+        set_acl(&client, guard.node(), &[Acl::world(Perms::READ)]).await;
+    }
+    for rejected in [shared.revoke().await, semaphore.revoke().await] {
+        assert_matches!(rejected, Err(Error::Client(ClientError::NoAuth { .. })));
+    }
+    let reachable = [shared.read().await, semaphore.acquire().await].map(Result::unwrap);
+    assert!(shared.revoke().await.unwrap());
+    assert!(semaphore.revoke().await.unwrap());
+    for guard in &reachable {
+        soon("the request", guard.revoked()).await;
+    }
 }
 
 /// `run` must be `Send` wherever a borrowed value crosses it.

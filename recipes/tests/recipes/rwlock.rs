@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_proto::OpCode;
+use quorate_recipes::Access::{Read, Write};
 use quorate_recipes::{Access, Client, Error, Guard, Layout, RwLock};
-use quorate_testkit::{PATIENCE, assert_matches, scaled, soon, spawn_with};
+use quorate_testkit::{PATIENCE, assert_matches, scaled, soon, spawn, spawn_with};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::support::{
     OPERATIONS, PATH, contenders, dropped_at_every_await, nothing_left, on_breaking_connections,
-    one_client, queued, relayed, server, two_clients, with_every_fault,
+    one_client, queued, relayed, relayed_and_direct, server, two_clients, with_every_fault,
 };
 
 /// A timeout that is meant to expire.
@@ -20,6 +22,35 @@ const BRIEF: Duration = Duration::from_millis(200);
 
 fn lock(client: &Client) -> RwLock {
     RwLock::new(client, PATH)
+}
+
+/// Spawns a contender, whose result keeps the lock.
+fn acquiring(client: &Client, access: Access) -> JoinHandle<Guard> {
+    let lock = lock(client).data("me");
+    spawn(async move {
+        match access {
+            Read => lock.read().await.unwrap(),
+            Write => Guard::clone(&lock.write().await.unwrap()),
+        }
+    })
+}
+
+/// Asserts that the last of three contenders waits for the first one after the second has left.
+async fn last_waits_for_first([first, second, last]: [Access; 3]) {
+    let (_server, relay, client, other) = relayed_and_direct().await;
+    let holder = soon("the holder", acquiring(&other, first)).await.unwrap();
+    let leaving = acquiring(&other, second);
+    contenders(&other, 2).await;
+    let mut waiter = acquiring(&client, last);
+    queued(&relay, 1).await;
+    leaving.abort();
+    drop(leaving);
+    tokio::select! {
+        _ = &mut waiter => panic!("{last:?} access was granted beside {first:?} access"),
+        () = queued(&relay, 2) => {}
+    }
+    holder.release().await.unwrap();
+    drop(soon("the waiter", waiter).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,13 +61,13 @@ async fn rwlock_is_shared_by_readers_only() {
         let readers = [lock.read().await.unwrap(), lock.read().await.unwrap()];
         assert!(lock.try_write().await.unwrap().is_none());
         let listed = lock.contenders().await.unwrap();
-        assert!(listed.iter().all(|(access, _)| *access == Access::Read));
+        assert!(listed.iter().all(|(access, _)| *access == Read));
         join_all(readers.map(Guard::release)).await;
         let writer = lock.write().await.unwrap();
         assert!(lock.try_read().await.unwrap().is_none());
         assert!(lock.try_write().await.unwrap().is_none());
         let listed = lock.contenders().await.unwrap();
-        assert_eq!(listed[0].0, Access::Write);
+        assert_eq!(listed[0].0, Write);
         writer.release().await.unwrap();
         contenders(&client, 0).await;
     }
@@ -57,6 +88,41 @@ async fn rwlock_is_fifo() {
     assert!(!late.is_finished());
     writer.release().await.unwrap();
     drop(soon("the reader", late).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_keeps_waiting_for_the_holder_when_a_waiting_writer_leaves() {
+    last_waits_for_first([Write, Write, Read]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writer_keeps_waiting_for_the_holder_when_its_predecessor_leaves() {
+    for first in [Read, Write] {
+        for second in [Read, Write] {
+            last_waits_for_first([first, second, Write]).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rwlock_revocation_spares_waiters() {
+    for (queue, holders) in [
+        ([Read, Read, Write, Read], 2),
+        ([Write, Read, Read, Write], 1),
+    ] {
+        let (_server, client) = one_client().await;
+        let mut tasks = Vec::new();
+        for access in queue {
+            tasks.push(acquiring(&client, access));
+            contenders(&client, tasks.len()).await;
+        }
+        assert!(lock(&client).revoke().await.unwrap());
+        let listed = lock(&client).contenders().await.unwrap();
+        for (position, (_, contender)) in listed.iter().enumerate() {
+            let is_revoked = contender.data != "me";
+            assert_eq!(is_revoked, position < holders, "{position} of {queue:?}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,7 +185,7 @@ async fn rwlock_downgrade_is_atomic() {
         let listed = lock.contenders().await.unwrap();
         let accesses: Vec<_> = listed.iter().map(|(access, _)| *access).collect();
         // The reader's znode is newer, but has the writer's sequence number.
-        assert_eq!(accesses, [Access::Read, Access::Write]);
+        assert_eq!(accesses, [Read, Write]);
         assert!(!waiting.is_finished());
         assert!(lock.try_read().await.unwrap().is_none());
         reading.release().await.unwrap();

@@ -12,8 +12,8 @@ use futures::{FutureExt, Stream, StreamExt};
 use quorate_proto::OpCode;
 use quorate_recipes::{Acl, Client, Error, Lock, LostReason, client};
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{PATIENCE, assert_matches, soon, spawn};
-use tokio::time::{Instant, sleep, timeout};
+use quorate_testkit::{PATIENCE, assert_matches, becomes, soon, spawn};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::servers::apache_has_applied_all_writes;
 pub(crate) use crate::servers::{Servers, server};
@@ -252,6 +252,19 @@ pub(crate) async fn reconnect(relay: &Relay, client: &Client) {
     relay.interrupt();
     relay.until(|traffic| traffic.connections() > before).await;
     soon("a reconnect", client.connected()).await.unwrap();
+}
+
+/// Cuts the relay, and waits until its client has noticed.
+pub(crate) async fn disconnect(relay: &Relay, client: &Client) {
+    relay.cut();
+    becomes(client.watch_state(), client::State::Disconnected).await;
+}
+
+/// Moves a [stopped clock](crate::clock) past the session timeout without running any task, as if
+/// the thread of the runtime had been blocked.
+pub(crate) fn stall() {
+    // The first poll moves the clock, and the rest of the future only yields.
+    advance(LONG).now_or_never();
 }
 
 /// Asserts that `outcome` reports a guard lost because its znode was deleted.

@@ -1,18 +1,25 @@
-//! Timeouts that are shorter than a round trip.
+//! Timeouts that are shorter than a round trip, or that expire within one.
 
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_proto::OpCode;
 use quorate_recipes::toolkit::Requests;
 use quorate_recipes::{
-    Barrier, Election, Error, Lock, MultiLock, ReentrantLock, RwLock, Semaphore, SimpleLock, State,
+    Barrier, Election, Error, Guard, Lock, MultiLock, ReentrantLock, RwLock, Semaphore, SimpleLock,
+    State,
 };
+use quorate_testkit::relay::Relay;
 use quorate_testkit::{assert_matches, becomes, soon};
+use tokio::time::advance;
 
 use crate::clock::with_stopped_clock;
-use crate::support::{LONG, lock, nothing_left, one_client, relayed, server};
+use crate::support::{LONG, connect, lock, nothing_left, one_client, queued, relayed, server};
 
 const ZERO: Duration = Duration::ZERO;
+
+/// A timeout that expires when the test advances the stopped clock.
+const TIME: Duration = Duration::from_millis(100);
 
 /// Asserts that `attempt` gets a free resource, and times out while the result holds it.
 async fn succeeds_once<T>(attempt: impl AsyncFn() -> Result<T, Error>) {
@@ -45,6 +52,52 @@ async fn zero_timeout_acquires_only_a_free_resource() {
         })
         .await;
         nothing_left(&client).await;
+    });
+}
+
+/// Asserts that `attempt` succeeds if its timeout of `TIME` expires after the release of `holder`,
+/// but before the waiter has seen that release.
+async fn succeeds_late<T>(
+    relay: &Relay,
+    holder: Guard,
+    attempt: impl Future<Output = Result<T, Error>>,
+) {
+    let mut attempt = Box::pin(attempt);
+    let earlier = relay.traffic().answers(OpCode::GetData);
+    tokio::select! {
+        _ = &mut attempt => panic!("{} is held", holder.path()),
+        () = queued(relay, earlier + 1) => {}
+    }
+    holder.release().await.unwrap();
+    advance(TIME).await;
+    assert_matches!(attempt.await.map(drop), Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_that_is_first_at_its_deadline_gets_the_resource() {
+    let server = server().await;
+    let relay = Relay::to(server.address());
+    with_stopped_clock(async || {
+        let client = connect(relay.address(), LONG).await;
+        let other = server.client(LONG).await;
+        let held = async |path| Lock::new(&other, path).acquire().await.unwrap();
+        let lock = Lock::new(&client, "/lock");
+        succeeds_late(&relay, held("/lock").await, lock.acquire_timeout(TIME)).await;
+        let multi = MultiLock::new([Lock::new(&client, "/multi")]);
+        succeeds_late(&relay, held("/multi").await, multi.acquire_timeout(TIME)).await;
+        let reentrant = ReentrantLock::new(Lock::new(&client, "/reentrant"));
+        let attempt = reentrant.acquire_timeout("me", TIME);
+        succeeds_late(&relay, held("/reentrant").await, attempt).await;
+
+        let writer = async |path| Guard::clone(&RwLock::new(&other, path).write().await.unwrap());
+        let shared = RwLock::new(&client, "/read");
+        succeeds_late(&relay, writer("/read").await, shared.read_timeout(TIME)).await;
+        let shared = RwLock::new(&client, "/write");
+        succeeds_late(&relay, writer("/write").await, shared.write_timeout(TIME)).await;
+
+        let leader = Guard::clone(&Election::new(&other, "/lead").campaign().await.unwrap());
+        let election = Election::new(&client, "/lead");
+        succeeds_late(&relay, leader, election.campaign_timeout(TIME)).await;
     });
 }
 

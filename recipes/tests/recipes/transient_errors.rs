@@ -13,9 +13,11 @@ use quorate_recipes::{
 };
 use quorate_server::Ensemble;
 use quorate_testkit::{assert_matches, soon, spawn_with, until};
-use tokio::select;
+use tokio::time::advance;
+use tokio::{join, select};
 
-use crate::support::{PATH, Servers, children, expire, one_client, set_acl, two_clients};
+use crate::clock::with_stopped_clock;
+use crate::support::{LONG, PATH, Servers, children, expire, one_client, set_acl, two_clients};
 
 /// Expires the session, waits for the next one, and gives the client's tasks time to hit the error.
 async fn next_session(servers: &Servers, client: &Client) {
@@ -191,29 +193,33 @@ async fn has_item(share: &mut Share) {
 /// The caller gets the error, which may indicate a bug, and the task keeps retrying.
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_rejection_is_reported_and_retried() {
-    let (_server, client, operator) = two_clients().await;
+    let (server, operator) = one_client().await;
     operator
         .add_auth("digest", "operator:secret")
         .await
         .unwrap();
     operator.create("/app", "", Persistent).await.unwrap();
     permit(&operator, &["/app"], Perms(0)).await;
-    client.sync("/").await.unwrap();
-    let node = PersistentNode::new(&client, "/app/me", "");
-    let mut candidacy = Election::new(&client, "/app/election").stand();
-    let cache = Cache::new(&client, "/app");
-    for refused in [
-        soon("a refusal", node.present()).await,
-        soon("a refusal", candidacy.leading()).await.map(drop),
-        soon("a refusal", cache.ready()).await,
-    ] {
-        assert_matches!(refused, Err(Error::Client(ClientError::NoAuth { .. })));
-    }
-    assert_matches!(node.state(), NodeState::Refused(_) | NodeState::Absent);
-    permit(&operator, &["/app"], Perms::ALL).await;
-    until("the znode", async || node.present().await.is_ok()).await;
-    until("leadership", async || candidacy.leading().await.is_ok()).await;
-    until("the copy", async || cache.ready().await.is_ok()).await;
+    with_stopped_clock(async || {
+        let client = server.client(LONG).await;
+        let node = PersistentNode::new(&client, "/app/me", "");
+        let mut candidacy = Election::new(&client, "/app/election").stand();
+        let cache = Cache::new(&client, "/app");
+        let mut outcomes = async || {
+            let (present, leading, ready) =
+                join!(node.present(), candidacy.leading(), cache.ready());
+            [present, leading.map(drop), ready]
+        };
+        for refused in outcomes().await {
+            assert_matches!(refused, Err(Error::Client(ClientError::NoAuth { .. })));
+        }
+        assert_matches!(node.state(), NodeState::Refused(_) | NodeState::Absent);
+        permit(&operator, &["/app"], Perms::ALL).await;
+        client.sync("/").await.unwrap();
+        // These calls begin before the retries, and must not report the old rejections again.
+        let (retried, ()) = join!(biased; outcomes(), advance(Duration::from_secs(1)));
+        assert_matches!(retried, [Ok(()), Ok(()), Ok(())]);
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
