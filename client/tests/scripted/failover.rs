@@ -8,12 +8,14 @@ use quorate_client::{Error, Outcome, SessionId, State};
 use quorate_proto::{ErrorCode, OpCode, SetWatches};
 use quorate_testkit::raw::Nothing;
 use quorate_testkit::{assert_matches, becomes, soon};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::network::{BUFFER_BYTES, client_builder};
 use super::server::{
-    Hello, LONG, PASSWORD, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
+    Hello, LONG, PASSWORD, Peer, SESSION, Server, connect_with, connected, connected_to_one_of_two,
+    stat,
 };
+use super::watches::round_trip;
 
 #[tokio::test(start_paused = true)]
 async fn failover_leaves_an_unresponsive_server_and_keeps_the_session() {
@@ -158,6 +160,64 @@ async fn session_survives_an_outage_of_any_length() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_wait_two_timeouts_after_each_connection_loss() {
+    let server = Server::start();
+    let timeout = Duration::from_secs(3);
+    let (client, mut peer) = connect_with(client_builder(), &server, "", timeout).await;
+    for _ in 0..3 {
+        round_trip(&client, &mut peer).await;
+        // The time with a connection must not count towards the next wait.
+        sleep(timeout / 4).await;
+        drop(peer);
+        let lost = Instant::now();
+        becomes(client.watch_state(), State::Disconnected).await;
+        let outcome = none_serves(&server, client.exists("/a")).await;
+        assert_matches!(outcome, Err(Error::ConnectionLoss { sent: false, .. }));
+        assert_eq!(lost.elapsed(), timeout * 2);
+        peer = server.serve(timeout).await;
+    }
+}
+
+/// Closes every connection for the length of an `outage`, and returns the longest time between two.
+async fn longest_backoff(server: &Server, outage: Duration) -> Duration {
+    let end = Instant::now() + outage;
+    let mut longest = Duration::ZERO;
+    while Instant::now() < end {
+        let previous = Instant::now();
+        drop(server.accept().await);
+        longest = longest.max(previous.elapsed());
+    }
+    longest
+}
+
+#[tokio::test(start_paused = true)]
+async fn backoff_grows_to_a_second_or_with_a_hold_to_a_fiftieth_of_the_timeout() {
+    let timeout = Duration::from_secs(10);
+    // The upper bounds allow for the time to connect and for the resolution of the timer.
+    for (is_held, millis) in [(false, 500..=1_002), (true, 100..=202)] {
+        let server = Server::start();
+        let (client, peer) = connect_with(client_builder(), &server, "", timeout).await;
+        let _hold = is_held.then(|| client.hold_session());
+        drop(peer);
+        let longest = longest_backoff(&server, timeout * 4 / 5).await;
+        assert!(millis.contains(&longest.as_millis()), "{longest:?}");
+    }
+}
+
+/// Plays a server that has lost its data, and so rejects every handshake that has a zxid.
+pub(super) async fn accept_without_zxid(server: &Server) -> Peer {
+    soon("a handshake without a zxid", async {
+        loop {
+            let mut peer = server.accept().await;
+            if peer.hello().await.last_zxid == 0 {
+                return peer;
+            }
+        }
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
 async fn data_loss_on_the_servers_is_eventually_accepted_and_fires_watches() {
     let server = Server::start();
     let timeout = Duration::from_millis(300);
@@ -168,15 +228,7 @@ async fn data_loss_on_the_servers_is_eventually_accepted_and_fires_watches() {
     let (_, watch) = soon("the watch", found).await.unwrap();
     drop(peer);
     let start = Instant::now();
-    let mut peer = soon("a handshake without a zxid", async {
-        loop {
-            let mut peer = server.accept().await;
-            if peer.hello().await.last_zxid == 0 {
-                return peer;
-            }
-        }
-    })
-    .await;
+    let mut peer = accept_without_zxid(&server).await;
     assert!(start.elapsed() > timeout * 8 / 3);
     peer.welcome(timeout).await;
     // The server is behind the client's last zxid, so the changes cannot be determined.

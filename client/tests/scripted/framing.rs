@@ -22,6 +22,28 @@ async fn wrong_xid_ends_the_connection_but_not_the_session() {
     assert_eq!(peer.hello().await.session, SESSION);
 }
 
+/// Only an error with zxid 0 may overtake other replies.
+#[tokio::test(start_paused = true)]
+async fn reply_out_of_order_ends_the_connection() {
+    for (zxid, code) in [
+        (7, ErrorCode::OK),
+        (0, ErrorCode::OK),
+        (7, ErrorCode::NO_AUTH),
+    ] {
+        let (_server, client, mut peer) = connected().await;
+        let replies = [client.exists("/a"), client.exists("/b")];
+        let first = peer.expect(OpCode::Exists).await;
+        let second = peer.expect(OpCode::Exists).await;
+        peer.reply(&second, zxid, code, &stat()).await;
+        peer.ok(&first, &stat()).await;
+        for reply in replies {
+            let outcome = soon("the reply", reply).await;
+            assert_matches!(outcome, Err(Error::ConnectionLoss { sent: true, .. }));
+        }
+        peer.gone().await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn frames_may_arrive_fragmented_or_batched() {
     let (_server, client, mut peer) = connected().await;

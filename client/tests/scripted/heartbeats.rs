@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_client::Client;
+use quorate_client::{Client, Error};
 use quorate_proto::jute::Encode;
-use quorate_proto::{ErrorCode, Extensions, GetDataResponse, OpCode, ReplyHeader, Stat, xid};
+use quorate_proto::{
+    ErrorCode, EventType, Extensions, GetDataResponse, OpCode, ReplyHeader, Stat, xid,
+};
 use quorate_testkit::raw::{Nothing, framed};
-use quorate_testkit::soon;
+use quorate_testkit::{assert_matches, soon};
 use tokio::time::{Instant, advance, sleep};
 
 use super::network::client_builder;
@@ -32,6 +34,26 @@ async fn heartbeats_are_sent_when_idle_and_update_last_heartbeat() {
         // The clock advances only after the client has handled the reply.
         sleep(Duration::from_millis(1)).await;
         assert_eq!(client.last_heartbeat(), Some(sent));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_are_not_postponed_by_events() {
+    for (timeout, interval) in [(3, 1), (60, 10)] {
+        let [timeout, interval] = [timeout, interval].map(Duration::from_secs);
+        let server = Server::start();
+        let (client, mut peer) = connect_with(client_builder(), &server, "", timeout).await;
+        let watch = client.watch("/a");
+        peer.answer(OpCode::AddWatch, &Nothing).await;
+        let last_request = Instant::now();
+        let _watch = soon("the watch", watch).await.unwrap();
+        // Only what the client sends keeps its session alive.
+        for zxid in 8..11 {
+            sleep(interval / 4).await;
+            peer.event(EventType::NodeDataChanged, "/a", zxid).await;
+        }
+        let ping = peer.any_request().await.unwrap();
+        assert_eq!((ping.op, last_request.elapsed()), (OpCode::Ping, interval));
     }
 }
 
@@ -137,6 +159,47 @@ async fn deadline_that_is_confirmed_after_a_stall_does_not_pass() {
     }
 }
 
+/// The length of the data in a large reply.
+const LARGE_BYTES: usize = 10_000;
+
+/// Responds to a read with a large reply in eight pieces, with a `pause` after each.
+async fn reply_slowly(peer: &mut Peer, request: &Request, pause: Duration) {
+    let data = vec![7; LARGE_BYTES];
+    let found = GetDataResponse {
+        data: Some(&data),
+        stat: Stat::default(),
+    };
+    let header = ReplyHeader {
+        xid: request.xid,
+        zxid: 7,
+        err: ErrorCode::OK,
+    };
+    let reply = framed(&[header.to_vec(), found.to_vec()].concat());
+    for piece in reply.chunks(reply.len().div_ceil(8)) {
+        peer.send_raw(piece).await;
+        sleep(pause).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_timeout_restarts_with_each_piece_of_a_reply() {
+    let timeout = Duration::from_secs(3);
+    for (max_reply, fits) in [(2 * LARGE_BYTES, true), (LARGE_BYTES / 2, false)] {
+        let server = Server::start();
+        let builder = client_builder().max_reply(max_reply);
+        let (client, mut peer) = connect_with(builder, &server, "", timeout).await;
+        let read = client.get_data("/a");
+        let request = peer.expect(OpCode::GetData).await;
+        reply_slowly(&mut peer, &request, timeout / 2).await;
+        let outcome = soon("the reply", read).await;
+        if fits {
+            assert_eq!(outcome.unwrap().0.len(), LARGE_BYTES);
+        } else {
+            assert_matches!(outcome, Err(Error::ReplyTooLarge { .. }));
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn hold_tolerates_a_server_that_is_sending_a_large_reply() {
     let timeout = Duration::from_millis(1200);
@@ -148,24 +211,10 @@ async fn hold_tolerates_a_server_that_is_sending_a_large_reply() {
         peer.ok(&request, &"/").await;
         request = peer.request().await;
     }
-    let data = vec![7; 10_000];
-    let found = GetDataResponse {
-        data: Some(&data),
-        stat: Stat::default(),
-    };
-    let header = ReplyHeader {
-        xid: request.xid,
-        zxid: 7,
-        err: ErrorCode::OK,
-    };
-    let reply = framed(&[header.to_vec(), found.to_vec()].concat());
     // The sync replies wait behind it for longer than the sync timeout.
-    for piece in reply.chunks(reply.len() / 8) {
-        peer.send_raw(piece).await;
-        sleep(timeout / 12).await;
-    }
+    reply_slowly(&mut peer, &request, timeout / 12).await;
     let (found, _) = soon("the reply", read).await.unwrap();
-    assert_eq!(found.len(), data.len());
+    assert_eq!(found.len(), LARGE_BYTES);
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use quorate_proto::{
 use quorate_testkit::raw::Nothing;
 use quorate_testkit::{assert_matches, becomes, soon};
 
-use super::server::{LONG, Peer, Request, Server, connected};
+use super::server::{LONG, Peer, Request, Server, connected, connected_to_one_of_two};
 
 fn found() -> StatResponse {
     let stat = Stat {
@@ -144,6 +144,27 @@ async fn connection_loss_after_the_barrier_fails_the_read_and_a_retry_syncs_agai
     };
     let (read, _peer) = tokio::join!(reading, serving);
     assert_eq!(&read.unwrap().0[..], b"new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn barrier_precedes_a_read_that_is_resent_to_another_server() {
+    let (client, mut peer, [_strict, lenient]) = connected_to_one_of_two(LONG).await;
+    let reply = client.linearizable().exists_watched("/a");
+    let query = peer.query().await;
+    peer.expect(OpCode::Multi).await;
+    peer.expect(OpCode::Exists).await;
+    let demanded = ErrorCode::SESSION_CLOSED_REQUIRE_SASL_AUTH;
+    peer.refuse(&query, demanded).await;
+    drop(peer);
+    let mut peer = lenient.serve(LONG).await;
+    let barrier = first_barrier(&mut peer, true).await;
+    pass(&mut peer, &barrier).await;
+    peer.answer(OpCode::Exists, &found()).await;
+    let (_, watch) = soon("the read", reply).await.unwrap();
+    // The read has also kept its watch.
+    peer.event(EventType::NodeDeleted, "/a", 9).await;
+    let event = soon("the event", watch).await.unwrap();
+    assert_eq!(event.kind, EventKind::Deleted);
 }
 
 #[tokio::test(start_paused = true)]

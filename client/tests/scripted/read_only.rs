@@ -62,6 +62,29 @@ async fn read_only_server_is_left_for_a_read_write_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn search_for_a_read_write_server_follows_the_server_list() {
+    let [current, removed, added] = [(); 3].map(|()| Server::start());
+    let servers = format!("{},{}", current.address(), removed.address());
+    let builder = client_builder().shuffle(false).read_only(true);
+    let client = builder.connect_lazy(&servers).unwrap();
+    let mut peer = current.accept().await;
+    peer.hello().await;
+    peer.answer_hello(0x77, LONG, true).await;
+    becomes(client.watch_state(), State::ConnectedReadOnly).await;
+
+    // The list does not grow and still has the client's server, so the client does not rebalance.
+    let servers = format!("{},{}", current.address(), added.address());
+    client.update_servers(&servers).await.unwrap();
+    let mut probed = tokio::select! {
+        peer = added.accept() => peer,
+        _ = removed.accept() => panic!("the removed server is still probed"),
+    };
+    probed.four_letter_word("isro", "rw").await;
+    let _peer = added.serve(LONG).await;
+    becomes(client.watch_state(), State::Connected).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_only_server_keeps_the_id_of_a_regular_session() {
     let server = Server::start();
     let builder = client_builder().read_only(true);

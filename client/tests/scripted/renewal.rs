@@ -9,9 +9,12 @@ use quorate_proto::{AuthPacket, Create2Response, ErrorCode, OpCode, SetWatches2,
 use quorate_testkit::raw::Nothing;
 use quorate_testkit::{assert_matches, becomes, soon};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
+use super::failover::accept_without_zxid;
 use super::network::client_builder;
 use super::server::{Hello, LONG, Peer, SESSION, Server, connect_with, connected, stat};
+use super::watches::round_trip;
 
 /// Reports the session as expired, and accepts the next connection.
 pub(crate) async fn expire(server: &Server, peer: Peer) -> Peer {
@@ -80,6 +83,22 @@ async fn renewal_keeps_settings_and_credentials() {
         seen.push(soon("a state", states.next()).await.unwrap());
     }
     assert!(seen.contains(&State::Expired), "{seen:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_eventually_accepts_servers_that_have_lost_data() {
+    let server = Server::start();
+    let timeout = Duration::from_secs(3);
+    let builder = client_builder().session_timeout(timeout);
+    let (client, mut peer) = connect_with(builder, &server, "", timeout).await;
+    round_trip(&client, &mut peer).await;
+    let start = Instant::now();
+    drop(expire(&server, peer).await);
+    let mut peer = accept_without_zxid(&server).await;
+    assert!(start.elapsed() > timeout * 8 / 3);
+    peer.answer_hello(SESSION + 1, timeout, false).await;
+    soon("the connection", client.connected()).await.unwrap();
+    assert_eq!(client.session().unwrap().id(), SessionId(SESSION + 1));
 }
 
 #[tokio::test(start_paused = true)]

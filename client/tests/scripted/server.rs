@@ -209,6 +209,11 @@ impl Peer {
     /// Returns the next request other than a ping or the extensions query. Those are handled here,
     /// as by a server without extensions.
     pub(crate) async fn request(&mut self) -> Request {
+        // Each ping arrives in time, so the wait as a whole needs its own deadline.
+        soon("a request other than a ping", self.skip_to_request()).await
+    }
+
+    async fn skip_to_request(&mut self) -> Request {
         loop {
             let request = self.any_request().await.expect("a request");
             let err = match request.op {
@@ -262,7 +267,9 @@ impl Peer {
 
     /// Receives this many bytes, and ignores them.
     pub(crate) async fn discard(&mut self, bytes: usize) {
-        self.stream.read_exact(&mut vec![0; bytes]).await.unwrap();
+        let mut discarded = vec![0; bytes];
+        let read = self.stream.read_exact(&mut discarded);
+        soon("the bytes to discard", read).await.unwrap();
     }
 
     /// Waits until the client closes the connection, and returns its unparsed input.

@@ -3,9 +3,9 @@
 use futures::{FutureExt, StreamExt};
 use quorate_client::{Client, Error, EventKind, OneshotWatch, PersistentWatch, WatchedEvent};
 use quorate_proto::{
-    AddWatchMode, ErrorCode, ErrorResponse, EventType, GetChildren2Response, GetDataResponse,
-    OpCode, SetWatches, SetWatches2, Stat, StatResponse, WatchRequest, WatchedRequest, WatcherType,
-    xid,
+    AddWatchMode, ErrorCode, ErrorResponse, EventType, Extensions, GetChildren2Response,
+    GetDataResponse, OpCode, SetWatches, SetWatches2, Stat, StatResponse, WatchRequest,
+    WatchedRequest, WatcherType, xid,
 };
 use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::{assert_matches, soon};
@@ -567,4 +567,30 @@ async fn persistent_watch_is_restored_on_servers_with_one_watch_per_path() {
     round_trip(&client, &mut peer).await;
     drop(data);
     removal(&mut peer, "/a", WatcherType::Data).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_watch_is_set_again_after_failover_to_a_server_with_one_watch_per_path() {
+    // The first server shows that it keeps all watches by its extensions, or by an event's zxid.
+    for has_extensions in [true, false] {
+        let (server, client, mut peer) = connected().await;
+        if has_extensions {
+            let query = peer.query().await;
+            peer.offer(&query, Extensions::CONFIRMS, 7).await;
+        }
+        let _stream = watch_all(&client, &mut peer, "/a", AddWatchMode::Persistent).await;
+        if !has_extensions {
+            peer.event(EventType::NodeDataChanged, "/a", 7).await;
+            round_trip(&client, &mut peer).await;
+        }
+        drop(watch_data(&client, &mut peer, "/a").await);
+        removal(&mut peer, "/a", WatcherType::Data).await;
+        drop(peer);
+
+        let mut peer = server.serve(LONG).await;
+        peer.answer(OpCode::SetWatches2, &Nothing).await;
+        let _data = watch_data(&client, &mut peer, "/a").await;
+        let request = peer.expect(OpCode::AddWatch).await;
+        assert_eq!(request.path(), "/a");
+    }
 }
