@@ -127,7 +127,12 @@ impl Fixture {
 
     /// Applies all pending transactions and checks the digest after each.
     fn apply(&mut self) {
-        for record in &self.records[self.applied..] {
+        self.apply_first(self.records.len() - self.applied);
+    }
+
+    /// Like `apply`, for the oldest `count` pending transactions.
+    fn apply_first(&mut self, count: usize) {
+        for record in &self.records[self.applied..][..count] {
             let entry = TxnEntry::from_slice(record_body(record)).unwrap();
             let applied = self.tree.apply(&entry.header, &entry.txn, &mut self.events);
             let has_failed = matches!(applied, Applied::Failed(_));
@@ -136,7 +141,7 @@ impl Fixture {
                 assert_eq!(self.tree.digest(), digest, "behind {entry:?}");
             }
         }
-        self.applied = self.records.len();
+        self.applied += count;
         self.preparer.applied(self.tree.last_zxid());
     }
 }
@@ -176,6 +181,21 @@ fn pending_changes_are_visible_to_later_writes() {
     assert_eq!(fixture.set("/a", -1), Err(ErrorCode::NO_NODE));
     fixture.apply();
     assert_eq!(fixture.tree.len(), 4);
+}
+
+#[test]
+fn pending_change_stays_visible_when_an_earlier_one_is_applied() {
+    let mut fixture = Fixture::new();
+    fixture.create("/a", Persistent).unwrap();
+    fixture.apply();
+    fixture.set("/a", 0).unwrap();
+    fixture.set("/a", 1).unwrap();
+    fixture.apply_first(1);
+    assert_eq!(fixture.set("/a", 1), Err(ErrorCode::BAD_VERSION));
+    fixture.delete("/a").unwrap();
+    fixture.apply_first(1);
+    assert_eq!(fixture.set("/a", -1), Err(ErrorCode::NO_NODE));
+    fixture.apply();
 }
 
 #[test]
@@ -360,6 +380,25 @@ fn close_session_deletes_pending_ephemerals_and_rejects_later_writes() {
     let rejected = fixture.create("/d", Persistent);
     assert_eq!(rejected, Err(ErrorCode::SESSION_EXPIRED));
     assert_eq!(fixture.tree.len(), 4);
+}
+
+#[test]
+fn close_session_spares_a_znode_that_replaces_its_ephemeral() {
+    let owner = SessionId(SESSION.0 + 1);
+    for mode in [Persistent, Ephemeral] {
+        let mut fixture = Fixture::new();
+        fixture.internal(owner, ServerWrite::CreateSession(1000));
+        let (body, mut out) = (create("/a", Ephemeral.number()).to_vec(), Vec::new());
+        let (preparer, requester) = (&mut fixture.preparer, Fixture::requester(owner));
+        preparer.prepare(&fixture.tree, requester, OpCode::Create, &body, &mut out);
+        fixture.records.push(out);
+        fixture.apply();
+        fixture.delete("/a").unwrap();
+        fixture.create("/a", mode).unwrap();
+        fixture.internal(owner, ServerWrite::CloseSession);
+        fixture.apply();
+        assert!(fixture.tree.get("/a").is_some(), "{mode:?}");
+    }
 }
 
 #[test]

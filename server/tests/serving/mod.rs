@@ -6,6 +6,7 @@
     reason = "the helpers of a test fail it like the test itself"
 )]
 
+mod acls;
 #[cfg(feature = "http")]
 mod admin;
 mod advisories;
@@ -20,22 +21,27 @@ mod order;
 mod read_only;
 mod reaping;
 mod reply_replay;
+mod sequences;
 mod sessions;
 mod shutdown;
 mod values;
+mod watches;
 mod weights;
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    Acl, CreateMode, CreateRequest, ErrorCode, EventType, OpCode, Perms, ReplyHeader,
-    VersionRequest,
+    Acl, CreateMode, CreateRequest, CreateTxn, ErrorCode, EventType, OpCode, Perms, ReplyHeader,
+    SessionId, Txn, TxnHeader, VersionRequest, Zxid,
 };
 use quorate_server::config::{Config, FourLetterWords};
+use quorate_server::storage::snapshot::StillTree;
+use quorate_server::storage::{Storage, StorageOptions};
 use quorate_server::{Ensemble, EnsembleBuilder, Server};
 use quorate_testkit::process::word;
 use quorate_testkit::raw::{LONG_SESSION, Message, RawClient, Session, znode};
@@ -67,6 +73,29 @@ fn start(config: &Config) -> (Server, SocketAddr) {
     let server = RUNTIME.block_on(Server::start(config.clone())).unwrap();
     let address = server.client_addr().unwrap();
     (server, address)
+}
+
+/// Writes a snapshot with the znode `/stored` and no sessions, for states that requests cannot
+/// produce.
+fn store_znode(data_dir: &Path, ephemeral: bool, parent_cversion: i32) {
+    let txn = Txn::Create(CreateTxn {
+        path: "/stored",
+        data: None,
+        acl: Some(vec![Acl::world(Perms::ALL)]),
+        ephemeral,
+        parent_cversion,
+    });
+    let header = TxnHeader {
+        session_id: SessionId(7),
+        cxid: 1,
+        zxid: Zxid(1),
+        time: 0,
+        op: txn.op().number(),
+    };
+    let storage = Storage::new(StorageOptions::new(data_dir));
+    let mut tree = storage.recover().unwrap().tree;
+    tree.apply(&header, &txn, &mut ());
+    storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
 }
 
 /// Keeps a busy machine from counting as a fault in an in-process ensemble.

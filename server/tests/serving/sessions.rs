@@ -4,7 +4,9 @@
 use quorate_proto::{EventType, OpCode, WatchRequest};
 use quorate_testkit::raw::{Message, Nothing, RawClient, Session, watched};
 
-use super::{OK, await_metric, connect, create_ephemeral, deleted, server};
+use super::{
+    OK, await_metric, connect, create_ephemeral, deleted, server, server_and_client, store_znode,
+};
 
 #[test]
 fn session_timeout_is_clamped_to_2_to_20_ticks() {
@@ -50,17 +52,30 @@ fn wrong_session_password_is_rejected_and_closes_the_holders_connection() {
 
 #[test]
 fn closing_a_session_deletes_its_ephemerals() {
-    let (_server, address) = server(|_| {});
-    let mut witness = connect(address);
-    let mut client = connect(address);
-    create_ephemeral(&mut client, "/mine");
-    witness.call(OpCode::Exists, &watched("/mine"));
-    client.post(9, OpCode::CloseSession, &Nothing);
-    assert_eq!(client.message().outcome(), (9, OK));
-    assert_eq!(client.message(), Message::Closed);
-    assert_eq!(witness.event(), deleted("/mine"));
-    let late = RawClient::resume(address, client.session());
-    assert_eq!(*late.session(), Session::new(0), "it cannot be resumed");
+    for lists_ephemerals in [true, false] {
+        let (_server, address) =
+            server(|config| config.close_session_txn_enabled = lists_ephemerals);
+        let mut witness = connect(address);
+        let mut client = connect(address);
+        create_ephemeral(&mut client, "/mine");
+        witness.call(OpCode::Exists, &watched("/mine"));
+        witness.call(OpCode::GetChildren, &watched("/"));
+        client.post(9, OpCode::CloseSession, &Nothing);
+        assert_eq!(client.message().outcome(), (9, OK));
+        assert_eq!(client.message(), Message::Closed);
+        assert_eq!(witness.event(), deleted("/mine"));
+        assert_eq!(witness.event().0, EventType::NodeChildrenChanged);
+        let late = RawClient::resume(address, client.session());
+        assert_eq!(*late.session(), Session::new(0), "it cannot be resumed");
+    }
+}
+
+#[test]
+fn ephemeral_without_a_session_is_deleted_at_startup() {
+    let data = tempfile::tempdir().unwrap();
+    store_znode(data.path(), true, 1);
+    let (_server, mut client) = server_and_client(|config| config.data_dir = data.path().into());
+    assert!(!client.exists("/stored"));
 }
 
 #[test]

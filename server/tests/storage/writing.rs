@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_proto::Zxid;
+use quorate_proto::{Acl, Perms, SetAclTxn, SetDataTxn, Txn, Zxid};
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::log::{LogOptions, LogWriter};
 use quorate_server::storage::mem_disk::MemDisk;
@@ -78,6 +78,34 @@ fn transactions_and_znodes_of_any_length_round_trip() {
         let loaded = storage.recover().unwrap();
         assert_eq!(loaded.tree.digest(), tree.digest());
         assert_eq!(loaded.report.replayed, 0);
+    }
+}
+
+/// These znodes exist in every new tree, so loading must overwrite their defaults.
+#[test]
+fn built_in_znodes_keep_their_data_acl_and_stat_in_a_snapshot() {
+    for path in ["/", "/zookeeper", "/zookeeper/quota"] {
+        let storage = storage(&MemDisk::new());
+        let mut tree = storage.recover().unwrap().tree;
+        let (data, version) = (Some(&b"data"[..]), 1);
+        let entries = [Acl::new(Perms::READ, "ip", "::1")];
+        let acl = Some(entries.to_vec());
+        apply(
+            &mut tree,
+            1,
+            Txn::SetData(SetDataTxn {
+                path,
+                data,
+                version,
+            }),
+        );
+        apply(&mut tree, 2, Txn::SetAcl(SetAclTxn { path, acl, version }));
+        storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
+        let loaded = storage.recover().unwrap().tree;
+        let node = loaded.get(path).unwrap();
+        assert_eq!(node.data(), data, "{path}");
+        assert_eq!(loaded.acl(node).entries(), entries, "{path}");
+        assert_eq!(node.stat(), tree.get(path).unwrap().stat(), "{path}");
     }
 }
 

@@ -6,7 +6,6 @@ use quorate_proto::jute::Decode;
 use quorate_proto::{
     Acl, AuthPacket, Id, MultiOp, MultiRequest, MultiResponse, MultiResult, Perms, SessionId, xid,
 };
-use quorate_testkit::raw::watched;
 
 use super::*;
 use crate::watches::PATHS_PER_REMOVAL;

@@ -24,7 +24,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_proto::{ErrorCode, EventType, OpCode, PathRecord, SetWatches, WatchRequest, xid};
 use quorate_testkit::raw::{
-    Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, znode,
+    Message, Nothing, RawClient, Session, read as unwatched, request, set as data_of, watched,
+    znode,
 };
 use quorate_testkit::{PATIENCE, wait_until};
 
@@ -153,6 +154,29 @@ fn reads_wait_for_the_writes_of_their_own_session_only() {
         ensemble.release();
         assert_eq!(writer.message().outcome(), (1, ErrorCode::OK));
         assert_eq!(writer.message().outcome(), (2, ErrorCode::OK));
+    }
+}
+
+#[test]
+fn event_precedes_a_read_that_waited_while_its_change_was_applied() {
+    let ensemble = Ensemble::led(1);
+    let (service, mut writer) = (&ensemble.services[0], ensemble.client(0));
+    let mut reader = ensemble.client(0);
+    reader.call(OpCode::Exists, &watched("/n"));
+    ensemble.hold();
+    writer.post(1, OpCode::Create, &znode("/n", b"", 0));
+    wait_until("proposed", || ensemble.held() > 0);
+    // The applier waits for this lock, and the read waits behind the applier.
+    let tree = service.tree();
+    ensemble.release();
+    wait_until("the applier waits", || service.try_tree().is_none());
+    reader.post(2, OpCode::Exists, &unwatched("/n"));
+    assert_no_response(&mut reader);
+    drop(tree);
+    match reader.message() {
+        Message::Event(_, event, _) => assert_eq!(event, EventType::NodeCreated),
+        // The applier may have locked the tree for earlier work.
+        reply => assert_eq!(reply.outcome(), (2, ErrorCode::NO_NODE)),
     }
 }
 

@@ -4,9 +4,10 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use quorate_proto::jute::Encode;
-use quorate_proto::{CreateMode, SessionId, Zxid};
+use quorate_proto::{CreateMode, MultiOp, MultiRequest, SessionId, VersionRequest, Zxid};
 use quorate_testkit::process::word;
 
+use super::isolation::driven_connection;
 use super::*;
 use crate::config::{self, Config, FourLetterWords};
 use crate::pipeline::expiry::expire;
@@ -34,6 +35,44 @@ fn session_writes_only_through_its_current_server() {
         assert_eq!(next.create(&format!("/at{n}"), b"", 0), ErrorCode::OK);
         assert!(!next.exists(&path), "a write of the past");
         last = next;
+    }
+}
+
+#[test]
+fn leader_closes_its_connection_to_a_session_that_has_moved() {
+    let ensemble = Ensemble::led(2);
+    let mut old = ensemble.client(0);
+    let _new = ensemble.resume(1, old.session());
+    assert_eq!(old.message(), Message::Closed);
+}
+
+#[test]
+fn former_server_can_neither_close_a_session_nor_delete_its_znodes() {
+    let (path, version) = ("/mine", -1);
+    let delete = VersionRequest { path, version };
+    let ops = vec![MultiOp::Delete(delete.clone())];
+    let stale = [
+        (OpCode::CloseSession, Vec::new()),
+        (OpCode::Delete, delete.to_vec()),
+        (OpCode::Multi, MultiRequest { ops }.to_vec()),
+    ];
+    for server in [0, 2] {
+        let ensemble = Ensemble::led(3);
+        let mut old = ensemble.client(1);
+        assert_eq!(create_ephemeral(&mut old, path), ErrorCode::OK);
+        let mut new = ensemble.resume(server, old.session());
+        for (op, body) in &stale {
+            let request = Request {
+                session: SessionId(old.session().id),
+                cxid: 77,
+                op: op.number(),
+                body: body.clone().into(),
+                ids: [].into(),
+            };
+            ensemble.deliver_up(1, 0, Packet::Request(request));
+            // This write is ordered after the stale request.
+            assert_eq!(new.set(path, b""), ErrorCode::OK, "{op:?}");
+        }
     }
 }
 
@@ -172,6 +211,35 @@ fn leader_expires_only_sessions_that_learners_do_not_report() {
 }
 
 #[test]
+fn last_read_at_a_learner_renews_the_session_even_if_the_client_disconnects() {
+    let ensemble = Ensemble::led(2);
+    let mut client = driven_connection(&ensemble.services[1]);
+    let session = Arc::clone(client.connection().session().unwrap());
+    let timeout = u64::from(session.timeout());
+    let report = || {
+        ping_learners(&ensemble, 0);
+        ensemble.settle();
+    };
+    ensemble.advance(TICK);
+    report();
+    ensemble.advance(timeout / 2);
+    client.receive(&request(1, OpCode::Exists, &unwatched("/")));
+    drop(client);
+    report();
+    let is_alive = || {
+        ensemble.services[0]
+            .sessions
+            .table
+            .get(session.id())
+            .is_some()
+    };
+    ensemble.advance(timeout - 1);
+    assert!(is_alive(), "the session expired early");
+    ensemble.advance(1 + TICK);
+    assert!(!is_alive());
+}
+
+#[test]
 fn sync_through_a_learner_keeps_the_session_alive() {
     let ensemble = Ensemble::led(3);
     let mut silent = RawClient::connect(ensemble.address(1), 1000);
@@ -202,6 +270,25 @@ fn sessions_outlive_their_leader() {
     }
     for service in &ensemble.services {
         assert_eq!(service.tree().sessions().len(), clients.len());
+    }
+}
+
+#[test]
+fn idle_session_expires_one_timeout_after_an_election() {
+    for (server, successor) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let ensemble = Ensemble::led(2);
+        let mut client = RawClient::connect(ensemble.address(server), 4000);
+        assert_eq!(create_ephemeral(&mut client, "/mine"), ErrorCode::OK);
+        ensemble.advance(3000);
+        ensemble.depose(true);
+        ensemble.elect(successor);
+        let mut witness = ensemble.client(successor);
+        for (millis, is_alive) in [(3999, true), (1 + TICK, false)] {
+            ensemble.advance(millis);
+            // This write is ordered after any expiry.
+            assert_eq!(witness.set("/", b""), ErrorCode::OK);
+            assert_eq!(witness.exists("/mine"), is_alive, "{server} {successor}");
+        }
     }
 }
 
@@ -382,6 +469,31 @@ fn local_session_is_upgraded_by_its_first_ephemeral() {
         assert_eq!(moved.message().outcome(), (9, ErrorCode::OK));
         ensemble.settle();
         assert!(ensemble.services[server].tree().get(&path).is_none());
+    }
+}
+
+#[test]
+fn local_session_is_upgraded_by_an_ephemeral_anywhere_in_a_multi() {
+    let ensemble = Ensemble::led_with(2, |config| {
+        config.local_sessions_enabled = true;
+        config.local_sessions_upgrading_enabled = true;
+    });
+    let persistent = znode("/n", b"", CreateMode::PersistentSequential.number());
+    let ephemeral = znode("/n", b"", CreateMode::EphemeralSequential.number());
+    for (server, position) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
+        let mut client = ensemble.client(server);
+        let mut ops = vec![MultiOp::Create(persistent.clone()); 2];
+        ops.insert(position, MultiOp::Create2(ephemeral.clone()));
+        client.call(OpCode::Multi, &MultiRequest { ops });
+        let (tree, session) = (
+            ensemble.services[server].tree(),
+            SessionId(client.session().id),
+        );
+        assert!(
+            tree.session_timeout(session).is_some(),
+            "{server} {position}"
+        );
+        assert_eq!(tree.ephemerals(session).count(), 1, "{server} {position}");
     }
 }
 

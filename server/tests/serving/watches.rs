@@ -1,0 +1,89 @@
+//! Recursive watches, and watches that are restored after a reconnect (spec: client protocol,
+//! section 10).
+
+use quorate_proto::EventType::{NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted};
+use quorate_proto::{AddWatchMode, EventType, OpCode, SetWatches, WatchRequest, xid};
+use quorate_testkit::raw::{Message, RawClient, read, znode};
+
+use super::{OK, connect, mine, server, server_and_client};
+
+/// Returns the types of the events that precede the response to a new read.
+fn events(client: &mut RawClient) -> Vec<EventType> {
+    client.post(1_000, OpCode::Exists, &read("/"));
+    let mut events = Vec::new();
+    loop {
+        match client.message() {
+            Message::Event(_, event, _) => events.push(event),
+            Message::Reply(header, _) if header.xid == 1_000 => return events,
+            reply => assert_eq!(reply.outcome(), (xid::SET_WATCHES, OK)),
+        }
+    }
+}
+
+/// Restores a data watch and a child watch on `/n`, and existence watches on `exist`.
+fn restore(client: &mut RawClient, relative_zxid: i64, exist: Vec<&str>) {
+    let watches = SetWatches {
+        relative_zxid,
+        data: vec!["/n"],
+        exist,
+        child: vec!["/n"],
+    };
+    client.post(xid::SET_WATCHES, OpCode::SetWatches, &watches);
+}
+
+#[test]
+fn restored_watch_fires_only_for_changes_after_the_last_seen_zxid() {
+    let (_server, address) = server(|_| {});
+    let [mut writer, mut behind, mut current] = [address; 3].map(connect);
+    let created = writer.call(OpCode::Create, &znode("/n", b"", 0)).0.zxid;
+    let both = [NodeDataChanged, NodeChildrenChanged];
+    restore(&mut behind, created - 1, vec![]);
+    assert_eq!(events(&mut behind), both);
+    restore(&mut current, created, vec![]);
+    assert_eq!(events(&mut current), []);
+
+    assert_eq!(writer.set("/n", b"new"), OK);
+    assert_eq!(writer.create("/n/child", b"", 0), OK);
+    assert_eq!(events(&mut behind), [], "its watches have fired");
+    assert_eq!(events(&mut current), both);
+}
+
+#[test]
+fn restored_watch_reports_a_missed_change_only_with_read_permission() {
+    let (_server, address) = server(|_| {});
+    let [mut owner, mut other] = [address; 2].map(connect);
+    assert_eq!(owner.authenticate("digest", b"owner:secret"), OK);
+    assert_eq!(owner.ask(OpCode::Create, &mine("/n")), OK);
+    restore(&mut owner, 0, vec!["/n"]);
+    let all = [NodeDataChanged, NodeCreated, NodeChildrenChanged];
+    assert_eq!(events(&mut owner), all);
+    restore(&mut other, 0, vec!["/n"]);
+    assert_eq!(events(&mut other), []);
+
+    // A deleted znode has no ACL that could withhold the event.
+    assert_eq!(owner.delete("/n"), OK);
+    restore(&mut other, 0, vec![]);
+    assert_eq!(events(&mut other), [NodeDeleted, NodeDeleted]);
+}
+
+#[test]
+fn recursive_watches_on_paths_of_different_lengths_all_fire() {
+    let (_server, mut client) = server_and_client(|_| {});
+    let paths = ["/medium", "/the-longest", "/a"];
+    for path in paths {
+        assert_eq!(client.create(path, b"", 0), OK);
+        let kind = AddWatchMode::PersistentRecursive.number();
+        assert_eq!(
+            client.ask(OpCode::AddWatch, &WatchRequest { path, kind }),
+            OK
+        );
+    }
+    for path in paths {
+        let child = format!("{path}/child");
+        assert_eq!(client.create(&child, b"", 0), OK);
+        assert_eq!(client.set(&child, b"new"), OK);
+        assert_eq!(client.delete(&child), OK);
+        let all = [NodeCreated, NodeDataChanged, NodeDeleted];
+        assert_eq!(events(&mut client), all, "{path}");
+    }
+}
