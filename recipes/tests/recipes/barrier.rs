@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use quorate_proto::OpCode;
-use quorate_recipes::{Barrier, Error, Outcome};
+use quorate_recipes::client::OPEN_ACL;
+use quorate_recipes::toolkit::Requests;
+use quorate_recipes::{Acl, Barrier, Error, Outcome, Perms};
 use quorate_testkit::relay::Fault;
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    LONG, OPERATIONS, PATH, expire, queued, relayed, relayed_and_direct, two_clients,
-    with_every_fault,
+    LONG, OPERATIONS, PATH, expire, one_client, queued, relayed, relayed_and_direct, set_acl,
+    two_clients, with_every_fault,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,6 +53,54 @@ async fn barrier_opens_when_its_holder_crashes() {
     expire(&server, owner.detach().await.unwrap()).await;
     soon("the opening", waiting).await.unwrap().unwrap();
     drop(held);
+}
+
+/// A follower that lags would otherwise show a closed barrier as open.
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_syncs_before_it_reports_that_it_is_open() {
+    let (_server, relay, client) = relayed().await;
+    let barrier = Barrier::new(&client, PATH);
+    let syncs = || relay.traffic().requests(OpCode::Sync);
+    let before = syncs();
+    soon("an open barrier", barrier.wait()).await.unwrap();
+    assert!(syncs() > before);
+    let before = syncs();
+    assert!(!barrier.is_closed().await.unwrap());
+    assert!(syncs() > before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_znode_has_the_configured_data_and_acl() {
+    let (_server, client) = one_client().await;
+    let acl = [Acl::world(Perms::READ | Perms::ADMIN)];
+    let barrier = |path| Barrier::new(&client, path).data("host").acl(acl.clone());
+    barrier("/closed").close().await.unwrap();
+    let _held = barrier("/held").close_while_held().await.unwrap();
+    for path in ["/closed", "/held"] {
+        // A guard appends a unique id to the data.
+        let (data, _) = client.get_data(path).await.unwrap();
+        assert!(data.starts_with(b"host"), "{path}: {data:?}");
+        assert_eq!(client.get_acl(path).await.unwrap().0, acl, "{path}");
+    }
+}
+
+/// The retried delete would otherwise open the barrier after `close` has returned.
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_close_waits_for_the_rejected_delete_of_a_guard() {
+    let (_server, client) = one_client().await;
+    let barrier = Barrier::new(&client, "/barriers/gate");
+    let held = barrier.close_while_held().await.unwrap().unwrap();
+    let without_delete = [Acl::world(Perms::READ | Perms::CREATE | Perms::ADMIN)];
+    set_acl(&client, "/barriers", &without_delete).await;
+    drop(held);
+    let requests = Requests::new(&client);
+    let closing = requests.timeout(barrier.path(), Duration::ZERO, barrier.close());
+    assert_matches!(closing.await, Err(Error::TimedOut { .. }));
+
+    set_acl(&client, "/barriers", OPEN_ACL).await;
+    soon("the close", barrier.close()).await.unwrap();
+    let znode = client.exists(barrier.path()).await.unwrap().unwrap();
+    assert_eq!(znode.ephemeral_owner, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,11 +3,14 @@
 use std::error::Error as StdError;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::{self, Transaction};
-use quorate_recipes::{Acl, Client, Config, ConfigTree, Error, Json, Payload, Perms};
+use quorate_recipes::{
+    Acl, Client, Config, ConfigTree, Counter, Encoding, Error, Json, Payload, Perms,
+};
 use quorate_testkit::relay::Fault;
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
@@ -50,6 +53,100 @@ async fn config_is_set_read_updated_and_watched() {
     config.delete().await.unwrap();
     assert_eq!(next(&mut versions).await.unwrap(), None);
     assert_eq!(config.update(increment).await.unwrap(), Some(Json(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_is_created_by_only_one_of_several_concurrent_writers() {
+    let (_server, client) = one_client().await;
+    let child = client.create_with_parents("/parent/child", "", Persistent);
+    child.await.unwrap();
+    // An empty parent has no value either.
+    for path in ["/missing", "/parent"] {
+        let config = || Config::<usize>::new(&client, path);
+        let create = async |writer| config().compare_and_set(None, &writer).await;
+        let created = try_join_all((0..8).map(create)).await.unwrap();
+        let winners = Vec::from_iter((0..8).filter(|writer| created[*writer]));
+        let stored = config().get().await.unwrap().unwrap().value;
+        assert_eq!(winners, [stored], "{path}");
+    }
+}
+
+/// A follower that lags would otherwise return a value that has been overwritten.
+#[tokio::test(flavor = "multi_thread")]
+async fn config_and_counter_sync_before_they_read() {
+    let (_server, relay, client) = relayed().await;
+    let syncs = || relay.traffic().requests(OpCode::Sync);
+    let before = syncs();
+    config(&client).get().await.unwrap();
+    assert!(syncs() > before);
+    let before = syncs();
+    Counter::new(&client, KEY).get().await.unwrap();
+    assert!(syncs() > before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_and_counter_znodes_have_the_configured_acl() {
+    let (_server, client) = one_client().await;
+    let acl = [Acl::world(Perms::READ | Perms::WRITE | Perms::ADMIN)];
+    let config = Config::new(&client, "/config").acl(acl.clone());
+    config.set(&1_u32).await.unwrap();
+    let counter = Counter::new(&client, "/counter").acl(acl.clone());
+    counter.add(1).await.unwrap();
+    for path in ["/config", "/counter"] {
+        assert_eq!(client.get_acl(path).await.unwrap().0, acl, "{path}");
+    }
+}
+
+/// Watches an existing value in every way, and checks that each watcher sees `change` set it to 2.
+async fn assert_watchers_see(client: &Client, change: impl AsyncFnOnce()) {
+    config(client).set(&Json(1)).await.unwrap();
+    let watched = config(client).watch();
+    let watched = watched.map_ok(|found| found.map(|it| it.value.0));
+    let counted = Counter::new(client, KEY).encoding(Encoding::Text).watch();
+    let counted = counted.map_ok(|count| u64::try_from(count).ok());
+    let tree = ConfigTree::<Json<u64>>::new(client, "/config").changes();
+    let tree = tree.map_ok(|(_, value)| value.map(|it| it.0));
+    let mut streams = [watched.boxed(), counted.boxed(), tree.boxed()];
+    let followed = config(client).follow(Json(0)).await.unwrap();
+    for values in &mut streams {
+        assert_eq!(next(values).await.unwrap(), Some(1));
+    }
+    change().await;
+    for values in &mut streams {
+        while next(values).await.unwrap() != Some(2) {}
+    }
+    until("the followed value", async || *followed.borrow() == Json(2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_see_a_recreated_value_with_the_same_version() {
+    let (_server, client) = one_client().await;
+    assert_watchers_see(&client, async || {
+        let deleted = client.transaction().delete(KEY, None);
+        deleted.create(KEY, "2", Persistent).commit().await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_of_an_existing_value_continue_after_session_expiry() {
+    let (server, client, writer) = two_clients().await;
+    assert_watchers_see(&client, async || {
+        expire(&server, client.session().unwrap()).await;
+        writer.set_data(KEY, "2", None).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_see_the_last_of_more_changes_than_the_client_buffers() {
+    let (_server, client) = one_client().await;
+    assert_watchers_see(&client, async || {
+        let touch = |burst: Transaction, _| burst.set_data(KEY, "1", None);
+        let burst = (0..5_000).fold(client.transaction(), touch);
+        burst.set_data(KEY, "2", None).commit().await.unwrap();
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

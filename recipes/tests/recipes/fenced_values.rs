@@ -1,7 +1,7 @@
 //! Values that are written through a guard.
 
 use quorate_proto::OpCode;
-use quorate_recipes::{Config, Counter, CreateMode, Error, SharedValue};
+use quorate_recipes::{Config, Counter, CreateMode, Error, Lock, SharedValue};
 use quorate_testkit::assert_matches;
 
 use crate::support::{
@@ -62,6 +62,27 @@ async fn fenced_handles_write_only_while_every_guard_is_held() {
     drop(first);
     assert_matches!(absent.set(1).await, Err(Error::Lost { .. }));
     assert!(client.exists("/absent").await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fenced_handles_stop_writing_when_an_earlier_guard_is_lost() {
+    let (_server, client) = one_client().await;
+    let first = lock(&client).acquire().await.unwrap();
+    let second = Lock::new(&client, "/second").acquire().await.unwrap();
+    let config = Config::new(&client, "/config");
+    let config = config.fenced_by(&first).fenced_by(&second);
+    let counter = Counter::new(&client, "/counter");
+    let counter = counter.fenced_by(&first).fenced_by(&second);
+    let value = SharedValue::new(&client, "/value", 1_u32);
+    let value = value.fenced_by(&first).fenced_by(&second);
+    config.set(&1_u32).await.unwrap();
+
+    first.release().await.unwrap();
+    assert_matches!(config.set(&2).await, Err(Error::Lost { .. }));
+    assert_matches!(config.delete().await, Err(Error::Lost { .. }));
+    assert_matches!(counter.add(1).await, Err(Error::Lost { .. }));
+    // This read would create the missing value.
+    assert_matches!(value.get().await, Err(Error::Lost { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
+use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
+use quorate_recipes::client::Transaction;
 use quorate_recipes::{
     Acl, Client, Config, Error, Group, GroupEvent, Json, Layout, NodeState, Perms, PersistentNode,
     client,
@@ -39,6 +41,38 @@ async fn group_lists_its_members() {
     assert_eq!(group(&client).ids().await.unwrap().len(), 1);
     drop(b);
     nothing_left(&other).await;
+}
+
+/// A follower that lags would otherwise omit a member that has joined.
+#[tokio::test(flavor = "multi_thread")]
+async fn group_syncs_before_it_lists_its_members() {
+    let (_server, relay, client) = relayed().await;
+    let syncs = || relay.traffic().requests(OpCode::Sync);
+    let before = syncs();
+    group(&client).ids().await.unwrap();
+    assert!(syncs() > before);
+    let before = syncs();
+    group(&client).members().await.unwrap();
+    assert!(syncs() > before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_member_has_the_configured_acl() {
+    let (_server, client) = one_client().await;
+    let acl = [Acl::world(Perms::READ | Perms::CREATE | Perms::DELETE)];
+    let group = group(&client).acl(acl.clone());
+    let member = group.join("a", &text("one")).await.unwrap();
+    assert_eq!(client.get_acl(member.node().path()).await.unwrap().0, acl);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_leave_reports_a_rejected_delete() {
+    let (_server, client) = one_client().await;
+    let member = group(&client).join("a", &text("one")).await.unwrap();
+    set_acl(&client, PATH, &[Acl::world(Perms::READ)]).await;
+    let left = soon("the rejection", member.leave()).await;
+    assert_matches!(left, Err(Error::Client(client::Error::NoAuth { .. })));
+    assert_eq!(children(&client, PATH).await, ["a"]);
 }
 
 /// Two memberships would overwrite each other's data forever.
@@ -96,6 +130,37 @@ async fn group_skips_foreign_znodes() {
             member.leave().await.unwrap();
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_watch_omits_a_member_while_its_payload_is_invalid() {
+    let (_server, client) = one_client().await;
+    let member = format!("{PATH}/a");
+    let created = client.create_with_parents(&member, "1", Ephemeral);
+    created.await.unwrap();
+    let mut states = Group::<Json<u32>>::new(&client, PATH).watch();
+    assert_eq!(next(&mut states).await.unwrap()["a"], Json(1));
+    client.set_data(&member, "?", None).await.unwrap();
+    assert_eq!(next(&mut states).await.unwrap(), BTreeMap::new());
+    client.set_data(&member, "2", None).await.unwrap();
+    assert_eq!(next(&mut states).await.unwrap()["a"], Json(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_events_continue_after_a_foreign_znode_and_an_invalid_payload() {
+    let (_server, client) = one_client().await;
+    let mut events = Group::<Json<u32>>::new(&client, PATH).events();
+    assert_eq!(next(&mut events).await.unwrap(), GroupEvent::Initialized);
+    let mut event_for = async |name: &str, data: &str| {
+        let path = format!("{PATH}/{name}");
+        let created = client.create_with_parents(&path, data, Ephemeral);
+        created.await.unwrap();
+        next(&mut events).await
+    };
+    let foreign = event_for("de305d5475b4431badb2eb6b9e546014__party__", "1").await;
+    assert_matches!(foreign, Err(Error::ForeignChild { .. }));
+    assert_matches!(event_for("a", "?").await, Err(Error::Payload { .. }));
+    assert_matches!(event_for("b", "2").await, Ok(GroupEvent::Joined { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -157,6 +222,64 @@ async fn group_reports_joins_updates_leaves_and_crashes() {
     assert_eq!(event().await, GroupEvent::Left { id: text("a") });
     while !next(&mut snapshots).await.unwrap().is_empty() {}
     while !next(&mut ids).await.unwrap().is_empty() {}
+}
+
+/// Watches a group in every way. After `disturb`, `writer` re-creates one member and adds another,
+/// which each stream must report.
+async fn assert_streams_catch_up(client: &Client, writer: &Client, disturb: impl AsyncFnOnce()) {
+    let mut ids = group(client).watch_ids();
+    let mut states = group(client).watch();
+    let mut events = group(client).events();
+    let mut reported = BTreeMap::new();
+    let mut all_show = async |members: &[(&str, &str)]| {
+        let members = members.iter().map(|(id, data)| (text(id), text(data)));
+        let members = BTreeMap::from_iter(members);
+        while !next(&mut ids).await.unwrap().iter().eq(members.keys()) {}
+        while next(&mut states).await.unwrap() != members {}
+        while reported != members {
+            match next(&mut events).await.unwrap() {
+                GroupEvent::Joined { id, payload } | GroupEvent::Updated { id, payload } => {
+                    reported.insert(id, payload)
+                }
+                GroupEvent::Left { id } => reported.remove(&id),
+                _ => None,
+            };
+        }
+    };
+    let (a, b) = (format!("{PATH}/a"), format!("{PATH}/b"));
+    let created = writer.create_with_parents(&a, "old", Ephemeral);
+    created.await.unwrap();
+    all_show(&[("a", "old")]).await;
+    disturb().await;
+    let change = writer.transaction().delete(&a, None);
+    let change = change.create(&a, "new", Ephemeral);
+    change.create(&b, "new", Ephemeral).commit().await.unwrap();
+    all_show(&[("a", "new"), ("b", "new")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_streams_report_a_recreated_member_with_the_same_version() {
+    let (_server, client) = one_client().await;
+    assert_streams_catch_up(&client, &client, async || {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_streams_continue_after_session_expiry() {
+    let (server, client, writer) = two_clients().await;
+    let expiry = async || expire(&server, client.session().unwrap()).await;
+    assert_streams_catch_up(&client, &writer, expiry).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_streams_catch_up_after_missed_events() {
+    let (_server, client) = one_client().await;
+    assert_streams_catch_up(&client, &client, async || {
+        // These are more events than the client buffers for a stream that is not polled.
+        let touch = |burst: Transaction, _| burst.set_data(PATH, "", None);
+        let burst = (0..5_000).fold(client.transaction(), touch);
+        burst.commit().await.unwrap();
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,17 +1,21 @@
-//! Members that drop their guard or cancel a call.
+//! Members that drop their guard, cancel a call or leave a session behind.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::Error::NoAuth;
-use quorate_recipes::{Acl, Client, Error, Perms};
-use quorate_testkit::assert_matches;
+use quorate_recipes::{Acl, Client, Error, Perms, State};
+use quorate_testkit::raw::framed;
 use quorate_testkit::relay::Fault;
+use quorate_testkit::{assert_matches, becomes, until};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
 
-use super::{assert_no_znodes, double, enter_all, leave_all, parent_of, records};
-use crate::support::{PATH, one_client, relayed, set_acl};
+use super::{assert_no_znodes, double, enter_all, entering, leave_all, parent_of, records};
+use crate::support::{PATH, contenders, one_client, relayed, relayed_and_direct, set_acl};
 
 /// Creates `paths` and a stale `ready` znode, below a parent that members may only read.
 async fn provision(client: &Client, paths: &[&str]) {
@@ -68,6 +72,44 @@ async fn double_barrier_does_not_count_a_member_whose_delete_is_pending() {
     set_acl(&client, PATH, &[Acl::world(Perms::READ | Perms::CREATE)]).await;
     drop(first);
     assert_waits_alone(&client).await;
+}
+
+/// Responds to every handshake as a server does that has no such session.
+async fn reject_sessions(listener: TcpListener) -> Infallible {
+    // The response has a timeout of zero, no session id and an empty password.
+    let response = framed(&[0; 21]);
+    let mut connections = Vec::new();
+    loop {
+        let (mut connection, _) = listener.accept().await.unwrap();
+        // The client may have given up this attempt.
+        let _ = connection.write_all(&response).await;
+        connections.push(connection);
+    }
+}
+
+/// A misdirected client starts a new session while its ensemble still has the previous one.
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_does_not_count_a_members_znode_from_its_previous_session() {
+    let (server, relay, client, observer) = relayed_and_direct().await;
+    let _waiting = entering(double(&client, 2));
+    contenders(&observer, 1).await;
+    let previous = client.this_session();
+    let previous_id = previous.session().unwrap().id();
+    let stranger = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    relay.lead_to(stranger.local_addr().unwrap());
+    relay.interrupt();
+    tokio::select! {
+        never = reject_sessions(stranger) => match never {},
+        () = becomes(previous.watch_state(), State::Expired) => {}
+    }
+    relay.lead_to(server.address().socket);
+
+    let members = async || double(&observer, 2).members().await.unwrap();
+    until("the new znode", async || {
+        members().await.iter().any(|it| it.session != previous_id)
+    })
+    .await;
+    assert_eq!(members().await.len(), 1);
 }
 
 #[tokio::test]

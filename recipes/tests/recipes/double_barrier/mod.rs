@@ -11,11 +11,12 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::{Client, Departures, DoubleBarrier, Error, Inside, Layout};
+use quorate_recipes::{Client, Departures, DoubleBarrier, Error, Inside, Layout, LostReason};
 use quorate_testkit::{assert_matches, soon, spawn, until};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use crate::clock::with_stopped_clock;
 use crate::support::{
     LONG, OPERATIONS, PATH, assert_node_deleted, children, contenders, dropped_at_every_await,
     expire, nothing_left, on_breaking_connections, one_client, relayed, relayed_and_direct, server,
@@ -87,6 +88,49 @@ async fn double_barrier_members_enter_and_leave_together() {
             let _ = soon("the end", leaving).await.unwrap().unwrap();
         }
         assert_no_znodes(&client).await;
+    }
+}
+
+/// Lets the client's other tasks send every request that waits for no other member. On a
+/// single-threaded runtime, they advance by one request for each of these round trips.
+async fn settle(client: &Client) {
+    for _ in 0..20 {
+        client.sync("/").await.unwrap();
+    }
+}
+
+/// Leaves with one member at a time, and checks that all of them wait for the last.
+async fn leave_in_turn(client: &Client, members: impl IntoIterator<Item = Inside>) {
+    let mut leaving = Vec::new();
+    for member in members {
+        assert!(!leaving.iter().any(JoinHandle::is_finished), "left early");
+        leaving.push(spawn(member.leave()));
+        settle(client).await;
+    }
+    for report in soon("the end", try_join_all(leaving)).await.unwrap() {
+        assert_eq!(report.unwrap().lost, Vec::<String>::new());
+    }
+}
+
+/// The closer watches one member at a time, so the order of their names must not matter.
+#[tokio::test]
+async fn double_barrier_releases_no_member_before_the_slowest_has_left() {
+    const MEMBERS: usize = 6;
+    let (_server, client) = one_client().await;
+    for are_late in [false, true] {
+        for is_descending in [false, true] {
+            let barrier = double(&client, if are_late { 1 } else { MEMBERS });
+            let mut founder = None;
+            if are_late {
+                founder = Some(soon("entry", barrier.enter()).await.unwrap());
+            }
+            let mut members = enter_all(&barrier, [""; MEMBERS]).await;
+            members.sort_by_key(|member| member.node().to_owned());
+            if is_descending {
+                members.reverse();
+            }
+            leave_in_turn(&client, founder.into_iter().chain(members)).await;
+        }
     }
 }
 
@@ -215,7 +259,8 @@ async fn double_barrier_outlives_its_closer() {
     let early = spawn(early.leave());
     contenders(&client, 2).await;
     expire(&server, dying.session().unwrap()).await;
-    soon("the expiry", closer).await.unwrap().unwrap_err();
+    let expired = soon("the expiry", closer).await.unwrap();
+    assert_matches!(expired, Err(Error::Lost { reason, .. }) if *reason == LostReason::SessionExpired);
     let report = soon("the end", slow.leave()).await.unwrap();
     assert_eq!(report.finished, ["closer", "early", "slow"]);
     assert_eq!(soon("the end", early).await.unwrap().unwrap(), report);
@@ -231,6 +276,21 @@ async fn double_barrier_reports_a_member_that_did_not_finish() {
     assert_eq!(report.finished, ["a", "c"]);
     assert_eq!(report.lost, ["b"]);
     assert_no_znodes(&client).await;
+}
+
+/// On a stopped clock, the timeout cannot expire because the servers are slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn double_barrier_member_finishes_if_its_client_closes_after_a_timeout() {
+    let (server, client) = one_client().await;
+    let [steady] = enter_all(&double(&client, 1), ["steady"]).await;
+    with_stopped_clock(async || {
+        let exiting = server.client(LONG).await;
+        let [hasty] = enter_all(&double(&exiting, 1), ["hasty"]).await;
+        let left = hasty.leave_timeout(Duration::ZERO).await;
+        assert_matches!(left, Err(Error::TimedOut { .. }));
+        exiting.close().await.unwrap();
+    });
+    assert_eq!(leave_all([steady]).await.finished, ["hasty", "steady"]);
 }
 
 /// One member finishes, one finishes and times out while leaving, and one crashes.
