@@ -108,8 +108,8 @@ async fn close_if_abandoned(znodes: &Znodes) -> Result<(), Error> {
     Ok(delete_directory(znodes, &round.directory).await?)
 }
 
-/// The server paths of a client's members whose znodes may exist, by session. If the client abandons
-/// a session during an outage, the servers keep its znodes until they expire it too.
+/// The server paths of a client's members whose znodes may exist, by session. A server may report
+/// a session as expired before the ensemble has deleted its znodes.
 #[derive(Default)]
 struct OwnMembers(Mutex<BTreeMap<Option<SessionId>, BTreeSet<String>>>);
 

@@ -109,7 +109,8 @@ impl Barrier {
     }
 
     /// Closes the barrier for the lifetime of the returned guard, so that it opens automatically if
-    /// this process crashes. Returns `None` if the barrier is already closed.
+    /// this process crashes. Returns `None` if the barrier is already closed. A unique id is appended
+    /// to the znode's [data](Self::data).
     ///
     /// # Examples
     ///
