@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join_all;
+use futures::{Stream, StreamExt};
 use quorate_client::CreateMode::{Ephemeral, EphemeralSequential, Persistent};
-use quorate_client::{Client, Error, EventKind, Membership, State};
+use quorate_client::{Client, Error, EventKind, Membership, State, WatchedEvent};
 use quorate_server::{Ensemble, ServerId};
 use quorate_testkit::{assert_matches, becomes, soon};
 
@@ -217,6 +217,14 @@ async fn update_servers_fails_no_request_and_keeps_the_order() {
     }
 }
 
+/// Returns the path of the next event.
+async fn next_path(
+    watch: &mut (impl Stream<Item = Result<WatchedEvent, Error>> + Unpin),
+) -> String {
+    let event = soon("the event", watch.next()).await;
+    event.unwrap().unwrap().path
+}
+
 /// A handle behaves the same for recipes and applications, regardless of its chroot.
 #[tokio::test]
 async fn chroot_handles_share_a_session_but_not_their_paths() {
@@ -238,12 +246,12 @@ async fn chroot_handles_share_a_session_but_not_their_paths() {
     let made = c.create("/x", "", mode).await.unwrap();
     assert_eq!(made.path, "/x");
     assert_eq!(soon("the event", created).await.unwrap().path, "/x");
-    assert_eq!(of_c.next().await.unwrap().unwrap().path, "/x");
-    assert_eq!(of_root.next().await.unwrap().unwrap().path, "/b/c/x");
+    assert_eq!(next_path(&mut of_c).await, "/x");
+    assert_eq!(next_path(&mut of_root).await, "/b/c/x");
     a.create("/y", "", mode).await.unwrap();
     // No event from the other subtree arrived first.
-    assert_eq!(of_a.next().await.unwrap().unwrap().path, "/y");
-    assert_eq!(of_root.next().await.unwrap().unwrap().path, "/a/y");
+    assert_eq!(next_path(&mut of_a).await, "/y");
+    assert_eq!(next_path(&mut of_root).await, "/a/y");
 
     let missing = c.get_data("/y").await.unwrap_err();
     assert_matches!(missing, Error::NoNode { path, .. } if path == "/y");
@@ -269,8 +277,9 @@ async fn chroot_handles_share_a_session_but_not_their_paths() {
     c.sync("/").await.unwrap();
     a.close().await.unwrap();
     assert_matches!(c.sync("/").await, Err(Error::Closed));
-    assert_matches!(of_c.next().await, Some(Ok(_)));
-    assert_matches!(of_c.next().await, Some(Err(Error::Closed)));
+    assert_matches!(soon("the event", of_c.next()).await, Some(Ok(_)));
+    let end = soon("the watch's end", of_c.next()).await;
+    assert_matches!(end, Some(Err(Error::Closed)));
 }
 
 #[tokio::test]

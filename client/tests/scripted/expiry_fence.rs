@@ -9,7 +9,7 @@ use quorate_proto::{
 use quorate_testkit::{assert_matches, becomes, soon};
 
 use super::renewal::{expire, welcome_next};
-use super::server::{Peer, SESSION, Server, connected};
+use super::server::{LONG, Peer, SESSION, Server, connected};
 
 fn created() -> Create2Response<'static> {
     let (path, stat) = ("/leader", Stat::default());
@@ -71,6 +71,50 @@ async fn fence_rejects_one_write_on_each_handle() {
         writes(handle, &mut peer).await;
     }
     writes(&client.clone(), &mut peer).await;
+}
+
+/// Expires the second session, and accepts the third.
+async fn renew_again(server: &Server, client: &Client, peer: Peer) -> Peer {
+    drop(peer);
+    let mut peer = server.accept().await;
+    assert_eq!(peer.hello().await.session, SESSION + 1);
+    peer.expired().await;
+    let mut peer = server.accept().await;
+    peer.hello().await;
+    peer.answer_hello(SESSION + 2, LONG, false).await;
+    becomes(client.watch_state(), State::Connected).await;
+    peer
+}
+
+#[tokio::test(start_paused = true)]
+async fn fence_rejects_one_write_after_each_expiry() {
+    let (server, client, mut peer) = connected().await;
+    let (told, idle) = (client.clone(), client.clone());
+    create(&client, &mut peer).await;
+    let mut peer = renew(&server, &client, peer).await;
+    is_told(&told).await;
+    let derived = told.with_chroot("/c").unwrap();
+    create(&client, &mut peer).await;
+    let mut peer = renew_again(&server, &client, peer).await;
+    // It does not matter how, or whether, a handle learned of the first expiry.
+    for handle in [&told, &derived, &client, &idle] {
+        let refused = soon("the refusal", handle.set_data("/state", "", None)).await;
+        assert_matches!(refused, Err(Error::SessionExpired { session }) if session.0 == SESSION + 1);
+        writes(handle, &mut peer).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fence_is_unchanged_by_an_expiry_without_ephemeral_znodes() {
+    let (server, client, mut peer) = connected().await;
+    let idle = client.clone();
+    create(&client, &mut peer).await;
+    let peer = renew(&server, &client, peer).await;
+    is_told(&client).await;
+    let mut peer = renew_again(&server, &client, peer).await;
+    writes(&client, &mut peer).await;
+    is_told(&idle).await;
+    writes(&idle, &mut peer).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use quorate_client::CreateMode::Ephemeral;
 use quorate_client::{Error, Outcome, SessionId, State};
-use quorate_proto::{ErrorCode, OpCode, SetWatches};
-use quorate_testkit::raw::Nothing;
+use quorate_proto::jute::Encode;
+use quorate_proto::{ErrorCode, OpCode, ReplyHeader, SetWatches};
+use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::{assert_matches, becomes, soon};
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +44,45 @@ async fn failover_leaves_an_unresponsive_server_and_keeps_the_session() {
     );
     peer.welcome(timeout).await;
     becomes(client.watch_state(), State::Connected).await;
+}
+
+/// Responds only to pings until the client leaves, and checks how long it waited for other replies.
+pub(super) async fn stall_until_moved(mut peer: Peer, heartbeat: Duration) {
+    let start = Instant::now();
+    let stalling = async {
+        while let Some(request) = peer.any_request().await {
+            if request.op == OpCode::Ping {
+                let (xid, zxid, err) = (request.xid, 7, ErrorCode::OK);
+                let pong = framed(&ReplyHeader { xid, zxid, err }.to_vec());
+                // The client may leave right after it has sent a ping.
+                let _ = peer.try_send(&pong).await;
+            }
+        }
+    };
+    soon("the move", stalling).await;
+    // The client may not notice that the wait is over until its next heartbeat.
+    let waited = start.elapsed();
+    assert!((heartbeat..=heartbeat * 2).contains(&waited), "{waited:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_servers_waits_a_limited_time_for_a_reply_in_flight() {
+    for (timeout, heartbeat) in [(6, 2), (90, 10)] {
+        let [timeout, heartbeat] = [timeout, heartbeat].map(Duration::from_secs);
+        let (removed, added) = (Server::start(), Server::start());
+        let (client, mut peer) = connect_with(client_builder(), &removed, "", timeout).await;
+        round_trip(&client, &mut peer).await;
+        let unanswered = client.exists("/a");
+        peer.expect(OpCode::Exists).await;
+        client.update_servers(&added.address()).await.unwrap();
+        stall_until_moved(peer, heartbeat).await;
+        let lost = soon("the read", unanswered).await;
+        assert_matches!(lost, Err(Error::ConnectionLoss { sent: true, .. }));
+        let mut peer = added.accept().await;
+        assert_eq!(peer.hello().await.session, SESSION);
+        peer.welcome(timeout).await;
+        round_trip(&client, &mut peer).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

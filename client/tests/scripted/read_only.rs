@@ -1,9 +1,12 @@
 //! Read-only servers, and the search for a read-write one.
 
+use std::time::Duration;
+
 use quorate_client::{Error, Outcome, State};
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::{assert_matches, becomes, soon};
 
+use super::failover::stall_until_moved;
 use super::network::client_builder;
 use super::server::{LONG, SESSION, Server, connect_with, stat};
 
@@ -58,6 +61,22 @@ async fn read_only_server_is_left_for_a_read_write_one() {
     // The ensemble never knew the session of the read-only server.
     assert_eq!(peer.hello().await.session, 0);
     peer.welcome(LONG).await;
+    becomes(client.watch_state(), State::Connected).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_only_server_is_left_despite_an_unanswered_read() {
+    let server = Server::start();
+    let builder = client_builder().read_only(true);
+    let client = builder.connect_lazy(&server.address()).unwrap();
+    let mut peer = server.accept().await;
+    peer.hello().await;
+    peer.answer_hello(0x77, LONG, true).await;
+    let _unanswered = client.exists("/a");
+    peer.expect(OpCode::Exists).await;
+    server.accept().await.four_letter_word("isro", "rw").await;
+    stall_until_moved(peer, Duration::from_secs(10)).await;
+    let _peer = server.serve(LONG).await;
     becomes(client.watch_state(), State::Connected).await;
 }
 
