@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::join3;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
@@ -16,8 +17,8 @@ use tokio::time::sleep;
 use crate::clock::with_stopped_clock;
 use crate::support::{
     LONG, OPERATIONS, PATH, Servers, assert_node_deleted, connect, contenders, disconnect,
-    dropped_at_every_await, expire, next, nothing_left, one_client, queued, relayed,
-    relayed_and_direct, server, stall, two_clients, with_every_fault,
+    dropped_at_every_await, expire, next, nothing_left, one_client, overtaken_after, queued,
+    relayed, relayed_and_direct, server, stall, two_clients, with_every_fault,
 };
 
 fn election(client: &Client, who: &str) -> Election {
@@ -99,6 +100,44 @@ async fn election_observer_sees_only_leaders() {
     contenders(&client, 0).await;
     relay.heal();
     assert_eq!(data().await, None);
+}
+
+#[tokio::test]
+async fn election_observer_sees_a_leader_that_joins_between_its_reads() {
+    let (_server, client) = one_client().await;
+    for polls in 0.. {
+        let election = Election::new(&client, format!("{PATH}-{polls}"));
+        let mut leaders = election.observe();
+        let raced = overtaken_after(polls, leaders.next(), election.campaign());
+        let Some((first, leadership)) = raced.await else {
+            break;
+        };
+        let leader = match first.unwrap().unwrap() {
+            Some(leader) => leader,
+            None => next(&mut leaders).await.unwrap().unwrap(),
+        };
+        assert_eq!(leader.node, leadership.node());
+    }
+}
+
+#[tokio::test]
+async fn election_reads_skip_a_leader_that_resigns_during_the_call() {
+    let (_server, client) = one_client().await;
+    for polls in 0.. {
+        let election = Election::new(&client, format!("{PATH}-{polls}"));
+        let leadership = election.campaign().await.unwrap();
+        let node = leadership.node().to_owned();
+        let mut leaders = election.observe();
+        let reads = join3(election.candidates(), election.leader(), leaders.next());
+        let raced = overtaken_after(polls, reads, leadership.release());
+        let Some(((candidates, leader, observed), ())) = raced.await else {
+            break;
+        };
+        let mut found = candidates.unwrap();
+        found.extend(leader.unwrap());
+        found.extend(observed.unwrap().unwrap());
+        assert!(found.iter().all(|one| one.node == node), "{found:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,8 @@ use quorate_testkit::{assert_matches, soon, spawn_with, until};
 
 use crate::support::{
     LONG, OPERATIONS, PATH, children, dropped_at_every_await, expire, next, nothing_left,
-    one_client, relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
+    one_client, overtaken_after, relayed, relayed_and_direct, set_acl, two_clients,
+    with_every_fault,
 };
 
 fn group(client: &Client) -> Group<String> {
@@ -41,6 +42,21 @@ async fn group_lists_its_members() {
     assert_eq!(group(&client).ids().await.unwrap().len(), 1);
     drop(b);
     nothing_left(&other).await;
+}
+
+#[tokio::test]
+async fn group_lists_the_other_members_if_one_leaves_during_the_call() {
+    let (_server, client) = one_client().await;
+    let group = group(&client);
+    let _staying = group.join("b", &text("stays")).await.unwrap();
+    for polls in 0.. {
+        let leaving = group.join("a", &text("leaves")).await.unwrap();
+        let raced = overtaken_after(polls, group.members(), leaving.leave());
+        let Some((members, ())) = raced.await else {
+            break;
+        };
+        assert_eq!(members.unwrap()["b"], "stays");
+    }
 }
 
 /// A follower that lags would otherwise omit a member that has joined.

@@ -8,8 +8,8 @@ use quorate_recipes::{Client, Instance, NameService, Pick, Resolver};
 use quorate_testkit::until;
 
 use crate::support::{
-    OPERATIONS, dropped_at_every_await, expire, next, nothing_left, one_client, reconnect, relayed,
-    relayed_and_direct, two_clients, with_every_fault,
+    OPERATIONS, dropped_at_every_await, expire, next, nothing_left, one_client, overtaken_after,
+    reconnect, relayed, relayed_and_direct, two_clients, with_every_fault,
 };
 
 fn names(client: &Client) -> NameService {
@@ -50,6 +50,23 @@ async fn instances_are_discoverable_while_registered() {
     names(&client).withdraw(&instance("3")).await.unwrap();
     one.close().await.unwrap();
     while !next(&mut found).await.unwrap().is_empty() {}
+}
+
+#[tokio::test]
+async fn instances_are_resolved_if_one_is_withdrawn_during_the_call() {
+    let (_server, client) = one_client().await;
+    let names = names(&client);
+    let (leaving, staying) = (instance("1"), instance("2"));
+    names.publish(&staying).await.unwrap();
+    for polls in 0.. {
+        names.publish(&leaving).await.unwrap();
+        let resolving = names.resolve::<String>("mail");
+        let raced = overtaken_after(polls, resolving, names.withdraw(&leaving));
+        let Some((resolved, ())) = raced.await else {
+            break;
+        };
+        assert!(resolved.unwrap().iter().any(|one| one.id == "2"));
+    }
 }
 
 /// Re-registering on each reconnect would make the instance flap.

@@ -148,6 +148,22 @@ pub(crate) async fn dropped_after<T>(polls: usize, future: impl Future<Output = 
     .await
 }
 
+/// Suspends `future` after `polls` polls, runs `change`, and then completes `future`. Returns `None`
+/// if it completed first. Only a single-threaded runtime suspends it at every request.
+pub(crate) async fn overtaken_after<T, U>(
+    polls: usize,
+    future: impl Future<Output = T>,
+    change: impl Future<Output = Result<U, Error>>,
+) -> Option<(T, U)> {
+    let mut future = pin!(future);
+    let is_suspended = soon("an await point", dropped_after(polls, &mut future)).await;
+    let changed = soon("the change", change).await.unwrap();
+    if !is_suspended {
+        return None;
+    }
+    Some((soon("the result", future).await, changed))
+}
+
 /// Drops the future of `attempt` at each await point in turn, and checks that it leaks no znode.
 /// Stops once the future completes or blocks on another client.
 pub(crate) async fn dropped_at_every_await<T>(

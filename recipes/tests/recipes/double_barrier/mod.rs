@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all, try_join_all};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Departures, DoubleBarrier, Error, Inside, Layout, LostReason};
@@ -195,6 +196,44 @@ async fn double_barrier_ignores_timed_out_and_crashed_members() {
     drop(one);
     let _ = soon("the end", other.leave()).await.unwrap();
     nothing_left(&client).await;
+}
+
+/// Polls a new member only until its znode exists, so that it cannot act on what it has counted.
+async fn arrived(client: &Client, members: usize) -> BoxFuture<'static, Result<Inside, Error>> {
+    let earlier = children(client, PATH).await.len();
+    let barrier = double(client, members);
+    let mut member = async move { barrier.enter().await }.boxed();
+    soon("an arrival", async {
+        while children(client, PATH).await.len() == earlier {
+            assert!((&mut member).now_or_never().is_none(), "entered early");
+            settle(client).await;
+        }
+    })
+    .await;
+    member
+}
+
+/// The last arrival lists a small barrier together with the count, and a large one after it.
+#[tokio::test]
+async fn double_barrier_stays_closed_if_a_counted_member_withdraws() {
+    for members in [2, 17] {
+        let (_server, client) = one_client().await;
+        let mut waiting = Vec::new();
+        for _ in 0..members {
+            waiting.push(arrived(&client, members).await);
+        }
+        drop(waiting.remove(0));
+        contenders(&client, members - 1).await;
+        let mut waiting: Vec<_> = waiting.into_iter().map(spawn).collect();
+        settle(&client).await;
+        let ready = client.exists(&format!("{PATH}/ready")).await.unwrap();
+        assert_eq!(ready, None, "opened early");
+        assert!(!waiting.iter().any(JoinHandle::is_finished));
+        waiting.push(entering(double(&client, members)));
+        let inside = soon("entry", try_join_all(waiting)).await.unwrap();
+        let report = leave_all(inside.into_iter().map(Result::unwrap)).await;
+        assert_eq!(report.lost, Vec::<String>::new());
+    }
 }
 
 fn parent_of(path: &str) -> &str {
