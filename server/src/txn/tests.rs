@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
-    CreateRequest, EventType, MultiOp, MultiRequest, ReconfigRequest, SetWatches, TxnEntry, Zxid,
+    Acl, CreateRequest, EventType, MultiOp, MultiRequest, ReconfigRequest, SetWatches, TxnEntry,
+    Zxid,
 };
 use quorate_testkit::raw::{self, mortal, znode};
 
@@ -380,6 +381,56 @@ fn close_session_deletes_pending_ephemerals_and_rejects_later_writes() {
     let rejected = fixture.create("/d", Persistent);
     assert_eq!(rejected, Err(ErrorCode::SESSION_EXPIRED));
     assert_eq!(fixture.tree.len(), 4);
+}
+
+#[test]
+fn pending_close_session_empties_only_the_parents_without_other_children() {
+    let owner = SessionId(SESSION.0 + 1);
+    let mut fixture = Fixture::new();
+    fixture.internal(owner, ServerWrite::CreateSession(1000));
+    for path in ["/emptied", "/shared", "/shared/kept"] {
+        fixture.create(path, Persistent).unwrap();
+    }
+    for path in ["/emptied/a", "/emptied/b", "/shared/a", "/shared/b"] {
+        let (body, mut out) = (create(path, Ephemeral.number()).to_vec(), Vec::new());
+        let (preparer, requester) = (&mut fixture.preparer, Fixture::requester(owner));
+        preparer.prepare(&fixture.tree, requester, OpCode::Create, &body, &mut out);
+        fixture.records.push(out);
+    }
+    fixture.apply();
+    fixture.internal(owner, ServerWrite::CloseSession);
+    assert_eq!(fixture.delete("/emptied"), Ok(()));
+    assert_eq!(fixture.delete("/shared"), Err(ErrorCode::NOT_EMPTY));
+    for path in ["/shared/a", "/shared/b"] {
+        assert_eq!(fixture.create(path, Persistent), Ok(()), "{path}");
+    }
+    fixture.apply();
+}
+
+#[test]
+fn pending_set_acl_decides_the_version_and_permissions_of_later_writes() {
+    let grant = |perms, version| SetAclRequest {
+        path: "/a",
+        acl: Some(vec![Acl::world(perms)]),
+        version,
+    };
+    let mut fixture = Fixture::new();
+    fixture.create("/a", Persistent).unwrap();
+    fixture.create("/a/old", Persistent).unwrap();
+    fixture.apply();
+    fixture
+        .write(OpCode::SetAcl, &grant(Perms::ADMIN, 0))
+        .unwrap();
+    let denied = Err(ErrorCode::NO_AUTH);
+    assert_eq!(fixture.set("/a", -1), denied);
+    assert_eq!(fixture.create("/a/new", Persistent), denied);
+    assert_eq!(fixture.delete("/a/old"), denied);
+    assert_eq!(fixture.multi(vec![MultiOp::Check(at("/a", -1))]), denied);
+    let stale = fixture.write(OpCode::SetAcl, &grant(Perms::ALL, 0));
+    assert_eq!(stale, Err(ErrorCode::BAD_VERSION));
+    assert_eq!(fixture.write(OpCode::SetAcl, &grant(Perms::ALL, 1)), Ok(()));
+    assert_eq!(fixture.set("/a", 0), Ok(()));
+    fixture.apply();
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod listings;
 mod members;
 mod metrics;
 mod monitoring;
+mod multis;
 mod order;
 mod read_only;
 mod reaping;
@@ -85,16 +86,23 @@ fn store_znode(data_dir: &Path, ephemeral: bool, parent_cversion: i32) {
         ephemeral,
         parent_cversion,
     });
-    let header = TxnHeader {
-        session_id: SessionId(7),
-        cxid: 1,
-        zxid: Zxid(1),
-        time: 0,
-        op: txn.op().number(),
-    };
+    store_snapshot(data_dir, &[txn]);
+}
+
+/// Writes a snapshot with the result of these transactions, all dated 1970, and no log.
+fn store_snapshot(data_dir: &Path, txns: &[Txn<'_>]) {
     let storage = Storage::new(StorageOptions::new(data_dir));
     let mut tree = storage.recover().unwrap().tree;
-    tree.apply(&header, &txn, &mut ());
+    for (zxid, txn) in (1..).zip(txns) {
+        let header = TxnHeader {
+            session_id: SessionId(7),
+            cxid: 1,
+            zxid: Zxid(zxid),
+            time: 0,
+            op: txn.op().number(),
+        };
+        tree.apply(&header, txn, &mut ());
+    }
     storage.write_snapshot(&mut StillTree::new(&tree)).unwrap();
 }
 

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_proto::{CreateMode, ErrorCode, OpCode};
+use quorate_proto::{
+    Acl, CreateContainerTxn, CreateMode, CreateTtlTxn, ErrorCode, OpCode, Perms, Txn,
+};
 use quorate_server::Server;
 use quorate_testkit::raw::{Message, RawClient, mortal, watched, znode};
 use quorate_testkit::wait_until;
 
-use super::{OK, deleted, server_and_client};
+use super::{OK, deleted, server_and_client, store_snapshot};
 
 /// Starts a server with a short reaping interval, and connects a client.
 fn reaper() -> (Server, RawClient) {
@@ -49,6 +51,33 @@ fn ttl_znode_is_reaped_after_its_ttl() {
     for counter in ["ttl_node_created_count", "ttl_node_deleted_count"] {
         let counted = server.metrics().contains(&format!("\n{counter} 1.0\n"));
         assert!(counted, "{counter}");
+    }
+}
+
+#[test]
+fn container_and_ttl_znodes_from_a_snapshot_are_reaped() {
+    let container = Txn::CreateContainer(CreateContainerTxn {
+        path: "/container",
+        data: None,
+        acl: Some(vec![Acl::world(Perms::ALL)]),
+        parent_cversion: 1,
+    });
+    let expired = Txn::CreateTtl(CreateTtlTxn {
+        path: "/container/expired",
+        data: None,
+        acl: Some(vec![Acl::world(Perms::ALL)]),
+        parent_cversion: 1,
+        ttl: 1,
+    });
+    let data = tempfile::tempdir().unwrap();
+    store_snapshot(data.path(), &[container, expired]);
+    let (_server, mut client) = server_and_client(|config| {
+        config.data_dir = data.path().into();
+        config.extended_types_enabled = true;
+        config.container_check_interval = Duration::from_millis(20);
+    });
+    for path in ["/container/expired", "/container"] {
+        wait_until(&format!("{path} is reaped"), || !client.exists(path));
     }
 }
 

@@ -1,9 +1,11 @@
-//! Recursive watches, and watches that are restored after a reconnect (spec: client protocol,
-//! section 10).
+//! Recursive watches, the permission for events, and watches that are restored after a reconnect
+//! (spec: client protocol, sections 10 and 11).
 
 use quorate_proto::EventType::{NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted};
-use quorate_proto::{AddWatchMode, EventType, OpCode, SetWatches, WatchRequest, xid};
-use quorate_testkit::raw::{Message, RawClient, read, znode};
+use quorate_proto::{
+    AddWatchMode, CreateMode, CreateRequest, EventType, OpCode, SetWatches, WatchRequest, xid,
+};
+use quorate_testkit::raw::{Message, Nothing, RawClient, read, znode};
 
 use super::{OK, connect, mine, server, server_and_client};
 
@@ -64,6 +66,45 @@ fn restored_watch_reports_a_missed_change_only_with_read_permission() {
     assert_eq!(owner.delete("/n"), OK);
     restore(&mut other, 0, vec![]);
     assert_eq!(events(&mut other), [NodeDeleted, NodeDeleted]);
+}
+
+/// Returns the events that an anonymous watcher of `/parent` and `/parent/child` gets while the
+/// child is created, changed, deleted, created again, and deleted with its session.
+fn anonymous_events(parent: &CreateRequest<'_>, child: CreateRequest<'_>) -> Vec<EventType> {
+    let (_server, address) = server(|_| {});
+    let [mut owner, mut watcher] = [address; 2].map(connect);
+    assert_eq!(owner.authenticate("digest", b"owner:secret"), OK);
+    assert_eq!(owner.ask(OpCode::Create, parent), OK);
+    for path in [parent.path, child.path] {
+        let kind = AddWatchMode::Persistent.number();
+        let watch = WatchRequest { path, kind };
+        assert_eq!(watcher.ask(OpCode::AddWatch, &watch), OK);
+    }
+    let flags = CreateMode::Ephemeral.number();
+    let child = CreateRequest { flags, ..child };
+    assert_eq!(owner.ask(OpCode::Create, &child), OK);
+    assert_eq!(owner.set(child.path, b"new"), OK);
+    assert_eq!(owner.delete(child.path), OK);
+    assert_eq!(owner.ask(OpCode::Create, &child), OK);
+    assert_eq!(owner.ask(OpCode::CloseSession, &Nothing), OK);
+    events(&mut watcher)
+}
+
+#[test]
+fn event_needs_the_read_permission_on_its_own_znode() {
+    let of_child = anonymous_events(&mine("/parent"), znode("/parent/child", b"", 0));
+    assert_eq!(
+        of_child,
+        [
+            NodeCreated,
+            NodeDataChanged,
+            NodeDeleted,
+            NodeCreated,
+            NodeDeleted
+        ]
+    );
+    let of_parent = anonymous_events(&znode("/parent", b"", 0), mine("/parent/child"));
+    assert_eq!(of_parent, [NodeChildrenChanged; 4]);
 }
 
 #[test]
