@@ -84,7 +84,7 @@
 //! |---|---|
 //! | Rejected write | The first one on each handle. [`retry`](Client::retry) and [`retry_idempotent`](Client::retry_idempotent) return the error instead of retrying. Reads are served. |
 //! | Exception | A write that creates an ephemeral znode, alone or in a transaction, is sent. If it succeeds, the handle is no longer fenced. |
-//! | Clones | Each is fenced separately. A clone of a handle that is still fenced shares its fence. |
+//! | Clones | Each is fenced separately. A clone of a handle that is still fenced shares its fence, also at later expiries, so the two reject one write between them. |
 //! | Not affected | Handles from [`this_session`](Client::this_session) and [`each_session`](Client::each_session), which end with the session; znodes created through them; and the recipes, whose guards report the loss. |
 //!
 //! # Shutdown

@@ -110,7 +110,7 @@ impl Connector {
     }
 
     /// Returns whether to leave the connected server now. A move waits for the replies in flight,
-    /// so that no request fails, but for at most one heartbeat interval.
+    /// so that no request fails, but only for one heartbeat interval. No timer marks its end.
     pub(super) fn must_move(&self, connection: &Connection, timeout: Duration) -> bool {
         self.moving_since.is_some_and(|since| {
             connection.is_idle() || since.elapsed() > Timing::new(timeout).heartbeat
