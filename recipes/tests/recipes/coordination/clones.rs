@@ -188,14 +188,14 @@ fn exit_time_after_a_close(address: &str, mut runtime: Builder) -> Duration {
 async fn exit_does_not_wait_for_a_clone_after_a_close() {
     for runtime in [Builder::new_multi_thread, Builder::new_current_thread] {
         // The wait would take a second every time, whereas a busy machine delays only some exits.
-        until("an exit without the wait", async || {
+        let exits_promptly = async || {
             let (server, client) = one_client().await;
             let _master = leading(cluster(&client).master("m")).await;
             let address = server.address().to_string();
             let exit = spawn_blocking(move || exit_time_after_a_close(&address, runtime()));
             exit.await.unwrap() < Duration::from_millis(900)
-        })
-        .await;
+        };
+        Box::pin(until("an exit without the wait", exits_promptly)).await;
     }
 }
 
