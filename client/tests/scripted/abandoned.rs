@@ -1,8 +1,10 @@
 //! Requests that are abandoned while the client has no connection.
 
+use std::time::Duration;
+
 use quorate_client::__private::{Retraction, create_retractable};
-use quorate_client::CreateMode::Ephemeral;
-use quorate_client::{Error, State};
+use quorate_client::CreateMode::{Container, Ephemeral, Persistent};
+use quorate_client::{Acl, CreateOptions, Error, Membership, Perms, State};
 use quorate_proto::OpCode;
 use quorate_testkit::{assert_matches, becomes};
 
@@ -40,6 +42,41 @@ async fn outage_discards_only_dropped_reads_and_retracted_creates() {
         peer.expect(operation).await;
     }
     assert!(!kept.try_retract());
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_keeps_dropped_writes_of_every_kind() {
+    let (server, client, peer) = connected().await;
+    drop(peer);
+    let attempt = server.accept().await;
+    let expiring = CreateOptions::new(Persistent).ttl(Duration::from_secs(60));
+    drop(client.create("/a", "", Persistent));
+    drop(client.create("/b", "", Container));
+    drop(client.create("/c", "", expiring));
+    drop(client.set_data("/a", "1", None));
+    drop(client.set_acl("/a", &[Acl::new(Perms::READ, "auth", "")], None));
+    drop(client.delete("/a", None));
+    drop(client.transaction().delete("/b", None).commit());
+    drop(client.reconfig(Membership::Replace("server.1=a:1:2;3"), None));
+    // A batch of reads is discarded like any other read.
+    drop(client.multi_read().get_data("/a").send());
+    let _last = client.exists("/awaited");
+    drop(attempt);
+
+    let mut peer = server.serve(LONG).await;
+    for operation in [
+        OpCode::Create2,
+        OpCode::CreateContainer,
+        OpCode::CreateTtl,
+        OpCode::SetData,
+        OpCode::SetAcl,
+        OpCode::Delete,
+        OpCode::Multi,
+        OpCode::Reconfig,
+        OpCode::Exists,
+    ] {
+        peer.expect(operation).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

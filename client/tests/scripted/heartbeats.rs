@@ -15,6 +15,7 @@ use super::network::client_builder;
 use super::server::{
     Peer, Request, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
 };
+use super::watches::round_trip;
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_sent_when_idle_and_update_last_heartbeat() {
@@ -178,6 +179,30 @@ async fn reply_slowly(peer: &mut Peer, request: &Request, pause: Duration) {
     for piece in reply.chunks(reply.len().div_ceil(8)) {
         peer.send_raw(piece).await;
         sleep(pause).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_timeout_is_not_postponed_by_requests() {
+    let timeout = Duration::from_secs(3);
+    let requests: [fn(&Client); 4] = [
+        |client| drop(client.exists("/a")),
+        |client| drop(client.set_data("/a", "", None)),
+        |client| drop(client.sync("/a")),
+        |client| drop(client.watch("/a")),
+    ];
+    for (case, send) in requests.into_iter().enumerate() {
+        let (client, mut peer, [_, next]) = connected_to_one_of_two(timeout).await;
+        round_trip(&client, &mut peer).await;
+        let last_reply = Instant::now();
+        // Only what the client receives shows that the server is alive.
+        for _ in 0..6 {
+            sleep(timeout / 10).await;
+            send(&client);
+        }
+        peer.gone().await;
+        assert_eq!(last_reply.elapsed(), timeout * 2 / 3, "case {case}");
+        assert_eq!(next.accept().await.hello().await.session, SESSION);
     }
 }
 

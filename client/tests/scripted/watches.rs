@@ -1,7 +1,9 @@
 //! Setting, firing, restoring and removing watches.
 
 use futures::{FutureExt, StreamExt};
+use quorate_client::__private::{ValueChange, ValueWatch};
 use quorate_client::{Client, Error, EventKind, OneshotWatch, PersistentWatch, WatchedEvent};
+use quorate_proto::jute::Encode;
 use quorate_proto::{
     AddWatchMode, ErrorCode, ErrorResponse, EventType, Extensions, GetChildren2Response,
     GetDataResponse, OpCode, SetWatches, SetWatches2, Stat, StatResponse, WatchRequest,
@@ -180,6 +182,40 @@ async fn events_reach_exactly_the_matching_watches() {
             let event = watch.next().now_or_never().map(Option::unwrap);
             assert_eq!(got(event), wanted, "{kind:?} {watch:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_with_a_value_also_reaches_the_other_matching_watches() {
+    let (_server, client, mut peer) = connected().await;
+    let query = peer.query().await;
+    peer.offer(&query, Extensions::NEXT_VALUE, 7).await;
+    let on_data = watch_data(&client, &mut peer, "/a").await;
+    let mut on_children = watch_children(&client, &mut peer, "/a").await;
+    let mode = AddWatchMode::Persistent;
+    let persistent = watch_all(&client, &mut peer, "/a", mode).await;
+    let mode = AddWatchMode::PersistentRecursive;
+    let recursive_here = watch_all(&client, &mut peer, "/a", mode).await;
+    let recursive_above = watch_all(&client, &mut peer, "/", mode).await;
+    let read = ValueWatch::read(&client, "/a", true);
+    let found = |data| GetDataResponse {
+        data: Some(data),
+        stat: Stat::default(),
+    };
+    peer.answer(OpCode::GetData, &found(b"old")).await;
+    let (_, _, mut on_value) = soon("the data", read).await.unwrap();
+
+    let mut change = notification(EventType::NodeDataChanged, "/a", 9);
+    found(b"new").encode(&mut change);
+    peer.send_raw(&framed(&change)).await;
+    let value = soon("the value", on_value.changed()).await.unwrap();
+    assert_matches!(value, ValueChange::Value(data, _) if data == "new");
+    let changed = event(EventKind::DataChanged, "/a");
+    assert_eq!(fired(on_data).await, changed);
+    assert!((&mut on_children).now_or_never().is_none());
+    for mut stream in [persistent, recursive_here, recursive_above] {
+        assert_eq!(next(&mut stream).await, changed);
+        assert!(stream.next().now_or_never().is_none(), "{stream:?}");
     }
 }
 
