@@ -143,3 +143,30 @@ fn auth_entry_grants_its_own_permissions_to_each_authenticated_id() {
         assert_eq!(stored[1].id.id, "user1:+owfoSBn/am19roBPzR1/MfCblE=");
     }
 }
+
+#[test]
+fn acl_is_limited_to_1000_entries_after_auth_is_expanded() {
+    let (_server, mut client) = server_and_client(|_| {});
+    for credential in [b"user1:12345", b"user2:12345"] {
+        assert_eq!(client.authenticate("digest", credential), OK);
+    }
+    let others: Vec<_> = (0..999).map(|n| format!("other{n}:hash")).collect();
+    // The `auth` entry counts twice, once for each identity.
+    for (count, expected) in [(998, OK), (999, ErrorCode::INVALID_ACL)] {
+        let mut acl = vec![Acl::new(Perms::ALL, "auth", "")];
+        for id in &others[..count] {
+            acl.push(Acl::new(Perms::READ, "digest", id.as_str()));
+        }
+        let path = format!("/n{count}");
+        let create = CreateRequest {
+            acl: Some(acl.clone()),
+            ..znode(&path, b"", 0)
+        };
+        assert_eq!(client.ask(OpCode::Create, &create), expected);
+        let set_acl = SetAclRequest {
+            acl: Some(acl),
+            ..grant("/n998", Perms::ALL)
+        };
+        assert_eq!(client.ask(OpCode::SetAcl, &set_acl), expected);
+    }
+}

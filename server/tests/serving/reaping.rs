@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::{
-    Acl, CreateContainerTxn, CreateMode, CreateTtlTxn, ErrorCode, OpCode, Perms, Txn,
+    Acl, CreateContainerTxn, CreateMode, CreateTtlTxn, ErrorCode, OpCode, Perms, SetAclRequest, Txn,
 };
 use quorate_server::Server;
 use quorate_testkit::raw::{Message, RawClient, mortal, watched, znode};
@@ -22,17 +22,27 @@ fn reaper() -> (Server, RawClient) {
 #[test]
 fn container_is_reaped_only_after_its_last_child_is_deleted() {
     let (_server, mut client) = reaper();
-    // Reaping the second container shows that the scan has passed the first.
-    for path in ["/unused", "/used"] {
+    // Reaping the last container shows that the scan has passed the others.
+    for path in ["/unused", "/changed", "/used"] {
         let container = znode(path, b"", CreateMode::Container.number());
         assert_eq!(client.ask(OpCode::CreateContainer, &container), OK);
     }
+    // Only a child counts as use of a container.
+    assert_eq!(client.set("/changed", b"new"), OK);
+    let set_acl = SetAclRequest {
+        path: "/changed",
+        acl: Some(vec![Acl::world(Perms::ALL)]),
+        version: -1,
+    };
+    assert_eq!(client.ask(OpCode::SetAcl, &set_acl), OK);
     assert_eq!(client.create("/used/child", b"", 0), OK);
     assert_eq!(client.create("/kept", b"", 0), OK);
     client.call(OpCode::Exists, &watched("/used"));
     assert_eq!(client.delete("/used/child"), OK);
     assert_eq!(client.event(), deleted("/used"));
-    assert!(client.exists("/kept") && client.exists("/unused"));
+    for path in ["/kept", "/unused", "/changed"] {
+        assert!(client.exists(path), "{path}");
+    }
 }
 
 #[test]

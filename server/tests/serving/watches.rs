@@ -1,11 +1,12 @@
-//! Recursive watches, the permission for events, and watches that are restored after a reconnect
-//! (spec: client protocol, sections 10 and 11).
+//! Recursive watches, the permission for events, and watches that are removed, or restored after a
+//! reconnect (spec: client protocol, sections 10 and 11).
 
 use quorate_proto::EventType::{NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted};
 use quorate_proto::{
-    AddWatchMode, CreateMode, CreateRequest, EventType, OpCode, SetWatches, WatchRequest, xid,
+    AddWatchMode, CreateMode, CreateRequest, EventType, OpCode, SetWatches, WatchRequest,
+    WatcherType, xid,
 };
-use quorate_testkit::raw::{Message, Nothing, RawClient, read, znode};
+use quorate_testkit::raw::{Message, Nothing, RawClient, read, watched, znode};
 
 use super::{OK, connect, mine, server, server_and_client};
 
@@ -126,5 +127,51 @@ fn recursive_watches_on_paths_of_different_lengths_all_fire() {
         assert_eq!(client.delete(&child), OK);
         let all = [NodeCreated, NodeDataChanged, NodeDeleted];
         assert_eq!(events(&mut client), all, "{path}");
+    }
+}
+
+/// Sets a watch of this kind on an existing znode.
+fn watch(client: &mut RawClient, path: &str, kind: WatcherType) {
+    let add = |mode: AddWatchMode| WatchRequest {
+        path,
+        kind: mode.number(),
+    };
+    let code = match kind {
+        WatcherType::Data => client.ask(OpCode::GetData, &watched(path)),
+        WatcherType::Children => client.ask(OpCode::GetChildren, &watched(path)),
+        WatcherType::Persistent => client.ask(OpCode::AddWatch, &add(AddWatchMode::Persistent)),
+        _ => client.ask(OpCode::AddWatch, &add(AddWatchMode::PersistentRecursive)),
+    };
+    assert_eq!(code, OK);
+}
+
+#[test]
+fn removing_a_watch_keeps_the_other_kinds_on_its_path() {
+    let (_server, mut client) = server_and_client(|_| {});
+    let kinds = [
+        (WatcherType::Data, &[NodeDataChanged][..]),
+        (WatcherType::Children, &[NodeChildrenChanged]),
+        (
+            WatcherType::Persistent,
+            &[NodeDataChanged, NodeChildrenChanged],
+        ),
+        (
+            WatcherType::PersistentRecursive,
+            &[NodeDataChanged, NodeCreated],
+        ),
+    ];
+    for (kept, expected) in kinds {
+        for (removed, _) in kinds.into_iter().filter(|(kind, _)| *kind != kept) {
+            let path = &format!("/{kept:?}-without-{removed:?}");
+            assert_eq!(client.create(path, b"", 0), OK);
+            watch(&mut client, path, kept);
+            watch(&mut client, path, removed);
+            let kind = removed.number();
+            let remove = WatchRequest { path, kind };
+            assert_eq!(client.ask(OpCode::RemoveWatches, &remove), OK);
+            assert_eq!(client.set(path, b"new"), OK);
+            assert_eq!(client.create(&format!("{path}/child"), b"", 0), OK);
+            assert_eq!(events(&mut client), expected, "{path}");
+        }
     }
 }
