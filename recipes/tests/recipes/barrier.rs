@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use quorate_proto::OpCode;
+use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::OPEN_ACL;
 use quorate_recipes::toolkit::Requests;
 use quorate_recipes::{Acl, Barrier, Error, Outcome, Perms};
-use quorate_testkit::relay::Fault;
+use quorate_testkit::relay::{Fault, Relay};
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    LONG, OPERATIONS, PATH, expire, one_client, queued, relayed, relayed_and_direct, set_acl,
-    two_clients, with_every_fault,
+    LONG, OPERATIONS, PATH, expire, losing_a_delete, one_client, queued, relayed,
+    relayed_and_direct, set_acl, two_clients, with_every_fault,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,6 +41,19 @@ async fn barrier_blocks_all_waiters_until_opened() {
     for waiting in waiting {
         soon("the opening", waiting).await.unwrap().unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_lets_a_connected_waiter_pass_a_brief_opening() {
+    let (_server, relay, client) = relayed().await;
+    let barrier = Barrier::new(&client, PATH);
+    barrier.close().await.unwrap();
+    let waiting = spawn_with!(barrier, barrier.wait().await);
+    queued(&relay, 1).await;
+    // In one transaction, the opening is too brief for any read to see it.
+    let opened = client.transaction().delete(PATH, None);
+    opened.create(PATH, "", Persistent).commit().await.unwrap();
+    soon("the opening", waiting).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,6 +141,23 @@ async fn barrier_open_is_not_repeated_after_a_lost_reply() {
     closed.close().await.unwrap();
     soon("its end", opening).await.unwrap().unwrap();
     assert!(!relay.withdraw_faults());
+    assert!(closed.is_closed().await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn barrier_open_is_not_repeated_without_reply_recovery() {
+    let (server, operator) = one_client().await;
+    let closed = Barrier::new(&operator, PATH);
+    closed.close().await.unwrap();
+    let relay = Relay::to(server.address());
+    let client = losing_a_delete(&relay).await;
+    let opening = spawn(async move { Barrier::new(&client, PATH).open().await });
+    relay
+        .until(|traffic| traffic.answers(OpCode::Delete) == 1)
+        .await;
+    closed.close().await.unwrap();
+    relay.withdraw_faults();
+    soon("its end", opening).await.unwrap().unwrap();
     assert!(closed.is_closed().await.unwrap());
 }
 

@@ -11,12 +11,12 @@ use quorate_recipes::client::{self, Transaction};
 use quorate_recipes::{
     Acl, Client, Config, ConfigTree, Counter, Encoding, Error, Json, Payload, Perms,
 };
-use quorate_testkit::relay::Fault;
+use quorate_testkit::relay::{Fault, Relay};
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, reconnect,
-    relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
+    OPERATIONS, expire, losing_a_delete, next, nothing_left, on_breaking_connections, one_client,
+    reconnect, relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
 };
 
 const KEY: &str = "/config/limit";
@@ -69,6 +69,38 @@ async fn config_is_created_by_only_one_of_several_concurrent_writers() {
         let stored = config().get().await.unwrap().unwrap().value;
         assert_eq!(winners, [stored], "{path}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_is_exchanged_by_only_one_of_several_concurrent_writers() {
+    let (_server, client) = one_client().await;
+    config(&client).set(&Json(100)).await.unwrap();
+    let read = config(&client).get().await.unwrap().unwrap();
+    let exchange = async |writer| config(&client).exchange(&read, &Json(writer)).await;
+    let exchanged = try_join_all((0..8).map(exchange)).await.unwrap();
+    let winners = (0..)
+        .zip(exchanged)
+        .filter_map(|(writer, won)| won.then_some(writer));
+    let stored = config(&client).get().await.unwrap().unwrap().value;
+    assert_eq!(Vec::from_iter(winners), [stored.0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_exchange_rejects_a_deleted_or_recreated_value() {
+    let (_server, client) = one_client().await;
+    let config = config(&client);
+    client
+        .create_with_parents(KEY, "1", Persistent)
+        .await
+        .unwrap();
+    let read = config.get().await.unwrap().unwrap();
+    config.delete().await.unwrap();
+    assert!(!config.exchange(&read, &Json(2)).await.unwrap());
+    client
+        .create_with_parents(KEY, "1", Persistent)
+        .await
+        .unwrap();
+    assert!(!config.exchange(&read, &Json(2)).await.unwrap());
 }
 
 /// A follower that lags would otherwise return a value that has been overwritten.
@@ -331,6 +363,23 @@ async fn config_retry_does_not_undo_later_writes() {
     soon("the end", deleting).await.unwrap().unwrap();
     assert!(relay.traffic().is_through_with_faults());
     assert_eq!(theirs.get().await.unwrap().unwrap().value, Json(5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_delete_is_not_repeated_without_reply_recovery() {
+    let (server, operator) = one_client().await;
+    let theirs = config(&operator);
+    theirs.set(&Json(1)).await.unwrap();
+    let relay = Relay::to(server.address());
+    let client = losing_a_delete(&relay).await;
+    let deleting = spawn(async move { config(&client).delete().await });
+    relay
+        .until(|traffic| traffic.answers(OpCode::Delete) == 1)
+        .await;
+    theirs.set(&Json(2)).await.unwrap();
+    relay.withdraw_faults();
+    soon("the end", deleting).await.unwrap().unwrap();
+    assert_eq!(theirs.get().await.unwrap().unwrap().value, Json(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -158,6 +158,22 @@ async fn election_observer_survives_session_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leadership_cannot_proclaim_after_a_loss() {
+    let (server, client) = one_client().await;
+    let expired = election(&client, "").campaign().await.unwrap();
+    expire(&server, client.session().unwrap()).await;
+    soon("the loss", expired.lost()).await;
+    assert_matches!(expired.proclaim("late").await, Err(Error::Lost { .. }));
+    // This leadership is lost although its session and its znode still exist.
+    with_stopped_clock(async || {
+        let client = server.client(LONG).await;
+        let unconfirmed = election(&client, "").campaign().await.unwrap();
+        stall();
+        assert_matches!(unconfirmed.proclaim("late").await, Err(Error::Lost { .. }));
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn election_resignation_wakes_one_candidate() {
     const CANDIDATES: usize = 100;
     let (_server, relay, client) = relayed().await;

@@ -149,6 +149,17 @@ async fn group_skips_foreign_znodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn group_watch_begins_with_the_state_of_an_empty_group() {
+    let (_server, client) = one_client().await;
+    client.create("/empty", "", Persistent).await.unwrap();
+    for path in ["/empty", "/missing"] {
+        let group = Group::<String>::new(&client, path);
+        assert!(next(&mut group.watch()).await.unwrap().is_empty());
+        assert!(next(&mut group.watch_ids()).await.unwrap().is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn group_watch_omits_a_member_while_its_payload_is_invalid() {
     let (_server, client) = one_client().await;
     let member = format!("{PATH}/a");

@@ -69,6 +69,22 @@ pub(crate) async fn relayed_and_direct() -> (Servers, Relay, Client, Client) {
     (server, relay, client, direct)
 }
 
+/// Connects a client that cannot recover lost replies, as with Apache ZooKeeper. It loses the reply
+/// to its first delete, and cannot retry until the faults of the relay are withdrawn.
+pub(crate) async fn losing_a_delete(relay: &Relay) -> Client {
+    let builder = Client::builder()
+        .session_timeout(LONG)
+        .connect_timeout(PATIENCE)
+        .recover_lost_replies(false);
+    let client = builder.connect(relay.address()).await.unwrap();
+    relay.inject(Fault::LoseReply(OpCode::Delete));
+    // Each retry begins with an empty transaction.
+    for _ in 0..1000 {
+        relay.inject(Fault::LoseRequest(OpCode::Multi));
+    }
+    client
+}
+
 /// Ends a session by resuming and closing it, so that tests do not depend on its timeout.
 pub(crate) async fn expire(servers: &Servers, session: client::Session) {
     let resumed = Client::builder()

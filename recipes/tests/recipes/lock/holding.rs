@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
-use quorate_recipes::client::{self, TransactionResult};
-use quorate_recipes::{Error, HoldState, Lock, LostReason};
+use quorate_recipes::client::{self, OPEN_ACL, TransactionResult};
+use quorate_recipes::{
+    Acl, Barrier, Error, HoldState, Lock, LostReason, Perms, Semaphore, SimpleLock,
+};
 use quorate_server::Ensemble;
 use quorate_testkit::relay::{Fault, Relay, Traffic};
-use quorate_testkit::{assert_matches, soon, spawn_with};
+use quorate_testkit::{assert_matches, becomes, soon, spawn_with};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::support::{
     LONG, PATH, Servers, assert_node_deleted, children, connect, contenders, lock, no_orphans,
-    nothing_left, one_client, relayed, relayed_and_direct, two_clients,
+    nothing_left, one_client, relayed, relayed_and_direct, set_acl, two_clients,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,6 +121,28 @@ async fn lock_is_only_suspect_during_a_short_disconnect() {
     soon("confirmation", held).await.unwrap();
     guard.release().await.unwrap();
     no_orphans(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_stays_suspect_until_a_server_confirms_its_znode() {
+    let (_server, relay, client) = relayed().await;
+    let guard = lock(&client).acquire().await.unwrap();
+    let mut state = guard.watch_state();
+    relay.cut();
+    let suspect = state.wait_for(|state| matches!(state, HoldState::Suspect { .. }));
+    soon("suspicion", suspect).await.unwrap();
+    // The client can reconnect, but it cannot read the znode.
+    for _ in 0..1000 {
+        relay.inject(Fault::LoseRequest(OpCode::GetData));
+    }
+    let before = relay.traffic().connections();
+    relay.heal();
+    relay
+        .until(|traffic| traffic.connections() > before + 2)
+        .await;
+    assert!(!state.has_changed().unwrap());
+    relay.withdraw_faults();
+    becomes(state, HoldState::Held).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,6 +356,28 @@ async fn fenced_transaction_succeeds_only_while_held() {
     assert_node_deleted(&refused);
     assert_eq!(guard.state(), HoldState::Lost(LostReason::NodeDeleted));
     assert_eq!(&client.get_data("/value").await.unwrap().0[..], b"1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guard_release_reports_a_rejected_delete_and_retries_it() {
+    let (_server, client) = one_client().await;
+    let simple = SimpleLock::new(&client, "/simple/lock");
+    let semaphore = Semaphore::new(&client, "/semaphore", 1);
+    let barrier = Barrier::new(&client, "/barriers/gate");
+    for guard in [
+        lock(&client).acquire().await.unwrap(),
+        simple.acquire().await.unwrap(),
+        semaphore.acquire().await.unwrap(),
+        barrier.close_while_held().await.unwrap().unwrap(),
+    ] {
+        let node = guard.node().to_owned();
+        let (parent, _) = node.rsplit_once('/').unwrap();
+        set_acl(&client, parent, &[Acl::world(Perms::READ | Perms::ADMIN)]).await;
+        let released = soon("the rejection", guard.release()).await;
+        assert_matches!(released, Err(Error::Client(client::Error::NoAuth { .. })));
+        set_acl(&client, parent, OPEN_ACL).await;
+    }
+    nothing_left(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
