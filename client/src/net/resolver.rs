@@ -215,8 +215,10 @@ impl ServerNames {
 mod tests {
     use std::sync::mpsc;
 
+    use quorate_proto::ErrorCode;
     use quorate_testkit::soon;
-    use tokio::net::TcpListener;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::Client;
@@ -281,6 +283,52 @@ mod tests {
         let _hung = scripted("hung.test");
         let _client = connect(&format!("hung.test:{port},127.0.0.1:{port}"));
         soon("the known server", listener.accept()).await.unwrap();
+    }
+
+    /// Grants a session of an hour, and responds to every request that its znode does not exist.
+    async fn serve(stream: &mut TcpStream) -> io::Result<()> {
+        let read = async |stream: &mut TcpStream| {
+            let mut frame = vec![0; stream.read_u32().await? as usize];
+            stream.read_exact(&mut frame).await.map(|_| frame)
+        };
+        read(stream).await?;
+        // The length, the protocol version, the timeout, the session id, and the password's length.
+        let fields = [36, 0, 3_600_000, 0, 1, 16].map(i32::to_be_bytes);
+        stream.write_all(fields.as_flattened()).await?;
+        stream.write_all(&[0; 16]).await?;
+        loop {
+            let xid = i32::from_be_bytes(*read(stream).await?.first_chunk().unwrap());
+            // The length, the xid, the zxid, and the error.
+            let fields = [16, xid, 0, 1, ErrorCode::NO_NODE.0].map(i32::to_be_bytes);
+            stream.write_all(fields.as_flattened()).await?;
+        }
+    }
+
+    #[tokio::test]
+    async fn client_retries_the_address_of_a_lost_connection_last() {
+        // The client shuffles the addresses, so a single attempt could be right by chance.
+        for attempt in 0..16 {
+            let ((first, port), host) = (listen().await, format!("both-{attempt}.test"));
+            let second = TcpListener::bind(at(2, port)[0]).await.unwrap();
+            let both = |_: &str| Ok([at(1, 0), at(2, 0)].concat());
+            let _name = HostName::with_lookup(&host, Box::new(both));
+            let client = connect(&format!("{host}:{port}"));
+            let accept = async || {
+                tokio::select! {
+                    accepted = first.accept() => accepted.unwrap().0,
+                    accepted = second.accept() => accepted.unwrap().0,
+                }
+            };
+            let mut lost = soon("a connection", accept()).await;
+            tokio::select! {
+                ended = serve(&mut lost) => panic!("the connection has ended: {ended:?}"),
+                found = soon("a response", client.exists("/a")) => assert_eq!(found.unwrap(), None),
+            }
+            let address = lost.local_addr().unwrap();
+            drop(lost);
+            let next = soon("the next connection", accept()).await;
+            assert_ne!(next.local_addr().unwrap(), address);
+        }
     }
 
     #[tokio::test]
