@@ -308,7 +308,8 @@ mod tests {
     async fn client_retries_the_address_of_a_lost_connection_last() {
         // The client shuffles the addresses, so a single attempt could be right by chance.
         for attempt in 0..16 {
-            let ((first, port), host) = (listen().await, format!("both-{attempt}.test"));
+            let (first, port) = listen().await;
+            let host = format!("both-{attempt}.test");
             let second = TcpListener::bind(at(2, port)[0]).await.unwrap();
             let both = |_: &str| Ok([at(1, 0), at(2, 0)].concat());
             let _name = HostName::with_lookup(&host, Box::new(both));

@@ -89,7 +89,8 @@ async fn renew_again(server: &Server, client: &Client, peer: Peer) -> Peer {
 #[tokio::test(start_paused = true)]
 async fn fence_rejects_one_write_after_each_expiry() {
     let (server, client, mut peer) = connected().await;
-    let (told, idle) = (client.clone(), client.clone());
+    let told = client.clone();
+    let idle = client.clone();
     create(&client, &mut peer).await;
     let mut peer = renew(&server, &client, peer).await;
     is_told(&told).await;

@@ -52,7 +52,9 @@ pub(super) async fn stall_until_moved(mut peer: Peer, heartbeat: Duration) {
     let stalling = async {
         while let Some(request) = peer.any_request().await {
             if request.op == OpCode::Ping {
-                let (xid, zxid, err) = (request.xid, 7, ErrorCode::OK);
+                let xid = request.xid;
+                let zxid = 7;
+                let err = ErrorCode::OK;
                 let pong = framed(&ReplyHeader { xid, zxid, err }.to_vec());
                 // The client may leave right after it has sent a ping.
                 let _ = peer.try_send(&pong).await;
@@ -69,7 +71,8 @@ pub(super) async fn stall_until_moved(mut peer: Peer, heartbeat: Duration) {
 async fn update_servers_waits_a_limited_time_for_a_reply_in_flight() {
     for (timeout, heartbeat) in [(6, 2), (90, 10)] {
         let [timeout, heartbeat] = [timeout, heartbeat].map(Duration::from_secs);
-        let (removed, added) = (Server::start(), Server::start());
+        let removed = Server::start();
+        let added = Server::start();
         let (client, mut peer) = connect_with(client_builder(), &removed, "", timeout).await;
         round_trip(&client, &mut peer).await;
         let unanswered = client.exists("/a");

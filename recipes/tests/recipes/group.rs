@@ -273,7 +273,8 @@ async fn assert_streams_catch_up(client: &Client, writer: &Client, disturb: impl
             };
         }
     };
-    let (a, b) = (format!("{PATH}/a"), format!("{PATH}/b"));
+    let a = format!("{PATH}/a");
+    let b = format!("{PATH}/b");
     let created = writer.create_with_parents(&a, "old", Ephemeral);
     created.await.unwrap();
     all_show(&[("a", "old")]).await;

@@ -56,7 +56,8 @@ async fn instances_are_discoverable_while_registered() {
 async fn instances_are_resolved_if_one_is_withdrawn_during_the_call() {
     let (_server, client) = one_client().await;
     let names = names(&client);
-    let (leaving, staying) = (instance("1"), instance("2"));
+    let leaving = instance("1");
+    let staying = instance("2");
     names.publish(&staying).await.unwrap();
     for polls in 0.. {
         names.publish(&leaving).await.unwrap();

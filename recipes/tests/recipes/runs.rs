@@ -166,7 +166,8 @@ async fn stall_ends_a_worker_and_its_tasks_before_any_task_runs() {
             task.ready();
             pending::<Result<(), Error>>().await
         };
-        let (cluster, info) = (Cluster::new(&client, PATH), WorkerInfo::new("me"));
+        let cluster = Cluster::new(&client, PATH);
+        let info = WorkerInfo::new("me");
         let worker = Worker::start(&cluster, &info, Duration::MAX, serve)
             .await
             .unwrap();

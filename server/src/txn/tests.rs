@@ -392,8 +392,10 @@ fn pending_close_session_empties_only_the_parents_without_other_children() {
         fixture.create(path, Persistent).unwrap();
     }
     for path in ["/emptied/a", "/emptied/b", "/shared/a", "/shared/b"] {
-        let (body, mut out) = (create(path, Ephemeral.number()).to_vec(), Vec::new());
-        let (preparer, requester) = (&mut fixture.preparer, Fixture::requester(owner));
+        let body = create(path, Ephemeral.number()).to_vec();
+        let mut out = Vec::new();
+        let preparer = &mut fixture.preparer;
+        let requester = Fixture::requester(owner);
         preparer.prepare(&fixture.tree, requester, OpCode::Create, &body, &mut out);
         fixture.records.push(out);
     }
@@ -439,8 +441,10 @@ fn close_session_spares_a_znode_that_replaces_its_ephemeral() {
     for mode in [Persistent, Ephemeral] {
         let mut fixture = Fixture::new();
         fixture.internal(owner, ServerWrite::CreateSession(1000));
-        let (body, mut out) = (create("/a", Ephemeral.number()).to_vec(), Vec::new());
-        let (preparer, requester) = (&mut fixture.preparer, Fixture::requester(owner));
+        let body = create("/a", Ephemeral.number()).to_vec();
+        let mut out = Vec::new();
+        let preparer = &mut fixture.preparer;
+        let requester = Fixture::requester(owner);
         preparer.prepare(&fixture.tree, requester, OpCode::Create, &body, &mut out);
         fixture.records.push(out);
         fixture.apply();

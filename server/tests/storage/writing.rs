@@ -87,7 +87,8 @@ fn built_in_znodes_keep_their_data_acl_and_stat_in_a_snapshot() {
     for path in ["/", "/zookeeper", "/zookeeper/quota"] {
         let storage = storage(&MemDisk::new());
         let mut tree = storage.recover().unwrap().tree;
-        let (data, version) = (Some(&b"data"[..]), 1);
+        let data = Some(&b"data"[..]);
+        let version = 1;
         let entries = [Acl::new(Perms::READ, "ip", "::1")];
         let acl = Some(entries.to_vec());
         apply(

@@ -375,7 +375,8 @@ async fn import_requires_an_unused_counter_only_in_an_undo() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_writes_through_symbolic_links() {
-    let (cli, files) = (Cli::start().await, Files::new());
+    let cli = Cli::start().await;
+    let files = Files::new();
     let link = files.path("link");
     symlink("latest", &link).unwrap();
     symlink("target", files.path("latest")).unwrap();
@@ -396,7 +397,8 @@ async fn export_writes_through_symbolic_links() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_to_a_link_to_standard_output_keeps_the_earlier_output() {
-    let (cli, files) = (Cli::start().await, Files::new());
+    let cli = Cli::start().await;
+    let files = Files::new();
     cli.ok(&["create", "/app"]).await;
     let [link, log] = ["stdout", "log"].map(|name| files.path(name));
     symlink("/proc/self/fd", files.path("descriptors")).unwrap();

@@ -95,11 +95,11 @@ async fn double_barrier_does_not_count_a_members_znode_from_its_previous_session
     contenders(&observer, 1).await;
     let previous = client.this_session();
     let previous_id = previous.session().unwrap().id();
-    let stranger = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    relay.lead_to(stranger.local_addr().unwrap());
+    let rejecting_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    relay.lead_to(rejecting_server.local_addr().unwrap());
     relay.interrupt();
     tokio::select! {
-        never = reject_sessions(stranger) => match never {},
+        never = reject_sessions(rejecting_server) => match never {},
         () = becomes(previous.watch_state(), State::Expired) => {}
     }
     relay.lead_to(server.address().socket);

@@ -160,7 +160,8 @@ fn reads_wait_for_the_writes_of_their_own_session_only() {
 #[test]
 fn event_precedes_a_read_that_waited_while_its_change_was_applied() {
     let ensemble = Ensemble::led(1);
-    let (service, mut writer) = (&ensemble.services[0], ensemble.client(0));
+    let service = &ensemble.services[0];
+    let mut writer = ensemble.client(0);
     let mut reader = ensemble.client(0);
     reader.call(OpCode::Exists, &watched("/n"));
     ensemble.hold();

@@ -48,7 +48,8 @@ fn leader_closes_its_connection_to_a_session_that_has_moved() {
 
 #[test]
 fn former_server_can_neither_close_a_session_nor_delete_its_znodes() {
-    let (path, version) = ("/mine", -1);
+    let path = "/mine";
+    let version = -1;
     let delete = VersionRequest { path, version };
     let ops = vec![MultiOp::Delete(delete.clone())];
     let stale = [
