@@ -79,7 +79,8 @@ impl MemberRuntime {
     }
 
     /// Explains that the members reject this server because its host is not a member, if the
-    /// evidence suggests that. They complete the TLS handshake, and then close without a reason.
+    /// evidence suggests that. They complete the TLS handshake, and then close without a reason, as
+    /// does a member that cannot connect back.
     pub(super) fn rejection(&self) -> Option<String> {
         let config = &self.service.config;
         if !config.ssl_quorum || config.embedding.is_some() {
@@ -95,15 +96,15 @@ impl MemberRuntime {
         let membership = self.membership();
         let mut voters = membership.members.voters().map(|(sid, _)| sid);
         let rejects = |sid: &ServerId| {
-            self.security.has_completed_handshake(*sid) && !self.member.peer().hears_from(*sid)
+            self.security.has_unanswered_handshake(*sid) && !self.member.peer().hears_from(*sid)
         };
         let peer = voters.find(rejects)?;
         Some(format!(
-            "server {peer} is running, but sends no vote after the TLS handshake. It probably \
-             rejects this server because its host is not a member: it is yet to be added, or \
-             `reconfig` or `recover` has removed it. If `quorate-cli config` on a member lacks this \
-             server, stop it, or see \"Adding a server\" or \"Readmitting lost servers with \
-             reconfig\" in the manual"
+            "server {peer} is running, but sends no vote after the TLS handshake. If \
+             `quorate-cli config` on a member lacks this server, it is rejected because its host is \
+             not a member: stop it, or see \"Adding a server\" or \"Readmitting lost servers with \
+             reconfig\" in the manual. Otherwise make sure that server {peer} can reach this \
+             server's election port"
         ))
     }
 

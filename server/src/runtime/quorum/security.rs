@@ -56,8 +56,8 @@ pub(super) struct MemberSecurity {
     /// Permanent connection errors by server, each kept until a connection to that server succeeds.
     /// The entry for this member's own ID affects all servers, and is kept until it has a leader.
     obstacles: Mutex<BTreeMap<ServerId, String>>,
-    /// The servers with which the latest outgoing connection has completed a TLS handshake.
-    completed_handshakes: Mutex<BTreeSet<ServerId>>,
+    /// The servers that have completed the latest outgoing TLS handshake, and sent no vote since.
+    unanswered_handshakes: Mutex<BTreeSet<ServerId>>,
 }
 
 impl MemberSecurity {
@@ -107,19 +107,19 @@ impl MemberSecurity {
         self.accepting.tls()
     }
 
-    /// Records whether the latest attempt to connect to a member has completed a TLS handshake.
-    pub(super) fn note_handshake(&self, sid: ServerId, is_completed: bool) {
-        let mut completed = self.completed_handshakes.lock();
-        if is_completed {
-            completed.insert(sid);
+    /// Records whether a member has completed a TLS handshake that no vote has followed.
+    pub(super) fn note_handshake(&self, sid: ServerId, is_unanswered: bool) {
+        let mut unanswered = self.unanswered_handshakes.lock();
+        if is_unanswered {
+            unanswered.insert(sid);
         } else {
-            completed.remove(&sid);
+            unanswered.remove(&sid);
         }
     }
 
-    /// Returns whether the latest attempt to connect to a member has completed a TLS handshake.
-    pub(super) fn has_completed_handshake(&self, sid: ServerId) -> bool {
-        self.completed_handshakes.lock().contains(&sid)
+    /// Returns whether a member has completed a TLS handshake that no vote has followed.
+    pub(super) fn has_unanswered_handshake(&self, sid: ServerId) -> bool {
+        self.unanswered_handshakes.lock().contains(&sid)
     }
 
     /// Records a permanent connection error for a member. Returns true if it is new.

@@ -395,6 +395,7 @@ async fn read(
             match Notification::decode(frame) {
                 Ok(notification) => {
                     port.security.forget_obstacle(sid);
+                    port.security.note_handshake(sid, false);
                     has_foreign_vote |= address
                         .is_some_and(|at| port.foreign.note_vote(sid, at.ip(), &notification));
                     (port.on_event)(Input::Notified {
