@@ -205,7 +205,7 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
     let client = shell.client().await?;
     let target = Target {
         client: client.retrying(),
-        plain_client: client,
+        plain_client: shell.settings.has_raised_limit().then_some(client),
         to: args.words.get(1).unwrap_or(&from).clone(),
         from,
         existing,
@@ -249,7 +249,7 @@ async fn copy(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> 
     let mut subtree = Subtree::new(&source.at_root(), source.chroot(), false);
     let target = Target {
         client: target.at_root().retrying(),
-        plain_client: target.at_root(),
+        plain_client: shell.settings.has_raised_limit().then(|| target.at_root()),
         from: source.chroot().to_owned(),
         to: target.chroot().to_owned(),
         existing,

@@ -266,6 +266,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns whether the shell may send requests above the servers' default limit.
+    pub(crate) fn has_raised_limit(&self) -> bool {
+        self.max_frame > quorate_proto::frame::DEFAULT_MAX_FRAME
+    }
+
     /// Lowers the time to wait for the first connection to `limit`.
     pub(crate) fn limit_connect_time(&mut self, limit: Duration) {
         self.connect_timeout = self.connect_timeout.min(limit);

@@ -10,18 +10,13 @@ use quorate_proto::frame::DEFAULT_MAX_FRAME;
 use super::export::Znode;
 
 /// Returns whether creating a znode may exceed the servers' default limit of a request.
-pub(super) fn is_large(znode: &Znode) -> bool {
+pub(super) fn exceeds_default_limit(znode: &Znode) -> bool {
     /// More than the fixed fields of a request, and of an entry of its ACL.
     const OVERHEAD: usize = 64;
     let entry_size = |entry: &Acl<'_>| entry.id.scheme.len() + entry.id.id.len() + OVERHEAD;
     let acl: usize = znode.acl.iter().map(entry_size).sum();
     let data = znode.data.as_ref().map_or(0, Vec::len);
     znode.path.len() + data + acl + OVERHEAD > DEFAULT_MAX_FRAME
-}
-
-/// Returns whether the shell's or the servers' limit of a request can explain a failed write.
-pub(super) fn may_exceed_limit(znode: &Znode, error: &Error) -> bool {
-    matches!(error, Error::TooLarge { .. }) || is_large(znode) && error.is_transient()
 }
 
 /// Runs a write, and repeats it once after a transient error. Each attempt first waits until the

@@ -12,7 +12,7 @@ use quorate_client::{
 };
 
 use super::counters::{self, Counters};
-use super::large::{self, is_large, may_exceed_limit};
+use super::large;
 use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
 use crate::output::result::Failure;
 use crate::transfer::export::{Kind, Znode, moved};
@@ -30,8 +30,9 @@ pub(crate) enum Existing {
 pub(crate) struct Target {
     /// A handle that retries its requests.
     pub(crate) client: Client,
-    /// A handle to the same session that does not, for [`large`] znodes.
-    pub(crate) plain_client: Client,
+    /// A handle to the same session that does not, for [`large`] znodes. It is `None` with the
+    /// default limit of a request, at which the shell rejects the same znodes as the servers.
+    pub(crate) plain_client: Option<Client>,
     /// The root path of the source subtree.
     pub(crate) from: String,
     /// The destination path of that root.
@@ -123,7 +124,7 @@ impl Target {
         loop {
             while has_more && held_back.is_none() && writing.len() < IN_FLIGHT {
                 match self.next(source, done).await {
-                    Ok(Some(znode)) if is_large(&znode) => held_back = Some(znode),
+                    Ok(Some(znode)) if self.is_large(&znode) => held_back = Some(znode),
                     Ok(Some(znode)) => writing.push_back(self.write(znode)),
                     Ok(None) => has_more = false,
                     Err(failure) => {
@@ -191,11 +192,20 @@ impl Target {
         })
     }
 
+    /// Returns whether the servers may reject a znode that the shell's limit allows.
+    fn is_large(&self, znode: &Znode) -> bool {
+        self.plain_client.is_some() && large::exceeds_default_limit(znode)
+    }
+
+    /// Returns whether the servers' limit of a request can explain a failed write.
+    fn may_be_rejected(&self, znode: &Znode, error: &Error) -> bool {
+        self.is_large(znode) && error.is_transient()
+    }
+
     fn client_for(&self, znode: &Znode, data: Option<&[u8]>) -> &Client {
-        if data.is_some() && is_large(znode) {
-            &self.plain_client
-        } else {
-            &self.client
+        match &self.plain_client {
+            Some(plain) if data.is_some() && self.is_large(znode) => plain,
+            _ => &self.client,
         }
     }
 
@@ -220,17 +230,17 @@ impl Target {
     async fn finish(&self, created: Reply<Created>, znode: &Znode) -> Result<Written, Error> {
         let mut created = created.await;
         let is_lost = |error: &Error| {
-            error.is_transient() && (error.outcome() == Outcome::Unknown || is_large(znode))
+            error.is_transient() && (error.outcome() == Outcome::Unknown || self.is_large(znode))
         };
         let was_lost = created.as_ref().is_err_and(is_lost);
         if was_lost {
             let create = || self.create(znode, znode.data.as_deref());
             created = self.retry(znode, create).await;
         }
-        if created
-            .as_ref()
-            .is_err_and(|error| may_exceed_limit(znode, error))
-        {
+        let exceeds_limit = |error: &Error| {
+            matches!(error, Error::TooLarge { .. }) || self.may_be_rejected(znode, error)
+        };
+        if created.as_ref().is_err_and(exceeds_limit) {
             created = self.create_then_set(znode).await;
         }
         match created {
@@ -250,7 +260,7 @@ impl Target {
         znode: &Znode,
         write: impl Fn() -> Reply<T>,
     ) -> Result<T, Error> {
-        if is_large(znode) {
+        if self.is_large(znode) {
             large::try_twice(&self.client, write).await
         } else {
             self.client.retry_idempotent(write).await
@@ -284,7 +294,7 @@ impl Target {
     }
 
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
-        let data = if is_large(znode) {
+        let data = if self.is_large(znode) {
             // The new ACL could forbid a retry, so the data must be complete first.
             let stat = self.retry(znode, || self.set_data(znode)).await?;
             ok(stat).left_future()
@@ -341,6 +351,13 @@ impl Target {
             done.created += made;
             done.orphans.extend((made > 0).then(|| znode.path.clone()));
             (znode, written) = self.write(znode).await;
+        }
+        if let Err(error) = &written
+            && self.may_be_rejected(&znode, error)
+        {
+            let what = format!("{error}; the znode may exceed the servers' jute.maxbuffer");
+            done.failed.insert(znode.path);
+            return done.failures.add(Failure::Refused(what));
         }
         done.record(znode, written)
     }
@@ -404,11 +421,6 @@ impl Done {
                 match (&mut self.postponed, error) {
                     (Some(postponed), Error::QuotaExceeded { .. }) => {
                         postponed.insert(znode.path.clone());
-                    }
-                    (_, error) if is_large(&znode) && error.is_transient() => {
-                        let what =
-                            format!("{error}; the znode may exceed the servers' jute.maxbuffer");
-                        self.failures.add(Failure::Refused(what))?;
                     }
                     (_, error) => self.failures.add(uncreated(error))?,
                 }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use quorate_proto::OpCode;
+use quorate_testkit::relay::{Fault, Relay};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -151,5 +153,21 @@ async fn longest_spelling_of_a_znode_is_imported() {
     ));
     cli.ok(&["import", name(&file)]).await;
     assert_eq!(cli.length_of("/app/a").await, 1_048_000);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn znode_near_the_default_limit_is_imported_despite_repeated_connection_loss() {
+    let cli = Cli::start().await;
+    let relay = Relay::to(cli.server.client_addr().unwrap());
+    // This value fits into a request only without an ACL, so the shell writes it with a `set`.
+    let export = file_with(export_of(&[("/app/a", &"x".repeat(1_048_540))]));
+    for _ in 0..3 {
+        relay.inject(Fault::LoseRequest(OpCode::SetData));
+    }
+    let ran = run(&["-server", relay.address(), "import", name(&export)], "").await;
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    assert_eq!(relay.traffic().connections(), 4);
+    assert_eq!(cli.length_of("/app/a").await, 1_048_540);
     cli.stop().await;
 }
