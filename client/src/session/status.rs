@@ -145,7 +145,7 @@ pub(crate) struct Status {
     has_ephemerals: AtomicBool,
     /// Whether the warning about a short session timeout has been logged.
     pub(crate) has_warned: AtomicBool,
-    /// Whether a close or a detach has ended the session. The runtime's shutdown does not set this.
+    /// Whether a close or a detach has succeeded. The runtime's shutdown does not set this.
     pub(crate) has_left: AtomicBool,
     pub(crate) metrics: Metrics,
     /// Notified when every server has failed permanently.

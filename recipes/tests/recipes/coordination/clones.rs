@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use quorate_recipes::Client;
 use quorate_recipes::coordination::{ServedTask, Worker};
+use quorate_testkit::relay::Relay;
 use quorate_testkit::{soon, until};
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
@@ -197,6 +198,27 @@ async fn exit_does_not_wait_for_a_clone_after_a_close() {
         };
         Box::pin(until("an exit without the wait", exits_promptly)).await;
     }
+}
+
+/// The tasks cannot have moved, so a thread still gets the time to finish its work.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn exit_waits_for_a_clone_after_a_failed_close() {
+    let (server, client) = one_client().await;
+    let _master = leading(cluster(&client).master("m")).await;
+    let relay = Relay::to(server.address());
+    let main = async move || {
+        // The close fails after a third of this timeout.
+        let client = connect(relay.address(), Duration::from_secs(15)).await;
+        let (_worker, clone) = serving(&client).await;
+        relay.cut();
+        client.close().await.unwrap_err();
+        (clone, Instant::now())
+    };
+    let mut runtime = Builder::new_multi_thread();
+    let process = thread::spawn(move || runtime.enable_all().build().unwrap().block_on(main()));
+    let (_clone, closed) = spawn_blocking(|| process.join().unwrap()).await.unwrap();
+    assert!(closed.elapsed() >= Duration::from_secs(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
