@@ -486,10 +486,8 @@ fn local_session_is_upgraded_by_an_ephemeral_anywhere_in_a_multi() {
         let mut ops = vec![MultiOp::Create(persistent.clone()); 2];
         ops.insert(position, MultiOp::Create2(ephemeral.clone()));
         client.call(OpCode::Multi, &MultiRequest { ops });
-        let (tree, session) = (
-            ensemble.services[server].tree(),
-            SessionId(client.session().id),
-        );
+        let tree = ensemble.services[server].tree();
+        let session = SessionId(client.session().id);
         assert!(
             tree.session_timeout(session).is_some(),
             "{server} {position}"
