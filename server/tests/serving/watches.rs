@@ -3,8 +3,8 @@
 
 use quorate_proto::EventType::{NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted};
 use quorate_proto::{
-    AddWatchMode, CreateMode, CreateRequest, EventType, OpCode, SetWatches, WatchRequest,
-    WatcherType, xid,
+    AddWatchMode, CreateMode, CreateRequest, ErrorCode, EventType, OpCode, SetWatches,
+    WatchRequest, WatcherType, xid,
 };
 use quorate_testkit::raw::{Message, Nothing, RawClient, read, watched, znode};
 
@@ -173,5 +173,67 @@ fn removing_a_watch_keeps_the_other_kinds_on_its_path() {
             assert_eq!(client.create(&format!("{path}/child"), b"", 0), OK);
             assert_eq!(events(&mut client), expected, "{path}");
         }
+    }
+}
+
+#[test]
+fn overlapping_watches_notify_a_connection_once_per_change() {
+    let (_server, address) = server(|_| {});
+    let mut writer = connect(address);
+    for path in ["/a", "/a/b", "/a/b/c"] {
+        assert_eq!(writer.create(path, b"", 0), OK);
+    }
+    let recursive = |path| (path, WatcherType::PersistentRecursive);
+    let overlaps = [
+        [recursive("/a"), recursive("/a/b")],
+        [recursive("/"), recursive("/a/b")],
+        [recursive("/a"), recursive("/a/b/c")],
+        [recursive("/a"), ("/a/b/c", WatcherType::Persistent)],
+        [recursive("/a"), ("/a/b/c", WatcherType::Data)],
+        [recursive("/a/b/c"), ("/a/b/c", WatcherType::Persistent)],
+    ];
+    // The watches of one connection must not suppress the events of another.
+    let mut watchers = overlaps.map(|watches| {
+        let mut watcher = connect(address);
+        for (path, kind) in watches {
+            watch(&mut watcher, path, kind);
+        }
+        (watcher, watches)
+    });
+    assert_eq!(writer.set("/a/b/c", b"new"), OK);
+    assert_eq!(writer.delete("/a/b/c"), OK);
+    assert_eq!(writer.create("/a/b/c", b"", 0), OK);
+    for (watcher, watches) in &mut watchers {
+        let once = [NodeDataChanged, NodeDeleted, NodeCreated];
+        assert_eq!(events(watcher), once, "{watches:?}");
+    }
+}
+
+#[test]
+fn failed_read_sets_no_watch_except_exists_of_a_missing_znode() {
+    let (_server, address) = server(|_| {});
+    let [mut owner, mut other] = [address; 2].map(connect);
+    assert_eq!(owner.authenticate("digest", b"owner:secret"), OK);
+    assert_eq!(owner.ask(OpCode::Create, &mine("/denied")), OK);
+    let mut read_and_check = |op, path| {
+        let code = other.ask(op, &watched(path));
+        let kind = WatcherType::Any.number();
+        let check = other.ask(OpCode::CheckWatches, &WatchRequest { path, kind });
+        (code, check)
+    };
+    for (op, watch_if_missing) in [
+        (OpCode::GetData, ErrorCode::NO_WATCHER),
+        (OpCode::GetChildren, ErrorCode::NO_WATCHER),
+        (OpCode::GetChildren2, ErrorCode::NO_WATCHER),
+        (OpCode::Exists, OK),
+    ] {
+        let denied = read_and_check(op, "/denied");
+        assert_eq!(
+            denied,
+            (ErrorCode::NO_AUTH, ErrorCode::NO_WATCHER),
+            "{op:?}"
+        );
+        let missing = read_and_check(op, "/missing");
+        assert_eq!(missing, (ErrorCode::NO_NODE, watch_if_missing), "{op:?}");
     }
 }

@@ -123,10 +123,14 @@ const STALE_XID: i32 = 2;
 /// Returns a client whose write is stuck at a stalled follower.
 fn leave_a_write_behind(ensemble: &Ensemble) -> RawClient {
     let mut left = ensemble.creator(FOLLOWER, "/n");
-    ensemble.stall(FOLLOWER);
-    left.post(STALE_XID, OpCode::Create, &znode("/left-behind", b"", 0));
-    wait_until("about to send", || ensemble.is_stalled(FOLLOWER));
+    stall_a_write(ensemble, &mut left);
     left
+}
+
+fn stall_a_write(ensemble: &Ensemble, client: &mut RawClient) {
+    ensemble.stall(FOLLOWER);
+    client.post(STALE_XID, OpCode::Create, &znode("/left-behind", b"", 0));
+    wait_until("about to send", || ensemble.is_stalled(FOLLOWER));
 }
 
 /// Moves the client to another server, where it writes with the same xid and sees that the stale
@@ -173,6 +177,24 @@ fn stale_write_is_fenced_once_the_client_moves() {
             moved.sync();
             assert!(!moved.exists("/left-behind"));
         }
+        ensemble.settle();
+        hand_over_to(&ensemble, &[0]);
+        stays_undone(&ensemble, &mut left);
+    }
+}
+
+/// A new leader does not know the owner of a session, so any resume may be a move.
+#[test]
+fn stale_write_is_fenced_when_the_client_moves_after_an_election() {
+    for server in [0, 2] {
+        let ensemble = Ensemble::led(3);
+        let mut left = ensemble.creator(FOLLOWER, "/n");
+        ensemble.hand_over();
+        ensemble.elect(0);
+        stall_a_write(&ensemble, &mut left);
+        let mut moved = ensemble.resume(server, left.session());
+        moved.sync();
+        assert!(!moved.exists("/left-behind"));
         ensemble.settle();
         hand_over_to(&ensemble, &[0]);
         stays_undone(&ensemble, &mut left);

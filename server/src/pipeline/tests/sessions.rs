@@ -3,8 +3,11 @@
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use quorate_proto::jute::Encode;
-use quorate_proto::{CreateMode, MultiOp, MultiRequest, SessionId, VersionRequest, Zxid};
+use quorate_proto::jute::{Decode, Encode};
+use quorate_proto::{
+    CreateMode, MultiOp, MultiRequest, MultiResponse, MultiResult, SessionId, Txn, TxnEntry,
+    VersionRequest, Zxid,
+};
 use quorate_testkit::process::word;
 
 use super::isolation::driven_connection;
@@ -73,6 +76,46 @@ fn former_server_can_neither_close_a_session_nor_delete_its_znodes() {
             ensemble.deliver_up(1, 0, Packet::Request(request));
             // This write is ordered after the stale request.
             assert_eq!(new.set(path, b""), ErrorCode::OK, "{op:?}");
+        }
+    }
+}
+
+/// A learner that lags still forwards the writes of a session that the leader has ended.
+#[test]
+fn forwarded_write_of_an_ended_session_is_rejected() {
+    let ensemble = Ensemble::led(2);
+    let mut witness = ensemble.creator(0, "/n");
+    let mut closed = ensemble.client(1);
+    assert_eq!(closed.ask(OpCode::CloseSession, &Nothing), ErrorCode::OK);
+    let mut expired = RawClient::connect(ensemble.address(1), 1000);
+    ensemble.advance(1000 + TICK);
+    assert_eq!(expired.message(), Message::Closed);
+    for client in [closed, expired] {
+        for (op, body) in [
+            (OpCode::Create, znode("/late", b"", 0).to_vec()),
+            (OpCode::SetData, data_of("/n", b"late").to_vec()),
+            (
+                OpCode::Delete,
+                VersionRequest {
+                    path: "/n",
+                    version: -1,
+                }
+                .to_vec(),
+            ),
+        ] {
+            let request = Request {
+                session: SessionId(client.session().id),
+                cxid: 77,
+                op: op.number(),
+                body: body.into(),
+                ids: [].into(),
+            };
+            ensemble.deliver_up(1, 0, Packet::Request(request));
+            // The `sync` waits until the forwarded request is committed.
+            witness.sync();
+            let last = ensemble.committed().pop().unwrap();
+            let txn = TxnEntry::from_slice(&last.bytes).unwrap().txn;
+            assert_eq!(txn, Txn::Error(ErrorCode::SESSION_EXPIRED), "{op:?}");
         }
     }
 }
@@ -447,6 +490,29 @@ fn local_session_needs_no_txn_and_cannot_move() {
     ensemble.settle();
     assert_eq!(ensemble.last_zxid(0).0 - before.0, (1 << 32) + 2);
     assert_eq!(ensemble.services[0].tree().sessions().len(), 0);
+}
+
+#[test]
+fn local_session_creates_no_ephemeral_without_upgrading() {
+    let ensemble = Ensemble::led_with(2, |config| config.local_sessions_enabled = true);
+    let persistent = MultiOp::Create(znode("/persistent", b"", 0));
+    let rejected = [ErrorCode::OK, ErrorCode::SESSION_EXPIRED].map(MultiResult::Error);
+    for server in 0..2 {
+        let mut client = ensemble.client(server);
+        for mode in [CreateMode::Ephemeral, CreateMode::EphemeralSequential] {
+            let create = znode("/mine", b"", mode.number());
+            for op in [OpCode::Create, OpCode::Create2] {
+                let err = client.ask(op, &create);
+                assert_eq!(err, ErrorCode::EPHEMERAL_ON_LOCAL_SESSION, "{op:?}");
+            }
+            for op in [MultiOp::Create(create.clone()), MultiOp::Create2(create)] {
+                let ops = vec![persistent.clone(), op];
+                let (_, body) = client.call(OpCode::Multi, &MultiRequest { ops });
+                let results = MultiResponse::from_slice(&body).unwrap().results;
+                assert_eq!(results, rejected, "{server} {mode:?}");
+            }
+        }
+    }
 }
 
 #[test]
