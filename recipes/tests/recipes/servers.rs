@@ -234,7 +234,9 @@ fn shared() -> Arc<Cluster> {
 
 /// Starts an ensemble that allows every session timeout that the tests use.
 fn apache() -> Cluster {
+    let container_check_millis = CONTAINER_CHECK_INTERVAL.as_millis();
     let settings = Cluster::settings()
+        .with("znode.container.checkIntervalMs", container_check_millis)
         .with("tickTime", 50)
         .with("initLimit", 200)
         .with("syncLimit", 100);
