@@ -243,6 +243,30 @@ async fn hold_tolerates_a_server_that_is_sending_a_large_reply() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hold_tolerates_a_server_that_is_sending_many_small_replies() {
+    const READS: usize = 8;
+    let timeout = Duration::from_millis(1200);
+    let (client, mut peer, _servers) = connected_to_one_of_two(timeout).await;
+    let _hold = client.hold_session();
+    let reads = [(); READS].map(|()| client.exists("/a"));
+    let mut requests = Vec::new();
+    while requests.len() < READS {
+        let request = peer.request().await;
+        if request.op == OpCode::Sync {
+            peer.ok(&request, &"/").await;
+        } else {
+            requests.push(request);
+        }
+    }
+    // The sync replies wait behind them for longer than the sync timeout.
+    for (read, request) in reads.into_iter().zip(&requests) {
+        sleep(timeout / 12).await;
+        peer.ok(request, &stat()).await;
+        soon("the reply", read).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn hold_stays_on_its_server_while_the_leader_pauses() {
     let server = Server::start();
     let timeout = Duration::from_millis(1500);

@@ -15,8 +15,9 @@ use quorate_testkit::relay::{Fault, Relay};
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 
 use crate::support::{
-    OPERATIONS, expire, losing_a_delete, next, nothing_left, on_breaking_connections, one_client,
-    reconnect, relayed, relayed_and_direct, set_acl, two_clients, with_every_fault,
+    OPERATIONS, disconnect, expire, losing_a_delete, next, nothing_left, on_breaking_connections,
+    one_client, overtaken_after, reconnect, relayed, relayed_and_direct, set_acl, two_clients,
+    with_every_fault,
 };
 
 const KEY: &str = "/config/limit";
@@ -68,6 +69,21 @@ async fn config_is_created_by_only_one_of_several_concurrent_writers() {
         let winners = Vec::from_iter((0..8).filter(|writer| created[*writer]));
         let stored = config().get().await.unwrap().unwrap().value;
         assert_eq!(winners, [stored], "{path}");
+    }
+}
+
+#[tokio::test]
+async fn config_is_set_although_another_writer_creates_it_during_the_call() {
+    let (_server, client) = one_client().await;
+    for polls in 0.. {
+        let config = Config::<usize>::new(&client, format!("/key-{polls}"));
+        let create = config.compare_and_set(None, &1);
+        let Some((outcome, _)) = overtaken_after(polls, config.set(&2), create).await else {
+            break;
+        };
+        outcome.unwrap();
+        // The other writer either came first or was rejected.
+        assert_eq!(config.get().await.unwrap().unwrap().value, 2);
     }
 }
 
@@ -302,6 +318,35 @@ async fn config_follow_reports_a_stale_value() {
     assert_eq!(*limit.borrow(), Json(20));
     client.close().await.unwrap();
     assert!(!limit.is_current());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unchanged_values_are_current_again_after_a_reconnect_or_an_expiry() {
+    let (server, relay, client) = relayed().await;
+    config(&client).set(&Json(7)).await.unwrap();
+    let present = config(&client).follow(Json(0)).await.unwrap();
+    let missing = Config::new(&client, "/missing");
+    let missing = missing.follow(Json(0_u64)).await.unwrap();
+    let tree = ConfigTree::<Json<u64>>::new(&client, "/config");
+    let are_current = || {
+        [
+            present.is_current(),
+            missing.is_current(),
+            tree.is_current(),
+        ]
+    };
+    until("current values", async || are_current() == [true; 3]).await;
+    for expires in [false, true] {
+        let session = client.session().unwrap();
+        disconnect(&relay, &client).await;
+        assert_eq!(are_current(), [false; 3]);
+        if expires {
+            expire(&server, session).await;
+        }
+        relay.heal();
+        until("current values", async || are_current() == [true; 3]).await;
+        assert_eq!(*present.borrow(), Json(7));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,10 +12,11 @@ use quorate_recipes::{
     Acl, Client, Config, Error, Group, GroupEvent, Json, Layout, NodeState, Perms, PersistentNode,
     client,
 };
+use quorate_server::Ensemble;
 use quorate_testkit::{assert_matches, soon, spawn_with, until};
 
 use crate::support::{
-    LONG, OPERATIONS, PATH, children, dropped_at_every_await, expire, next, nothing_left,
+    LONG, OPERATIONS, PATH, children, connect, dropped_at_every_await, expire, next, nothing_left,
     one_client, overtaken_after, relayed, relayed_and_direct, set_acl, two_clients,
     with_every_fault,
 };
@@ -157,6 +158,23 @@ async fn group_watch_begins_with_the_state_of_an_empty_group() {
         assert!(next(&mut group.watch()).await.unwrap().is_empty());
         assert!(next(&mut group.watch_ids()).await.unwrap().is_empty());
     }
+}
+
+/// This test has a server of its own, because Apache ZooKeeper before 3.9 may send no event.
+#[tokio::test(flavor = "multi_thread")]
+async fn group_ids_include_a_member_that_the_watcher_may_not_read() {
+    let ensemble = Ensemble::start(1).await.unwrap();
+    let client = connect(&ensemble.connect_string(), LONG).await;
+    let _open = group(&client).join("open", &text("")).await.unwrap();
+    let mut ids = group(&client).watch_ids();
+    assert!(next(&mut ids).await.unwrap().iter().eq(["open"]));
+    let path = format!("{PATH}/secret");
+    let acl = [Acl::world(Perms::WRITE)];
+    let options = client::CreateOptions::new(Ephemeral).acl(&acl);
+    client.create(&path, "", options).await.unwrap();
+    assert!(next(&mut ids).await.unwrap().iter().eq(["open", "secret"]));
+    client.delete(&path, None).await.unwrap();
+    assert!(next(&mut ids).await.unwrap().iter().eq(["open"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
