@@ -14,7 +14,7 @@
 //! | Finished | `None` | true | | |
 //!
 //! The step to Finished deletes the znode. If the worker has lost its znode before it departs, `kept`
-//! stays `None`, and only the exit waits for the users. It does not wait once the client is closed.
+//! stays `None`, and only the exit waits for the users. It does not wait after a successful close.
 
 use std::convert::Infallible;
 use std::sync::atomic::AtomicUsize;

@@ -37,8 +37,8 @@ pub(super) type Served = Arc<BTreeMap<String, ServedTask>>;
 /// second also applies after the session has expired, and to the runtime's `shutdown_timeout`.
 ///
 /// [`Worker::leave`](super::Worker::leave) and [`Client::close`](crate::Client::close) do not wait
-/// for clones, nor does the exit after them. [`Worker::shutdown`](super::Worker::shutdown) waits
-/// until the worker's deadline.
+/// for clones, nor does the exit once they have succeeded.
+/// [`Worker::shutdown`](super::Worker::shutdown) waits until the worker's deadline.
 ///
 /// # Examples
 ///
