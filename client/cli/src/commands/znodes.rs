@@ -8,10 +8,12 @@ use futures::future::try_join;
 use quorate_client::__private::{Subtree, list_subtree};
 use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL};
 use quorate_proto::WatcherType;
+use quorate_proto::frame::DEFAULT_MAX_FRAME;
 use serde_json::{Value, json};
 
 use super::command::Command;
 use super::subtree;
+use crate::output::console::note;
 use crate::output::format;
 use crate::output::result::{CommandOutput, Failure, RAISE_MAX_FRAME};
 use crate::shell::Shell;
@@ -169,6 +171,19 @@ fn data_and_rest<'a>(
     )))
 }
 
+/// Names the size of the data if it can explain a failed write. A server closes the connection
+/// without an error if a request exceeds its limit.
+fn note_size(shell: &Shell, length: usize, error: &Error) {
+    /// Room for the path and the ACL.
+    const MARGIN: usize = 1024;
+    let may_exceed = shell.settings.has_raised_limit() && length + MARGIN > DEFAULT_MAX_FRAME;
+    if may_exceed && error.is_transient() {
+        note(format!(
+            "warning: {length} bytes of data may exceed the servers' jute.maxbuffer"
+        ));
+    }
+}
+
 /// Returns the client for reads.
 async fn reader(shell: &mut Shell, args: &Args) -> Result<Client, Failure> {
     let client = shell.client().await?;
@@ -314,15 +329,15 @@ async fn create(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         options = options.ttl(Duration::from_millis(ttl));
     }
     let path = args.word(0);
+    let length = data.as_ref().map_or(0, Vec::len);
     let data = Data::from(data.as_deref());
     let client = shell.client().await?;
-    let created = match client.create(path, data, options).await {
-        Err(Error::NoNode { .. }) if args.has("-p") => {
-            make_parents(&client, path).await?;
-            client.create(path, data, options).await?
-        }
-        created => created?,
-    };
+    let mut created = client.create(path, data, options).await;
+    if args.has("-p") && matches!(created, Err(Error::NoNode { .. })) {
+        make_parents(&client, path).await?;
+        created = client.create(path, data, options).await;
+    }
+    let created = created.inspect_err(|error| note_size(shell, length, error))?;
     let note = format!("Created {}", created.path);
     let json = json!({ "path": created.path, "stat": format::stat_json(&created.stat) });
     Ok(CommandOutput::quiet(json).with_note(&note))
@@ -342,7 +357,8 @@ async fn set(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
         data = format::parse_base64(&String::from_utf8_lossy(&data)).map_err(ArgsError::Invalid)?;
     }
     let client = shell.client().await?;
-    let stat = client.set_data(path, &data, version).await?;
+    let written = client.set_data(path, &data, version).await;
+    let stat = written.inspect_err(|error| note_size(shell, data.len(), error))?;
     let text = if args.has("-s") {
         format::stat(&stat)
     } else {

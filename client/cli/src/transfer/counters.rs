@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_client::{Client, CreateMode, Data, Error, path};
 use quorate_proto::ErrorCode;
+use quorate_proto::frame::DEFAULT_MAX_FRAME;
 
 use super::export::Znode;
 use super::source::{Failures, next_number, number};
@@ -129,7 +130,7 @@ async fn advance_one(client: &Client, path: &str, next: u32, left: &mut u32) -> 
             Err(error) if error.is_transient() => {
                 *left -= batch;
                 // The servers also close the connection if their limit is lower than the shell's.
-                batch = batch.div_ceil(2);
+                batch = batch.min(batch_within_default_limit(client, &child));
                 let stat = client.linearizable().exists(path).await?;
                 missing = stat.map_or(0, |stat| next.saturating_sub(next_number(&stat)));
             }
@@ -139,13 +140,24 @@ async fn advance_one(client: &Client, path: &str, next: u32, left: &mut u32) -> 
     Ok(missing)
 }
 
+/// Returns how often one request of the default size can create and delete `child`.
+fn batch_within_default_limit(client: &Client, child: &str) -> u32 {
+    /// More than the fields of either operation, apart from its path.
+    const OVERHEAD: usize = 64;
+    let operation = client.chroot().len() + child.len() + OVERHEAD;
+    let batch = DEFAULT_MAX_FRAME / (2 * operation);
+    u32::try_from(batch).unwrap_or(u32::MAX).max(1)
+}
+
 fn is_over_a_limit(error: &Error) -> bool {
     matches!(error, Error::TooLarge { .. }) || error.code() == Some(ErrorCode::QUOTA_EXCEEDED)
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::OpCode;
     use quorate_server::Server;
+    use quorate_testkit::relay::{Fault, Relay};
 
     use super::super::export::Kind;
     use super::*;
@@ -181,6 +193,26 @@ mod tests {
         assert!(failures.0.is_empty(), "{failures:?}");
         let next = async |path| next_number(&client.exists(path).await.unwrap().unwrap());
         assert_eq!((next("/queue").await, next("/lock").await), (10, 3));
+        client.close().await.unwrap();
+        server.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn batches_keep_their_size_after_lost_replies() {
+        let server = Server::builder().start().await.unwrap();
+        let relay = Relay::to(server.client_addr().unwrap());
+        // Apache ZooKeeper cannot repeat a lost reply.
+        let builder = Client::builder().recover_lost_replies(false);
+        let client = builder.connect(relay.address()).await.unwrap().retrying();
+        let created = client.create("/queue", "", CreateMode::Persistent);
+        created.await.unwrap();
+        relay.inject(Fault::LoseReply(OpCode::Multi));
+        let mut left = BUDGET;
+        let behind = advance_one(&client, "/queue", 2000, &mut left).await;
+        assert_eq!(behind.unwrap(), 0);
+        assert_eq!(relay.traffic().connections(), 2);
+        // Four batches, and the empty transaction before the linearizable read.
+        assert_eq!(relay.traffic().requests(OpCode::Multi), 5);
         client.close().await.unwrap();
         server.shutdown().await.unwrap();
     }

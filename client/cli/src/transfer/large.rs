@@ -7,16 +7,47 @@ use quorate_client::{Client, Error, Reply};
 use quorate_proto::Acl;
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
 
-use super::export::Znode;
+use super::export::{Kind, Znode};
 
-/// Returns whether creating a znode may exceed the servers' default limit of a request.
-pub(super) fn exceeds_default_limit(znode: &Znode) -> bool {
-    /// More than the fixed fields of a request, and of an entry of its ACL.
-    const OVERHEAD: usize = 64;
-    let entry_size = |entry: &Acl<'_>| entry.id.scheme.len() + entry.id.id.len() + OVERHEAD;
-    let acl: usize = znode.acl.iter().map(entry_size).sum();
-    let data = znode.data.as_ref().map_or(0, Vec::len);
-    znode.path.len() + data + acl + OVERHEAD > DEFAULT_MAX_FRAME
+/// How a znode fits into the default limit of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Size {
+    /// One request can create it.
+    Small,
+    /// Its data and its ACL fit only into separate requests.
+    Split,
+    /// It needs a raised limit.
+    Large,
+}
+
+impl Size {
+    /// Returns the size of a znode that a client with this chroot writes.
+    pub(super) fn of(znode: &Znode, chroot: &str) -> Self {
+        /// The header, the lengths of the path and the data, and the flags or the version.
+        const FIXED_FIELDS: usize = 20;
+        /// The permissions of an entry of the ACL, and the lengths of its scheme and id.
+        const ENTRY_FIELDS: usize = 12;
+        let path = match (chroot, znode.path.as_str()) {
+            ("/", path) | (path, "/") => path.len(),
+            (chroot, path) => chroot.len() + path.len(),
+        };
+        let ttl = match znode.kind {
+            Kind::TtlMs(_) => size_of::<i64>(),
+            _ => 0,
+        };
+        let entry = |entry: &Acl<'_>| ENTRY_FIELDS + entry.id.scheme.len() + entry.id.id.len();
+        let entries: usize = znode.acl.iter().map(entry).sum();
+        let options = size_of::<i32>() + entries + ttl;
+        let data = znode.data.as_ref().map_or(0, Vec::len);
+        let fits = |length| FIXED_FIELDS + path + length <= DEFAULT_MAX_FRAME;
+        if fits(options + data) {
+            Size::Small
+        } else if fits(options) && fits(data) {
+            Size::Split
+        } else {
+            Size::Large
+        }
+    }
 }
 
 /// Runs a write, and repeats it once after a transient error. Each attempt first waits until the

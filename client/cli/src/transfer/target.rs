@@ -12,7 +12,7 @@ use quorate_client::{
 };
 
 use super::counters::{self, Counters};
-use super::large;
+use super::large::{self, Size};
 use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
 use crate::output::result::Failure;
 use crate::transfer::export::{Kind, Znode, moved};
@@ -180,9 +180,13 @@ impl Target {
                 (znode, written)
             });
         }
-        let created = self.create(&znode, znode.data.as_deref());
+        let is_small = self.size_of(&znode) == Size::Small;
+        let created = is_small.then(|| self.create(&znode, znode.data.as_deref()));
         Box::pin(async move {
-            let written = self.finish(created, &znode).await;
+            let written = match created {
+                Some(created) => self.finish(created, &znode).await,
+                None => self.write_above_the_default_limit(&znode).await,
+            };
             if self.is_undo && matches!(written, Ok(Written::Created)) {
                 // If this fails, the only effect is that a repeated undo re-creates the znode.
                 let mark = |version| self.client.set_acl(&znode.path, &znode.acl, version);
@@ -192,9 +196,13 @@ impl Target {
         })
     }
 
+    fn size_of(&self, znode: &Znode) -> Size {
+        Size::of(znode, self.client.chroot())
+    }
+
     /// Returns whether the servers may reject a znode that the shell's limit allows.
     fn is_large(&self, znode: &Znode) -> bool {
-        self.plain_client.is_some() && large::exceeds_default_limit(znode)
+        self.plain_client.is_some() && self.size_of(znode) == Size::Large
     }
 
     /// Returns whether the servers' limit of a request can explain a failed write.
@@ -216,26 +224,41 @@ impl Target {
     }
 
     fn create(&self, znode: &Znode, data: Option<&[u8]>) -> Reply<Created> {
-        let options = match znode.kind {
-            Kind::Container => CreateOptions::new(CreateMode::Container),
-            Kind::TtlMs(ttl) => {
-                CreateOptions::new(CreateMode::Persistent).ttl(Duration::from_millis(ttl))
-            }
-            Kind::Persistent | Kind::Ephemeral => CreateOptions::new(CreateMode::Persistent),
-        };
         self.client_for(znode, data)
-            .create(&znode.path, data, options.acl(&znode.acl))
+            .create(&znode.path, data, create_options(znode))
+    }
+
+    async fn write_above_the_default_limit(&self, znode: &Znode) -> Result<Written, Error> {
+        // After a lost request, a conflict could not be told from this transfer's own znode.
+        match self.client.exists(&znode.path).await {
+            Ok(None) => {}
+            Ok(Some(_)) | Err(Error::NoAuth { .. }) => return self.resolve_conflict(znode).await,
+            Err(error) => return Err(error),
+        }
+        let data = znode.data.as_deref();
+        if self.size_of(znode) == Size::Large {
+            return self.finish(self.create(znode, data), znode).await;
+        }
+        match (self.create_then_set(znode).await, &self.plain_client) {
+            (Ok(()), _) => Ok(Written::Created),
+            (Err(Error::NodeExists { .. }), _) => self.resolve_conflict(znode).await,
+            // The ACL forbids the second request, but servers with a raised limit need only one.
+            (Err(denied @ Error::NoAuth { .. }), Some(plain)) => {
+                let created = plain.create(&znode.path, data, create_options(znode));
+                created.await.map(|_| Written::Created).or(Err(denied))
+            }
+            (Err(error), _) => Err(error),
+        }
     }
 
     async fn finish(&self, created: Reply<Created>, znode: &Znode) -> Result<Written, Error> {
-        let mut created = created.await;
-        let is_lost = |error: &Error| {
-            error.is_transient() && (error.outcome() == Outcome::Unknown || self.is_large(znode))
-        };
-        let was_lost = created.as_ref().is_err_and(is_lost);
+        let data = znode.data.as_deref();
+        let mut created = created.await.map(drop);
+        let must_retry = |error: &Error| is_lost(error) || self.may_be_rejected(znode, error);
+        let was_lost = created.as_ref().is_err_and(must_retry);
         if was_lost {
-            let create = || self.create(znode, znode.data.as_deref());
-            created = self.retry(znode, create).await;
+            let create = || self.create(znode, data);
+            created = self.retry(znode, create).await.map(drop);
         }
         let exceeds_limit = |error: &Error| {
             matches!(error, Error::TooLarge { .. }) || self.may_be_rejected(znode, error)
@@ -244,9 +267,9 @@ impl Target {
             created = self.create_then_set(znode).await;
         }
         match created {
-            Ok(_) => Ok(Written::Created),
+            Ok(()) => Ok(Written::Created),
             // It may exist because the reply was lost.
-            Err(Error::NodeExists { .. }) if was_lost && self.holds(znode).await? => {
+            Err(Error::NodeExists { .. }) if was_lost && self.holds(&znode.path, data).await? => {
                 Ok(Written::Created)
             }
             Err(Error::NodeExists { .. }) => self.resolve_conflict(znode).await,
@@ -267,15 +290,24 @@ impl Target {
         }
     }
 
-    /// Creates a znode whose data fits into a request only without the ACL.
-    async fn create_then_set(&self, znode: &Znode) -> Result<Created, Error> {
-        let created = self.create(znode, None).await?;
+    /// Creates a missing znode whose data fits into a request only without the ACL.
+    async fn create_then_set(&self, znode: &Znode) -> Result<(), Error> {
+        let create = || self.create(znode, None);
+        match create().await {
+            Ok(_) => {}
+            Err(error) if is_lost(&error) => match self.client.retry_idempotent(create).await {
+                Ok(_) => {}
+                Err(Error::NodeExists { .. }) if self.holds(&znode.path, None).await? => {}
+                Err(error) => return Err(error),
+            },
+            Err(error) => return Err(error),
+        }
         if let Err(error) = self.retry(znode, || self.set_data(znode)).await {
             // The caller reports the znode as failed, even if the empty one remains.
             let _ = self.client.delete(&znode.path, 0).await;
             return Err(error);
         }
-        Ok(created)
+        Ok(())
     }
 
     async fn resolve_conflict(&self, znode: &Znode) -> Result<Written, Error> {
@@ -309,10 +341,10 @@ impl Target {
         try_join(data, acl).await.map(drop)
     }
 
-    /// Returns whether the destination already has this znode's data.
-    async fn holds(&self, znode: &Znode) -> Result<bool, Error> {
-        let (data, _) = self.client.get_data_or_null(&znode.path).await?;
-        Ok(data.as_deref() == znode.data.as_deref())
+    /// Returns whether a znode of the destination has this data.
+    async fn holds(&self, path: &str, data: Option<&[u8]>) -> Result<bool, Error> {
+        let (found, _) = self.client.get_data_or_null(path).await?;
+        Ok(found.as_deref() == data)
     }
 
     /// Applies the conflict policy to a znode that already exists.
@@ -361,6 +393,22 @@ impl Target {
         }
         done.record(znode, written)
     }
+}
+
+fn create_options(znode: &Znode) -> CreateOptions<'_> {
+    let options = match znode.kind {
+        Kind::Container => CreateOptions::new(CreateMode::Container),
+        Kind::TtlMs(ttl) => {
+            CreateOptions::new(CreateMode::Persistent).ttl(Duration::from_millis(ttl))
+        }
+        Kind::Persistent | Kind::Ephemeral => CreateOptions::new(CreateMode::Persistent),
+    };
+    options.acl(&znode.acl)
+}
+
+/// Returns whether a write has failed with the connection, and may have been executed.
+fn is_lost(error: &Error) -> bool {
+    error.is_transient() && error.outcome() == Outcome::Unknown
 }
 
 /// Returns whether an undo has created a znode from `original`, and no client has changed it since.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_proto::OpCode;
+use quorate_proto::{Acl, OpCode, Perms};
 use quorate_testkit::relay::{Fault, Relay};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -169,5 +169,84 @@ async fn znode_near_the_default_limit_is_imported_despite_repeated_connection_lo
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert_eq!(relay.traffic().connections(), 4);
     assert_eq!(cli.length_of("/app/a").await, 1_048_540);
+    cli.stop().await;
+}
+
+/// Returns an export of only `/app/a`, which has `length` bytes and grants `perms` to anyone.
+fn export_with_acl(length: usize, perms: &str) -> NamedTempFile {
+    let acl = json!([{"scheme": "world", "id": "anyone", "perms": perms}]);
+    let lines = [
+        json!({"quorate_export": 1, "path": "/app/a"}),
+        json!({"path": "/app/a", "data": "x".repeat(length), "acl": acl}),
+        json!({"complete": true}),
+    ];
+    file_with(lines.map(|line| format!("{line}\n")).concat())
+}
+
+/// The most data with which one request of the default size can create `/app/a`.
+const MOST_WITH_ACL: usize = 1_048_522;
+/// The most data that one request of the default size can set there.
+const MOST_WITHOUT_ACL: usize = 1_048_549;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raised_limit_sends_no_request_above_the_default_if_the_znode_needs_none() {
+    let cli = Cli::start().await;
+    let option = format!("-Djute.maxbuffer={RAISED}");
+    for (length, perms) in [
+        (MOST_WITH_ACL, "r"),
+        (MOST_WITH_ACL + 1, "rw"),
+        (MOST_WITHOUT_ACL, "rw"),
+    ] {
+        let relay = Relay::to(cli.server.client_addr().unwrap());
+        let export = export_with_acl(length, perms);
+        let args = ["-server", relay.address(), "import", name(&export)];
+        let ran = run_with_variables(&args, "", &[("JVMFLAGS", &option)]).await;
+        assert_eq!(ran.code, Some(0), "{length}: {ran:?}");
+        assert_eq!(relay.traffic().connections(), 1, "{length}");
+        assert_eq!(cli.length_of("/app/a").await, length);
+        cli.ok(&["deleteall", "/app"]).await;
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_only_znode_at_the_default_limit_is_imported_with_a_raised_one() {
+    let cli = Cli::start_with(|config| config.jute_max_buffer = RAISED.parse().unwrap()).await;
+    let export = export_with_acl(MOST_WITHOUT_ACL, "r");
+    let ran = cli.run_with_limit(RAISED, &["import", name(&export)]).await;
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    assert_eq!(cli.length_of("/app/a").await, MOST_WITHOUT_ACL);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_znode_with_the_same_data_gets_its_acl_despite_a_lost_request() {
+    let cli = Cli::start_with(|config| config.jute_max_buffer = RAISED.parse().unwrap()).await;
+    let [open, read_only] = ["cdrwa", "r"].map(|perms| export_with_acl(LARGE, perms));
+    let ran = cli.run_with_limit(RAISED, &["import", name(&open)]).await;
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let relay = Relay::to(cli.server.client_addr().unwrap());
+    relay.inject(Fault::LoseRequest(OpCode::Create2));
+    let option = format!("-Djute.maxbuffer={RAISED}");
+    let server = ["-server", relay.address()];
+    let args = [&server[..], &["import", "-overwrite", name(&read_only)]].concat();
+    let ran = run_with_variables(&args, "", &[("JVMFLAGS", &option)]).await;
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let (acl, _) = cli.client().await.get_acl("/app/a").await.unwrap();
+    assert_eq!(acl, [Acl::world(Perms::READ)]);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_above_the_limit_of_the_servers_names_that_limit() {
+    let cli = Cli::start().await;
+    let value = file_with("x".repeat(LARGE));
+    cli.ok(&["create", "/old"]).await;
+    for (command, path) in [("create", "/new"), ("set", "/old")] {
+        let args = [command, "-f", name(&value), path];
+        let ran = cli.run_with_limit(RAISED, &args).await;
+        assert_eq!(ran.code, Some(1), "{ran:?}");
+        assert!(ran.err.contains("the servers' jute.maxbuffer"), "{ran:?}");
+    }
     cli.stop().await;
 }
