@@ -99,9 +99,12 @@ pub(crate) async fn responds(
     // plain proxy for a stopped server cannot complete it.
     if config.ssl_quorum
         && let Ok(target) = ProbeTarget::new(config, host, address)
-        && target.connect(time_limit).await.is_ok()
     {
-        return true;
+        match target.connect(time_limit).await {
+            Ok(_) => return true,
+            Err(error) if error.kind() == ErrorKind::TimedOut => return false,
+            Err(_) => {}
+        }
     }
     match ask(config, host, address, time_limit).await {
         Ok(answer) => answer.sid.is_some() || answer.vote.is_some(),
