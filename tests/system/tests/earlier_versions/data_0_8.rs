@@ -96,7 +96,7 @@ async fn ignored_edit_takes_effect_with_a_quorum_of_the_new_and_the_stored_voter
 }
 
 /// Waits until the servers have started, and checks that they elect no leader.
-async fn assert_none_serves(ids: &[u16]) {
+pub(super) async fn assert_none_serves(ids: &[u16]) {
     let has_started = |&id: &u16| process::srvr(address(id), PATIENCE).is_some();
     until("the start", async || ids.iter().all(has_started)).await;
     let election = until("a leader", async || ids.iter().copied().any(is_serving));
@@ -105,7 +105,7 @@ async fn assert_none_serves(ids: &[u16]) {
 }
 
 /// Checks that each server has all data, and the members of the edited lines.
-async fn assert_five_members(hosts: &Hosts, servers: &mut [(u16, Running)]) {
+pub(super) async fn assert_five_members(hosts: &Hosts, servers: &mut [(u16, Running)]) {
     for (id, server) in servers {
         let config = hosts.assert_serves_data(*id, server).await;
         assert_eq!(member_ids(&config), [1, 2, 3, 4, 5], "server {id}");

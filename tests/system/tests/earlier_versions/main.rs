@@ -17,6 +17,7 @@ mod data_0_5;
 mod data_0_6;
 mod data_0_7;
 mod data_0_8;
+mod data_0_9;
 mod fixture;
 mod hosts;
 #[expect(unused_must_use, reason = "the program predates that warning")]
