@@ -51,7 +51,8 @@ impl Size {
 }
 
 /// Runs a write, and repeats it once after a transient error. Each attempt first waits until the
-/// servers respond to `retrying`, so that an outage does not use up the attempts.
+/// servers respond to `retrying`, so that an outage does not use up the attempts, and that no
+/// earlier request is in flight.
 pub(super) async fn try_twice<T: 'static>(
     retrying: &Client,
     write: impl Fn() -> Reply<T>,

@@ -235,20 +235,31 @@ impl Target {
             Ok(Some(_)) | Err(Error::NoAuth { .. }) => return self.resolve_conflict(znode).await,
             Err(error) => return Err(error),
         }
-        let data = znode.data.as_deref();
         if self.size_of(znode) == Size::Large {
-            return self.finish(self.create(znode, data), znode).await;
+            let created = self.create(znode, znode.data.as_deref());
+            return self.finish(created, znode).await;
         }
-        match (self.create_then_set(znode).await, &self.plain_client) {
-            (Ok(()), _) => Ok(Written::Created),
-            (Err(Error::NodeExists { .. }), _) => self.resolve_conflict(znode).await,
-            // The ACL forbids the second request, but servers with a raised limit need only one.
-            (Err(denied @ Error::NoAuth { .. }), Some(plain)) => {
-                let created = plain.create(&znode.path, data, create_options(znode));
-                created.await.map(|_| Written::Created).or(Err(denied))
-            }
-            (Err(error), _) => Err(error),
+        match self.create_then_set(znode).await {
+            Ok(()) => Ok(Written::Created),
+            Err(Error::NodeExists { .. }) => self.resolve_conflict(znode).await,
+            Err(error) => Err(error),
         }
+    }
+
+    /// Creates a znode that the default limit would split, in one request that needs a raised
+    /// limit. Returns whether that has succeeded.
+    async fn create_unsplit(&self, znode: &Znode) -> bool {
+        let Some(plain) = &self.plain_client else {
+            return false;
+        };
+        if self.dry_run || self.size_of(znode) != Size::Split {
+            return false;
+        }
+        let create = || plain.create(&znode.path, znode.data.as_deref(), create_options(znode));
+        let created = large::try_twice(&self.client, create).await;
+        // Without a connection, the waiting writes would be retried in any order.
+        let _ = self.client.sync("/").await;
+        created.is_ok()
     }
 
     async fn finish(&self, created: Reply<Created>, znode: &Znode) -> Result<Written, Error> {
@@ -383,6 +394,11 @@ impl Target {
             done.created += made;
             done.orphans.extend((made > 0).then(|| znode.path.clone()));
             (znode, written) = self.write(znode).await;
+        }
+        // The new ACL may have forbidden the second request. The other writes wait for this
+        // function, so they lose nothing if the servers close the connection.
+        if matches!(written, Err(Error::NoAuth { .. })) && self.create_unsplit(&znode).await {
+            written = Ok(Written::Created);
         }
         if let Err(error) = &written
             && self.may_be_rejected(&znode, error)

@@ -220,6 +220,34 @@ async fn read_only_znode_at_the_default_limit_is_imported_with_a_raised_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rejected_read_only_znode_does_not_disturb_the_other_writes() {
+    let cli = Cli::start().await;
+    let paths = Vec::from_iter((0..400).map(|number| format!("/app/{number}")));
+    let old = Vec::from_iter(paths.iter().map(|path| (path.as_str(), "old")));
+    cli.ok(&["import", name(&file_with(export_of(&old)))]).await;
+    let acl = json!([{"scheme": "world", "id": "anyone", "perms": "r"}]);
+    let record = |path: &str, data: &str| json!({"path": path, "data": data, "acl": acl});
+    let mut lines = vec![
+        json!({"quorate_export": 1, "path": "/app"}),
+        json!({"path": "/app"}),
+    ];
+    lines.extend(paths.iter().map(|path| record(path, "new")));
+    for (position, path) in [(100, "/app/a"), (130, "/app/b"), (160, "/app/c")] {
+        lines.insert(position, record(path, &"x".repeat(MOST_WITHOUT_ACL)));
+    }
+    lines.push(json!({"complete": true}));
+    let export = file_with(Vec::from_iter(lines.iter().map(ToString::to_string)).join("\n"));
+    let args = ["import", "-overwrite", name(&export)];
+    let ran = cli.run_with_limit(RAISED, &args).await;
+    assert_eq!(ran.code, Some(1), "{ran:?}");
+    let client = cli.client().await;
+    for path in &paths {
+        assert_eq!(client.get_data(path).await.unwrap().0, "new", "{ran:?}");
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_znode_with_the_same_data_gets_its_acl_despite_a_lost_request() {
     let cli = Cli::start_with(|config| config.jute_max_buffer = RAISED.parse().unwrap()).await;
     let [open, read_only] = ["cdrwa", "r"].map(|perms| export_with_acl(LARGE, perms));
