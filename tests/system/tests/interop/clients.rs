@@ -48,7 +48,9 @@ fn zk_cli() {
     let input = std::fs::read_to_string(script("zkcli_session.txt")).unwrap();
     same_transcripts(|server| {
         let mut command = java(&["zookeeper", "slf4j-nop"]);
-        command.args(["org.apache.zookeeper.ZooKeeperMain", "-server"]);
+        command.arg("org.apache.zookeeper.ZooKeeperMain");
+        // Otherwise another thread can print the connection's event in the middle of a listing.
+        command.args(["-waitforconnection", "-server"]);
         let told = run(server, &mut command, &input);
         shell_transcript(&told.transcript, &told.errors)
     });

@@ -183,6 +183,8 @@ async fn tls_port_accepts_third_party_clients() {
             shell.arg(format!("-Dzookeeper.ssl.{store}.location={file}"));
         }
         shell.args(["org.apache.zookeeper.ZooKeeperMain", "-server", &servers]);
+        // Otherwise another thread can print the connection's event in the middle of the listing.
+        shell.arg("-waitforconnection");
         let said = shell.args(["ls", "/"]).output().unwrap();
         let children = String::from_utf8_lossy(&said.stdout);
         assert!(children.contains("[kazoo, ours, zookeeper]"), "{said:?}");
