@@ -14,6 +14,7 @@ use quorate_client::{
 use super::counters::{self, Counters};
 use super::large::{self, Size};
 use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
+use crate::output::console::note;
 use crate::output::result::Failure;
 use crate::transfer::export::{Kind, Znode, moved};
 
@@ -314,11 +315,26 @@ impl Target {
             Err(error) => return Err(error),
         }
         if let Err(error) = self.retry(znode, || self.set_data(znode)).await {
-            // The caller reports the znode as failed, even if the empty one remains.
-            let _ = self.client.delete(&znode.path, 0).await;
+            self.delete_empty(&znode.path).await;
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Deletes a znode that has not received its data, and warns if that fails.
+    async fn delete_empty(&self, path: &str) {
+        match self.client.delete(path, 0).await {
+            // Either the znode is gone, or it has data by now.
+            Ok(()) | Err(Error::NoNode { .. } | Error::BadVersion { .. }) => {}
+            Err(source) => {
+                let command = "delete";
+                let failure = Failure::Operation { command, source };
+                note(format!(
+                    "warning: {path} may remain without its data; delete it before you repeat the \
+                     command. The attempt to delete it failed: {failure}"
+                ));
+            }
+        }
     }
 
     async fn resolve_conflict(&self, znode: &Znode) -> Result<Written, Error> {

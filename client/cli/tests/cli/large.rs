@@ -220,6 +220,23 @@ async fn read_only_znode_at_the_default_limit_is_imported_with_a_raised_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failed_import_names_the_empty_znode_that_it_cannot_delete() {
+    let cli = Cli::start().await;
+    let export = export_with_acl(MOST_WITHOUT_ACL, "r");
+    cli.ok(&["create", "/app"]).await;
+    for (parent_acl, remains) in [("world:anyone:cdra", false), ("world:anyone:cra", true)] {
+        cli.ok(&["setAcl", "/app", parent_acl]).await;
+        let ran = cli.run(&["import", name(&export)]).await;
+        assert_eq!(ran.code, Some(1), "{ran:?}");
+        let found = cli.client().await.exists("/app/a").await.unwrap();
+        assert_eq!(found.is_some(), remains, "{ran:?}");
+        let has_warned = ran.err.contains("/app/a may remain without its data");
+        assert_eq!(has_warned, remains, "{ran:?}");
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rejected_read_only_znode_does_not_disturb_the_other_writes() {
     let cli = Cli::start().await;
     let paths = Vec::from_iter((0..400).map(|number| format!("/app/{number}")));
