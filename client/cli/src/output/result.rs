@@ -113,7 +113,7 @@ pub(crate) enum Failure {
     NotConnected,
     #[error("{0}")]
     Refused(String),
-    /// No server is available.
+    /// No server is available, or the servers keep closing the connection.
     #[error("{0}")]
     Unreachable(String),
     #[error("{0}")]

@@ -272,10 +272,10 @@ impl Target {
             let create = || self.create(znode, data);
             created = self.retry(znode, create).await.map(drop);
         }
-        let exceeds_limit = |error: &Error| {
-            matches!(error, Error::TooLarge { .. }) || self.may_be_rejected(znode, error)
-        };
-        if created.as_ref().is_err_and(exceeds_limit) {
+        let exceeds_limit =
+            |error: &Error| matches!(error, Error::TooLarge { .. }) || error.is_transient();
+        // Two requests may fit into a raised limit, whereas `Size` is exact for the default one.
+        if self.is_large(znode) && created.as_ref().is_err_and(exceeds_limit) {
             created = self.create_then_set(znode).await;
         }
         match created {
@@ -326,14 +326,10 @@ impl Target {
         match self.client.delete(path, 0).await {
             // Either the znode is gone, or it has data by now.
             Ok(()) | Err(Error::NoNode { .. } | Error::BadVersion { .. }) => {}
-            Err(source) => {
-                let command = "delete";
-                let failure = Failure::Operation { command, source };
-                note(format!(
-                    "warning: {path} may remain without its data; delete it before you repeat the \
-                     command. The attempt to delete it failed: {failure}"
-                ));
-            }
+            Err(_) => note(format!(
+                "warning: {path} was created, but may lack its data; if this command fails, remove \
+                 the cause and repeat it with -overwrite, because -skip would keep the empty znode"
+            )),
         }
     }
 
@@ -353,8 +349,8 @@ impl Target {
     }
 
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
-        let data = if self.is_large(znode) {
-            // The new ACL could forbid a retry, so the data must be complete first.
+        let data = if self.size_of(znode) == Size::Large {
+            // The data comes first: it may be rejected, and the new ACL could forbid a retry.
             let stat = self.retry(znode, || self.set_data(znode)).await?;
             ok(stat).left_future()
         } else {
@@ -421,7 +417,7 @@ impl Target {
         {
             let what = format!("{error}; the znode may exceed the servers' jute.maxbuffer");
             done.failed.insert(znode.path);
-            return done.failures.add(Failure::Refused(what));
+            return done.failures.add(Failure::Unreachable(what));
         }
         done.record(znode, written)
     }

@@ -220,6 +220,40 @@ async fn read_only_znode_at_the_default_limit_is_imported_with_a_raised_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_above_the_limit_of_the_shell_does_not_create_the_znode() {
+    let cli = Cli::start().await;
+    let export = export_with_acl(LARGE, "rw");
+    // This ACL would keep the shell from deleting an empty znode again.
+    cli.ok(&["create", "/app", "", "world:anyone:cr"]).await;
+    cli.fails(1, &["import", name(&export)]).await;
+    assert_eq!(cli.ok(&["ls", "/app"]).await, "[]\n");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_above_the_limit_of_the_shell_keeps_the_acl_with_the_old_data() {
+    let cli = Cli::start().await;
+    let export = export_with_acl(LARGE, "r");
+    cli.ok(&["create", "-p", "/app/a", "old"]).await;
+    cli.fails(1, &["import", "-overwrite", name(&export)]).await;
+    let (acl, _) = cli.client().await.get_acl("/app/a").await.unwrap();
+    assert_eq!(acl, [Acl::world(Perms::ALL)]);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_znode_is_the_same_kind_of_failure_with_either_limit() {
+    let cli = Cli::start().await;
+    let export = export_with_acl(LARGE, "rw");
+    for limit in ["", RAISED] {
+        let args = ["--output", "json", "import", name(&export)];
+        let ran = cli.run_with_limit(limit, &args).await;
+        assert!(ran.out.contains(r#""kind":"CLIENT""#), "{ran:?}");
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_import_names_the_empty_znode_that_it_cannot_delete() {
     let cli = Cli::start().await;
     let export = export_with_acl(MOST_WITHOUT_ACL, "r");
@@ -230,7 +264,9 @@ async fn failed_import_names_the_empty_znode_that_it_cannot_delete() {
         assert_eq!(ran.code, Some(1), "{ran:?}");
         let found = cli.client().await.exists("/app/a").await.unwrap();
         assert_eq!(found.is_some(), remains, "{ran:?}");
-        let has_warned = ran.err.contains("/app/a may remain without its data");
+        let has_warned = ran
+            .err
+            .contains("/app/a was created, but may lack its data");
         assert_eq!(has_warned, remains, "{ran:?}");
     }
     cli.stop().await;
