@@ -349,8 +349,8 @@ impl Target {
     }
 
     async fn overwrite(&self, znode: &Znode) -> Result<(), Error> {
-        let data = if self.size_of(znode) == Size::Large {
-            // The data comes first: it may be rejected, and the new ACL could forbid a retry.
+        let data = if self.is_large(znode) {
+            // The new ACL could forbid a retry, so the data must be complete first.
             let stat = self.retry(znode, || self.set_data(znode)).await?;
             ok(stat).left_future()
         } else {

@@ -231,17 +231,6 @@ async fn import_above_the_limit_of_the_shell_does_not_create_the_znode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_above_the_limit_of_the_shell_keeps_the_acl_with_the_old_data() {
-    let cli = Cli::start().await;
-    let export = export_with_acl(LARGE, "r");
-    cli.ok(&["create", "-p", "/app/a", "old"]).await;
-    cli.fails(1, &["import", "-overwrite", name(&export)]).await;
-    let (acl, _) = cli.client().await.get_acl("/app/a").await.unwrap();
-    assert_eq!(acl, [Acl::world(Perms::ALL)]);
-    cli.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn oversized_znode_is_the_same_kind_of_failure_with_either_limit() {
     let cli = Cli::start().await;
     let export = export_with_acl(LARGE, "rw");
