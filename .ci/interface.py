@@ -22,7 +22,12 @@ CRATES = ["quorate-proto", "quorate-client", "quorate-recipes", "quorate-server"
 # The package and library name of an internal crate, whose items count where another re-exports them.
 INTERNAL_PACKAGE, INTERNAL_LIBRARY = "quorate-zab", "zab"
 # Every other feature is part of the stable API, so a new feature is checked by default.
-PRIVATE_FEATURES = {"quorate-proto/key-stores", "quorate-client/simulation", "quorate-recipes/simulation"}
+PRIVATE_FEATURES = {
+    "quorate-proto/dial",
+    "quorate-proto/key-stores",
+    "quorate-client/simulation",
+    "quorate-recipes/simulation",
+}
 # These are hidden from the documentation, but programs of earlier releases may use them.
 HIDDEN_BUT_STABLE = {f"::quorate_server::{module}" for module in ("session", "storage", "tree", "txn")}
 

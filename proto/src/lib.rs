@@ -2,8 +2,8 @@
 //! client.
 //!
 //! The codecs do no I/O: decoded records borrow from the input, and encoding appends to a
-//! `Vec<u8>`. The crate also has internal helpers that read configuration files for the server and
-//! the shell.
+//! `Vec<u8>`. The crate also has internal helpers with which the server and the shell read
+//! configuration files and open connections.
 //!
 //! ```
 //! use quorate_proto::jute::{Decode, Encode};
@@ -28,6 +28,9 @@ mod code;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
 pub mod der;
+#[cfg(feature = "dial")]
+#[doc(hidden)]
+pub mod dial;
 pub mod frame;
 #[doc(hidden)]
 pub mod host_name;

@@ -21,7 +21,7 @@ use crate::error::ServerError;
 use crate::membership::ServerId;
 use crate::pipeline::{ClientPort, Clock, Connection, Service};
 use crate::runtime::clients::{ClientListener, ClientPorts, MAX_WAIT_FOR_IDLE};
-use crate::runtime::listener::Listener;
+use crate::runtime::listener::{Listener, connectable};
 use crate::runtime::quorum::{Faults, MemberRuntime, MemberStatus, Ports, RecoveredMember};
 use crate::runtime::standalone::{Logger, LoggerWaker};
 use crate::runtime::startup::run_blocking;
@@ -219,12 +219,13 @@ impl Server {
     /// Returns the address of the client port, with the actual port number if 0 was configured. A
     /// reconfiguration can change it.
     pub fn client_addr(&self) -> Option<SocketAddr> {
-        self.service.ports.plain_address()
+        self.service.ports.plain_address().map(connectable)
     }
 
     /// Returns the address of the TLS client port, like [`Server::client_addr`].
     pub fn secure_client_addr(&self) -> Option<SocketAddr> {
-        self.service.ports.address(ClientPort::Secure)
+        let address = self.service.ports.address(ClientPort::Secure);
+        address.map(connectable)
     }
 
     /// Returns the server's metrics in the Prometheus text format 0.0.4, for applications that have
@@ -238,19 +239,19 @@ impl Server {
 
     /// Returns the address of the AdminServer, if it is running (`admin.enableServer`).
     pub fn admin_addr(&self) -> Option<SocketAddr> {
-        self.operators.admin()
+        self.operators.admin().map(connectable)
     }
 
     /// Returns the address of the Prometheus endpoint, if it is running
     /// (`metricsProvider.className`).
     pub fn metrics_addr(&self) -> Option<SocketAddr> {
-        self.operators.metrics()
+        self.operators.metrics().map(connectable)
     }
 
     /// Returns the address of the HTTPS Prometheus endpoint, if it is running
     /// (`metricsProvider.httpsPort`).
     pub fn secure_metrics_addr(&self) -> Option<SocketAddr> {
-        self.operators.secure_metrics()
+        self.operators.secure_metrics().map(connectable)
     }
 
     /// Waits until the server has stopped, after [`Server::shutdown`] or a fatal error such as a

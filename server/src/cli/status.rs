@@ -2,12 +2,13 @@
 
 use std::{
     io::{self, Write},
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
-use crate::{admin::srvr, ask_with_tls, config::Config, runtime::word_client::WordQuery};
-use quorate_proto::Zxid;
+use crate::runtime::word_client::{TlsQuery, WordQuery};
+use crate::{admin::srvr, config::Config};
+use quorate_proto::{Zxid, dial};
 use tokio::{runtime::Runtime, time::timeout};
 
 use crate::cli::{args::Options, moment::parse_zxid, pid_file, processes, server_files};
@@ -243,38 +244,21 @@ pub(crate) fn runtime() -> io::Result<Runtime> {
 
 /// Like [`query`], over TLS.
 fn query_over_tls(config: &Config, addresses: &[SocketAddr]) -> io::Result<String> {
-    let runtime = runtime()?;
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "cannot resolve the host");
-    for address in addresses {
-        match runtime.block_on(with_timeout(ask_with_tls(config, *address, "srvr"))) {
-            Err(error) if error.kind() != io::ErrorKind::InvalidData => last = error,
-            result => return result,
-        }
-    }
-    Err(last)
+    let query = TlsQuery::new(config)?;
+    runtime()?.block_on(async {
+        let (socket, _) = dial::connect(addresses, QUERY_TIMEOUT).await?;
+        with_timeout(query.send(socket, "srvr")).await
+    })
 }
 
 /// Sends `srvr` to the first reachable address, and returns the response.
 pub(crate) fn query(addresses: &[SocketAddr]) -> io::Result<String> {
-    let socket = connect(addresses)?;
-    socket.set_nonblocking(true)?;
     let query = WordQuery {
         half_close: true,
         ..WordQuery::new("srvr")
     };
     runtime()?.block_on(async {
-        let socket = tokio::net::TcpStream::from_std(socket)?;
+        let (socket, _) = dial::connect(addresses, QUERY_TIMEOUT).await?;
         with_timeout(query.send(socket.into())).await
     })
-}
-
-fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "cannot resolve the host");
-    for address in addresses {
-        match TcpStream::connect_timeout(address, QUERY_TIMEOUT) {
-            Ok(socket) => return Ok(socket),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }

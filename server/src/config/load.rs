@@ -20,6 +20,7 @@ pub use entries::similar_key;
 pub(super) use jvm_options::{Audience, JvmOptions};
 
 use self::reader::{JAAS_KEY, Reader};
+use super::dual_stack::ipv6_only_warning;
 use super::{Config, ConfigError, DigestAlgorithm, Notice, Problem, SettingOrigin};
 
 /// The sources of a server's configuration.
@@ -164,6 +165,7 @@ impl Reader {
         self.warn_about_sasl();
         self.warn_about_paths();
         self.warn_about_values();
+        self.warn_about_named_addresses();
         for mut problem in self.config.problems() {
             problem.origin = self.origin(&problem.key);
             self.look_for_misspelling(&mut problem);
@@ -262,6 +264,24 @@ impl Reader {
                 algorithm.openssl_command()
             );
             self.notice_on(key, text);
+        }
+    }
+
+    fn warn_about_named_addresses(&mut self) {
+        let config = &self.config;
+        let metrics = config.prometheus_address();
+        let metrics = metrics.or(config.secure_prometheus_address());
+        for (key, address) in [
+            ("clientPortAddress", config.client_address()),
+            ("secureClientPortAddress", config.secure_client_address()),
+            ("admin.serverAddress", config.operators_address()),
+            ("metricsProvider.httpHost", metrics),
+        ] {
+            if let Some((host, address)) = self.values.get(key).zip(address)
+                && let Some(text) = ipv6_only_warning(host, address.ip())
+            {
+                self.notice_on(key, text);
+            }
         }
     }
 }

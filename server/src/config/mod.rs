@@ -8,6 +8,7 @@
 
 mod auth_to_local;
 mod digest_algorithm;
+mod dual_stack;
 pub(crate) mod dynamic;
 mod effective;
 pub(crate) mod embedded;
@@ -42,6 +43,7 @@ use quorate_proto::java::text;
 
 pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
+pub(crate) use dual_stack::ipv4_twin;
 pub(crate) use dynamic::DataFacts;
 pub use dynamic::DynamicFiles;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};

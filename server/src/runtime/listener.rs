@@ -1,7 +1,8 @@
 //! Listening TCP sockets.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, UdpSocket};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -14,11 +15,14 @@ use crate::platform::{self, NO_IPV6};
 const DEFAULT_BACKLOG: u32 = 1024;
 /// The backoff after `accept` fails for lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The interval between attempts to bind a port.
+pub(crate) const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A listening socket. On Linux, its port can be bound again as soon as it is dropped.
 #[derive(Debug)]
 pub(crate) struct Listener {
-    socket: TcpListener,
+    /// Empty while a [twin](Listener::bind_twin) waits for its address.
+    socket: OnceLock<TcpListener>,
     address: SocketAddr,
 }
 
@@ -37,7 +41,24 @@ impl Listener {
         if is_ipv4_wildcard {
             address.set_ip(wanted.ip());
         }
+        let socket = socket.into();
         Ok(Listener { socket, address })
+    }
+
+    /// Binds a quorum or election port on the [IPv4 address](crate::config::ipv4_twin) of its name.
+    ///
+    /// This never fails, because the server may be reachable without that address. The host may
+    /// also get it later, so [`Listener::accept`] retries.
+    pub(crate) fn bind_twin(address: SocketAddr) -> Self {
+        Listener::bind(address, None).unwrap_or_else(|error| {
+            tracing::warn!(
+                %address, %error,
+                "cannot listen on the IPv4 address of this server's name, so peers can connect only \
+                 over IPv6; retrying"
+            );
+            let socket = OnceLock::new();
+            Listener { socket, address }
+        })
     }
 
     /// Returns the bound address. If `0.0.0.0` was requested, returns that even for a dual-stack
@@ -48,9 +69,10 @@ impl Listener {
 
     /// Waits for the next connection, and retries after errors. Cancel safe.
     pub(crate) async fn accept(&self) -> (TcpStream, SocketAddr) {
+        let socket = self.bound().await;
         let mut failing = false;
         loop {
-            match self.socket.accept().await {
+            match socket.accept().await {
                 Ok(accepted) => return accepted,
                 Err(error) => {
                     if !std::mem::replace(&mut failing, true) {
@@ -61,13 +83,31 @@ impl Listener {
             }
         }
     }
+
+    /// Waits until the port is bound. Cancel safe.
+    async fn bound(&self) -> &TcpListener {
+        loop {
+            if let Some(socket) = self.socket.get() {
+                return socket;
+            }
+            match listen(self.address, DEFAULT_BACKLOG) {
+                Ok(socket) => {
+                    tracing::info!(address = %self.address, "listening for peers");
+                    return self.socket.get_or_init(|| socket);
+                }
+                Err(_) => sleep(BIND_RETRY_INTERVAL).await,
+            }
+        }
+    }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
         // A process that the embedding application is spawning shares the socket until its `exec`,
         // so closing alone would leave the port in use. Systems other than Linux reject the call.
-        let _ = SockRef::from(&self.socket).shutdown(Shutdown::Both);
+        if let Some(socket) = self.socket.get() {
+            let _ = SockRef::from(socket).shutdown(Shutdown::Both);
+        }
     }
 }
 
@@ -92,6 +132,16 @@ pub fn ipv4_fallback(address: SocketAddr, error: &io::Error) -> Option<SocketAdd
     (is_any && lacks_ipv6).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into())
 }
 
+/// Returns an address at which local clients reach a port that is bound to `address`. The IPv6
+/// wildcard can be bound while IPv6 is disabled, as in many containers, but not connected to.
+pub(crate) fn connectable(address: SocketAddr) -> SocketAddr {
+    let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
+    if is_any && UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
+        return (Ipv4Addr::UNSPECIFIED, address.port()).into();
+    }
+    address
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,9 +162,22 @@ mod tests {
     async fn dropped_listener_frees_its_port_while_a_child_process_shares_the_socket() {
         let address = (Ipv4Addr::LOCALHOST, quorate_testkit::ports::free_port()).into();
         let listener = Listener::bind(address, None).unwrap();
-        let _inherited = SockRef::from(&listener.socket).try_clone().unwrap();
+        let _inherited = SockRef::from(listener.bound().await).try_clone().unwrap();
         drop(listener);
         Listener::bind(address, None).unwrap();
+    }
+
+    #[tokio::test]
+    async fn twin_accepts_connections_once_its_port_is_free() {
+        let address = (Ipv4Addr::LOCALHOST, quorate_testkit::ports::free_port()).into();
+        let other = Listener::bind(address, None).unwrap();
+        let twin = Listener::bind_twin(address);
+        drop(other);
+        let is_open = async || TcpStream::connect(address).await.is_ok();
+        tokio::join!(
+            quorate_testkit::soon("a connection", twin.accept()),
+            quorate_testkit::until("the port opens", is_open),
+        );
     }
 
     #[test]

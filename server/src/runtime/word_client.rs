@@ -57,17 +57,32 @@ impl<'a> WordQuery<'a> {
 ///
 /// Returns [`io::ErrorKind::InvalidData`] if the TLS settings or the certificates are invalid.
 pub async fn ask_with_tls(config: &Config, address: SocketAddr, word: &str) -> io::Result<String> {
-    let unusable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    let mut settings = config.client_tls.clone();
-    if settings.trust_store.is_none() {
-        // Trust the server's own certificate, regardless of its issuer.
-        settings.trust_store = settings.key_store.clone();
-        settings.trust_store_password = settings.key_store_password.clone();
-        settings.trust_store_password_file = settings.key_store_password_file.clone();
+    let query = TlsQuery::new(config)?;
+    query.send(TcpStream::connect(address).await?, word).await
+}
+
+/// The two steps of [`ask_with_tls`], for a caller that opens the connection itself.
+pub(crate) struct TlsQuery(Tls);
+
+impl TlsQuery {
+    /// Loads the certificates.
+    pub(crate) fn new(config: &Config) -> io::Result<Self> {
+        let unusable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        let mut settings = config.client_tls.clone();
+        if settings.trust_store.is_none() {
+            // Trust the server's own certificate, regardless of its issuer.
+            settings.trust_store = settings.key_store.clone();
+            settings.trust_store_password = settings.key_store_password.clone();
+            settings.trust_store_password_file = settings.key_store_password_file.clone();
+        }
+        let tls = Tls::load(&settings, "ssl.", ClientCertPolicy::Clients).map_err(unusable)?;
+        Ok(TlsQuery(tls))
     }
-    let tls = Tls::load(&settings, "ssl.", ClientCertPolicy::Clients).map_err(unusable)?;
-    let tcp = TcpStream::connect(address).await?;
-    let session = tls.connect(&address.ip().to_string())?;
-    let stream = Stream::secured(tcp, session).await?;
-    WordQuery::new(word).send(stream).await
+
+    /// Sends a four-letter word on a new connection, and returns the response.
+    pub(crate) async fn send(self, tcp: TcpStream, word: &str) -> io::Result<String> {
+        let session = self.0.connect(&tcp.peer_addr()?.ip().to_string())?;
+        let stream = Stream::secured(tcp, session).await?;
+        WordQuery::new(word).send(stream).await
+    }
 }

@@ -11,7 +11,7 @@ use crate::replica::{
 };
 use crate::runtime::listener::Listener;
 use crate::runtime::quorum::Inquirer;
-use crate::runtime::quorum::names::{loopback_obstacle, resolve_own};
+use crate::runtime::quorum::names::{loopback_obstacle, resolve_own, twin_of};
 use crate::runtime::startup::run_blocking;
 use crate::storage::{SharedLock, StorageOptions};
 
@@ -179,14 +179,23 @@ impl Joining<'_> {
         let ip = waiting.for_own_name(own.host()).await?;
         let listener = bind_peer_port(ip, own.election_address().port)?;
         check_other_ports(ip, own)?;
+        let twin = twin_of(own.host(), listener.address()).map(Listener::bind_twin);
         let status = Status {
             address: own.clone(),
             list: self.list.clone(),
             member: None,
         };
+        let stand_in = |listener| inquirer.stand_in(listener, status.clone());
+        let stand_in_on_twin = async {
+            match twin {
+                Some(twin) => stand_in(twin).await,
+                None => std::future::pending().await,
+            }
+        };
         let entry = tokio::select! {
             entry = self.ask_for_entry(own, &inquirer, waiting) => entry?,
-            never = inquirer.stand_in(listener, status) => never,
+            never = stand_in(listener) => never,
+            never = stand_in_on_twin => never,
         };
         // The wait may have taken minutes.
         check_other_ports(ip, own)?;

@@ -11,7 +11,7 @@ mod stream;
 mod tally;
 
 use std::io::{self, IsTerminal, Write};
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,8 +22,9 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::rustls::pki_types::ServerName;
 use quorate_client::{ConnectString, TlsOptions};
-use quorate_proto::ErrorCode;
+use quorate_proto::{ErrorCode, dial};
 
+use crate::connect::probe;
 use crate::output::console::OutputFormat;
 use crate::platform::{ProcessUsage, own_cpu, process_usage};
 use engine::{Engine, Goal, Shared};
@@ -129,7 +130,8 @@ fn resolve(given: &ConnectString, tls: Option<&TlsOptions>) -> Result<Servers, B
             host: host.to_owned(),
             source,
         };
-        let address = (host, port).to_socket_addrs().map_err(unknown)?.next();
+        let found = (host, port).to_socket_addrs().map_err(unknown)?;
+        let address = working_address(found.as_slice())?;
         let address =
             address.ok_or_else(|| unknown(io::Error::other("the name has no address")))?;
         servers.addresses.push(address);
@@ -140,6 +142,19 @@ fn resolve(given: &ConnectString, tls: Option<&TlsOptions>) -> Result<Servers, B
         }
     }
     Ok(servers)
+}
+
+/// Returns the address of a server that accepts connections, or else its first: a server that is
+/// only there for a failover may be down.
+fn working_address(addresses: &[SocketAddr]) -> io::Result<Option<SocketAddr>> {
+    if addresses.len() > 1 {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build()?;
+        if let Ok((_, address)) = runtime.block_on(dial::connect(addresses, probe::TIMEOUT)) {
+            return Ok(Some(address));
+        }
+    }
+    Ok(addresses.first().copied())
 }
 
 /// A run: its connections and znodes.

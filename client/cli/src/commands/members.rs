@@ -4,11 +4,10 @@ use std::io;
 
 use futures::future::{join_all, select_ok};
 use quorate_client::EnsembleMember;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::connect::lookup::lookup;
-use crate::connect::probe::{Prober, TIMEOUT, WordResponse, addresses};
+use crate::connect::probe::{Prober, TIMEOUT, WordResponse, addresses, connect};
 use crate::output::result::Failure;
 use crate::shell::Shell;
 
@@ -113,7 +112,7 @@ async fn members(shell: &Shell, prober: &Prober, servers: &[Server]) -> Result<S
     let Ok((first, _)) = first else {
         return members_without_leader(prober, servers).await;
     };
-    let builder = shell.builder().connect_timeout(TIMEOUT).read_only(true);
+    let builder = shell.probe_builder().read_only(true);
     let client = builder.connect(&first).await?;
     let config = timeout(TIMEOUT, client.get_config()).await;
     let _ = timeout(TIMEOUT, client.close()).await;
@@ -148,11 +147,7 @@ pub(crate) async fn check_running(member: &EnsembleMember) -> io::Result<()> {
         let Some((Some((host, _)), port)) = ports else {
             continue;
         };
-        let connect = async {
-            let found = lookup(&format!("{host}:{port}")).await?;
-            timeout(TIMEOUT, TcpStream::connect(&*found)).await?
-        };
-        match connect.await {
+        match connect(&format!("{host}:{port}")).await {
             Ok(_) => return Ok(()),
             Err(error) => failure = error,
         }

@@ -8,6 +8,7 @@ use quorate_client::rustls::pki_types::{CertificateDer, ServerName};
 use quorate_client::rustls::{self, CertificateError, ClientConfig};
 use quorate_client::{ConnectString, Error, TlsOptions};
 use quorate_proto::certificate::describe;
+use quorate_proto::dial;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -15,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::connect::lookup::lookup;
 
-/// The timeout for one probe, after the name is resolved.
+/// The timeout for connecting to an address, and for the response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of response bytes to read. `cons` needs about 250 per connection.
 const MAX_RESPONSE_BYTES: u64 = 1 << 26;
@@ -48,6 +49,10 @@ impl WordResponse {
         }
     }
 
+    pub(super) fn from_bytes(response: &[u8]) -> Self {
+        Self::new(String::from_utf8_lossy(response).into_owned())
+    }
+
     /// Returns the response text, or `None` if the server did not execute the word.
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
@@ -72,16 +77,23 @@ impl Prober {
     /// Sends a four-letter word to a server and returns the response.
     pub(crate) async fn query(&self, address: &str, word: &str) -> io::Result<WordResponse> {
         let response = self.exchange(address, word.as_bytes()).await?;
-        Ok(WordResponse::new(
-            String::from_utf8_lossy(&response).into_owned(),
-        ))
+        Ok(WordResponse::from_bytes(&response))
     }
 
     /// Sends bytes on a new connection, and returns what the server sends until it closes it.
     pub(crate) async fn exchange(&self, address: &str, request: &[u8]) -> io::Result<Vec<u8>> {
-        let found = lookup(address).await?;
+        self.exchange_on(connect(address).await?, address, request)
+            .await
+    }
+
+    /// Like [`Prober::exchange`], on a new connection to `address` that the caller has opened.
+    pub(super) async fn exchange_on(
+        &self,
+        stream: TcpStream,
+        address: &str,
+        request: &[u8],
+    ) -> io::Result<Vec<u8>> {
         let exchange = async {
-            let stream = TcpStream::connect(&*found).await?;
             match &self.tls {
                 None => send(stream, request).await,
                 Some(tls) => send(secure(tls, address, stream).await?, request).await,
@@ -102,14 +114,21 @@ impl Prober {
         let Some(tls) = &self.tls else {
             return Ok(None);
         };
-        let found = lookup(address).await?;
+        let stream = connect(address).await?;
         let exchange = async {
-            let stream = secure(tls, address, TcpStream::connect(&*found).await?).await?;
+            let stream = secure(tls, address, stream).await?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             Ok(chain.first().cloned())
         };
         timeout(TIMEOUT, exchange).await?
     }
+}
+
+/// Connects to `host:port`, at whichever address of the name works.
+pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
+    let found = lookup(address).await?;
+    let (stream, _) = dial::connect(&found, TIMEOUT).await?;
+    Ok(stream)
 }
 
 async fn secure(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder, Error, TlsOptions};
+use quorate_proto::dial;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -122,42 +123,47 @@ async fn probe_address(prober: &Prober, address: &str) -> ProbeResult {
         Ok(Err(error)) => return ProbeResult::Unreachable(error),
         Ok(Ok(found)) => found,
     };
-    match timeout(PROBE_TIMEOUT, TcpStream::connect(&*found)).await {
-        Err(_) => return ProbeResult::TimedOut,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            return ProbeResult::Refused;
+    let connected = dial::connect(&found, PROBE_TIMEOUT).await;
+    let (stream, reached) = match connected.map_err(io::Error::from) {
+        Ok(connected) => connected,
+        Err(error) => {
+            return match error.kind() {
+                io::ErrorKind::TimedOut => ProbeResult::TimedOut,
+                io::ErrorKind::ConnectionRefused => ProbeResult::Refused,
+                io::ErrorKind::ConnectionReset => ProbeResult::Closed,
+                _ => ProbeResult::Unreachable(error),
+            };
         }
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => {
-            return ProbeResult::Closed;
-        }
-        Ok(Err(error)) => return ProbeResult::Unreachable(error),
-        Ok(Ok(_)) => {}
-    }
-    match timeout(PROBE_TIMEOUT, prober.query(address, "srvr")).await {
+    };
+    let query = async {
+        let response = prober.exchange_on(stream, address, b"srvr").await;
+        response.map(|response| WordResponse::from_bytes(&response))
+    };
+    match timeout(PROBE_TIMEOUT, query).await {
         Ok(Ok(WordResponse::NotServing(reason))) => ProbeResult::NoLeader(reason),
         Ok(Ok(WordResponse::NotAllowed)) => ProbeResult::Serving,
         Ok(Ok(WordResponse::Text(text))) if !text.is_empty() => ProbeResult::Serving,
-        Err(_) if prober.has_tls() || !closes_without_response(&found).await => {
+        Err(_) if prober.has_tls() || !closes_without_response(reached).await => {
             ProbeResult::Stalled
         }
-        _ if closes_without_request(&found).await => ProbeResult::Closed,
+        _ if closes_without_request(reached).await => ProbeResult::Closed,
         _ => ProbeResult::WrongProtocol,
     }
 }
 
 /// Distinguishes a server at its connection limit from another protocol's port, which waits for a
 /// request or sends a greeting.
-async fn closes_without_request(addresses: &[SocketAddr]) -> bool {
-    let greeting = async { TcpStream::connect(addresses).await?.read_u8().await };
+async fn closes_without_request(address: SocketAddr) -> bool {
+    let greeting = async { TcpStream::connect(address).await?.read_u8().await };
     matches!(timeout(PROBE_TIMEOUT, greeting).await, Ok(Err(_)))
 }
 
 /// Distinguishes a stalled server from another protocol's port, which is only waiting for a longer
 /// request, and so closes the connection at the end of the input.
-async fn closes_without_response(addresses: &[SocketAddr]) -> bool {
+async fn closes_without_response(address: SocketAddr) -> bool {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let response = async {
-        let mut stream = TcpStream::connect(addresses).await?;
+        let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"srvr").await?;
         stream.shutdown().await?;
         let mut start = [0; 4];

@@ -154,6 +154,15 @@ impl Shell {
         })
     }
 
+    /// Like [`Shell::builder`], for a short session that examines one server.
+    pub(crate) fn probe_builder(&self) -> ClientBuilder {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        // The addresses of the server share one session timeout. With a shorter time to connect,
+        // an unresponsive address would hide the others, and the reason why an attempt has failed.
+        let builder = self.builder().session_timeout(TIMEOUT);
+        builder.connect_timeout(TIMEOUT)
+    }
+
     /// Starts connecting in the background. Closes an existing session.
     pub(crate) async fn connect(&mut self) -> Result<(), Failure> {
         // Long enough for a running server, so that the next prompt shows the connection.

@@ -15,6 +15,7 @@ use crate::{
     probe::{self, Answer},
     zab::{Membership, Role, ServerId, election::Abstention},
 };
+use quorate_proto::dial::Failures;
 use tokio::{
     net::TcpStream,
     task::{JoinSet, spawn_blocking},
@@ -40,7 +41,7 @@ const FIX_HOST_NAME: &str = "correct the name, or add it to DNS or /etc/hosts";
 pub(super) struct ProbeResult {
     pub(super) sid: ServerId,
     address: PeerAddress,
-    /// The IP address that the host name resolves to.
+    /// The IP address at which the peer responds, or else the first one of its name.
     ip: io::Result<IpAddr>,
     pub(super) election: io::Result<Answer>,
     quorum: io::Result<()>,
@@ -288,9 +289,10 @@ fn own_addresses(
     let entry = ensemble.members.servers.get(&ensemble.my_id);
     for address in entry.map_or(peer_addresses(config), |own| &own.addresses) {
         let host = &address.host;
-        let Ok(ip) = look_up(address) else {
+        let Ok(ips) = look_up(address) else {
             continue;
         };
+        let ip = ips[0];
         if ip.is_loopback() && others_elsewhere {
             about.error(
                 format!(
@@ -301,20 +303,31 @@ fn own_addresses(
                  /etc/hosts), or set quorumListenOnAllIPs=true",
             );
         }
-        let listeners = [address.quorum_port, address.election_port].map(processes::listeners);
-        let own = listeners.into_iter().flatten();
-        let own = own.filter(|listener| running.is_some() && listener.pid == running);
-        let elsewhere = |at: &SocketAddr| !at.ip().is_unspecified() && at.ip().to_canonical() != ip;
-        for at in own.map(|listener| listener.address).filter(elsewhere) {
-            about.error(
-                format!(
-                    "the server listens on {at}, but its peers connect to {}",
-                    named(host, ip)
-                ),
-                "the name's address has changed since startup: correct it, or restart the server",
-            );
+        for port in [address.quorum_port, address.election_port] {
+            if let Some(at) = running.and_then(|pid| misplaced_listener(pid, port, &ips)) {
+                about.error(
+                    format!(
+                        "the server listens on {at}, but its peers connect to {}",
+                        named(host, ip)
+                    ),
+                    "the name's address has changed since startup: correct it, or restart the \
+                     server",
+                );
+            }
         }
     }
+}
+
+/// Returns where process `pid` listens on `port`, if it does so on none of `ips`.
+fn misplaced_listener(pid: u32, port: u16, ips: &[IpAddr]) -> Option<SocketAddr> {
+    let mut own = processes::addresses_of(pid);
+    own.retain(|at| at.port() == port);
+    let is_reachable =
+        |at: &SocketAddr| at.ip().is_unspecified() || ips.contains(&at.ip().to_canonical());
+    if own.iter().any(is_reachable) {
+        return None;
+    }
+    own.first().copied()
 }
 
 /// Checks that this server can bind its quorum and election ports. It binds those of its `server.N`
@@ -324,7 +337,7 @@ pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut Chec
     for address in peer_addresses(config) {
         let ip = match look_up(address) {
             _ if config.quorum_listen_on_all_ips => IpAddr::from([0_u16; 8]),
-            Ok(ip) => ip,
+            Ok(ips) => ips[0],
             Err(error) => {
                 let host = &address.host;
                 report.about(&subject).error(
@@ -353,11 +366,14 @@ fn named(host: &str, ip: IpAddr) -> String {
     }
 }
 
-/// Resolves a server's host to its first IP address.
-fn look_up(address: &PeerAddress) -> io::Result<IpAddr> {
-    let mut found = (address.host.as_str(), address.quorum_port).to_socket_addrs()?;
-    let first = found.next().ok_or(ErrorKind::NotFound)?;
-    Ok(first.ip())
+/// Resolves a server's host to its IP addresses, at least one. The server binds the first.
+fn look_up(address: &PeerAddress) -> io::Result<Vec<IpAddr>> {
+    let found = (address.host.as_str(), address.quorum_port).to_socket_addrs()?;
+    let ips: Vec<IpAddr> = found.map(|it| it.ip()).collect();
+    if ips.is_empty() {
+        return Err(ErrorKind::NotFound.into());
+    }
+    Ok(ips)
 }
 
 /// Probes all members except `my_id` concurrently.
@@ -399,33 +415,16 @@ async fn query_versions(config: &Config, members: &Members, found: &mut [ProbeRe
 async fn probe_peer(sid: ServerId, address: PeerAddress, config: Arc<Config>) -> ProbeResult {
     let sought = address.clone();
     let found = spawn_blocking(move || look_up(&sought)).await;
-    let ip = found.map_err(io::Error::other).flatten();
-    let (election, quorum) = match &ip {
-        Err(_) => (
-            Err(ErrorKind::NotFound.into()),
-            Err(ErrorKind::NotFound.into()),
-        ),
-        Ok(ip) => {
-            let election = SocketAddr::new(*ip, address.election_port);
-            let election = probe::ask(&config, &address.host, election, PROBE_TIMEOUT).await;
-            // An Apache leader logs an error for a connection that is not from a follower.
-            let is_apache_leader = |answer: &Answer| {
-                let vote = answer.vote.as_ref();
-                vote.is_some_and(|vote| vote.state == Role::Leading && !vote.features.extended())
-            };
-            let quorum = async {
-                if election
-                    .as_ref()
-                    .is_ok_and(|answer| !is_apache_leader(answer))
-                {
-                    let connected = TcpStream::connect((*ip, address.quorum_port));
-                    timeout(PROBE_TIMEOUT, connected).await??;
-                }
-                io::Result::Ok(())
-            };
-            let quorum = quorum.await;
-            (election, quorum)
+    let (ip, election) = match found.map_err(io::Error::other).flatten() {
+        Ok(ips) => {
+            let (ip, election) = probe_election_port(&config, &address, &ips).await;
+            (Ok(ip), election)
         }
+        Err(error) => (Err(error), Err(ErrorKind::NotFound.into())),
+    };
+    let quorum = match (&ip, &election) {
+        (Ok(ip), Ok(answer)) => probe_quorum_port((*ip, address.quorum_port).into(), answer).await,
+        _ => Ok(()),
     };
     ProbeResult {
         sid,
@@ -435,6 +434,34 @@ async fn probe_peer(sid: ServerId, address: PeerAddress, config: Arc<Config>) ->
         quorum,
         version: None,
     }
+}
+
+/// Probes each of a peer's `ips` until one responds, and returns that one, or else the first.
+async fn probe_election_port(
+    config: &Config,
+    peer: &PeerAddress,
+    ips: &[IpAddr],
+) -> (IpAddr, io::Result<Answer>) {
+    let mut failures = Failures::default();
+    for ip in ips {
+        let address = SocketAddr::new(*ip, peer.election_port);
+        match probe::ask(config, &peer.host, address, PROBE_TIMEOUT).await {
+            Ok(answer) => return (*ip, Ok(answer)),
+            Err(error) => failures.add(address, error),
+        }
+    }
+    (ips[0], Err(failures.into()))
+}
+
+/// Connects to the quorum port of a peer that has sent `answer` on its election port.
+async fn probe_quorum_port(address: SocketAddr, answer: &Answer) -> io::Result<()> {
+    // An Apache leader logs an error for a connection that is not from a follower.
+    let vote = answer.vote.as_ref();
+    if vote.is_some_and(|vote| vote.state == Role::Leading && !vote.features.extended()) {
+        return Ok(());
+    }
+    timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await??;
+    Ok(())
 }
 
 /// Reports the result of probing a peer.

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::{ConfigError, ProblemKind};
+use crate::config::{ConfigError, ProblemKind, ipv4_twin};
 use crate::membership::{Member, Members, ServerId};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,16 +53,23 @@ fn doubled_member(earlier: &Members, new: &Members) -> Option<ServerId> {
             .servers
             .get(&id)
             .filter(|it| it.addresses != now.addresses)?;
-        (listening_address(before)? != listening_address(now)?).then_some(id)
+        let before = listening_addresses(before)?;
+        let now = listening_addresses(now)?;
+        before.iter().all(|it| !now.contains(it)).then_some(id)
     })
 }
 
-fn listening_address(member: &Member) -> Option<SocketAddr> {
+/// Returns the address at which a member accepts connections, and its twin if it has one.
+fn listening_addresses(member: &Member) -> Option<Vec<SocketAddr>> {
     let at = member.addresses.first()?;
-    let mut addresses = (at.host.as_str(), at.election_port)
-        .to_socket_addrs()
-        .ok()?;
-    addresses.find(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok())
+    let found = (at.host.as_str(), at.election_port).to_socket_addrs();
+    let found: Vec<SocketAddr> = found.ok()?.collect();
+    let accepts = |it: &&SocketAddr| TcpStream::connect_timeout(it, CONNECT_TIMEOUT).is_ok();
+    let address = *found.iter().find(accepts)?;
+    let twin = ipv4_twin(address.ip(), found.iter().map(SocketAddr::ip));
+    let mut addresses = vec![address];
+    addresses.extend(twin.map(|twin| SocketAddr::new(twin, address.port())));
+    Some(addresses)
 }
 
 #[cfg(test)]

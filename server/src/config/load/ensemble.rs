@@ -4,6 +4,7 @@ use quorate_proto::java::numbers::{hexadecimal, integer};
 use quorate_proto::java::properties;
 
 use super::Reader;
+use crate::config::dual_stack::ipv6_only_warning;
 use crate::config::text::read_bounded;
 use crate::config::{ProblemKind, SettingOrigin, values};
 use crate::membership::{Ensemble, HostPort, Members, Membership, ServerId};
@@ -281,6 +282,9 @@ impl Reader {
             }
             Err(what) => return self.problem_with(line, ProblemKind::Members, what, ""),
         };
+        if let Some(text) = wanted.and_then(|wanted| ipv6_only_warning(&client.host, wanted)) {
+            self.notice_on(line, text);
+        }
         let config = &mut self.config;
         let (port, address) = match key {
             "clientPort" => (&mut config.client_port, &mut config.client_port_address),

@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_proto::dial;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -159,5 +160,6 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
 /// Connects to a member, at its last known address if the name server is slow or fails.
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = resolver::SYSTEM.resolve(host, port, QUERY_TIMEOUT).await?;
-    TcpStream::connect(&*addresses).await
+    let (stream, _) = dial::connect(&addresses, QUERY_TIMEOUT).await?;
+    Ok(stream)
 }

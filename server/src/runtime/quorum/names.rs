@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use super::resolver::SYSTEM;
-use crate::config::is_wildcard;
+use crate::config::{ipv4_twin, is_wildcard};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,6 +25,13 @@ pub(crate) async fn resolve_own(name: &str) -> Result<IpAddr, String> {
             "{name} resolves to {address}, which is not an address of this host"
         ))
     }
+}
+
+/// Returns the same port on the [IPv4 address](ipv4_twin) of `name`, which has just been resolved
+/// to the address `bound`.
+pub(crate) fn twin_of(name: &str, bound: SocketAddr) -> Option<SocketAddr> {
+    let twin = ipv4_twin(bound.ip(), SYSTEM.last_known(name))?;
+    Some(SocketAddr::new(twin, bound.port()))
 }
 
 /// Describes the problem if the `own` name has resolved to a loopback address, and another member's

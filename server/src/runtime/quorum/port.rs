@@ -13,7 +13,7 @@
 
 use std::future::pending;
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Ipv6Addr, Shutdown, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::link::LinkSocket;
-use super::security::is_permanent;
+use super::security::{PreparedLogin, is_permanent};
 use super::{MemberLink, MemberRuntime, tcp};
 use crate::member::{Flushed, Inbox, LinkEnd, LinkError, Progress};
 use crate::runtime::clients::ConnectionKind;
@@ -129,25 +129,34 @@ impl MemberRuntime {
     /// Connects to a server.
     async fn dial(&self, to: ServerId) -> io::Result<(Stream, SocketAddr)> {
         self.faults.connect(to).await;
-        let connect = |host: String, address: SocketAddr| async move {
-            let connecting = async {
-                let login = self.security.prepare_login(Some(to), &host).await?;
-                let stream = TcpStream::connect(address).await?;
-                let mut stream = self.security.connect(stream, &host).await?;
-                login.run(&mut stream).await?;
-                Ok((stream, address))
-            };
-            let connected = connecting.await;
-            if let Err(error) = &connected
-                && is_permanent(error)
-                && self.refusals.is_new(address.ip(), error.to_string())
-            {
-                tracing::warn!(server = %to, %address, %error, "handshake with the leader failed");
-            }
-            connected
-        };
+        let prepare =
+            |host: String| async move { self.security.prepare_login(Some(to), &host).await };
+        let handshake = |host, login, stream| self.handshake(host, login, stream);
+        let addresses = self.addresses_of(to);
+        let address = addresses.first().map(ToString::to_string);
         let time_limit = self.service.config.cnx_timeout;
-        tcp::dial(self.addresses_of(to), time_limit, connect).await
+        let dialed = tcp::dial(addresses, time_limit, prepare, handshake).await;
+        // The error concerns the server, whichever of its addresses has responded.
+        let any = Ipv6Addr::UNSPECIFIED.into();
+        if let Err(error) = &dialed
+            && is_permanent(error)
+            && self.refusals.is_new(any, format!("{to}: {error}"))
+        {
+            tracing::warn!(server = %to, address, %error, "handshake with the leader failed");
+        }
+        dialed
+    }
+
+    /// Secures and authenticates a connection to the server `host`.
+    async fn handshake(
+        &self,
+        host: String,
+        login: PreparedLogin<'_>,
+        stream: TcpStream,
+    ) -> io::Result<Stream> {
+        let mut stream = self.security.connect(stream, &host).await?;
+        login.run(&mut stream).await?;
+        Ok(stream)
     }
 
     /// Serves a link until it closes. An accepted link holds the handshake slot `unidentified`

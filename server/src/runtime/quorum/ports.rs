@@ -10,16 +10,14 @@ use socket2::Socket;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use super::names::twin_of;
 use super::{MemberRuntime, resolver};
 use crate::config::{Config, Embedding, HostPort, Member, PeerAddress};
 use crate::error::ServerError;
 use crate::pipeline::ClientPort;
 use crate::platform;
-use crate::runtime::listener::Listener;
+use crate::runtime::listener::{BIND_RETRY_INTERVAL, Listener};
 use crate::runtime::stop_on_panic;
-
-/// The interval between attempts to bind a port.
-const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for resolving this server's own host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,17 +102,21 @@ impl MemberRuntime {
     ) -> Result<(), ServerError> {
         let config = &self.service.config;
         let mut wanted = Vec::new();
+        let mut twins = Vec::new();
         for peer in &entry.addresses {
             for (kind, number) in [
                 (PortKind::Quorum, peer.quorum_port),
                 (PortKind::Election, peer.election_port),
             ] {
-                wanted.push((kind, address_of(config, &peer.host, number).await?));
+                let address = address_of(config, &peer.host, number).await?;
+                wanted.push((kind, address));
+                twins.extend(twin_of(&peer.host, address).map(|twin| (kind, twin)));
             }
         }
         let close = |open: &mut BTreeMap<PortKey, AbortHandle>, number: Option<u16>| {
             open.retain(|port, task| {
-                let is_over = !wanted.contains(port) && number.is_none_or(|n| n == port.1.port());
+                let is_kept = wanted.contains(port) || twins.contains(port);
+                let is_over = !is_kept && number.is_none_or(|n| n == port.1.port());
                 is_over.then(|| task.abort()).is_none()
             });
         };
@@ -129,6 +131,11 @@ impl MemberRuntime {
             }
         }
         close(open, None);
+        for (kind, twin) in &twins {
+            if !open.contains_key(&(*kind, *twin)) {
+                self.accept_on(*kind, Listener::bind_twin(*twin), open);
+            }
+        }
         self.move_client_ports(entry).await
     }
 
@@ -245,10 +252,11 @@ impl Ports {
         let own = config.own_member();
         let is_replica = config.embedding == Some(Embedding::Replica);
         let mut bound = Vec::new();
+        let mut twins = Vec::new();
         for peer in own.into_iter().flat_map(|own| &own.addresses) {
-            for (number, listeners) in [
-                (peer.quorum_port, &mut ports.quorum),
-                (peer.election_port, &mut ports.election),
+            for (kind, number) in [
+                (PortKind::Quorum, peer.quorum_port),
+                (PortKind::Election, peer.election_port),
             ] {
                 // With `quorumListenOnAllIPs`, all addresses with one port share a listener.
                 let host = (!config.quorum_listen_on_all_ips).then_some(&peer.host);
@@ -265,10 +273,25 @@ impl Ports {
                         opened => break opened?,
                     }
                 };
-                listeners.push(listener);
+                twins.extend(twin_of(&peer.host, listener.address()).map(|twin| (kind, twin)));
+                ports.of(kind).push(listener);
+            }
+        }
+        // The twins come last, because the line may list the same addresses.
+        for (kind, twin) in twins {
+            let listeners = ports.of(kind);
+            if listeners.iter().all(|it| it.address() != twin) {
+                listeners.push(Listener::bind_twin(twin));
             }
         }
         Ok(ports)
+    }
+
+    fn of(&mut self, kind: PortKind) -> &mut Vec<Listener> {
+        match kind {
+            PortKind::Quorum => &mut self.quorum,
+            PortKind::Election => &mut self.election,
+        }
     }
 
     /// Returns the quorum and election address.

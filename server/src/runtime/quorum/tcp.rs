@@ -1,62 +1,79 @@
 //! Establishes and configures TCP connections between members.
 
 use std::collections::HashSet;
-use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_proto::dial::{self, Failures};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::resolver;
-use super::security::is_permanent;
 use crate::config::HostPort;
 use crate::platform;
 
 /// The minimum and maximum keep-alive interval that the kernel accepts.
 const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30_000));
 
-/// Calls `connect` with each host name and address of a server until one succeeds. The timeout
-/// `time_limit` applies to each attempt and to each name lookup.
-pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
+/// Connects to the addresses of a server until the handshake with one of them succeeds. The timeout
+/// `time_limit` applies to each step and to each name lookup.
+///
+/// Both functions get the host name. `prepare` runs before each connection, so that the server does
+/// not wait for it, and `handshake` also gets its result.
+pub(super) async fn dial<L, T, P, H>(
     candidates: Vec<HostPort>,
     time_limit: Duration,
-    connect: impl Fn(String, SocketAddr) -> F,
-) -> io::Result<T> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the server has no known address");
+    prepare: impl Fn(String) -> P,
+    handshake: impl Fn(String, L, TcpStream) -> H,
+) -> io::Result<(T, SocketAddr)>
+where
+    P: Future<Output = io::Result<L>>,
+    H: Future<Output = io::Result<T>>,
+{
+    let mut failures = Failures::default();
     let mut tried = HashSet::new();
     for HostPort { host, port, .. } in candidates {
-        let addresses = match resolver::SYSTEM.resolve(&host, port, time_limit).await {
+        let mut untried = match resolver::SYSTEM.resolve(&host, port, time_limit).await {
             Ok(addresses) => addresses,
             Err(error) => {
-                failure = with_target(&host, error);
+                failures.add(&host, error);
                 continue;
             }
         };
-        for address in addresses {
-            if !tried.insert(address) {
-                continue;
-            }
-            let error = match timeout(time_limit, connect(host.clone(), address)).await {
-                Ok(Ok(connected)) => return Ok(connected),
-                Ok(Err(error)) => error,
-                Err(_) => io::ErrorKind::TimedOut.into(),
+        untried.retain(|address| tried.insert(*address));
+        while let Some(first) = untried.first() {
+            let prepared = match within(time_limit, prepare(host.clone())).await {
+                Ok(prepared) => prepared,
+                Err(error) => {
+                    failures.add(first, error);
+                    break;
+                }
             };
-            failure = with_target(&address, error);
+            let (stream, address) = match dial::connect(&untried, time_limit).await {
+                Ok(connected) => connected,
+                Err(unreachable) => {
+                    failures.append(unreachable);
+                    break;
+                }
+            };
+            match within(time_limit, handshake(host.clone(), prepared, stream)).await {
+                Ok(connected) => return Ok((connected, address)),
+                Err(error) => failures.add(address, error),
+            }
+            untried.retain(|other| *other != address);
         }
     }
-    Err(failure)
+    Err(failures.into_error())
 }
 
-/// Adds the name or the address to a network error. A rejected handshake keeps its text, by which
-/// callers recognize its repetitions.
-fn with_target(target: &dyn Display, error: io::Error) -> io::Error {
-    if error.get_ref().is_some() && is_permanent(&error) {
-        return error;
-    }
-    io::Error::new(error.kind(), format!("{target}: {error}"))
+async fn within<T>(
+    time_limit: Duration,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let outcome = timeout(time_limit, step).await;
+    outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Configures a connection for low latency, and makes it fail when the other host has acknowledged
@@ -84,10 +101,26 @@ mod tests {
     #[tokio::test]
     async fn timeout_names_the_address() {
         let server = vec![HostPort::new("127.0.0.1", 3888)];
-        let hang = |_, _| std::future::pending::<io::Result<()>>();
-        let error = dial(server, Duration::ZERO, hang).await.unwrap_err();
+        let hang = |_| std::future::pending::<io::Result<()>>();
+        let dialed = dial(server, Duration::ZERO, hang, |_, (), _| async { Ok(()) });
+        let error = dialed.await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert_eq!(error.to_string(), "127.0.0.1:3888: timed out");
+    }
+
+    #[tokio::test]
+    async fn error_names_every_address_that_has_failed() {
+        let closed = quorate_testkit::ports::free_port();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let open = listener.local_addr().unwrap().port();
+        let server = [open, closed].map(|port| HostPort::new("127.0.0.1", port));
+        let prepare = |_| async { Ok(()) };
+        let fail = |_, (), _| async { Err::<(), _>(io::Error::other("closed early")) };
+        let dialed = dial(server.into(), quorate_testkit::PATIENCE, prepare, fail);
+        let error = dialed.await.unwrap_err().to_string();
+        let expected =
+            format!("127.0.0.1:{open}: closed early; 127.0.0.1:{closed}: Connection refused");
+        assert!(error.starts_with(&expected), "{error}");
     }
 
     /// A failure is only logged, and would leave the remaining options unset.

@@ -25,7 +25,7 @@ pub(super) async fn oversized(shell: &Shell, seen: &[Inspection], findings: &mut
     let Some(server) = seen.iter().find(|one| one.sample().is_some()) else {
         return;
     };
-    let builder = shell.builder().connect_timeout(TIMEOUT).read_only(true);
+    let builder = shell.probe_builder().read_only(true);
     // Other checks report why a server rejects sessions.
     let Ok(client) = builder.connect(server.name()).await else {
         return;

@@ -121,8 +121,7 @@ async fn clock(shell: &Shell, prober: &Prober, address: &str) -> Option<i64> {
         return None;
     };
     let before = Timestamp::now().as_millisecond();
-    let builder = shell.builder().connect_timeout(TIMEOUT);
-    let client = builder.connect(address).await.ok()?;
+    let client = shell.probe_builder().connect(address).await.ok()?;
     let after = Timestamp::now().as_millisecond();
     let session = client.session()?.id().to_string();
     let connections = prober.query(address, "cons").await;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::dial;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -19,7 +20,6 @@ use crate::runtime::handshake_limit::HandshakeLimit;
 use crate::runtime::listener::Listener;
 use crate::runtime::quorum::resolver::SYSTEM;
 use crate::runtime::quorum::security::MemberSecurity;
-use crate::runtime::quorum::tcp;
 use crate::runtime::stream::Stream;
 use crate::runtime::tls::TlsError;
 use crate::zab::ServerId;
@@ -80,14 +80,13 @@ impl Inquirer {
     }
 
     async fn ask(&self, replica: &Address) -> Reply {
-        let target = vec![replica.election_address()];
-        let connected = tcp::dial(target, CONNECT_TIMEOUT, |_, at| TcpStream::connect(at)).await;
-        let tcp = match connected {
-            Ok(tcp) => tcp,
-            Err(_) if SYSTEM.last_known(replica.host()).is_empty() => {
-                return Reply::Unreachable("its name does not resolve".to_owned());
-            }
-            Err(error) => return Reply::Unreachable(error.to_string()),
+        let HostPort { host, port, .. } = replica.election_address();
+        let Ok(addresses) = SYSTEM.resolve(&host, port, CONNECT_TIMEOUT).await else {
+            return Reply::Unreachable("its name does not resolve".to_owned());
+        };
+        let tcp = match dial::connect(&addresses, CONNECT_TIMEOUT).await {
+            Ok((tcp, _)) => tcp,
+            Err(failures) => return Reply::Unreachable(failures.into_error().to_string()),
         };
         match timeout(EXCHANGE_TIMEOUT, self.exchange(tcp, replica.host())).await {
             Ok(Ok(status)) if status.address == *replica => Reply::Status(status),

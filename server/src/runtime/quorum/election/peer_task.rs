@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::initial_message::Refusal;
 use super::{Port, VoteOutbox};
 use crate::config::HostPort;
-use crate::runtime::quorum::security::is_permanent;
+use crate::runtime::quorum::security::{PreparedLogin, is_permanent};
 use crate::runtime::quorum::{sasl, tcp};
 use crate::runtime::stream::Stream;
 use crate::zab::election::Notification;
@@ -283,24 +283,27 @@ async fn dial(port: &Port, sid: ServerId, hint: &[HostPort]) -> io::Result<Optio
     let mut candidates = port.addresses.read().get(&sid).cloned().unwrap_or_default();
     candidates.extend_from_slice(hint);
     let is_secured = &AtomicBool::new(false);
-    let connect =
-        |host: String, address| async move { call(port, sid, &host, address, is_secured).await };
-    let dialed = tcp::dial(candidates, port.connect_timeout, connect).await;
+    let prepare = |host: String| async move {
+        port.faults.connect(sid).await;
+        port.security.prepare_login(Some(sid), &host).await
+    };
+    let handshake = |host: String, login, stream| async move {
+        call(port, sid, &host, login, stream, is_secured).await
+    };
+    let dialed = tcp::dial(candidates, port.connect_timeout, prepare, handshake).await;
     port.security.note_handshake(sid, is_secured.load(Relaxed));
-    dialed
+    dialed.map(|(stream, _)| stream)
 }
 
-/// Like [`dial`], for one address. Sets `is_secured` once a TLS handshake has completed.
+/// Like [`dial`], on one connection. Sets `is_secured` once a TLS handshake has completed.
 async fn call(
     port: &Port,
     sid: ServerId,
     host: &str,
-    address: SocketAddr,
+    login: PreparedLogin<'_>,
+    stream: TcpStream,
     is_secured: &AtomicBool,
 ) -> io::Result<Option<Stream>> {
-    port.faults.connect(sid).await;
-    let login = port.security.prepare_login(Some(sid), host).await?;
-    let stream = TcpStream::connect(address).await?;
     // If a vote is not acknowledged, fail quickly so that it is resent on a new connection.
     tcp::adjust(&stream, port.connect_timeout);
     let mut stream = port.security.connect(stream, host).await?;
