@@ -136,16 +136,19 @@ fn leave_root(config: &Config, options: &Options) {
             "running as root, because the owner of the data directory cannot read a key; give that \
              user read access, and restart the server as root"
         );
-        return;
+        return owner.remain_root();
     }
     let switched = owner::take_over_files(&owner, config, options);
     match switched.and_then(|()| owner.switch_process()) {
         Ok(()) => info!(%user, "running as the owner of the data directory"),
-        Err(error) => warn!(
-            %user, %error,
-            "cannot switch from root to the owner of the data directory; run chown -R on it before \
-             that user starts the server"
-        ),
+        Err(error) => {
+            warn!(
+                %user, %error,
+                "cannot switch from root to the owner of the data directory; run chown -R on it \
+                 before that user starts the server"
+            );
+            owner.remain_root();
+        }
     }
 }
 

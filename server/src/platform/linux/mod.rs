@@ -81,7 +81,7 @@ pub(super) fn switch_thread(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()
     Ok(set_thread_uid(Uid::from_raw(uid))?)
 }
 
-/// Lets the user that this process has switched to inspect it. The switch hides it in `/proc`.
+/// Lets the user of this process inspect it. A switch of users hides it in `/proc`.
 pub(super) fn expose_to_user() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::Dumpable)?)
 }

@@ -3,10 +3,11 @@
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::platform::FileId;
+use crate::platform::{FileId, User};
 
 /// Returns the ids of all visible processes.
 pub(crate) fn pids() -> impl Iterator<Item = u32> {
@@ -93,8 +94,40 @@ pub(crate) fn resolve(pid: u32, path: &Path) -> Option<PathBuf> {
 /// Returns true if process `pid` has the file open. Fails with [`io::ErrorKind::NotFound`] if there
 /// is no such process, and otherwise if it cannot be inspected.
 pub(crate) fn has_open(pid: u32, file: FileId) -> io::Result<bool> {
-    let mut descriptors = fs::read_dir(proc_path(pid, "fd"))?.flatten();
-    Ok(descriptors.any(|entry| FileId::of(&entry.path()) == Some(file)))
+    has_descriptor(pid, |link| {
+        // This fails if the descriptors may not be inspected, unlike the comparison.
+        fs::read_link(link)?;
+        Ok(FileId::of(link) == Some(file))
+    })
+}
+
+/// Returns true if the link to one of the descriptors of process `pid` satisfies `matches`.
+fn has_descriptor(
+    pid: u32,
+    matches: impl Fn(&Path) -> io::Result<bool> + Sync,
+) -> io::Result<bool> {
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    let search = || {
+        for entry in fs::read_dir(proc_path(pid, "fd"))?.flatten() {
+            match matches(&entry.path()) {
+                Ok(true) => return Ok(true),
+                Err(error) if is_denied(&error) => return Err(error),
+                // The process may have closed the descriptor.
+                _ => {}
+            }
+        }
+        Ok(false)
+    };
+    match search() {
+        // In a container, root usually lacks `CAP_SYS_PTRACE`, which the process's own user does
+        // not need.
+        Err(error) if is_denied(&error) => {
+            let process = fs::metadata(proc_path(pid, ""))?;
+            let user = User::with_ids(process.uid(), process.gid()).ok_or(error)?;
+            user.run(search)?
+        }
+        found => found,
+    }
 }
 
 /// Whether a listener on a specific address and one on the wildcard address can share a port.
@@ -163,9 +196,7 @@ fn parse_address(hex: &str) -> Option<IpAddr> {
 /// Returns true if process `pid` has the socket with this inode open.
 fn holds(pid: u32, inode: u64) -> bool {
     let link = PathBuf::from(format!("socket:[{inode}]"));
-    let descriptors = fs::read_dir(proc_path(pid, "fd"));
-    let mut descriptors = descriptors.into_iter().flatten().flatten();
-    descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|to| to == link))
+    has_descriptor(pid, |it| Ok(fs::read_link(it)? == link)).unwrap_or(false)
 }
 
 fn proc_path(pid: u32, file: &str) -> PathBuf {

@@ -34,6 +34,17 @@ impl User {
         Some(User::look_up(dir.uid(), dir.gid()))
     }
 
+    /// Returns the user with exactly these ids, if this process is root and that user is not.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn with_ids(uid: u32, gid: u32) -> Option<User> {
+        (geteuid().is_root() && uid != 0).then(|| User {
+            name: uid.to_string(),
+            uid,
+            gid,
+            groups: Vec::new(),
+        })
+    }
+
     /// Returns true if root owns `path`.
     pub(crate) fn root_owns(path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|file| file.uid() == 0)
@@ -72,6 +83,13 @@ impl User {
             return Err(io::Error::last_os_error());
         }
         expose_to_user()
+    }
+
+    /// Ends the work for this user in a process that remains root. Call it only while no thread
+    /// [runs](User::run) as another user, who could otherwise trace that thread.
+    pub(crate) fn remain_root(self) {
+        // A thread's switch has hidden the whole process from root without `CAP_SYS_PTRACE`.
+        let _ = expose_to_user();
     }
 
     /// Runs `work` on a thread that has the permissions of this user.

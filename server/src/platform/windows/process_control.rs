@@ -77,6 +77,10 @@ impl User {
         match self.never {}
     }
 
+    pub(crate) fn remain_root(self) {
+        match self.never {}
+    }
+
     pub(crate) fn run<T>(&self, _work: impl FnOnce() -> T) -> io::Result<T> {
         match self.never {}
     }
