@@ -12,6 +12,7 @@ use quorate_proto::{Acl, Perms, path};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
+use crate::cli::quote::quote;
 use crate::cli::{args::PointInTime, deletions, server_files::cannot};
 use crate::config::Config;
 use crate::escape;
@@ -69,8 +70,9 @@ pub(crate) fn run(
     let zxid = tree.last_zxid();
     let node = tree.get(root).ok_or_else(|| {
         io::Error::other(format!(
-            "{root} did not exist at zxid {zxid:#x}; `quorate-server history {root}` shows when \
-             it did"
+            "{root} did not exist at zxid {zxid:#x}; `quorate-server history {}` shows when it \
+             did",
+            quote(root)
         ))
     })?;
     let znodes = if file == Path::new("-") {

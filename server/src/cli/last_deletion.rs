@@ -7,6 +7,7 @@ use std::{
 
 use quorate_proto::{SessionId, Txn, TxnHeader, Zxid, path};
 
+use crate::cli::quote::quote;
 use crate::cli::{
     args::PointInTime, backup, deletions::MAX_PAUSE, diagnostics::warn, history, log,
     moment::Moment, offline, timeline::Timeline,
@@ -63,8 +64,9 @@ fn find(config: &Config, root: &str) -> io::Result<Deletion> {
     search.found.ok_or_else(|| {
         io::Error::other(format!(
             "found no deletion of {root} by a client: {}. If only its descendants were deleted, \
-             find the first delete with `quorate-server history {root}`, and use --before",
-            timeline.beginning()
+             find the first delete with `quorate-server history {}`, and use --before",
+            timeline.beginning(),
+            quote(root)
         ))
     })
 }

@@ -20,6 +20,7 @@ mod owner;
 mod pid_file;
 mod processes;
 mod purge;
+mod quote;
 mod recover;
 mod report;
 mod restore;

@@ -9,18 +9,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::cli::quote::quote;
 use crate::{
     ServerId,
     config::bracketed,
     storage::{INITIALIZE, VERSION_DIR},
 };
 
-use super::{
-    concurrent::concurrently,
-    hosts,
-    member::ManagedServer,
-    remote::{RemoteDir, quote},
-};
+use super::{concurrent::concurrently, hosts, member::ManagedServer, remote::RemoteDir};
 use crate::cli::{
     args::{ClusterLocation, ClusterPlan},
     processes,

@@ -8,6 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use crate::cli::quote::quote;
 use crate::{
     ServerId,
     admin::srvr,
@@ -16,10 +17,7 @@ use crate::{
     storage::RESTORING,
 };
 
-use super::{
-    reconfigured::Reconfigured,
-    remote::{RemoteDir, quote},
-};
+use super::{reconfigured::Reconfigured, remote::RemoteDir};
 use crate::cli::{
     args::Options,
     background, pid_file, processes,

@@ -4,10 +4,11 @@
 
 use std::io;
 
+use crate::cli::quote::quote;
 use crate::zab::Membership;
 use quorate_proto::Zxid;
 
-use super::remote::{RemoteDir, quote};
+use super::remote::RemoteDir;
 
 /// The current membership of a remote server.
 #[derive(Debug)]

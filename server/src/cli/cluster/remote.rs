@@ -1,11 +1,12 @@
 //! Runs commands on other hosts.
 
 use std::{
-    ffi::OsStr,
     io::{self, Read},
     path::Path,
     process::{Command, Stdio},
 };
+
+use crate::cli::quote::quote;
 
 /// Makes `ssh` time out on an unresponsive host: after 5 s when connecting, and 15 s afterwards.
 /// The user's options take precedence.
@@ -120,32 +121,9 @@ impl RemoteDir {
     }
 }
 
-/// Quotes `text` as one word for the shell.
-pub(super) fn quote(text: impl AsRef<OsStr>) -> String {
-    let text = text.as_ref().to_string_lossy();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,@%+".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
-        text.into_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quoted_words_pass_through_a_shell_unchanged() {
-        for word in ["/srv/zk-1", "two words", "it's", "", "$HOME", "a;b"] {
-            let said = Command::new("sh")
-                .arg("-c")
-                .arg(format!("printf %s {}", quote(word)))
-                .output()
-                .unwrap();
-            assert_eq!(String::from_utf8_lossy(&said.stdout), word);
-        }
-    }
 
     #[test]
     fn remote_command_failure_is_reported() {

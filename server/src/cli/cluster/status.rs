@@ -6,6 +6,7 @@ use std::{
     io::{self, Write},
 };
 
+use crate::cli::quote::quote;
 use crate::{ServerId, config::Member};
 
 use super::{
@@ -125,10 +126,10 @@ fn removed(server: &ManagedServer) -> String {
     let end = match &server.remote {
         Some(remote) => format!(
             "`quorate-server stop {}` on {}",
-            remote.zoo_cfg(),
+            quote(remote.zoo_cfg()),
             remote.host
         ),
-        None => format!("`quorate-server stop {}`", file.display()),
+        None => format!("`quorate-server stop {}`", quote(file)),
     };
     format!(
         "server {id} is no longer a member and was skipped: stop it with {end}, and move {dir} \
