@@ -8,15 +8,15 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
+use quorate_testkit::environment;
 use quorate_testkit::program::CommandOutput;
 use serde_json::Value;
 use tempfile::TempDir;
 
 fn run(arguments: &[&str]) -> CommandOutput {
-    CommandOutput::by(Command::new(crate::PROGRAM).args(arguments))
+    CommandOutput::by(environment::command(crate::PROGRAM).args(arguments))
 }
 
 /// Returns a fixture's data directory and its manifest of expected contents.

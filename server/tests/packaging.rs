@@ -14,6 +14,7 @@ use std::{
 };
 
 use quorate_server::config::{FourLetterWords, LoadedConfig, Source};
+use quorate_testkit::environment;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Signal, signal};
 use quorate_testkit::program::CommandOutput;
@@ -102,7 +103,7 @@ fn container_script_takes_over_its_volumes_and_never_serves_as_root() {
     let image = in_container(dir.path(), 0, "");
     let variables = image.get_envs();
     let is_root = rustix::process::geteuid().is_root();
-    let mut start = Command::new(if is_root { "setpriv" } else { "env" });
+    let mut start = environment::command(if is_root { "setpriv" } else { "env" });
     start.args(is_root.then_some("--groups=0,4242"));
     start.arg(dir.path().join("zkServer.sh"));
     start.envs(variables.filter_map(|(name, value)| Some((name, value?))));
@@ -324,7 +325,8 @@ fn packaged_commands_are_accepted() {
             let arguments = arguments.split_whitespace();
             let arguments = arguments.take_while(|word| !matches!(*word, "#" | ">"));
             // With --help, the preceding arguments are parsed but the command does not run.
-            let said = CommandOutput::by(Command::new(PROGRAM).args(arguments).arg("--help"));
+            let said =
+                CommandOutput::by(environment::command(PROGRAM).args(arguments).arg("--help"));
             assert_eq!(said.code, Some(0), "{file}: {line}\n{}", said.err);
         }
     }

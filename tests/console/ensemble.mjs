@@ -44,7 +44,7 @@ export async function startEnsemble(program) {
       ...servers.map((server) => `server.${server.id}=${server.line}`),
     ].join('\n'));
     return spawn(program, ['start-foreground', join(data, 'zoo.cfg')],
-      { stdio: ['ignore', 'inherit', 'inherit'], env: { ...process.env, RUST_LOG: 'error' } });
+      { stdio: ['ignore', 'inherit', 'inherit'], env: { RUST_LOG: 'error' } });
   });
   process.on('exit', () => {
     processes.forEach((child) => child.kill('SIGKILL'));

@@ -134,7 +134,7 @@ impl Site {
         let bin = Path::new(PROGRAM).parent().unwrap();
         // Without ConnectTimeout, ssh waits minutes for a host that is down.
         let script = format!(
-            "#!/bin/sh\nset -e\nunset ZOOPIDFILE ZOO_LOG_DIR\nPATH={}:$PATH\ncd {}\n\
+            "#!/bin/sh\nset -e\nunset ZOOPIDFILE ZOO_LOG_DIR\nPATH='{}':$PATH\ncd '{}'\n\
              while [ $1 = -o ]; do options=\"$options $2\"; shift 2; done\n\
              if [ -e down-$1 ]; then\n\
              case $options in *ConnectTimeout=*) ;; *) sleep 600;; esac\n\

@@ -1,5 +1,7 @@
 //! An ensemble that uses TLS on all ports.
 
+use std::net::ToSocketAddrs;
+
 use quorate_testkit::tls::{Authority, Certificate};
 use quorate_testkit::wait_until;
 
@@ -49,8 +51,9 @@ fn tls_only_ensemble_is_manageable_and_rejects_client_certificates_as_peers() {
     let both = format!("ssl.trustStore.location={trusted}\n{first}\n{other}:observer\n");
     site.below("other").set_id(9);
     secure(&site, "other", &own, &authority, &both);
+    let localhost = ("localhost", 0).to_socket_addrs().unwrap().next().unwrap();
     site.command("check other/zoo.cfg")
-        .has("localhost (127.0.0.1) is LEADING");
+        .has(&format!("localhost ({}) is LEADING", localhost.ip()));
 
     // A client certificate is not accepted from a peer.
     let log = || site.server(1).read(LOG);

@@ -28,8 +28,6 @@ fn assert_arenas(environment: &[(&str, &str)], expected: usize) {
     let site = Site::new();
     let mut command = site.command("start ./zoo.cfg");
     command
-        .env_remove("MALLOC_ARENA_MAX")
-        .env_remove("GLIBC_TUNABLES")
         .env("TOKIO_WORKER_THREADS", "32")
         .envs(environment.iter().copied());
     CommandOutput::by(&mut command).ends_with(0);

@@ -38,10 +38,10 @@ fn stream_leaves_nothing_in_the_data_directory_and_fails_without_a_reader() {
 fn stream_equals_the_file_and_cannot_be_restored_if_it_is_truncated() {
     let site = with_data();
     site.run("stop").ends_with(0);
-    let compare = "$0 backup - ./zoo.cfg > stream && $0 backup files ./zoo.cfg && \
+    let compare = "quorate-server backup - ./zoo.cfg > stream && quorate-server backup files ./zoo.cfg && \
                    cmp stream files/snapshot.*";
     site.script(compare).ends_with(0);
-    site.script("$0 backup - ./zoo.cfg > /dev/full")
+    site.script("quorate-server backup - ./zoo.cfg > /dev/full")
         .ends_with(1);
     let stream = fs::read(site.path("stream")).unwrap();
     for length in [0, 4, 1 << 16, stream.len() - 60, stream.len() - 1] {

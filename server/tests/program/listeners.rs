@@ -16,7 +16,7 @@ fn server_uses_its_hard_limit_of_open_files_and_answers_probes_when_full() {
     const HARD: usize = 300;
     let (site, admin) = (Site::with("maxClientCnxns=0\ntickTime=10000"), free_port());
     let script = format!(
-        "ulimit -Sn {SOFT} && ulimit -Hn {HARD} && exec \"$0\" start ./zoo.cfg \
+        "ulimit -Sn {SOFT} && ulimit -Hn {HARD} && exec quorate-server start ./zoo.cfg \
          --set admin.serverPort={admin}"
     );
     site.script(&script).ends_with(0);

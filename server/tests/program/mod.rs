@@ -181,9 +181,10 @@ impl Site {
         self.say(&format!("{line} ./zoo.cfg"))
     }
 
-    /// Runs a shell script, in which `$0` is `quorate-server`, to completion.
+    /// Runs a shell script, which has `quorate-server` in its `PATH`, to completion.
     fn script(&self, script: &str) -> CommandOutput {
-        CommandOutput::by(self.home.command("sh", "-c").args([script, PROGRAM]))
+        let programs = Path::new(PROGRAM).parent().unwrap();
+        CommandOutput::by(&mut self.home.shell(programs, script))
     }
 
     /// Like `run`, with an environment variable.

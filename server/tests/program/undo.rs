@@ -130,7 +130,8 @@ fn export_writes_through_a_symbolic_link() {
     assert!(site.path("link").is_symlink());
 
     let earlier = site.read("target");
-    let append = "ln -s /proc/self/fd/1 stdout && $0 export /first stdout ./zoo.cfg >> target";
+    let append =
+        "ln -s /proc/self/fd/1 stdout && quorate-server export /first stdout ./zoo.cfg >> target";
     site.script(append)
         .ends_with(1)
         .has("give - for standard output");

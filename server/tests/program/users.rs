@@ -16,6 +16,12 @@ fn data_files(site: &Site) -> Vec<PathBuf> {
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
+/// Runs a command as root in a container, which may not inspect the processes of other users.
+fn run_without_ptrace(site: &Site, command: &str) -> CommandOutput {
+    let setpriv = "setpriv --bounding-set -sys_ptrace --inh-caps -sys_ptrace";
+    site.script(&format!("{setpriv} quorate-server {command} ./zoo.cfg"))
+}
+
 #[test]
 fn root_runs_the_server_as_the_owner_of_its_data() {
     if !rustix::process::geteuid().is_root() {
@@ -45,9 +51,19 @@ fn root_runs_the_server_as_the_owner_of_its_data() {
         .has_warning("permissions", "version-2/log.1")
         .has_warning("permissions", "zoo.cfg");
     set_mode("zoo.cfg", 0o644).unwrap();
-    site.run("restart").ends_with(0);
+    run_without_ptrace(&site, "restart").ends_with(0);
     assert_usable();
     site.run("check").lacks("permissions");
+
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = other.local_addr().unwrap().port();
+    let settings = site.add_settings(&format!("clientPort={port}"));
+    run_without_ptrace(&site, "restart")
+        .ends_with(1)
+        .has(&format!("port {port} is in use"));
+    site.write("zoo.cfg", &settings);
+    assert_usable();
+
     site.write("java.env", "");
     set_mode("java.env", 0o600).unwrap();
     site.run("check").has_warning("permissions", "java.env");
@@ -73,7 +89,7 @@ fn server_stays_root_while_only_root_can_read_its_key_store() {
     chown(site.data_dir(), Some(SERVICE), Some(0)).unwrap();
     site.run("check").has_error("permissions", "store.pem");
     for command in ["start", "restart"] {
-        site.run(command)
+        run_without_ptrace(&site, command)
             .ends_with(0)
             .has("running as root")
             .has("store.pem");
@@ -135,7 +151,7 @@ fn directories_that_root_creates_belong_to_the_owner_of_the_data() {
         set_mode("zoo.cfg", 0o644);
         fs::create_dir(site.data_dir()).unwrap();
         chown(site.data_dir(), Some(SERVICE), Some(SERVICE)).unwrap();
-        site.script(&format!("umask 077; $0 {command} ./zoo.cfg"))
+        site.script(&format!("umask 077; quorate-server {command} ./zoo.cfg"))
             .ends_with(0);
         for dir in Path::new(created).ancestors() {
             let owner = site.dir().join(dir).metadata().unwrap().uid();
@@ -188,8 +204,8 @@ fn restart_does_not_replace_a_supervised_server() {
 #[test]
 fn files_with_data_are_private() {
     let site = Site::new();
-    let script = "umask 0; $0 start ./zoo.cfg && $0 backup backups ./zoo.cfg && \
-                  $0 export / backups/export ./zoo.cfg";
+    let script = "umask 0; quorate-server start ./zoo.cfg && quorate-server backup backups ./zoo.cfg && \
+                  quorate-server export / backups/export ./zoo.cfg";
     site.script(script).ends_with(0);
     assert_eq!(site.connect().create("/a", b"", 0), ErrorCode::OK);
     let data = "data/version-2";

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use quorate_testkit::apache::Apache;
 use quorate_testkit::cluster::{Cluster, Seat};
+use quorate_testkit::environment;
 use quorate_testkit::eventually;
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::process::{Program, ServerProcess, Settings, zxid};
@@ -261,9 +261,8 @@ impl ZooKeeper {
     /// Runs `quorate-cli bench`, and returns its report.
     fn bench(&self, servers: &[SocketAddr], pids: &[u32], arguments: &str) -> Value {
         let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
-        let mut command = Command::new(&self.cli);
+        let mut command = environment::command(&self.cli);
         command
-            .env_remove("QUORATE_PROFILE")
             .args(["--server", &servers.join(","), "--output=json", "bench"])
             .args(arguments.split(' '))
             .args(pids.iter().map(|pid| format!("--server-pid={pid}")));

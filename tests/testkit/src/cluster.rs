@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::Socket;
 
-use crate::eventually;
 use crate::network::Network;
 use crate::ports::reserve;
 use crate::process::{Home, Host, Program, Role, Settings, Signal, srvr};
 use crate::raw::LONG_SESSION;
+use crate::{eventually, or_skip};
 
 /// The timeout for querying a server's role.
 const PROBE: Duration = Duration::from_secs(1);
@@ -143,6 +143,14 @@ impl Cluster {
         Ok(Self::at(places, Vec::new(), seats, settings, Some(network)))
     }
 
+    /// Like [`Cluster::prepare_apart`], but the `server` lines have names with an IPv4 and an IPv6
+    /// address. Skips the test if this host cannot provide them.
+    pub fn prepare_dual_stack(seats: Vec<Seat>, settings: Settings) -> Option<Self> {
+        let mut cluster = or_skip("netns", Self::prepare_apart(seats, settings))?;
+        or_skip("ipv6", cluster.network.as_mut()?.make_dual_stack())?;
+        Some(cluster)
+    }
+
     fn at(
         places: Vec<Place>,
         reserved: Vec<Socket>,
@@ -240,11 +248,16 @@ impl Cluster {
 
     /// Starts a stopped server with its existing `zoo.cfg`, which a reconfig may have changed.
     pub fn restart_as_left(&mut self, id: usize) {
-        let mut command = self.host(id).command();
-        if let Some(network) = &self.network {
-            command = network.inside(id, &command);
-        }
+        let command = self.on_host(id, self.host(id).command());
         self.member_mut(id).host.spawn(&command);
+    }
+
+    /// Wraps `command` to run in the network namespace of server `id`, if it has one.
+    pub fn on_host(&self, id: usize, command: Command) -> Command {
+        match &self.network {
+            Some(network) => network.inside(id, &command),
+            None => command,
+        }
     }
 
     /// Starts every stopped server, and waits until the ensemble has settled.
@@ -267,8 +280,9 @@ impl Cluster {
             .with("clientPortAddress", member.place.address);
         for (id, other) in &self.members {
             let role = if other.is_observer { ":observer" } else { "" };
-            let (quorum, election) = (self.quorum_address(*id), other.place.election);
-            settings = settings.with_lines(&format!("server.{id}={quorum}:{election}{role}"));
+            let host = self.host_name(*id);
+            let ports = format!("{}:{}", other.place.quorum, other.place.election);
+            settings = settings.with_lines(&format!("server.{id}={host}:{ports}{role}"));
         }
         if member.is_observer {
             settings = settings.with("peerType", "observer");
@@ -355,6 +369,14 @@ impl Cluster {
             }
         }
         leader
+    }
+
+    /// Returns the host in the `server` line of `id`.
+    fn host_name(&self, id: usize) -> String {
+        if self.network.as_ref().is_some_and(Network::is_dual_stack) {
+            return format!("zk{id}");
+        }
+        self.member(id).place.address.to_string()
     }
 
     fn host(&self, id: usize) -> &Host {

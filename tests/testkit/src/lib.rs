@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 pub mod apache;
 pub mod cluster;
 pub mod damage;
+pub mod environment;
 pub mod file_limit;
 pub mod files;
 pub mod interpose;

@@ -1,13 +1,16 @@
 //! Network namespaces for injecting partitions, packet loss and latency between servers.
 
-use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr};
+use std::fs::{self, File};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tempfile::NamedTempFile;
+
+use crate::environment::wrap;
 
 /// The path of the current thread's network namespace.
 const OWN: &str = "/proc/thread-self/ns/net";
@@ -22,6 +25,17 @@ pub struct Network {
     servers: usize,
     /// The thread's original namespace.
     outside: File,
+    /// The servers' `/etc/hosts`, if they are [dual stack](Network::make_dual_stack).
+    hosts: Option<NamedTempFile>,
+}
+
+/// A version of the Internet Protocol.
+#[derive(Debug, Clone, Copy)]
+pub enum Family {
+    /// Version 4.
+    Ipv4,
+    /// Version 6.
+    Ipv6,
 }
 
 impl Network {
@@ -37,6 +51,7 @@ impl Network {
             prefix: format!("quorate-{}-{count}", std::process::id()),
             servers,
             outside: File::open(OWN).map_err(|error| format!("{OWN}: {error}"))?,
+            hosts: None,
         };
         network.build()?;
         Ok(network)
@@ -93,13 +108,67 @@ impl Network {
         Ipv4Addr::new(10, 0, 0, u8::try_from(id).unwrap()).into()
     }
 
+    /// The IPv6 address of a server that is [dual stack](Network::make_dual_stack).
+    pub fn ipv6_address(&self, id: usize) -> IpAddr {
+        Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::try_from(id).unwrap()).into()
+    }
+
+    /// Gives each server an IPv6 address too, and the name `zkID` for both of its addresses.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel has no IPv6.
+    pub fn make_dual_stack(&mut self) -> Result<(), String> {
+        let mut lines = "127.0.0.1 localhost\n::1 localhost\n".to_owned();
+        for id in 1..=self.servers {
+            let ipv4 = self.address(id);
+            let ipv6 = self.ipv6_address(id);
+            let add = [
+                "address",
+                "add",
+                &format!("{ipv6}/64"),
+                "dev",
+                "eth0",
+                "nodad",
+            ];
+            ip(&[&["-n", &self.of(id)], &add[..]].concat())?;
+            lines += &format!("{ipv4} zk{id}\n{ipv6} zk{id}\n");
+        }
+        let hosts = NamedTempFile::new().unwrap();
+        fs::write(&hosts, lines).unwrap();
+        self.hosts = Some(hosts);
+        Ok(())
+    }
+
+    /// Returns whether the servers have names with two addresses.
+    pub fn is_dual_stack(&self) -> bool {
+        self.hosts.is_some()
+    }
+
     /// Wraps `command` to run in the namespace of server `id`.
     pub fn inside(&self, id: usize, command: &Command) -> Command {
-        let mut ip = Command::new("ip");
-        ip.args(["netns", "exec", &self.of(id)])
-            .arg(command.get_program())
-            .args(command.get_args());
-        ip
+        // `ip netns exec` has made the mounts private.
+        const MOUNT_HOSTS: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
+        let namespace = self.of(id);
+        let mut wrapper = vec!["ip", "netns", "exec", &namespace];
+        if let Some(hosts) = &self.hosts {
+            wrapper.extend(["sh", "-c", MOUNT_HOSTS, hosts.path().to_str().unwrap()]);
+        }
+        wrap(&wrapper, command)
+    }
+
+    /// Drops the TCP packets of one family between the servers, as a firewall with rules for only
+    /// the other family does. The test itself still reaches every server.
+    pub fn drop_family(&self, family: Family) {
+        let (program, sources) = match family {
+            Family::Ipv4 => ("iptables", "10.0.0.0/25"),
+            Family::Ipv6 => ("ip6tables", "::/0"),
+        };
+        let rule = ["-A", "INPUT", "-i", "eth0", "-p", "tcp", "-s", sources];
+        for id in 1..=self.servers {
+            let filter = ["netns", "exec", &self.of(id), program, "-w"];
+            ip(&[&filter[..], &rule, &["-j", "DROP"]].concat()).unwrap();
+        }
     }
 
     /// Drops all packets from `from` to `to`, but not those in the opposite direction.

@@ -43,7 +43,7 @@ async fn connection_limit_is_not_taken_for_a_wrong_port_or_host() {
 /// Runs `whoami` with JVM options in a variable, and returns all its output.
 async fn whoami(cli: &Cli, variable: (&str, &str), args: &[&str]) -> String {
     let address = cli.server.client_addr().unwrap().to_string();
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
+    let mut shell = command(PROGRAM);
     shell
         .envs([variable])
         .args(["--server", &address])

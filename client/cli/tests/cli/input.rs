@@ -92,7 +92,7 @@ async fn create_notes_standard_input_that_it_ignores() {
         let (reader, mut writer) = std::io::pipe().unwrap();
         std::io::Write::write_all(&mut writer, input.as_bytes()).unwrap();
         drop(writer);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
+        let mut command = command(PROGRAM);
         command
             .args(["--server", &address])
             .args(args)

@@ -11,7 +11,7 @@ use super::*;
 
 /// Spawns the binary without waiting for it to exit.
 pub(super) fn spawn(cli: &Cli, args: &[&str]) -> tokio::process::Child {
-    Command::new(env!("CARGO_BIN_EXE_quorate-cli"))
+    command(PROGRAM)
         .args(args)
         .env(
             "QUORATE_SERVER",
@@ -223,8 +223,8 @@ impl Holder {
     async fn start(cli: &Cli, setup: &str, script: &str, stderr: Stdio) -> Self {
         let wrapper =
             format!("timeout=30s\n{setup}\nexec \"$0\" --timeout $timeout lock /l -- sh -c \"$1\"");
-        let mut child = Command::new("sh")
-            .args(["-c", &wrapper, env!("CARGO_BIN_EXE_quorate-cli"), script])
+        let mut child = command("sh")
+            .args(["-c", &wrapper, PROGRAM, script])
             .env(
                 "QUORATE_SERVER",
                 cli.server.client_addr().unwrap().to_string(),

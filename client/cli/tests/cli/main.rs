@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use quorate_server::Server;
 use quorate_server::config::{Config, FourLetterWords};
+use quorate_testkit::environment;
 use quorate_testkit::ports::free_port;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,6 +33,13 @@ use tokio::time::timeout;
 
 /// Longer than any run of the binary takes.
 const DEADLINE: Duration = Duration::from_secs(60);
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-cli");
+
+/// Returns a command without the caller's variables.
+fn command(program: &str) -> Command {
+    environment::command(program).into()
+}
 
 /// A server, and the binary that is run against it.
 struct Cli {
@@ -114,7 +122,7 @@ async fn run(args: &[&str], input: &str) -> Ran {
 }
 
 async fn run_with_variables(args: &[&str], input: &str, variables: &[(&str, &str)]) -> Ran {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_quorate-cli"))
+    let mut child = command(PROGRAM)
         .args(args)
         .envs(variables.iter().copied())
         .stdin(Stdio::piped())
@@ -286,21 +294,18 @@ async fn compile_slow_clock(library: &Path) {
 /// Returns bash's completions for a line. Completion gives up after a second, which a busy machine
 /// can exceed, so it runs with the library `slow_clock`.
 async fn completions(line: &str, slow_clock: &Path) -> String {
-    let program = std::path::Path::new(env!("CARGO_BIN_EXE_quorate-cli"));
-    let path = format!(
-        "{}:{}",
-        program.parent().unwrap().display(),
-        std::env::var("PATH").unwrap()
-    );
+    let path = environment::path_with(Path::new(PROGRAM).parent().unwrap());
     let script = "source <(quorate-cli completions bash); COMP_LINE=$1; COMP_POINT=${#1}; \
                   read -ra COMP_WORDS <<<\"$1\"; [[ $1 == *' ' ]] && COMP_WORDS+=(''); \
                   COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); COMPREPLY=(); \
                   _quorate-cli-with-paths quorate-cli \"${COMP_WORDS[-1]}\" \"${COMP_WORDS[-2]}\" 2>/dev/null; \
                   echo \"${COMPREPLY[*]}\"";
-    let output = Command::new("bash")
+    let output = command("bash")
         .args(["-c", script, "bash", line])
         .env("PATH", path)
-        .env("LD_PRELOAD", slow_clock)
+        // `LD_PRELOAD` cannot hold a path with a space.
+        .env("LD_LIBRARY_PATH", slow_clock.parent().unwrap())
+        .env("LD_PRELOAD", slow_clock.file_name().unwrap())
         .output();
     let output = timeout(DEADLINE, output).await.unwrap().unwrap();
     String::from_utf8(output.stdout)
@@ -358,7 +363,7 @@ async fn servers_come_from_the_environment_and_profiles() {
     let file = dir.path().join("profiles.toml");
     std::fs::write(&file, format!("[here]\nserver = \"{server}\"\n")).unwrap();
     let run = async |args: &[&str], environment: &[(&str, &str)]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_quorate-cli"))
+        let output = command(PROGRAM)
             .args(args)
             .env("QUORATE_PROFILES", &file)
             .envs(environment.iter().copied())

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A bash script that has a controlling terminal, and the binary in `$Q`.
+/// A bash script that has a controlling terminal, and the binary in its `PATH`.
 struct Terminal {
     child: std::process::Child,
     keyboard: File,
@@ -36,18 +36,20 @@ impl Terminal {
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
         let slave = rustix::fs::open(name, flags, Mode::empty()).unwrap();
         let home = TempDir::new().unwrap();
-        let mut command = std::process::Command::new("bash");
+        let mut command = environment::command("bash");
         command
             .args(["-c", script])
             .current_dir(&home)
-            .env("Q", env!("CARGO_BIN_EXE_quorate-cli"))
+            .env(
+                "PATH",
+                environment::path_with(Path::new(PROGRAM).parent().unwrap()),
+            )
             .env(
                 "QUORATE_SERVER",
                 cli.server.client_addr().unwrap().to_string(),
             )
             .env("XDG_STATE_HOME", home.path())
             .env("TERM", "xterm")
-            .env_remove("QUORATE_SASL_PASSWORD")
             .stdin(slave.try_clone().unwrap())
             .stdout(slave.try_clone().unwrap())
             .stderr(slave.try_clone().unwrap());
@@ -112,7 +114,7 @@ impl Drop for Terminal {
 #[tokio::test(flavor = "multi_thread")]
 async fn shell_runs_pasted_and_typed_ahead_lines() {
     let cli = Cli::start().await;
-    let mut terminal = Terminal::start(&cli, "exec $Q");
+    let mut terminal = Terminal::start(&cli, "exec quorate-cli");
     terminal.shows(") 0] ");
     terminal.press("\x1b[200~create /a\r# it's a comment\rcreate /b 'x\ry'\x1b[201~\r");
     terminal.shows(") 2] ");
@@ -127,7 +129,7 @@ async fn shell_runs_pasted_and_typed_ahead_lines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_cannot_inject_escape_sequences() {
     let cli = Cli::start().await;
-    let mut terminal = Terminal::start(&cli, "read; $Q import export; echo finished");
+    let mut terminal = Terminal::start(&cli, "read; quorate-cli import export; echo finished");
     let export = "{\"quorate_export\":1,\"path\":\"/z\"}\n{\"\\u001b[2J\":1}\n";
     std::fs::write(terminal.home.path().join("export"), export).unwrap();
     terminal.press("\r");
@@ -142,7 +144,7 @@ async fn errors_cannot_inject_escape_sequences() {
 #[tokio::test(flavor = "multi_thread")]
 async fn password_prompt_hides_the_input_and_restores_the_echo() {
     let cli = Cli::start().await;
-    let script = "for n in 1 2; do $Q --sasl-user alice version; echo code $?; done; read";
+    let script = "for n in 1 2; do quorate-cli --sasl-user alice version; echo code $?; done; read";
     let mut terminal = Terminal::start(&cli, script);
     terminal.shows("Password for alice: ");
     terminal.press("secret\r");
@@ -158,7 +160,7 @@ async fn password_prompt_hides_the_input_and_restores_the_echo() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_command_reads_the_terminal_and_obeys_job_control() {
     let cli = Cli::start().await;
-    let script = "set -m; $Q lock /l -- sh -c 'echo ready; read a; echo got $a' \n\
+    let script = "set -m; quorate-cli lock /l -- sh -c 'echo ready; read a; echo got $a' \n\
                   echo suspended; fg >/dev/null; echo code $?";
     let mut terminal = Terminal::start(&cli, script);
     terminal.shows("ready");
@@ -180,7 +182,7 @@ async fn lock_ends_a_loop_on_ctrl_c() {
         let command = "setsid sh -c 'echo running; exec sleep 600'";
         Terminal::start(
             &cli,
-            &format!("for n in 1 2; do $Q lock /l -- {command}; done"),
+            &format!("for n in 1 2; do quorate-cli lock /l -- {command}; done"),
         )
     };
     let mut holder = start();

@@ -8,19 +8,20 @@
 use std::time::Duration;
 
 use quorate_server::{Server, config::Config};
-use tokio::process::Command;
 use tokio::time::timeout;
 
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
+
+use crate::{PROGRAM, command};
 
 /// Longer than any run of the binary takes.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs `quorate-cli`, and returns its exit code, standard output and standard error.
 async fn cli(args: &[&str]) -> (Option<i32>, String, String) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
-    program.args(args).env_remove("RUST_LOG").kill_on_drop(true);
+    let mut program = command(PROGRAM);
+    program.args(args).kill_on_drop(true);
     let ran = timeout(DEADLINE, program.output()).await.unwrap().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (ran.status.code(), text(&ran.stdout), text(&ran.stderr))

@@ -405,7 +405,7 @@ async fn export_to_a_link_to_standard_output_keeps_the_earlier_output() {
     symlink("descriptors/1", &link).unwrap();
     fs::write(&log, "earlier\n").unwrap();
     let address = cli.server.client_addr().unwrap().to_string();
-    let mut export = Command::new(env!("CARGO_BIN_EXE_quorate-cli"));
+    let mut export = command(PROGRAM);
     export.args(["-server", &address, "export", "/app", &link]);
     export.stdout(fs::File::options().append(true).open(&log).unwrap());
     assert!(

@@ -18,7 +18,7 @@ impl Watch {
     /// Spawns the binary, and waits until the watch is set.
     async fn start(cli: &Cli, args: &[&str]) -> Self {
         let address = cli.server.client_addr().unwrap().to_string();
-        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate-cli"))
+        let mut child = command(PROGRAM)
             .args([&["--server", &address], args].concat())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -63,7 +63,7 @@ pub(super) async fn ours(servers: &[SocketAddr], cli: &Path) -> Duration {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("session");
     let victim = start_victim("ours", servers[0], &file).await;
-    let mut reap = Command::new(cli);
+    let mut reap = quorate_testkit::environment::command(cli);
     let mut reaper = reap
         .arg("reap")
         .arg(&file)

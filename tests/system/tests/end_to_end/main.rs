@@ -10,6 +10,7 @@ mod balancer;
 mod data_commands;
 mod deploys;
 mod differential_replay;
+mod dual_stack;
 mod embedded;
 mod ensemble;
 mod faults;

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::process::{Child, Command};
+use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
 use quorate_recipes::coordination::Cluster;
 use quorate_recipes::{Client, Config};
+use quorate_testkit::environment;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Home, Signal, signal, word};
 use quorate_testkit::until;
@@ -176,7 +177,7 @@ impl Processes {
                 .open(path)
                 .unwrap()
         };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_test-service"));
+        let mut command = environment::command(env!("CARGO_BIN_EXE_test-service"));
         command.arg(id.to_string()).arg(&self.addresses[id]);
         command.args(&self.addresses[..LISTED.len()]);
         command.current_dir(self.home.dir()).env("NO_COLOR", "1");

@@ -22,6 +22,7 @@ use quorate_recipes::{Client, Error, Lock};
 use quorate_system_tests::foreign::{self, Curator, Foreigner};
 use quorate_system_tests::workload::connect_string;
 use quorate_testkit::cluster::{Cluster, Seat};
+use quorate_testkit::environment;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::{soon, until};
@@ -206,7 +207,9 @@ impl Contender {
         while !arena.is_over.get() {
             match &self.kind {
                 Kind::Library => Box::pin(self.library(arena, path)).await,
-                Kind::Shell(program) => self.shell(arena, path, Command::new(program)).await,
+                Kind::Shell(program) => {
+                    self.shell(arena, path, environment::command(program)).await
+                }
                 Kind::Curator(curator) => self.foreign(arena, path, curator.command()).await,
                 Kind::Kazoo => {
                     let mut kazoo = foreign::python("kazoo_lock.py");
@@ -284,7 +287,6 @@ impl Contender {
     /// Makes one attempt. The command ends with its input, so it cannot outlive a killed wrapper.
     async fn shell(&self, arena: &Arena, path: &str, mut cli: Command) {
         pause(200).await;
-        cli.env_remove("QUORATE_PROFILE");
         cli.args(["--server", &arena.servers, "--timeout", "4000", "lock"]);
         if fastrand::u8(..3) == 0 {
             cli.args(["--wait", "1"]);

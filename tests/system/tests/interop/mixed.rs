@@ -128,7 +128,8 @@ impl Operator {
     fn run(&self, id: usize, command: &str) -> CommandOutput {
         let quorate = Quorate::from_env();
         let programs = quorate.path().parent().unwrap();
-        CommandOutput::by(&mut self.cluster.home(id).shell(programs, command))
+        let shell = self.cluster.home(id).shell(programs, command);
+        CommandOutput::by(&mut self.cluster.on_host(id, shell))
     }
 
     /// Executes one line of the manual on server `id`.
@@ -229,7 +230,20 @@ fn replaced_apache_leader_serves_no_linearizable_read() {
 fn migration_and_rollback_work_as_documented() {
     let mut seats = Seat::voters(3, Apache::from_env);
     seats.push(Seat::observer(Apache::from_env()));
-    let cluster = Cluster::start(seats, Cluster::settings());
+    migrate_and_roll_back(Cluster::prepare(seats, Cluster::settings()));
+}
+
+/// Java binds and dials only the IPv4 address of such a name.
+#[test]
+fn migration_and_rollback_work_if_names_have_two_addresses() {
+    let seats = Seat::voters(3, Apache::from_env);
+    if let Some(cluster) = Cluster::prepare_dual_stack(seats, Cluster::settings()) {
+        migrate_and_roll_back(cluster);
+    }
+}
+
+fn migrate_and_roll_back(mut cluster: Cluster) {
+    cluster.start_all();
     let all = cluster.ids();
     let mut operator = Operator { cluster };
     for commands in commands() {

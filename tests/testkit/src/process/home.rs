@@ -2,26 +2,15 @@
 
 use std::ffi::OsStr;
 use std::fmt::Display;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::{env, fs};
 
 use tempfile::TempDir;
 
 use super::settings::lines;
-
-/// The variables that configure our programs, besides `ZOO*` and `*JVMFLAGS`.
-const VARIABLES: [&str; 7] = [
-    "RUST_LOG",
-    "QUORATE_SERVER",
-    "QUORATE_PROFILE",
-    "JAVA_TOOL_OPTIONS",
-    "JDK_JAVA_OPTIONS",
-    "_JAVA_OPTIONS",
-    // Containers and systemd do not set it.
-    "USER",
-];
+use crate::environment;
 
 /// A working directory. That of a server contains `zoo.cfg`, and `data` as its `dataDir`.
 #[derive(Debug, Clone)]
@@ -109,19 +98,12 @@ impl Home {
         self.set_id(id);
     }
 
-    /// Returns a command that runs here, without input and without the configuration in this
-    /// process's environment. `arguments` are separated by whitespace.
+    /// Returns a command that runs here, without input and without the caller's
+    /// [variables](environment). `arguments` are separated by whitespace.
     pub fn command(&self, program: impl AsRef<OsStr>, arguments: &str) -> Command {
-        let mut command = Command::new(program);
+        let mut command = environment::command(program);
         command.args(arguments.split_whitespace());
         command.current_dir(&self.dir).stdin(Stdio::null());
-        for (variable, _) in env::vars_os() {
-            let name = variable.to_string_lossy();
-            if name.starts_with("ZOO") || name.ends_with("JVMFLAGS") || VARIABLES.contains(&&*name)
-            {
-                command.env_remove(variable);
-            }
-        }
         command
     }
 
@@ -130,7 +112,7 @@ impl Home {
     pub fn shell(&self, programs: &Path, script: &str) -> Command {
         // With a new `PATH` and a relative name, the standard library would fork this large process.
         let mut shell = self.command("/usr/bin/env", "");
-        let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
+        let path = environment::path_with(programs);
         shell.env("HOME", &self.dir).env("PATH", path);
         // Bash cannot restore a signal that it inherits as ignored. Older versions of `env` lack
         // this option.

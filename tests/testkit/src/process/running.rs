@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
+use crate::environment::wrap;
 use crate::{PATIENCE, POLL};
 
 /// A shell wrapper that keeps a server from outliving its test. A background job waits for a line
@@ -21,9 +22,10 @@ const LEASH: &str = r#"exec 3<&0; (read _ <&3 || kill -9 $$) & exec "$@" 3<&- </
 pub struct Running(Child);
 
 impl Running {
-    /// Starts `command` in the directory `home`, with its output redirected to `log`.
+    /// Starts `command` in the directory `home`, with its output redirected to `log`. It does not
+    /// get the caller's [variables](crate::environment).
     pub fn spawn(command: &Command, home: &Path, log: File) -> Self {
-        let child = leashed(command)
+        let child = wrap(&["sh", "-c", LEASH, "sh"], command)
             .current_dir(home)
             .stdin(Stdio::piped())
             .stdout(log.try_clone().unwrap())
@@ -70,21 +72,6 @@ impl Drop for Running {
         // The process id can be reused from now on, so disarm the shell's watchdog.
         let _ = leash.expect("stdin is a pipe").write_all(b"\n");
     }
-}
-
-/// Wraps `command` so that it is killed when this process dies.
-fn leashed(command: &Command) -> Command {
-    let mut sh = Command::new("sh");
-    sh.args(["-c", LEASH, "sh"])
-        .arg(command.get_program())
-        .args(command.get_args());
-    for (key, value) in command.get_envs() {
-        match value {
-            Some(value) => sh.env(key, value),
-            None => sh.env_remove(key),
-        };
-    }
-    sh
 }
 
 /// Sends a signal to a process.

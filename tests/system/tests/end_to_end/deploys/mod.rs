@@ -11,7 +11,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use quorate_recipes::{Client, CreateMode};
-use quorate_testkit::{scaled, soon, until};
+use quorate_testkit::network::Family;
+use quorate_testkit::{or_skip, scaled, soon, until};
 
 use self::site::{NAMESPACE, PASSWORD, Site, manifest, names};
 
@@ -51,6 +52,20 @@ fn service_grows_from_one_to_five_and_shrinks_again() {
             site.check_runs(&format!("{} to {}", old.len(), new.len()));
         }
     });
+}
+
+#[test]
+fn service_starts_if_a_firewall_drops_ipv6() {
+    let Some(mut site) = Site::new() else {
+        return;
+    };
+    if or_skip("ipv6", site.network.make_dual_stack()).is_none() {
+        return;
+    }
+    site.publish_names();
+    site.network.drop_family(Family::Ipv6);
+    site.start(&THREE, &THREE);
+    site.await_readiness();
 }
 
 #[test]

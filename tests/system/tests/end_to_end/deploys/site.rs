@@ -72,7 +72,14 @@ impl Site {
     }
 
     pub(super) fn publish_names(&self) {
-        let line = |host| format!("{} {}\n", self.address(host, 0).ip(), names(&[host]));
+        let line = |host| {
+            let name = names(&[host]);
+            let mut lines = format!("{} {name}\n", self.address(host, 0).ip());
+            if self.network.is_dual_stack() {
+                lines += &format!("{} {name}\n", self.network.ipv6_address(host + 1));
+            }
+            lines
+        };
         self.home
             .write("hosts", &String::from_iter((0..HOSTS).map(line)));
     }

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use quorate_client::{Client, ClientBuilder, Error, SessionId, TlsOptions};
 use quorate_system_tests::setup::{tls_settings, users};
 use quorate_testkit::apache::Apache;
+use quorate_testkit::environment;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Program, ServerProcess, Settings, is_paused, signal};
@@ -156,7 +157,7 @@ impl Bed {
     }
 
     pub(super) fn command_for(&self, servers: &str, file: &Path) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_test-holder"));
+        let mut command = Command::from(environment::command(env!("CARGO_BIN_EXE_test-holder")));
         command.arg(servers).arg(file).arg(&self.lock);
         if let Some(secrets) = self.secrets {
             command.env("TLS_CA", &secrets.authority.file);
@@ -194,7 +195,7 @@ impl Bed {
     }
 
     pub(super) fn reap_command(&self, options: &[&str], file: &Path) -> Command {
-        let mut command = Command::new(programs().join("quorate-cli"));
+        let mut command = Command::from(environment::command(programs().join("quorate-cli")));
         if let Some(secrets) = self.secrets {
             command.arg("--tls-ca").arg(&secrets.authority.file);
             command.arg("--tls-cert").arg(&secrets.certificate);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_system_tests::foreign;
+use quorate_testkit::environment;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, Settings};
@@ -117,7 +118,7 @@ fn assert_shell_reads_stores(directory: &Path) {
         );
         fs::write(directory.join("client"), properties).unwrap();
         let line = format!("-server 127.0.0.1:{port} -client-configuration client whoami");
-        let mut shell = Command::new(programs().join("quorate-cli"));
+        let mut shell = environment::command(programs().join("quorate-cli"));
         CommandOutput::by(shell.args(line.split(' ')).current_dir(directory))
     };
     for store in ["key-server+company.jks", "key-server+company.p12"] {

@@ -8,6 +8,7 @@ use std::{env, thread};
 
 use quorate_client::{Client, ClientBuilder, KerberosOptions};
 use quorate_kerberos::{Credentials, Initiation, Target, Tickets};
+use quorate_testkit::environment;
 use quorate_testkit::ours::{Quorate, programs};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Program, Running, Settings, Signal};
@@ -19,13 +20,11 @@ pub(super) const REALM: &str = "QUORATE.TEST";
 pub(super) const SERVICE: &str = "zookeeper/localhost";
 
 const KDC: &str = "/usr/sbin/krb5kdc";
-/// The variable that passes the realm's directory to the process of a test.
-const HOME: &str = "QUORATE_TEST_REALM";
 
 /// Runs the current test in a process of its own, with a new realm. The Kerberos library takes its
 /// configuration from the environment, which the tests in one process share.
 pub(super) fn in_realm(test: impl AsyncFnOnce(&mut Realm)) {
-    if let Some(home) = env::var_os(HOME) {
+    if let Some(home) = env::var_os(environment::REALM) {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         return runtime.block_on(test(&mut Realm::create(home.into())));
     }
@@ -36,7 +35,7 @@ pub(super) fn in_realm(test: impl AsyncFnOnce(&mut Realm)) {
     let mut process = Command::new(env::current_exe().unwrap());
     process
         .args(["--exact", thread::current().name().unwrap(), "--nocapture"])
-        .env(HOME, home.path())
+        .env(environment::REALM, home.path())
         .env("KRB5_CONFIG", home.path().join("krb5.conf"))
         .env("KRB5_KDC_PROFILE", home.path().join("kdc.conf"))
         .env("KRB5CCNAME", home.path().join("tickets"))
@@ -217,7 +216,7 @@ pub(super) async fn identity(client: &Client) -> String {
 
 /// Returns a command that runs the shell.
 pub(super) fn shell(servers: &str, arguments: &str) -> Command {
-    let mut shell = Command::new(programs().join("quorate-cli"));
+    let mut shell = environment::command(programs().join("quorate-cli"));
     shell.args(["--server", servers]).args(arguments.split(' '));
     shell
 }
@@ -240,7 +239,7 @@ impl Ours {
     }
 
     pub(super) fn subcommand(&self, name: &str, zoo_cfg: &Path) -> Command {
-        let mut command = Command::new("env");
+        let mut command = environment::command("env");
         command.arg("KRB5_CONFIG=/dev/null");
         // Only the server gets the variables, and not the shell that supervises it.
         command.args(self.0.iter().map(|(key, value)| format!("{key}={value}")));

@@ -1,0 +1,109 @@
+//! Servers whose names have an IPv4 and an IPv6 address, of which a firewall may drop either.
+
+use quorate_testkit::cluster::{Cluster, Seat};
+use quorate_testkit::network::Family;
+use quorate_testkit::ours::{self, Quorate};
+use quorate_testkit::process::Settings;
+use quorate_testkit::program::CommandOutput;
+use quorate_testkit::wait_until;
+
+/// Prepares three servers, on the hosts `zk1` to `zk3`.
+fn three(settings: Settings) -> Option<Cluster> {
+    Cluster::prepare_dual_stack(Seat::voters(3, Quorate::from_env), settings)
+}
+
+/// Runs a command line on the host of server `id`.
+fn run(cluster: &Cluster, id: usize, line: &str) -> CommandOutput {
+    let shell = cluster.home(id).shell(&ours::programs(), line);
+    CommandOutput::by(&mut cluster.on_host(id, shell))
+}
+
+fn forms_and_fails_over_without(family: Family) {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    cluster.network().drop_family(family);
+    cluster.start_all();
+    let leader = cluster.leader();
+    for id in cluster.ids() {
+        let said = run(&cluster, id, "quorate-server check zoo.cfg");
+        said.ends_with(0);
+        assert!(!said.out.contains("cannot reach"), "{}", said.out);
+    }
+    cluster.kill(leader);
+    assert_ne!(cluster.settle(), leader);
+}
+
+#[test]
+fn ensemble_works_if_a_firewall_drops_ipv6() {
+    forms_and_fails_over_without(Family::Ipv6);
+}
+
+#[test]
+fn ensemble_works_if_a_firewall_drops_ipv4() {
+    forms_and_fails_over_without(Family::Ipv4);
+}
+
+#[test]
+fn log_and_check_name_each_address_of_an_unreachable_server() {
+    let Some(mut cluster) = three(Cluster::settings().with("cnxTimeout", 1000)) else {
+        return;
+    };
+    cluster.network().drop_family(Family::Ipv6);
+    cluster.restart(1);
+    let causes = "[2001:db8::2]:3888: timed out; 10.0.0.2:3888: Connection refused";
+    wait_until(causes, || cluster.log(1).contains(causes));
+    run(&cluster, 1, "quorate-server check zoo.cfg").has(causes);
+}
+
+#[test]
+fn commands_of_the_shell_work_if_a_firewall_drops_ipv6() {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    cluster.network().drop_family(Family::Ipv6);
+    for id in cluster.ids() {
+        cluster.set(id, "clientPortAddress", "0.0.0.0");
+    }
+    cluster.start_all();
+    let shell = |command| {
+        let line = format!("quorate-cli --server zk1:2181,zk2:2181,zk3:2181 {command}");
+        run(&cluster, 1, &line)
+    };
+    shell("bench --warmup 0 --duration 1 --nodes 10")
+        .ends_with(0)
+        .has("10.0.0.2:2181");
+    shell("doctor").ends_with(0).has("0 errors");
+    let top = shell("top -once");
+    top.ends_with(0).has("leader");
+    assert!(!top.out.contains("unreachable"), "{}", top.out);
+}
+
+#[test]
+fn line_may_list_the_ipv4_address_beside_the_name() {
+    let Some(mut cluster) = three(Cluster::settings().with("multiAddress.enabled", true)) else {
+        return;
+    };
+    for id in cluster.ids() {
+        cluster.set(id, "server.1", "zk1:2888:3888|10.0.0.1:2888:3888");
+    }
+    cluster.start_all();
+    assert!(!cluster.log(1).contains("retrying"), "{}", cluster.log(1));
+}
+
+#[test]
+fn named_client_address_stays_on_ipv6_and_causes_a_warning() {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    cluster.set(1, "clientPortAddress", "zk1");
+    cluster.restart(1);
+    let advice = "write 10.0.0.1 instead";
+    let status = || run(&cluster, 1, "quorate-server status zoo.cfg");
+    wait_until("the port is open", || status().out.contains("not serving"));
+    assert!(cluster.log(1).contains(advice), "{}", cluster.log(1));
+    run(&cluster, 1, "quorate-server check zoo.cfg")
+        .ends_with(0)
+        .has(advice);
+    assert!(std::net::TcpStream::connect(cluster.address(1)).is_err());
+}
