@@ -3,9 +3,9 @@
 //!     cargo run -p quorate-examples --example config
 //!
 //! Editors update a setting concurrently without losing an update, while services watch it. With
-//! `--connect`, you can also change it from the shell while the demo runs:
+//! `--connect`, you can also change it from the shell while the demo runs. Pass the same servers:
 //!
-//!     quorate-cli set /quorate/demo/config '{"limit":1000,"edits":0}'
+//!     quorate-cli --server localhost:2181 set /quorate/demo/config '{"limit":1000,"edits":0}'
 
 use std::process::ExitCode;
 use std::time::Duration;

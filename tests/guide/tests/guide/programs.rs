@@ -309,7 +309,11 @@ fn secure_client_connects_with_the_files_of_its_page() {
         block(&page, "mkdir tls"),
         block(&page, "> users"),
     ];
-    CommandOutput::succeed(home.command("bash", "-ec").arg(script.concat()));
+    // The files belong in the test's directory, and not in the reader's.
+    let script = script.concat();
+    let lines = script.lines().filter(|it| !it.contains("~/quorate-demo"));
+    let script = Vec::from_iter(lines).join("\n");
+    CommandOutput::succeed(home.command("bash", "-ec").arg(script));
     let (dir, port) = (home.dir().display(), free_port());
     let settings = format!(
         "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\nssl.clientAuth=none\n\

@@ -25,10 +25,8 @@ use quorate_testkit::{manual, or_skip, ours};
 const PRELUDE: &str = r#"
 exec 2>&1
 set -euo pipefail
-quorate-cli() {
-    [[ " $* " == *" --server "* || " $* " == *" --profile "* ]] || set -- --server localhost:2181 "$@"
-    command quorate-cli "$@"
-}
+# The reader has selected another ensemble. A command that would use it fails.
+export QUORATE_PROFILES=~/missing.toml QUORATE_PROFILE=production
 quorate-server() {
     if [[ "$*" == "cluster start"* ]]; then
         set -- "$@" --client-port 2181 --quorum-port "$QUORUM_PORT" --election-port "$ELECTION_PORT"
