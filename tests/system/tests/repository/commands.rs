@@ -65,3 +65,30 @@ fn local_examples_of_the_manual_enter_their_own_directory() {
         }
     }
 }
+
+/// The package does not enable the service, so a new host would stay down after its next boot.
+#[test]
+fn procedures_for_new_hosts_enable_the_service() {
+    let manual = root().join("docs/manual");
+    let pages = texts(&manual, "md");
+    for (name, heading) in [
+        ("installation.md", "5. Start the servers"),
+        ("backup.md", "Restoring host by host"),
+        ("membership.md", "Adding a server"),
+        ("membership.md", "Under the same address"),
+        ("membership.md", "Editing a stopped ensemble"),
+        ("membership.md", "Adding a server without reconfig"),
+        ("membership.md", "Growing a standalone server"),
+        ("membership.md", "Overriding the stored membership"),
+        ("recovery.md", "Readmitting lost servers with reconfig"),
+        ("recovery.md", "Readmitting lost servers"),
+    ] {
+        let page = &pages[&manual.join(name)];
+        let (_, rest) = page.split_once(&format!("# {heading}\n")).expect(heading);
+        let section = rest.split("\n##").next().unwrap();
+        assert!(
+            section.contains("systemctl enable --now quorate"),
+            "{name}: {heading:?} does not enable the service"
+        );
+    }
+}
