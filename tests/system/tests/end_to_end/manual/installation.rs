@@ -264,6 +264,24 @@ fn three_hosts_serve_a_lock_over_tls_and_renew_their_certificates() {
 }
 
 #[test]
+fn plaintext_port_is_closed() {
+    let Some(site) = Site::installed() else {
+        return;
+    };
+    let steps = blocks("security", "### Closing the plaintext port", "\n### ");
+    site.follow(&steps[..1], &[]);
+    site.update_settings(&SERVERS);
+    SERVERS.into_iter().for_each(|host| site.restart(host));
+    let listening = site.follow(&steps[1..], &[("each host", &SERVERS)]);
+    assert!(!listening.contains(":2181 "), "{listening}");
+    let tls = "--tls-ca /etc/quorate/ca.pem --tls-cert /etc/quorate/server.pem";
+    site.on(
+        1,
+        &format!("quorate-cli --server zk1:2281 {tls} stat /before"),
+    );
+}
+
+#[test]
 fn server_is_added_and_removed() {
     let Some(site) = Site::installed() else {
         return;
