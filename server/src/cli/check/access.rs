@@ -67,14 +67,14 @@ pub(super) fn check(
     }
     // These are not errors, because a start as root can still succeed.
     if let Some(what) = foreign {
-        let advice = format!("a service would not start; change their owner: chown -R {name}");
+        let advice = format!("a service may not start; change their owner: chown -R {name}");
         report.about(SUBJECT).warning(what, &advice);
     }
     for dir in unwritable {
         let dir = dir.display();
         let what = format!("{name} cannot write to {dir}");
         let advice =
-            format!("a service would not start; make {name} the owner of the data directories");
+            format!("a service may not start; make {name} the owner of the data directories");
         report.about(SUBJECT).warning(what, &advice);
     }
 }
