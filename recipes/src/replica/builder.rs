@@ -78,6 +78,10 @@ impl ReplicaBuilder {
     /// Starts the replica, and waits until it is [ready](Replica::is_ready). It logs what it is
     /// waiting for. A new ensemble needs all listed replicas.
     ///
+    /// Await [`Replica::shutdown`] before `main` returns, also after an error. Otherwise the session
+    /// may stay open until it expires, and no other replica takes over its locks or its leadership
+    /// until then. [`run`](Self::run) shuts down automatically.
+    ///
     /// # Errors
     ///
     /// Fails if an argument is invalid, a port or the directory is unusable, or the replica is not
