@@ -281,7 +281,7 @@ impl Target {
         match created {
             Ok(()) => Ok(Written::Created),
             // It may exist because the reply was lost.
-            Err(Error::NodeExists { .. }) if was_lost && self.holds(&znode.path, data).await? => {
+            Err(Error::NodeExists { .. }) if was_lost && self.holds(znode, data).await? => {
                 Ok(Written::Created)
             }
             Err(Error::NodeExists { .. }) => self.resolve_conflict(znode).await,
@@ -309,7 +309,7 @@ impl Target {
             Ok(_) => {}
             Err(error) if is_lost(&error) => match self.client.retry_idempotent(create).await {
                 Ok(_) => {}
-                Err(Error::NodeExists { .. }) if self.holds(&znode.path, None).await? => {}
+                Err(Error::NodeExists { .. }) if self.holds(znode, None).await? => {}
                 Err(error) => return Err(error),
             },
             Err(error) => return Err(error),
@@ -364,10 +364,18 @@ impl Target {
         try_join(data, acl).await.map(drop)
     }
 
-    /// Returns whether a znode of the destination has this data.
-    async fn holds(&self, path: &str, data: Option<&[u8]>) -> Result<bool, Error> {
-        let (found, _) = self.client.get_data_or_null(path).await?;
-        Ok(found.as_deref() == data)
+    /// Returns whether the destination has what a lost creation of `znode` with this data would
+    /// have written. The ACL matters only to an overwrite, because the other policies keep it.
+    async fn holds(&self, znode: &Znode, data: Option<&[u8]>) -> Result<bool, Error> {
+        let (found, _) = self.client.get_data_or_null(&znode.path).await?;
+        if found.as_deref() != data {
+            return Ok(false);
+        }
+        if self.existing != Existing::Overwrite {
+            return Ok(true);
+        }
+        let (acl, _) = self.client.get_acl(&znode.path).await?;
+        Ok(acl == znode.acl)
     }
 
     /// Applies the conflict policy to a znode that already exists.

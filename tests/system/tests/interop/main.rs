@@ -12,6 +12,7 @@ mod clients;
 mod comparison;
 mod contention;
 mod differential;
+mod import;
 mod kerberos;
 mod mixed;
 mod mixed_restarts;
