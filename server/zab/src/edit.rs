@@ -132,7 +132,7 @@ fn name_voters(membership: &Membership, is_selected: impl Fn(ServerId) -> bool) 
 impl PeerState {
     /// Returns the newest configuration that this member knows its ensemble to have committed.
     pub(super) fn last_committed(&self) -> &Membership {
-        self.stored.as_ref().unwrap_or(&self.committed)
+        self.stored.as_ref().unwrap_or(&self.in_use)
     }
 
     /// Returns whether the member persists its configurations. Without `reconfigEnabled`, it only
@@ -144,7 +144,7 @@ impl PeerState {
     /// As the leader of `epoch`, proposes the `server` lines with a version, so that all members
     /// adopt them. Lines with a wildcard address stay local to each member.
     pub(super) fn propose_lines(&mut self, epoch: u32) {
-        let lines = &self.committed;
+        let lines = &self.in_use;
         let needs_version = match &self.stored {
             None => self.settings.reconfig && lines.origin() == Origin::Lines,
             Some(stored) => self.settings.reconfig || lines.members != stored.members,
@@ -160,13 +160,13 @@ impl PeerState {
     /// Records the leader's committed configuration, before any of the leader's history.
     pub(super) fn learn_committed(&mut self, config: Membership) {
         // Without `reconfigEnabled`, a `dynamicConfigFile` has a version, but is not stored.
-        let is_unstored = !self.is_storing_configs() && config.version == self.committed.version;
+        let is_unstored = !self.is_storing_configs() && config.version == self.in_use.version;
         if config.version <= self.last_committed().version && !is_unstored {
             return;
         }
         let uses_lines = self.stored.is_some()
             || !self.settings.reconfig
-            || self.committed.origin() == Origin::Lines;
+            || self.in_use.origin() == Origin::Lines;
         if uses_lines {
             // The leader may be about to propose these lines, and only they may have its address.
             self.store_config(config);
@@ -184,7 +184,7 @@ impl PeerState {
         if self.proposed.is_none() {
             // This withdraws the proposal that the driver may still have.
             self.out.push(Output::ProposeConfig {
-                config: self.committed.clone(),
+                config: self.in_use.clone(),
             });
         }
         self.stored = Some(config);
@@ -196,7 +196,7 @@ impl PeerState {
     /// demand its former voters forever.
     pub(super) fn forget_outdated_stored(&mut self) {
         let stored = self.stored.as_ref();
-        let is_outdated = stored.is_some_and(|it| !it.has_same_quorums(&self.committed));
+        let is_outdated = stored.is_some_and(|it| !it.has_same_quorums(&self.in_use));
         if is_outdated && self.proposed.is_none() {
             self.forget_stored();
         }

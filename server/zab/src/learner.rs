@@ -290,7 +290,7 @@ impl Learner {
             accepted,
             history,
             sid: member.id(),
-            config_version: member.committed.version,
+            config_version: member.in_use.version,
             ensemble: Some(ensemble),
         };
         member.send(link, info);
@@ -659,14 +659,14 @@ impl Learner {
     /// Replaces the proposed configuration by the leader's.
     fn adopt_config(&mut self, member: &mut PeerState, text: &Bytes) {
         let config = String::from_utf8_lossy(text).parse::<Membership>().ok();
-        let is_ours = |config: &Membership| config.has_same_quorums(&member.committed);
+        let is_ours = |config: &Membership| config.has_same_quorums(&member.in_use);
         self.has_leaders_quorums = config.as_ref().is_some_and(is_ours);
         self.can_commit_edit &= !config.as_ref().is_some_and(Membership::has_wildcard);
         // The leader may have versioned its initial configuration. An Apache ZooKeeper server
         // without `reconfigEnabled` has not, and ignores votes of members that have a newer one.
         let counts = |config: &Membership| member.is_storing_configs() || config.is_change();
         let config = config.filter(counts);
-        self.config = config.filter(|config| config.version > member.committed.version);
+        self.config = config.filter(|config| config.version > member.in_use.version);
         let last_committed = member.last_committed().version;
         let proposed = member.proposed.as_ref();
         match self

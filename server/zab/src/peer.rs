@@ -71,7 +71,7 @@ impl QuorumPeer {
     /// immediately. `seed` seeds its random number generator.
     pub fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
         let member = PeerState::new(settings, recovered, seed, now);
-        let committed = member.committed.clone();
+        let committed = member.in_use.clone();
         let proposed = member.proposed.clone();
         let mut election = Election::new(&member.settings, committed, proposed);
         election.set_stored(member.stored.clone());
@@ -216,7 +216,7 @@ impl QuorumPeer {
 
     /// Returns the committed configuration, and a newer one that is only proposed.
     pub fn membership(&self) -> (&Membership, Option<&Membership>) {
-        (&self.member.committed, self.member.proposed.as_ref())
+        (&self.member.in_use, self.member.proposed.as_ref())
     }
 
     /// Returns whether this leader's learners, synchronized or not, are a quorum without it.
@@ -573,7 +573,7 @@ impl QuorumPeer {
     /// Passes changed configurations on to the election.
     fn update_election(&mut self) {
         if std::mem::take(&mut self.member.reconfigured) {
-            let committed = self.member.committed.clone();
+            let committed = self.member.in_use.clone();
             let proposed = self.member.proposed.clone();
             self.election.set_membership(committed, proposed);
             self.election.set_stored(self.member.stored.clone());

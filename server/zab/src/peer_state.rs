@@ -62,8 +62,8 @@ pub(super) struct PeerState {
     /// The source of the numbers of new ensemble ids.
     pub(super) random_number: u64,
     /// The configuration in use.
-    pub(super) committed: Membership,
-    /// The stored membership, while `committed` is only the `server` lines: after an
+    pub(super) in_use: Membership,
+    /// The stored membership, while `in_use` is only the `server` lines: after an
     /// [edit](super::edit), or without `reconfigEnabled`. Every decision also needs a quorum of it.
     pub(super) stored: Option<Membership>,
     pub(super) proposed: Option<Membership>,
@@ -175,7 +175,7 @@ impl PeerState {
             identity: recovered.identity.at_startup(recovered.has_client_data),
             identity_writes: 0,
             random_number: seed,
-            committed: recovered.committed,
+            in_use: recovered.committed,
             stored: recovered.stored,
             proposed: recovered.proposed,
             reconfigured: false,
@@ -263,7 +263,7 @@ impl PeerState {
     pub(super) fn withdraw_config(&mut self) {
         if self.proposed.take().is_some() {
             self.out.push(Output::ProposeConfig {
-                config: self.committed.clone(),
+                config: self.in_use.clone(),
             });
             self.reconfigured = true;
         }
@@ -272,9 +272,7 @@ impl PeerState {
     /// Switches to a committed configuration.
     pub(super) fn activate_config(&mut self, config: Membership) {
         // An edit has no version of its own, so it can give way to the stored membership itself.
-        if config.version <= self.committed.version
-            || config.version < self.last_committed().version
-        {
+        if config.version <= self.in_use.version || config.version < self.last_committed().version {
             return;
         }
         if self.settings.reconfig {
@@ -291,7 +289,7 @@ impl PeerState {
         });
         let newer = |proposed: &Membership| proposed.version > config.version;
         self.proposed = self.proposed.take().filter(newer);
-        self.committed = config;
+        self.in_use = config;
         // From now on only the configuration determines who is an observer. A server outside it
         // follows without a vote, so that it can be added.
         self.settings.observer = false;
@@ -434,7 +432,7 @@ impl PeerState {
     /// Returns whether the voters that are not known to be down could replace `leader`.
     pub(super) fn can_replace(&self, leader: ServerId) -> bool {
         let is_available = |sid| sid != leader && !self.disconnected.contains(&sid);
-        self.committed.is_quorum(is_available)
+        self.in_use.is_quorum(is_available)
     }
 
     /// Returns whether a former leader may leave the next election to the other voters.
@@ -549,14 +547,13 @@ impl PeerState {
             let quorum = addresses.map(|at| (at.host.clone(), at.quorum_port));
             Some(quorum.collect::<Vec<_>>())
         };
-        let moves =
-            place(&self.committed).is_some_and(|old| Some(old) != place(self.newest_config()));
+        let moves = place(&self.in_use).is_some_and(|old| Some(old) != place(self.newest_config()));
         self.newest_config().is_voter(self.id()) && !moves
     }
 
     /// Returns whether the member is an observer.
     pub(super) fn is_observer(&self) -> bool {
-        let member = self.committed.members.servers.get(&self.id());
+        let member = self.in_use.members.servers.get(&self.id());
         match member {
             Some(member) => member.role == PeerType::Observer,
             None => self.settings.observer,
@@ -574,24 +571,24 @@ impl PeerState {
     /// the stored one if that is another.
     pub(super) fn is_committed_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
         let stored = self.stored.as_ref();
-        self.committed.is_quorum(&acks) && stored.is_none_or(|config| config.is_quorum(&acks))
+        self.in_use.is_quorum(&acks) && stored.is_none_or(|config| config.is_quorum(&acks))
     }
 
     /// Returns whether a server votes in the committed or the proposed configuration.
     pub(super) fn is_voter(&self, sid: ServerId) -> bool {
         let proposed = self.proposed.as_ref();
-        self.committed.is_voter(sid) || proposed.is_some_and(|config| config.is_voter(sid))
+        self.in_use.is_voter(sid) || proposed.is_some_and(|config| config.is_voter(sid))
     }
 
     /// Returns whether a server is in the committed or the proposed configuration.
     pub(super) fn is_in_ensemble(&self, sid: ServerId) -> bool {
-        let mut configs = [&self.committed].into_iter().chain(&self.proposed);
+        let mut configs = [&self.in_use].into_iter().chain(&self.proposed);
         configs.any(|config| config.members.servers.contains_key(&sid))
     }
 
     /// Returns the newest configuration, proposed or committed.
     pub(super) fn newest_config(&self) -> &Membership {
-        self.proposed.as_ref().unwrap_or(&self.committed)
+        self.proposed.as_ref().unwrap_or(&self.in_use)
     }
 }
 

@@ -117,7 +117,7 @@ impl QuorumPeer {
 
     /// Replaces the election by one that has not started.
     pub fn forget_election(&mut self) {
-        let committed = self.member.committed.clone();
+        let committed = self.member.in_use.clone();
         let proposed = self.member.proposed.clone();
         self.election = Election::new(&self.member.settings, committed, proposed);
     }

@@ -185,7 +185,7 @@ impl Leader {
     pub(super) fn successor(&self, member: &PeerState, zxid: Zxid) -> ServerId {
         let learners = self.learners.values();
         let ready = learners.filter(|r| {
-            let is_electable = !r.observer && member.committed.is_electable(r.sid);
+            let is_electable = !r.observer && member.in_use.is_electable(r.sid);
             is_electable && r.stage >= JoinStage::Synced && r.acked >= zxid
         });
         let newest = ready.map(|r| (r.acked, r.sid)).max();

@@ -321,7 +321,7 @@ impl Leader {
         if let Some(config) = member.proposed.take() {
             member.activate_config(config);
         }
-        if member.committed.has_wildcard() {
+        if member.in_use.has_wildcard() {
             member.forget_outdated_stored();
         }
         member.apply(self.initial_zxid);

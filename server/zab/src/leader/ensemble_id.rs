@@ -43,7 +43,7 @@ impl Leader {
         match member.ensemble_id().joined() {
             // Rule `single-server`: with numbers, servers that were each tried out alone could not
             // form an ensemble. Without an id, they could win the election of an existing one.
-            EnsembleId::NONE if member.committed.members.servers.len() == 1 => {
+            EnsembleId::NONE if member.in_use.members.servers.len() == 1 => {
                 EnsembleId::SINGLE_SERVER
             }
             id => id,
@@ -116,7 +116,7 @@ impl Leader {
             sid == member.id() || learners.any(|it| it.sid == sid && it.stage == JoinStage::Serving)
         };
         let has_all_voters = member
-            .committed
+            .in_use
             .members
             .voters()
             .all(|(sid, _)| is_serving(sid));

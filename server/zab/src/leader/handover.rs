@@ -144,6 +144,6 @@ fn understands_handover(learner: &LearnerProgress) -> bool {
 /// Returns whether this learner can be the next leader once it has caught up.
 fn can_take_over(member: &PeerState, to: Option<ServerId>, learner: &LearnerProgress) -> bool {
     let named = to.is_none_or(|to| to == learner.sid);
-    let is_electable = !learner.observer && member.committed.is_electable(learner.sid);
+    let is_electable = !learner.observer && member.in_use.is_electable(learner.sid);
     named && is_electable && understands_handover(learner)
 }

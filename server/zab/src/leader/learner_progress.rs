@@ -375,7 +375,7 @@ impl LearnerProgress {
         // An active leader's pending reconfiguration follows as a proposal, and may never commit.
         let config = match &member.proposed {
             Some(proposed) if !status.active => Bytes::from(proposed.to_string()),
-            _ => member.committed.announcement(member.stored.as_ref()),
+            _ => member.in_use.announcement(member.stored.as_ref()),
         };
         let packet = Packet::NewLeader {
             epoch: status.epoch,

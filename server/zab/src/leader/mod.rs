@@ -256,7 +256,7 @@ impl Leader {
             && member.now >= self.grace_until
             && self.has_quorum_at(member, JoinStage::Synced)
             && member
-                .committed
+                .in_use
                 .is_quorum(|sid| is_silent(sid) || has_left(sid))
     }
 
