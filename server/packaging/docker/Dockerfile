@@ -6,7 +6,8 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/quorate/target \
     cargo build --locked --profile dist --package quorate-server --package quorate-cli \
-    && install --strip --target-directory /usr/local/bin target/dist/quorate-server target/dist/quorate-cli
+    && install --strip --target-directory /usr/local/bin target/dist/quorate-server target/dist/quorate-cli \
+    && server/packaging/third-party-licenses >THIRD-PARTY-LICENSES
 
 FROM debian:trixie-slim AS runtime
 # Health checks written for the official `zookeeper` image use these tools. The GSSAPI library is
@@ -19,6 +20,7 @@ RUN groupadd --gid 1000 zookeeper \
     && useradd --uid 1000 --gid zookeeper --no-create-home --home-dir /data zookeeper \
     && install --directory --owner zookeeper --group zookeeper /conf /data /datalog
 COPY --from=build /usr/local/bin/quorate-server /usr/local/bin/quorate-cli /usr/local/bin/
+COPY --from=build /quorate/LICENSE /quorate/THIRD-PARTY-LICENSES /usr/share/doc/quorate/
 COPY server/packaging/docker/zkServer.sh /usr/local/bin/
 COPY server/packaging/docker/docker-entrypoint.sh /
 # Commands for the official image also call the scripts as bin/NAME, from the working directory.

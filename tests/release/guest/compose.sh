@@ -4,7 +4,8 @@ source common.sh
 dockerfile=source/server/packaging/docker/Dockerfile
 export COMPOSE_FILE=source/server/packaging/docker/compose.yaml
 
-# Replaces the base images with local ones, in which `cargo` yields the programs under test.
+# Replaces the base images with local ones, in which `cargo` yields the programs under test, and
+# reports one dependency.
 create_base_images() {
     local rust debian
     read -r rust debian < <(awk '/^FROM .*:/ { print $2 }' $dockerfile | xargs)
@@ -12,8 +13,18 @@ create_base_images() {
     mkdir toolchain
     cp /usr/bin/quorate-{server,cli} toolchain
     cp /usr/bin/true toolchain/strip
-    echo 'install -D --target-directory target/dist /usr/bin/quorate-*' >toolchain/cargo
-    printf 'FROM %s\nCOPY --chmod=755 . /usr/bin/\n' "$debian" >toolchain/Dockerfile
+    cat >toolchain/cargo <<'CARGO'
+#!/bin/sh -e
+case $1 in
+build)
+    install -D --target-directory target/dist /usr/bin/quorate-*
+    mkdir -p "$CARGO_HOME/registry/src/index/dependency-1.0.0"
+    echo 'Its license' >"$CARGO_HOME/registry/src/index/dependency-1.0.0/LICENSE"
+    ;;
+tree) echo 'dependency v1.0.0 MIT' ;;
+esac
+CARGO
+    printf 'FROM %s\nENV CARGO_HOME=/usr/local/cargo\nCOPY --chmod=755 . /usr/bin/\n' "$debian" >toolchain/Dockerfile
     docker build --quiet --tag "$rust" toolchain
 }
 
@@ -48,6 +59,11 @@ prints '^0 errors' quorate-cli doctor
 for service in zoo{1,2,3}; do
     prints '^0 errors' compose exec -T "$service" zkCli.sh doctor
 done
+
+echo '--- the image has the licenses, and its shell takes a lock'
+prints 'Apache License' compose exec -T zoo1 cat /usr/share/doc/quorate/LICENSE
+prints '^Its license$' compose exec -T zoo1 cat /usr/share/doc/quorate/THIRD-PARTY-LICENSES
+compose exec -T zoo1 quorate-cli lock /locks/report -- printenv QUORATE_FENCING_TOKEN
 
 echo '--- two servers with new volumes wait for the third'
 compose down
