@@ -11,16 +11,17 @@
 //!
 //! # A first test
 //!
-//! The crates are not published yet. Add them from a checkout of the repository:
+//! ```sh
+//! # To use a checkout instead of crates.io, add --path CHECKOUT/recipes to the first command, and
+//! # --path CHECKOUT/recipes/simulation to the second.
+//! cargo add quorate-recipes
+//! cargo add --dev quorate-simulation
+//! cargo add tokio --features macros,rt-multi-thread
+//! ```
+//!
+//! Add this to `Cargo.toml`:
 //!
 //! ```toml
-//! [dependencies]
-//! quorate-recipes = { path = "../quorate/recipes" }
-//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
-//!
-//! [dev-dependencies]
-//! quorate-simulation = { path = "../quorate/recipes/simulation" }
-//!
 //! # Without this, each seed takes a few tenths of a second. The first build takes longer with it.
 //! [profile.dev.package."*"]
 //! opt-level = 2
