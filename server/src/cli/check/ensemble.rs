@@ -10,7 +10,9 @@ use std::{
 };
 
 use crate::{
-    config::{Config, Ensemble, Member, Members, PeerAddress, is_own_everywhere, is_wildcard},
+    config::{
+        Config, Ensemble, Member, Members, PeerAddress, ipv4_twin, is_own_everywhere, is_wildcard,
+    },
     platform::is_mounted,
     probe::{self, Answer},
     zab::{Membership, Role, ServerId, election::Abstention},
@@ -23,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    network::{peer_addresses, port},
+    network::{peer_addresses, port, twin_port},
     version,
 };
 use crate::cli::{
@@ -335,9 +337,9 @@ fn misplaced_listener(pid: u32, port: u16, ips: &[IpAddr]) -> Option<SocketAddr>
 pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut CheckReport) {
     let subject = format!("server.{}", config.server_id());
     for address in peer_addresses(config) {
-        let ip = match look_up(address) {
-            _ if config.quorum_listen_on_all_ips => IpAddr::from([0_u16; 8]),
-            Ok(ips) => ips[0],
+        let ips = match look_up(address) {
+            _ if config.quorum_listen_on_all_ips => vec![IpAddr::from([0_u16; 8])],
+            Ok(ips) => ips,
             Err(error) => {
                 let host = &address.host;
                 report.about(&subject).error(
@@ -347,12 +349,17 @@ pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut Chec
                 continue;
             }
         };
+        let ip = ips[0];
+        let twin = ipv4_twin(ip, ips);
         for (name, number) in [
             ("quorum port", address.quorum_port),
             ("election port", address.election_port),
         ] {
             let mut about = report.about(format!("{subject} {name}"));
             port(&mut about, SocketAddr::new(ip, number), config, running);
+            if let Some(twin) = twin {
+                twin_port(&mut about, SocketAddr::new(twin, number), running);
+            }
         }
     }
 }

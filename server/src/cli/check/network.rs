@@ -135,6 +135,17 @@ pub(super) fn port(
     }
 }
 
+/// Warns if a quorum or election port cannot also listen on the IPv4 address `twin` of its name.
+pub(super) fn twin_port(about: &mut Subject<'_>, twin: SocketAddr, running: Option<u32>) {
+    if let PortState::Taken(what) | PortState::Unusable(what, _) = state(twin, running) {
+        about.warning(
+            format!("cannot also listen on {twin}: {what}"),
+            "peers may dial each address of this server's name: free the port, correct the name's \
+             A record, or write the IPv6 address in the server lines",
+        );
+    }
+}
+
 fn state(address: SocketAddr, running: Option<u32>) -> PortState {
     if address.port() == 0 {
         return PortState::Usable("a free port is picked at startup".to_owned());

@@ -92,6 +92,25 @@ fn line_may_list_the_ipv4_address_beside_the_name() {
 }
 
 #[test]
+fn server_starts_and_warns_if_its_ipv4_address_is_unusable() {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    cluster.set(1, "clientPortAddress", "127.0.0.1");
+    run(&cluster, 1, "ip address delete 10.0.0.1/24 dev eth0").ends_with(0);
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    let status = || run(&cluster, 1, "quorate-server status zoo.cfg");
+    wait_until("server 1 serves", || status().code == Some(0));
+    let log = cluster.log(1);
+    assert!(log.contains("cannot listen on the IPv4 address"), "{log}");
+    run(&cluster, 1, "quorate-server check zoo.cfg")
+        .ends_with(0)
+        .has("cannot also listen on 10.0.0.1:3888");
+}
+
+#[test]
 fn named_client_address_stays_on_ipv6_and_causes_a_warning() {
     let Some(mut cluster) = three(Cluster::settings()) else {
         return;
