@@ -24,7 +24,6 @@ use quorate_client::rustls::pki_types::ServerName;
 use quorate_client::{ConnectString, TlsOptions};
 use quorate_proto::{ErrorCode, dial};
 
-use crate::connect::probe;
 use crate::output::console::OutputFormat;
 use crate::platform::{ProcessUsage, own_cpu, process_usage};
 use engine::{Engine, Goal, Shared};
@@ -147,10 +146,12 @@ fn resolve(given: &ConnectString, tls: Option<&TlsOptions>) -> Result<Servers, B
 /// Returns the address of a server that accepts connections, or else its first: a server that is
 /// only there for a failover may be down.
 fn working_address(addresses: &[SocketAddr]) -> io::Result<Option<SocketAddr>> {
+    // On a slower link, the first address is used.
+    const TIMEOUT: Duration = Duration::from_secs(1);
     if addresses.len() > 1 {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build()?;
-        if let Ok((_, address)) = runtime.block_on(dial::connect(addresses, probe::TIMEOUT)) {
+        if let Ok((_, address)) = runtime.block_on(dial::connect(addresses, TIMEOUT)) {
             return Ok(Some(address));
         }
     }
