@@ -150,6 +150,8 @@ jobs:
       - uses: actions/upload-pages-artifact@fc324d3547104276b827a68afc52ff2a11cc49c9 # v5.0.0
         with:
           path: target/book
+          # As long as a failed job can be repeated.
+          retention-days: 30
 
   # Nothing above leaves the workflow's run. A manual run ends here, even on a tag.
   publish:
