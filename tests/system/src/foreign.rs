@@ -68,6 +68,9 @@ pub fn python(name: &str) -> Command {
 pub fn java(jars: &[&str]) -> Command {
     let mut java = Command::new("java");
     let jars = env::var("QUORATE_APACHE_CLASSPATH").unwrap_or_else(|_| class_path(jars));
+    // The tests' servers listen on 127.0.0.1. Apache's shell picks any address of `localhost`, and
+    // fails its command if that one refuses the connection.
+    java.arg("-Djava.net.preferIPv4Stack=true");
     java.args(SHORT_RUN).args([NO_LOG, "-cp", &jars]);
     java
 }
