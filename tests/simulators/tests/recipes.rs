@@ -33,6 +33,16 @@ fn probation_of_a_crashing_worker_interrupts_only_one_task() {
     assert!((0..10).any(reaches_probation));
 }
 
+/// The task of a probation goes to a dead process, whose session expires within a second.
+#[test]
+fn probation_between_two_samples_interrupts_only_one_task() {
+    let recipe = RECIPES
+        .iter()
+        .find(|it| it.name == "coordination-probation");
+    let outcome = run(recipe.unwrap(), None, 1_799_044_305_015, false);
+    assert_eq!(outcome.violation, None);
+}
+
 /// A follower reports the last heartbeat of a crashed worker late, so that its session overlaps with
 /// that of the next process for more than 1.5 timeouts.
 #[test]

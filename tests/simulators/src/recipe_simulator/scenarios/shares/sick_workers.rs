@@ -292,7 +292,7 @@ impl SickWorkers {
         if self.settings.min_percent() < 100 {
             return None;
         }
-        let task = self.trial.borrow().task()?;
+        let task = self.trial.borrow_mut().sample()?;
         host.note(|| format!("exempts the probation's task {task}"));
         Some(task)
     }
@@ -309,6 +309,8 @@ impl SickWorkers {
         }
         let seconds = settings.sickness.checked_seconds();
         sleep(Duration::from_secs(seconds.start)).await;
+        // A trial that has ended before the checked seconds must not exempt its task in them.
+        self.trial.borrow_mut().sample();
         let is_available = |task: &String| {
             let slot = self.slot_of(task);
             slot.is_some_and(|slot| settings.is_healthy(slot)) && owners.get(task).is_some()

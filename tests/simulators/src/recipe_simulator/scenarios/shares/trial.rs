@@ -12,6 +12,8 @@ pub(super) struct Trial {
     prefix: String,
     is_on_probation: bool,
     task: Option<String>,
+    /// The task of a trial that has begun since the last sample.
+    unsampled: Option<String>,
 }
 
 impl Trial {
@@ -20,12 +22,14 @@ impl Trial {
             prefix: format!("{slot}-"),
             is_on_probation: false,
             task: None,
+            unsampled: None,
         }
     }
 
-    /// Returns the first task that was assigned during a probation, until another slot gets it.
-    pub(super) fn task(&self) -> Option<String> {
-        self.task.clone()
+    /// Returns the first task that was assigned during a probation, until another slot gets it. If a
+    /// trial has begun and ended since the last sample, it returns that trial's task once.
+    pub(super) fn sample(&mut self) -> Option<String> {
+        self.unsampled.take().or_else(|| self.task.clone())
     }
 
     pub(super) fn committed(&mut self, entry: &TxnEntry<'_>) {
@@ -50,6 +54,22 @@ impl Trial {
             self.task.take_if(|task| task == name);
         } else if self.is_on_probation && self.task.is_none() {
             self.task = Some(name.to_owned());
+            self.unsampled = Some(name.to_owned());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trial_between_two_samples_is_sampled_once() {
+        let mut trial = Trial::of_slot(0);
+        trial.is_on_probation = true;
+        trial.note_assignment("task", "0-sick");
+        trial.note_assignment("task", "1-healthy");
+        assert_eq!(trial.sample().as_deref(), Some("task"));
+        assert_eq!(trial.sample(), None);
     }
 }
