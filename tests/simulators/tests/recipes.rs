@@ -1,5 +1,6 @@
 //! Seeds of the recipe simulator that have found bugs, and the determinism of its runs.
 
+use quorate_simulation::Outcome;
 use quorate_simulators::recipe_simulator::run;
 use quorate_simulators::recipe_simulator::scenarios::RECIPES;
 use quorate_testkit::env_number;
@@ -67,9 +68,34 @@ fn retries_do_not_overload_the_busiest_worker() {
 fn blamed_tasks_do_not_overload_the_only_healthy_worker() {
     let recipe = RECIPES.iter().find(|it| it.name == "coordination-sick");
     for seed in [1_798_839_258_911, 1_798_850_000_279, 1_798_850_000_581] {
-        let outcome = run(recipe.unwrap(), None, seed, false);
+        let outcome = run(recipe.unwrap(), None, seed, true);
         assert_eq!(outcome.violation, None, "seed {seed}");
+        assert_eq!(seconds_of_overload(&outcome), 0, "seed {seed}");
     }
+}
+
+/// A poison task crashes one worker after another, until most are restricted or starting. The
+/// workers' guide states this limit. The scenario also checks safety, and the recovery afterwards.
+#[test]
+fn overload_by_the_crashes_of_a_poison_task_ends() {
+    let recipe = RECIPES.iter().find(|it| it.name == "coordination-sick");
+    let with_deploy = [1_799_032_199_021, 1_799_040_000_464];
+    let without_deploy = [1_799_040_000_126, 1_799_040_000_971];
+    for seed in with_deploy.into_iter().chain(without_deploy) {
+        let outcome = run(recipe.unwrap(), None, seed, true);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        let seconds = seconds_of_overload(&outcome);
+        // The bound is no promise of the master. It pins the longest of these runs.
+        assert!((1..=29).contains(&seconds), "seed {seed}: {seconds} s");
+    }
+}
+
+/// Returns for how long `coordination-sick` has excused an overload in a traced run.
+fn seconds_of_overload(outcome: &Outcome) -> usize {
+    let lines = outcome.trace.iter();
+    lines
+        .filter(|line| line.contains("excuses an overload"))
+        .count()
 }
 
 /// The dead processes of a crash loop are starting workers, and outnumber the healthy ones.

@@ -6,6 +6,7 @@ mod clusters;
 mod handlers;
 mod model;
 mod partitions;
+mod restrictions;
 mod sick_workers;
 mod trial;
 

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::PATH;
 use super::aftermath::{Aftermath, Placement};
+use super::restrictions;
 use super::trial::Trial;
 use crate::recipe_simulator::recovery::FINISH_TIMEOUT;
 use crate::recipe_simulator::scenarios::{Main, Round};
@@ -211,7 +212,7 @@ impl SickWorkers {
             error = Box::pin(master.run()), if is_worker == settings.workers_govern => Err(error.into()),
             outcome = Box::pin(self.work(host, &cluster, &id)), if is_worker => outcome,
             outcome = Box::pin(self.observe(host, &cluster)), if !is_worker => outcome,
-            outcome = Box::pin(self.check_loads()), if !is_worker => outcome,
+            outcome = Box::pin(self.check_loads(host)), if !is_worker => outcome,
         }
     }
 
@@ -345,29 +346,51 @@ impl SickWorkers {
         Ok(())
     }
 
-    /// Checks every second that no healthy worker serves more than twice its fair share. In a run
-    /// that can block the moves, a higher load must not rise, and [`Aftermath`] checks its end.
-    async fn check_loads(&self) -> Round {
+    /// Checks every second that no healthy worker serves more than twice its fair share, with two
+    /// exceptions. In a run that can block the moves, a higher load must not rise, and
+    /// [`Aftermath`] checks its end. While a poison task leaves few workers healthy, any load is
+    /// excused, and its slot may have that load for another [`REBALANCE_SECONDS`].
+    async fn check_loads(&self, host: &Host) -> Round {
         let sick = usize::from(!self.settings.is_healthy(SICK_SLOT));
         // A drained worker has no share.
         let sick_shares = sick - usize::from(self.settings.sickness == Sickness::HangsWhileClosing);
         let mut fleets = VecDeque::new();
         let mut tolerated = [0; WORKERS];
+        let mut excused = VecDeque::new();
+        let mut had_few_healthy = false;
         loop {
             fleets.push_front(Arc::strong_count(&self.healthy) - 1 + sick_shares);
             fleets.truncate(REBALANCE_SECONDS);
             let fleet = fleets.iter().min().map_or(1, |fleet| *fleet.max(&1));
             let limit = 2 * (TASKS + 1 - sick).div_ceil(fleet);
             let loads = self.healthy_loads();
-            if (0..WORKERS).any(|slot| loads[slot] > limit.max(tolerated[slot])) {
+
+            let has_few_healthy = self.has_poison_left_few_healthy(host);
+            // A task may open a second after the master has assigned it.
+            let is_excused = has_few_healthy || had_few_healthy;
+            had_few_healthy = has_few_healthy;
+            excused.push_front(if is_excused { loads } else { [0; WORKERS] });
+            excused.truncate(REBALANCE_SECONDS);
+
+            for slot in (0..WORKERS).filter(|slot| loads[*slot] > limit.max(tolerated[*slot])) {
                 let what = format!("the loads of {fleet} workers are {loads:?}");
-                broken::<()>("overload", format!("{what}: {:?}", self.settings))?;
+                if excused.iter().all(|earlier| loads[slot] > earlier[slot]) {
+                    broken::<()>("overload", format!("{what}: {:?}", self.settings))?;
+                }
+                host.note(|| format!("excuses an overload: {what}"));
             }
             if self.settings.can_block_moves() {
                 tolerated = loads;
             }
             sleep(Duration::from_secs(1)).await;
         }
+    }
+
+    /// Returns whether the crashes of a poison task have restricted so many workers that the others
+    /// may get more than twice their share.
+    fn has_poison_left_few_healthy(&self, host: &Host) -> bool {
+        self.settings.sickness == Sickness::PoisonTask
+            && host.truth(restrictions::has_few_healthy_workers)
     }
 
     /// Returns the number of tasks that each slot serves, or zero for a sick one.
