@@ -517,8 +517,9 @@ fn invalid_cluster_arguments_are_rejected() {
         .ends_with(1)
         .has("only supported for local servers");
     site.cluster("start --nodes 0").ends_with(2);
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = taken.local_addr().unwrap().port();
+    // The message names the listeners on all addresses, so no other test may get this port.
+    let port = free_port();
+    let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let why = format!("the client port {port} of server 1 is in use by process");
     let said = site.cluster(&format!("start --client-port {port}"));
     said.ends_with(1).has(&why);

@@ -446,6 +446,8 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use quorate_testkit::ports;
+
     use crate::config::Source;
 
     use super::*;
@@ -536,8 +538,9 @@ mod tests {
             ssh: String::new(),
         };
         let said = |plan| create(&location, &plan, 0, &[]).unwrap_err().to_string();
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = taken.local_addr().unwrap().port();
+        // The message names the listeners on all addresses, so no other test may get this port.
+        let port = ports::free_port();
+        let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
         let error = said(plan(1, port));
         assert!(error.contains(&format!(
             "quorum port {port} of server 1 is in use by process"
