@@ -24,7 +24,7 @@ def run(context: Context) -> list[Result]:
     if context.quick:
         return []
     report = context.work / "report.xml"
-    plugins = "-p ports -p sasl_order -p no:cacheprovider"
+    plugins = "-p ports -p sasl_order -p sync_first -p no:cacheprovider"
     # The tests mostly wait, so four processes share them.
     options = f"{plugins} -W ignore --numprocesses 4 --dist loadfile"
     command = [str(_python(context)), "-m", "pytest", *options.split(), "--timeout=120"]
