@@ -169,7 +169,8 @@ pub struct WorkerInfo {
     pub id: String,
     /// The worker's advertised address.
     pub address: String,
-    /// The worker's weight: tasks are distributed in proportion to capacity.
+    /// The worker's weight: tasks are distributed in proportion to capacity. It is
+    /// [not a limit](crate::guide#sizing-a-worker).
     pub capacity: u32,
     /// Its load as [reported](crate::coordination::Worker::report), in a unit of the application's
     /// choice. Masters ignore it and count tasks.
@@ -210,7 +211,10 @@ impl WorkerInfo {
         self
     }
 
-    /// Sets the capacity.
+    /// Sets the worker's weight, relative to the other running workers.
+    ///
+    /// The capacity is not a limit: a worker that runs alone gets all tasks. See
+    /// [Sizing a worker](crate::guide#sizing-a-worker).
     #[must_use]
     pub fn capacity(mut self, capacity: u32) -> Self {
         self.capacity = capacity;

@@ -86,6 +86,9 @@ impl Worker {
     /// the handler has ended and all clones of the task are dropped. The [module](super) has an
     /// example.
     ///
+    /// A worker can get all tasks of the cluster, so the handler should
+    /// [reject those that do not fit](crate::guide#sizing-a-worker).
+    ///
     /// - If the handler fails, panics or returns before the recall, the worker stores the
     ///   [`Failure`](super::Failure), which every client of the cluster can read. The master retries
     ///   the task after a delay.

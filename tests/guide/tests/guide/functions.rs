@@ -37,6 +37,29 @@ runs!("workers", routing_requests, async |client| route(
 )
 .await);
 
+example! { "workers", sizing_a_worker,
+    #[tokio::test]
+    async fn rejects_the_task_beyond_its_limit() {
+        let server = quorate_server::Server::builder().start().await.unwrap();
+        let client = quorate_recipes::Client::connect(&server.connect_string()).await.unwrap();
+        let cluster = Cluster::new(&client, "/store");
+        for shard in 0..=LIMIT {
+            cluster.add_task(&format!("shard-{shard}")).await.unwrap();
+        }
+        let _worker = start(&cluster, &WorkerInfo::new("a")).await.unwrap();
+        let _master = tokio::spawn(cluster.master("a").run());
+
+        quorate_testkit::until("one task waits for room", async || {
+            let tasks = cluster.overview().await.unwrap().tasks;
+            let is_open = |state| state == quorate_recipes::coordination::TaskState::Open;
+            let open = tasks.values().filter(|task| is_open(task.state)).count();
+            let mut failures = tasks.values().filter_map(|task| task.failure.as_ref());
+            open == LIMIT && failures.any(|failure| failure.error == "the worker is full")
+        })
+        .await;
+    }
+}
+
 example! { "comparison", connect,
     #[tokio::test]
     async fn runs() {
