@@ -67,8 +67,9 @@ impl Fleet {
 
     /// Runs one process after another.
     pub(super) async fn supervise(&self, host: &Host) -> Result<Infallible, Error> {
-        if self.cell.has_session_file {
-            self.close_dead_session(host).await;
+        let dead_session = self.killed.borrow()[host.process.slot].clone();
+        if let Some(session) = dead_session.filter(|_| self.cell.has_session_file) {
+            close_dead_session(host, session).await;
         }
         loop {
             let mut id = host.process.slot.to_string();
@@ -77,18 +78,6 @@ impl Fleet {
             }
             self.run_process(host, &id).await?;
             sleep(self.cell.fault.downtime()).await;
-        }
-    }
-
-    /// Does what a session file does, since simulated processes have no files.
-    async fn close_dead_session(&self, host: &Host) {
-        let Some(session) = self.killed.borrow()[host.process.slot].clone() else {
-            return;
-        };
-        let resumed = host.builder().renew_session(false).session(session);
-        // If either step fails, the session expires instead.
-        if let Ok(client) = resumed.connect(&host.servers()).await {
-            drop(client.close().await);
         }
     }
 
@@ -177,6 +166,15 @@ impl Fleet {
             }
         }
         Ok(())
+    }
+}
+
+/// Does what a session file does, since simulated processes have no files.
+pub(super) async fn close_dead_session(host: &Host, session: Session) {
+    let resumed = host.builder().renew_session(false).session(session);
+    // If either step fails, the session expires instead.
+    if let Ok(client) = resumed.connect(&host.servers()).await {
+        drop(client.close().await);
     }
 }
 

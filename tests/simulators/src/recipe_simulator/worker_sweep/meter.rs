@@ -54,6 +54,10 @@ impl Meter {
         Arc::clone(state.handlers.entry(slot).or_default())
     }
 
+    pub(super) fn moves(&self) -> usize {
+        lock(&self.0).moves
+    }
+
     fn most_held(&self) -> usize {
         let state = lock(&self.0);
         let held = state.handlers.values().map(|it| Arc::strong_count(it) - 1);
@@ -120,7 +124,7 @@ impl Meter {
             }
         }
         figures.served = 100.0 * served as f64 / (samples * cell.tasks) as f64;
-        figures.moves = lock(&self.0).moves;
+        figures.moves = self.moves();
         figures.kills = self.kills();
         figures
     }
@@ -131,7 +135,8 @@ impl Meter {
             .all(|load| *load == cell.share())
     }
 
-    fn loads(&self, workers: usize) -> Vec<usize> {
+    /// Returns the number of tasks that each worker serves.
+    pub(super) fn loads(&self, workers: usize) -> Vec<usize> {
         let state = lock(&self.0);
         let mut loads = vec![0; workers];
         for slot in state.owners.values().filter_map(Weak::upgrade) {

@@ -1,10 +1,13 @@
 //! Measures the policy of `coordination` under every combination of a fault, its victims, its
 //! frequency and a fleet. Each combination is a [`Cell`], and one simulated run. If its faults end,
 //! the cluster must recover. In a deploy, no worker may get more than twice its share.
+//!
+//! The workers of a cell restart within a second. Those of [`supervised`] wait for minutes.
 
 mod cell;
 mod fleet;
 mod meter;
+pub mod supervised;
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -31,28 +34,35 @@ use super::recovery::{FINISH_TIMEOUT, Recovery, Sample};
 
 /// The time before the first fault, after which the master considers no task new.
 const WARM_UP: Duration = Duration::from_secs(130);
+/// Exceeds the time for which a task or a worker has to prove itself.
+const CALM: Duration = Duration::from_secs(45);
 
 /// Runs a cell, and returns what its users see from the first fault on.
 pub fn measure(cell: Cell, seed: u64) -> Checked<Figures> {
-    fastrand::seed(!seed);
-    let mut rng = Rng::with_seed(seed);
-    let mut plan = Plan::draw_with_session(&mut rng, cell.workers + 1, SESSION_MILLIS);
-    plan.servers = SERVERS;
-    plan.profile = plan.profile.calm();
-    plan.profile.counts_syncs = true;
-    plan.trouble = (WARM_UP + cell.duration()).as_secs() * 1000;
-    plan.faults.clear();
     let run = Rc::new(Run {
         cell,
         fleet: Fleet::new(cell),
         figures: OnceCell::new(),
     });
-    let outcome = run_plan(plan, rng, run.clone(), Box::new(()), false);
-    match (outcome.violation, run.figures.get()) {
-        (Some(violation), _) => Err(violation),
-        (None, Some(figures)) => Ok(*figures),
-        (None, None) => broken("progress", "the run ended without figures"),
+    run_on_calm_servers(run.clone(), seed, WARM_UP + cell.duration())?;
+    match run.figures.get() {
+        Some(figures) => Ok(*figures),
+        None => broken("progress", "the run ended without figures"),
     }
+}
+
+/// Runs a scenario that injects its own faults during `trouble`.
+fn run_on_calm_servers(scenario: Rc<dyn Scenario>, seed: u64, trouble: Duration) -> Checked {
+    fastrand::seed(!seed);
+    let mut rng = Rng::with_seed(seed);
+    let mut plan = Plan::draw_with_session(&mut rng, scenario.slots(), SESSION_MILLIS);
+    plan.servers = SERVERS;
+    plan.profile = plan.profile.calm();
+    plan.profile.counts_syncs = true;
+    plan.trouble = trouble.as_secs() * 1000;
+    plan.faults.clear();
+    let outcome = run_plan(plan, rng, scenario, Box::new(()), false);
+    outcome.violation.map_or(Ok(()), Err)
 }
 
 /// The workers take the first slots. The last process injects the faults and measures.
@@ -98,7 +108,7 @@ impl Run {
     }
 
     async fn direct(&self, host: &Host) -> Checked {
-        self.add_tasks(host)
+        add_tasks(host, self.cell.tasks)
             .await
             .or_else(|error| failed(host, &error))?;
         sleep(WARM_UP).await;
@@ -124,20 +134,9 @@ impl Run {
         Ok(())
     }
 
-    async fn add_tasks(&self, host: &Host) -> Result<(), Error> {
-        let client = host.lasting_client();
-        let cluster = Cluster::new(&client, PATH);
-        for task in 0..self.cell.tasks {
-            cluster.add_task(&task.to_string()).await?;
-        }
-        Ok(client.close().await?)
-    }
-
     /// Injects the faults, checks the recovery, and returns how long it took. The check continues to
     /// the end of the measured time, in case of a relapse.
     async fn inject_and_recover(&self, host: &Host) -> Checked<Duration> {
-        /// Exceeds the time for which a task or a worker has to prove itself.
-        const CALM: Duration = Duration::from_secs(45);
         let meter = &self.fleet.meter;
         let start = Instant::now();
         self.inject().await;
@@ -220,6 +219,15 @@ impl Run {
     fn period(&self) -> Duration {
         self.cell.length() + self.cell.frequency.lifetime()
     }
+}
+
+async fn add_tasks(host: &Host, count: usize) -> Result<(), Error> {
+    let client = host.lasting_client();
+    let cluster = Cluster::new(&client, PATH);
+    for task in 0..count {
+        cluster.add_task(&task.to_string()).await?;
+    }
+    Ok(client.close().await?)
 }
 
 fn failed(host: &Host, error: &Error) -> Checked {
