@@ -74,7 +74,7 @@ pub enum Packet {
         history: u32,
         /// Its id.
         sid: ServerId,
-        /// The version of its committed configuration.
+        /// The version of the configuration that it uses.
         config_version: Zxid,
         /// The ensemble that it wants to join, and the newest id proposal that it has stored; `None`
         /// if it knows no ensemble ids.

@@ -71,9 +71,9 @@ impl QuorumPeer {
     /// immediately. `seed` seeds its random number generator.
     pub fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
         let member = PeerState::new(settings, recovered, seed, now);
-        let committed = member.in_use.clone();
+        let in_use = member.in_use.clone();
         let proposed = member.proposed.clone();
-        let mut election = Election::new(&member.settings, committed, proposed);
+        let mut election = Election::new(&member.settings, in_use, proposed);
         election.set_stored(member.stored.clone());
         QuorumPeer {
             election,
@@ -198,8 +198,8 @@ impl QuorumPeer {
     /// Returns an edit of the `server` lines that keeps this member from serving, because too few of
     /// the voters that it needs are present.
     pub fn waiting_edit(&self) -> Option<PendingEdit<'_>> {
-        let (committed, proposed) = self.membership();
-        let mut edits = PendingEdit::all(committed, self.member.stored.as_ref(), proposed);
+        let (in_use, proposed) = self.membership();
+        let mut edits = PendingEdit::all(in_use, self.member.stored.as_ref(), proposed);
         let is_present = |sid| sid == self.id() || self.hears_from(sid);
         edits.find(|edit| !self.is_serving() && !edit.has_quorum(is_present))
     }
@@ -214,7 +214,7 @@ impl QuorumPeer {
         self.election.superseded()
     }
 
-    /// Returns the committed configuration, and a newer one that is only proposed.
+    /// Returns the configuration in use, and a newer one that is only proposed.
     pub fn membership(&self) -> (&Membership, Option<&Membership>) {
         (&self.member.in_use, self.member.proposed.as_ref())
     }
@@ -573,9 +573,9 @@ impl QuorumPeer {
     /// Passes changed configurations on to the election.
     fn update_election(&mut self) {
         if std::mem::take(&mut self.member.reconfigured) {
-            let committed = self.member.in_use.clone();
+            let in_use = self.member.in_use.clone();
             let proposed = self.member.proposed.clone();
-            self.election.set_membership(committed, proposed);
+            self.election.set_membership(in_use, proposed);
             self.election.set_stored(self.member.stored.clone());
         }
     }

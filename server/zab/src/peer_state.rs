@@ -560,33 +560,33 @@ impl PeerState {
         }
     }
 
-    /// Returns whether the servers matching `acks` are a quorum of the committed configuration, and
-    /// of the proposed one if there is any.
+    /// Returns whether the servers matching `acks` are a quorum of the configuration in use, and of
+    /// the stored and the proposed one if there are any.
     pub(super) fn is_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
         let proposed = self.proposed.as_ref();
-        self.is_committed_quorum(&acks) && proposed.is_none_or(|config| config.is_quorum(&acks))
+        self.is_in_use_quorum(&acks) && proposed.is_none_or(|config| config.is_quorum(&acks))
     }
 
     /// Returns whether the servers matching `acks` are a quorum of the configuration in use, and of
     /// the stored one if that is another.
-    pub(super) fn is_committed_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
+    pub(super) fn is_in_use_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
         let stored = self.stored.as_ref();
         self.in_use.is_quorum(&acks) && stored.is_none_or(|config| config.is_quorum(&acks))
     }
 
-    /// Returns whether a server votes in the committed or the proposed configuration.
+    /// Returns whether a server votes in the configuration in use, or in the proposed one.
     pub(super) fn is_voter(&self, sid: ServerId) -> bool {
         let proposed = self.proposed.as_ref();
         self.in_use.is_voter(sid) || proposed.is_some_and(|config| config.is_voter(sid))
     }
 
-    /// Returns whether a server is in the committed or the proposed configuration.
+    /// Returns whether a server is in the configuration in use, or in the proposed one.
     pub(super) fn is_in_ensemble(&self, sid: ServerId) -> bool {
         let mut configs = [&self.in_use].into_iter().chain(&self.proposed);
         configs.any(|config| config.members.servers.contains_key(&sid))
     }
 
-    /// Returns the newest configuration, proposed or committed.
+    /// Returns the newest configuration, proposed or in use.
     pub(super) fn newest_config(&self) -> &Membership {
         self.proposed.as_ref().unwrap_or(&self.in_use)
     }

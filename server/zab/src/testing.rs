@@ -117,9 +117,9 @@ impl QuorumPeer {
 
     /// Replaces the election by one that has not started.
     pub fn forget_election(&mut self) {
-        let committed = self.member.in_use.clone();
+        let in_use = self.member.in_use.clone();
         let proposed = self.member.proposed.clone();
-        self.election = Election::new(&self.member.settings, committed, proposed);
+        self.election = Election::new(&self.member.settings, in_use, proposed);
     }
 
     /// Forgets when the role began, which only determines backoffs.

@@ -630,7 +630,7 @@ impl Node {
         self.peer().deadline()
     }
 
-    /// Returns the committed configuration, and one that is only proposed.
+    /// Returns the configuration in use, and one that is only proposed.
     pub(super) fn membership(&self) -> (Membership, Option<Membership>) {
         let peer = self.peer();
         let (committed, proposed) = peer.membership();

@@ -212,7 +212,7 @@ impl Search {
         // A candidate of weight 0 cannot win, but still proves that the ensemble is not new.
         let shows_history = has_data && notification.shows_ensemble_history();
         view.evidence.has_history |= shows_history;
-        let is_eligible = has_data && view.configs.committed.members.weight(vote.leader) != 0;
+        let is_eligible = has_data && view.configs.in_use.members.weight(vote.leader) != 0;
         if is_eligible && shows_history {
             self.record_previous_config(view, from, notification);
         }
@@ -245,13 +245,13 @@ impl Search {
     /// Records that a voter runs a configuration without this member, as it does while an ensemble
     /// grows by a rolling restart.
     fn record_previous_config(&self, view: &mut View, from: ServerId, notification: &Notification) {
-        if !view.may_have_lost_data() || notification.config == view.configs.committed_text {
+        if !view.may_have_lost_data() || notification.config == view.configs.in_use_text {
             return;
         }
         let config = String::from_utf8_lossy(&notification.config).parse::<Membership>();
         let excludes_member = |config: &Membership| {
             // Rule `newcomer-version`: an older configuration may predate this member's votes.
-            config.version >= view.configs.committed.version && !config.is_voter(view.id)
+            config.version >= view.configs.in_use.version && !config.is_voter(view.id)
         };
         let Some(config) = config.ok().filter(excludes_member) else {
             return;

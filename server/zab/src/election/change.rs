@@ -101,7 +101,7 @@ impl Search {
     /// Returns a replacement for `vote` if its leader could not gather a quorum of the proposed
     /// configuration, because too many voters are ahead of it, unreachable or empty. The server
     /// with the newest history must then lead, but it only becomes a candidate once a voter of the
-    /// committed configuration votes for it.
+    /// configuration in use votes for it.
     pub(super) fn nominee(&self, view: &View, vote: Vote) -> Option<Vote> {
         // Rule `nominee`.
         if !view.is_candidate(view.id) || self.initial.zxid == NO_DATABASE {

@@ -215,7 +215,7 @@ impl Encounter<'_> {
     }
 
     fn ours(&self) -> &Membership {
-        &self.view.configs.committed
+        &self.view.configs.in_use
     }
 
     fn their_epoch(&self) -> u32 {

@@ -108,7 +108,7 @@ impl View {
         }
         self.other_config(from, &vote.config).filter(|theirs| {
             let [ours, listed] =
-                [&self.configs.committed, theirs].map(|it| it.members.servers.get(&self.id));
+                [&self.configs.in_use, theirs].map(|it| it.members.servers.get(&self.id));
             let is_listed = ours.zip(listed).is_some_and(|(a, b)| is_same_server(a, b));
             is_listed && theirs.is_change() && self.is_newer(theirs)
         })

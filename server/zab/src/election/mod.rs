@@ -124,16 +124,16 @@ enum State {
 
 impl Election {
     /// Creates an election that waits for [`Election::start`].
-    pub fn new(settings: &Settings, committed: Membership, proposed: Option<Membership>) -> Self {
+    pub fn new(settings: &Settings, in_use: Membership, proposed: Option<Membership>) -> Self {
         Election {
-            view: View::new(settings, committed, proposed),
+            view: View::new(settings, in_use, proposed),
             state: State::Idle,
         }
     }
 
     /// Switches to these configurations.
-    pub fn set_membership(&mut self, committed: Membership, proposed: Option<Membership>) {
-        self.view.configs.set(committed, proposed);
+    pub fn set_membership(&mut self, in_use: Membership, proposed: Option<Membership>) {
+        self.view.configs.set(in_use, proposed);
     }
 
     /// Sets the stored membership, for as long as the member uses its `server` lines instead.
@@ -346,7 +346,7 @@ impl Election {
     ) -> Option<Decision> {
         let reaction = self.reaction_to(from, notification);
         if let Some((Reaction::Keep, theirs)) = &reaction
-            && theirs.version < self.view.configs.committed.version
+            && theirs.version < self.view.configs.in_use.version
             && let State::Looking(search) = &mut self.state
         {
             search.respond_to_lagging(&self.view, from, notification, out);
@@ -453,14 +453,14 @@ impl Election {
         let config = stored
             .filter(|stored| stored.version >= offered.version)
             .unwrap_or(offered);
-        if self.view.is_serving && config.members != self.view.configs.committed.members {
+        if self.view.is_serving && config.members != self.view.configs.in_use.members {
             event!(ERROR,
                 version = %config.version,
                 "this server has served with a superseded membership; it stops serving, and joins \
                  the ensemble that has the newer one"
             );
         }
-        self.view.configs.commit(config.clone());
+        self.view.configs.set_in_use(config.clone());
         self.begin(now);
         Decision::Reconfigured(config)
     }

@@ -33,7 +33,7 @@ pub struct Notification {
     pub epoch: i64,
     /// The version of the vote's format.
     pub format: i32,
-    /// The sender's committed configuration, as text; empty in formats before 2.
+    /// The configuration that the sender uses, as text; empty in formats before 2.
     pub config: Bytes,
     /// The sender's proposed configuration, or empty. This and the remaining fields are appended
     /// after the fields that Apache ZooKeeper sends and reads.

@@ -830,7 +830,7 @@ fn reported_voter_is_contacted_although_the_vote_is_unchanged() {
     let receivers = Vec::from_iter(net.queue.iter().map(|(_, to, _)| *to));
     assert_eq!(receivers, [3]);
     net.settle();
-    assert_eq!(net.member(5).view.configs.committed, new);
+    assert_eq!(net.member(5).view.configs.in_use, new);
 }
 
 #[test]

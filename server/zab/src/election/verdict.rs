@@ -90,7 +90,7 @@ impl Search {
             return false;
         }
         // Rule `missing-change`: the configuration may be outdated, and have no other voter with data.
-        let config = &view.configs.committed;
+        let config = &view.configs.in_use;
         if view.evidence.has_history && config.is_change() && self.proposal.zxid < config.version {
             return false;
         }
@@ -159,7 +159,7 @@ impl Search {
                 may_be_ahead && !view.is_down(sid, since)
             }
         };
-        let voters = view.configs.committed.members.voters().map(|(sid, _)| sid);
+        let voters = view.configs.in_use.members.voters().map(|(sid, _)| sid);
         voters
             .filter(|sid| *sid != view.id && is_awaited(*sid))
             .collect()

@@ -40,10 +40,10 @@ pub(super) struct View {
 /// The configurations that a member knows.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Configs {
-    pub(super) committed: Membership,
-    /// The stored membership, while `committed` is only the `server` lines.
+    pub(super) in_use: Membership,
+    /// The stored membership, while `in_use` is only the `server` lines.
     pub(super) stored: Option<Membership>,
-    /// The last proposed configuration, if it is newer than the committed one.
+    /// The last proposed configuration, if it is newer than the one in use.
     pub(super) proposed: Option<Membership>,
     /// The newest proposed configuration that a voter has reported in this election. The member's
     /// own history may lack it.
@@ -51,34 +51,34 @@ pub(super) struct Configs {
     /// The versions of proposed configurations that a later epoch has dropped.
     pub(super) dropped: BTreeSet<Zxid>,
     /// The member's serialized configurations, which are sent with every vote.
-    pub(super) committed_text: Bytes,
+    pub(super) in_use_text: Bytes,
     proposed_text: Bytes,
 }
 
 impl Configs {
-    pub(super) fn set(&mut self, committed: Membership, proposed: Option<Membership>) {
+    pub(super) fn set(&mut self, in_use: Membership, proposed: Option<Membership>) {
         self.proposed = proposed;
-        self.commit(committed);
+        self.set_in_use(in_use);
     }
 
     pub(super) fn set_stored(&mut self, stored: Option<Membership>) {
-        self.committed_text = self.committed.announcement(stored.as_ref());
+        self.in_use_text = self.in_use.announcement(stored.as_ref());
         self.stored = stored;
     }
 
-    pub(super) fn commit(&mut self, committed: Membership) {
+    pub(super) fn set_in_use(&mut self, in_use: Membership) {
         self.proposed
-            .take_if(|proposed| proposed.version <= committed.version);
+            .take_if(|proposed| proposed.version <= in_use.version);
         let proposed = self.proposed.as_ref().map(Membership::to_string);
         self.proposed_text = Bytes::from(proposed.unwrap_or_default());
-        self.committed_text = committed.announcement(self.stored.as_ref());
-        self.dropped.retain(|version| *version > committed.version);
-        self.committed = committed;
+        self.in_use_text = in_use.announcement(self.stored.as_ref());
+        self.dropped.retain(|version| *version > in_use.version);
+        self.in_use = in_use;
     }
 
-    /// Returns the committed configuration and all proposed ones.
+    /// Returns the configuration in use and all proposed ones.
     pub(super) fn all(&self) -> impl Iterator<Item = &Membership> {
-        [&self.committed].into_iter().chain(self.pending())
+        [&self.in_use].into_iter().chain(self.pending())
     }
 
     /// Returns the proposed configurations.
@@ -96,11 +96,11 @@ impl Configs {
 impl View {
     pub(super) fn new(
         settings: &Settings,
-        committed: Membership,
+        in_use: Membership,
         proposed: Option<Membership>,
     ) -> Self {
         let mut configs = Configs::default();
-        configs.set(committed, proposed);
+        configs.set(in_use, proposed);
         View {
             id: settings.id,
             settings: settings.clone(),
@@ -134,9 +134,9 @@ impl View {
         }
     }
 
-    /// Returns another server's configuration if it is valid and differs from the committed one.
+    /// Returns another server's configuration if it is valid and differs from the one in use.
     pub(super) fn other_config(&self, from: ServerId, text: &Bytes) -> Option<Membership> {
-        if text.is_empty() || *text == self.configs.committed_text {
+        if text.is_empty() || *text == self.configs.in_use_text {
             return None;
         }
         let config = String::from_utf8_lossy(text).parse::<Membership>();
@@ -152,14 +152,14 @@ impl View {
         config.ok()
     }
 
-    /// Returns whether `config` could replace the committed configuration.
+    /// Returns whether `config` could replace the configuration in use.
     pub(super) fn is_newer(&self, config: &Membership) -> bool {
-        self.settings.reconfig && config.version > self.configs.committed.version
+        self.settings.reconfig && config.version > self.configs.in_use.version
     }
 
     /// Returns the other members, and all other connected servers.
     pub(super) fn peers(&self) -> BTreeSet<ServerId> {
-        let members = self.configs.committed.members.servers.keys().copied();
+        let members = self.configs.in_use.members.servers.keys().copied();
         let connected = self.voters.iter().filter(|(_, it)| it.is_connected);
         let all = members.chain(connected.map(|(sid, _)| sid));
         all.filter(|sid| *sid != self.id).collect()
@@ -179,7 +179,7 @@ impl View {
             round: vote.round,
             epoch: vote.epoch,
             format: 2,
-            config: self.configs.committed_text.clone(),
+            config: self.configs.in_use_text.clone(),
             proposed: self.configs.proposed_text.clone(),
             features: Features::ALL,
             is_serving: self.is_serving,
@@ -193,7 +193,7 @@ impl View {
             // No other server must adopt the configurations of a superseded one.
             let unversioned = Membership {
                 version: Zxid(0),
-                ..self.configs.committed.clone()
+                ..self.configs.in_use.clone()
             };
             notification.config = Bytes::from(unversioned.to_string());
             notification.proposed = Bytes::new();
@@ -230,12 +230,12 @@ impl View {
 
     /// Returns whether `vote` is better than `other`.
     pub(super) fn prefers(&self, vote: Vote, other: Vote) -> bool {
-        vote.beats(&other, &self.configs.committed)
+        vote.beats(&other, &self.configs.in_use)
     }
 
     /// Returns whether the member is an observer. One that is in no configuration is not.
     pub(super) fn is_observer(&self) -> bool {
-        let own = self.configs.committed.members.servers.get(&self.id);
+        let own = self.configs.in_use.members.servers.get(&self.id);
         own.is_some_and(|member| member.role == PeerType::Observer)
     }
 
@@ -247,13 +247,13 @@ impl View {
     /// configuration may not: members unaware of that configuration would not follow it, and they
     /// may be needed for the quorum.
     pub(super) fn is_candidate(&self, sid: ServerId) -> bool {
-        self.configs.committed.is_voter(sid)
+        self.configs.in_use.is_voter(sid)
     }
 
-    /// Returns whether the voters matching `acks` are a quorum of the committed configuration.
+    /// Returns whether the voters matching `acks` are a quorum of the configuration in use.
     /// Voters of the proposed configuration may not know of it yet; the elected leader needs both
     /// quorums to become active.
     pub(super) fn is_quorum(&self, acks: impl Fn(ServerId) -> bool) -> bool {
-        self.configs.committed.is_quorum(acks)
+        self.configs.in_use.is_quorum(acks)
     }
 }

@@ -136,7 +136,7 @@ impl Leader {
             } else {
                 member.history.last_before(change)
             };
-            (newest > committed && member.is_committed_quorum(has_it)).then_some(newest)
+            (newest > committed && member.is_in_use_quorum(has_it)).then_some(newest)
         })
     }
 
@@ -180,7 +180,7 @@ impl Leader {
         }
     }
 
-    /// Returns this member's successor in the committed configuration: the voter with the longest
+    /// Returns this member's successor in the configuration in use: the voter with the longest
     /// history that includes `zxid`.
     pub(super) fn successor(&self, member: &PeerState, zxid: Zxid) -> ServerId {
         let learners = self.learners.values();

@@ -51,7 +51,7 @@ impl LearnerProgress {
             && self.stage == JoinStage::Serving
             && !self.observer
             && member.proposed.is_none()
-            && member.is_committed_quorum(is_either)
+            && member.is_in_use_quorum(is_either)
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Roster {
 
 #[derive(Debug)]
 struct RosterState {
-    committed: Membership,
+    in_use: Membership,
     proposed: Option<Membership>,
     /// The synchronized learners, and whether each is an observer.
     learners: BTreeMap<Link, (ServerId, bool)>,
@@ -33,9 +33,9 @@ struct RosterState {
 
 impl Roster {
     /// Creates the roster of the server `me`, without a leader or learners.
-    pub fn new(me: ServerId, committed: Membership, rules: MembershipRules) -> Self {
+    pub fn new(me: ServerId, in_use: Membership, rules: MembershipRules) -> Self {
         let state = RosterState {
-            committed,
+            in_use,
             proposed: None,
             learners: BTreeMap::new(),
         };
@@ -51,25 +51,24 @@ impl Roster {
         self.me
     }
 
-    /// Returns the committed configuration.
+    /// Returns the configuration in use.
     pub fn committed(&self) -> Membership {
-        self.state.lock().committed.clone()
+        self.state.lock().in_use.clone()
     }
 
     /// Returns the latest known configuration in the history up to `zxid`. After a restart it may
     /// be uncommitted.
     pub fn config_at(&self, zxid: Zxid) -> Membership {
         let state = self.state.lock();
-        let part = |config: &&Membership| {
-            config.version > state.committed.version && config.version <= zxid
-        };
+        let part =
+            |config: &&Membership| config.version > state.in_use.version && config.version <= zxid;
         let proposed = state.proposed.as_ref().filter(part);
-        proposed.unwrap_or(&state.committed).clone()
+        proposed.unwrap_or(&state.in_use).clone()
     }
 
-    /// Sets the committed configuration.
-    pub fn activate(&self, committed: Membership) {
-        self.state.lock().committed = committed;
+    /// Sets the configuration in use.
+    pub fn activate(&self, in_use: Membership) {
+        self.state.lock().in_use = in_use;
     }
 
     /// Sets the proposed configuration.
@@ -107,7 +106,7 @@ impl Roster {
         let state = self.state.lock();
         let mut counts = [0; 3];
         for (sid, observer) in state.learners.values() {
-            let votes = state.committed.is_voter(*sid);
+            let votes = state.in_use.is_voter(*sid);
             counts[if votes { 0 } else { 1 + usize::from(*observer) }] += 1;
         }
         counts
@@ -121,13 +120,13 @@ impl Roster {
         in_flight: Option<Zxid>,
     ) -> Result<Members, ErrorCode> {
         let state = self.state.lock();
-        let committed = &state.committed;
+        let in_use = &state.in_use;
         let proposed = state.proposed.as_ref().map(|proposed| proposed.version);
-        if proposed.max(in_flight) > Some(committed.version) {
+        if proposed.max(in_flight) > Some(in_use.version) {
             return Err(ErrorCode::RECONFIG_IN_PROGRESS);
         }
         let expected = request.config_id;
-        if expected != -1 && Zxid(expected) != committed.version {
+        if expected != -1 && Zxid(expected) != in_use.version {
             return Err(ErrorCode::BAD_VERSION);
         }
         let texts = [request.joining, request.leaving, request.new_members];
@@ -137,7 +136,7 @@ impl Roster {
         }
         let members = match request.new_members {
             Some(members) => whole(members)?,
-            None => changed(&committed.members, request)?,
+            None => changed(&in_use.members, request)?,
         };
         let next = Membership {
             version: Zxid(0),
@@ -150,8 +149,7 @@ impl Roster {
         // Validate the text that every member will parse.
         let next: Membership = text.parse().map_err(|_| ErrorCode::BAD_ARGUMENTS)?;
         let valid = self.rules.check_all(&next.members);
-        if let Err(reason) = valid.and_then(|()| check_distinct(&committed.members, &next.members))
-        {
+        if let Err(reason) = valid.and_then(|()| check_distinct(&in_use.members, &next.members)) {
             event!(WARN, "reconfig rejected: {reason}");
             return Err(ErrorCode::BAD_ARGUMENTS);
         }
@@ -166,7 +164,7 @@ impl Roster {
         // An observer acknowledges nothing until the new configuration is active. A follower that
         // was demoted to observer will reconnect as one.
         let observes = |sid| {
-            let member = committed.members.servers.get(&sid);
+            let member = in_use.members.servers.get(&sid);
             member.is_some_and(|member| member.role == PeerType::Observer)
         };
         let acknowledges =
