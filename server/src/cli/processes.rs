@@ -1,6 +1,6 @@
 //! Describes processes and listening sockets.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::{ffi::OsStr, fs::File, io, path::PathBuf};
 
 use crate::platform::processes::{self, arguments};
@@ -100,7 +100,7 @@ pub(crate) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Binds an address to test that it is free. Sockets in TIME_WAIT do not conflict, because `std`
 /// sets `SO_REUSEADDR`, as the server does.
-pub(crate) fn bind_unless_served(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+pub(crate) fn bind_unless_served(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
     let bound = listener.local_addr()?;
     // The server would take the clients of that listener.

@@ -1,13 +1,13 @@
 //! `restore`: replaces all data of a stopped server with a backup.
 
 use std::io::{self, Write};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use crate::{
     ServerId,
-    config::{Config, Member},
+    config::{Config, Member, look_up},
     probe,
     storage::{DataLock, Restore, Restored, Storage, backup, state_after_restore},
 };
@@ -148,7 +148,7 @@ pub(super) fn responding_address(config: &Config, member: &Member) -> Option<Soc
     const TIMEOUT: Duration = Duration::from_secs(2);
     let runtime = status::runtime().ok()?;
     member.addresses.iter().find_map(|at| {
-        let found = (at.host.as_str(), at.election_port).to_socket_addrs();
+        let found = look_up(&at.host, at.election_port);
         let mut found = found.into_iter().flatten();
         found.find(|address| runtime.block_on(probe::responds(config, &at.host, *address, TIMEOUT)))
     })

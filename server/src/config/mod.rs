@@ -17,6 +17,7 @@ pub(crate) mod file_url;
 mod kerberos;
 mod kerberos_logins;
 mod load;
+mod lookup;
 #[cfg(test)]
 mod reconfig_tests;
 mod rules;
@@ -51,6 +52,7 @@ pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
 #[cfg(feature = "program")]
 pub(crate) use kerberos_logins::ServiceKeys;
 pub use load::{LoadedConfig, PartialConfig, Source, similar_key};
+pub(crate) use lookup::look_up;
 pub use settings::{Config, Scope, Setting};
 #[cfg(feature = "program")]
 pub(crate) use text::read_text;

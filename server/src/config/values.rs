@@ -4,7 +4,7 @@
 //! unit may be added, too (`tickTime=2s`, `preAllocSize=16MiB`).
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
     str::FromStr,
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 use quorate_proto::java::numbers::{integer, port, to_decimal};
 
 use super::auth_to_local::AuthToLocal;
+use super::lookup::look_up;
 use super::types::{ClientAuth, FourLetterWords, Secret};
 use super::{DigestAlgorithm, file_url};
 use crate::membership::PeerType;
@@ -351,19 +352,12 @@ pub(super) fn resolve(text: &str) -> Result<Vec<IpAddr>, String> {
         }
         return Ok(vec![address.into()]);
     }
-    let unknown = |why: String| format!("unknown host {host:?}{why}");
     if host.is_empty() {
         // As Java resolves it.
         return Ok(vec![Ipv4Addr::LOCALHOST.into()]);
     }
-    let found = (host, 0)
-        .to_socket_addrs()
-        .map_err(|error| unknown(format!(": {error}")))?;
-    let addresses: Vec<IpAddr> = found.map(|it| it.ip()).collect();
-    if addresses.is_empty() {
-        return Err(unknown(String::new()));
-    }
-    Ok(addresses)
+    let found = look_up(host, 0).map_err(|error| format!("unknown host {host:?}: {error}"))?;
+    Ok(found.iter().map(SocketAddr::ip).collect())
 }
 
 fn off_unless_positive<T>(

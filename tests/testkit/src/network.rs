@@ -140,6 +140,12 @@ impl Network {
         Ok(())
     }
 
+    /// Replaces the `/etc/hosts` of [dual-stack](Network::make_dual_stack) servers, also for running
+    /// processes.
+    pub fn write_hosts(&self, lines: &str) {
+        fs::write(self.hosts.as_ref().unwrap(), lines).unwrap();
+    }
+
     /// Returns whether the servers have names with two addresses.
     pub fn is_dual_stack(&self) -> bool {
         self.hosts.is_some()

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
-    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use crate::{
     config::{
         Config, Ensemble, Member, Members, PeerAddress, ipv4_twin, is_own_everywhere, is_wildcard,
+        look_up,
     },
     platform::is_mounted,
     probe::{self, Answer},
@@ -291,7 +292,7 @@ fn own_addresses(
     let entry = ensemble.members.servers.get(&ensemble.my_id);
     for address in entry.map_or(peer_addresses(config), |own| &own.addresses) {
         let host = &address.host;
-        let Ok(ips) = look_up(address) else {
+        let Ok(ips) = ips_of(address) else {
             continue;
         };
         let ip = ips[0];
@@ -337,7 +338,7 @@ fn misplaced_listener(pid: u32, port: u16, ips: &[IpAddr]) -> Option<SocketAddr>
 pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut CheckReport) {
     let subject = format!("server.{}", config.server_id());
     for address in peer_addresses(config) {
-        let ips = match look_up(address) {
+        let ips = match ips_of(address) {
             _ if config.quorum_listen_on_all_ips => vec![IpAddr::from([0_u16; 8])],
             Ok(ips) => ips,
             Err(error) => {
@@ -374,13 +375,9 @@ fn named(host: &str, ip: IpAddr) -> String {
 }
 
 /// Resolves a server's host to its IP addresses, at least one. The server binds the first.
-fn look_up(address: &PeerAddress) -> io::Result<Vec<IpAddr>> {
-    let found = (address.host.as_str(), address.quorum_port).to_socket_addrs()?;
-    let ips: Vec<IpAddr> = found.map(|it| it.ip()).collect();
-    if ips.is_empty() {
-        return Err(ErrorKind::NotFound.into());
-    }
-    Ok(ips)
+fn ips_of(address: &PeerAddress) -> io::Result<Vec<IpAddr>> {
+    let found = look_up(&address.host, 0)?;
+    Ok(found.iter().map(SocketAddr::ip).collect())
 }
 
 /// Probes all members except `my_id` concurrently.
@@ -421,7 +418,7 @@ async fn query_versions(config: &Config, members: &Members, found: &mut [ProbeRe
 
 async fn probe_peer(sid: ServerId, address: PeerAddress, config: Arc<Config>) -> ProbeResult {
     let sought = address.clone();
-    let found = spawn_blocking(move || look_up(&sought)).await;
+    let found = spawn_blocking(move || ips_of(&sought)).await;
     let (ip, election) = match found.map_err(io::Error::other).flatten() {
         Ok(ips) => {
             let (ip, election) = probe_election_port(&config, &address, &ips).await;

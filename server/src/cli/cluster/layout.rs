@@ -12,7 +12,7 @@ use std::{
 use crate::cli::quote::quote;
 use crate::{
     ServerId,
-    config::bracketed,
+    config::{bracketed, look_up},
     storage::{INITIALIZE, VERSION_DIR},
 };
 
@@ -295,18 +295,18 @@ fn free_port(
             "port {base} + {index} is out of range; choose a lower --{name}-port"
         ))
     })?;
-    let listener =
-        processes::bind_unless_served((host, port)).map_err(|error| match error.kind() {
-            ErrorKind::AddrInUse => io::Error::other(format!(
-                "the {name} port {port} of server {} is in use by {}; choose another with \
+    let bound = look_up(host, port).and_then(|found| processes::bind_unless_served(found[0]));
+    let listener = bound.map_err(|error| match error.kind() {
+        ErrorKind::AddrInUse => io::Error::other(format!(
+            "the {name} port {port} of server {} is in use by {}; choose another with \
              --{name}-port (0 picks free ports)",
-                index + 1,
-                processes::holders(port)
-            )),
-            _ => io::Error::other(format!(
-                "cannot listen on {host}:{port}: {error}; see --host and --{name}-port"
-            )),
-        })?;
+            index + 1,
+            processes::holders(port)
+        )),
+        _ => io::Error::other(format!(
+            "cannot listen on {host}:{port}: {error}; see --host and --{name}-port"
+        )),
+    })?;
     let port = listener.local_addr()?.port();
     taken.push(listener);
     Ok(port)

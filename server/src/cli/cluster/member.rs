@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader},
-    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -12,7 +12,7 @@ use crate::cli::quote::quote;
 use crate::{
     ServerId,
     admin::srvr,
-    config::{Config, Member, bracketed, is_wildcard},
+    config::{Config, Member, bracketed, is_wildcard, look_up},
     platform,
     storage::RESTORING,
 };
@@ -282,14 +282,19 @@ impl ManagedServer {
 
     /// Returns the externally reachable address of a port that is bound to `bound`.
     fn address_of(&self, bound: Option<IpAddr>, port: u16) -> String {
+        format!("{}:{port}", bracketed(&self.host_of(bound)))
+    }
+
+    /// Returns the externally reachable host of a port that is bound to `bound`.
+    fn host_of(&self, bound: Option<IpAddr>) -> String {
         if let Some(address) = bound.filter(|address| !address.is_unspecified()) {
-            return SocketAddr::new(address, port).to_string();
+            return address.to_string();
         }
         let member = self.entry();
         let host = member.and_then(|member| member.addresses.first());
         let host = host.map(|address| address.host.as_str());
         let host = host.or(self.remote.as_ref().map(RemoteDir::address));
-        format!("{}:{port}", bracketed(host.unwrap_or("localhost")))
+        host.unwrap_or("localhost").to_owned()
     }
 
     /// Queries the server's state.
@@ -306,14 +311,15 @@ impl ManagedServer {
             // With the wrong id, the client port would be another server's.
             return ServerState::Unknown(error.to_string());
         }
-        let (Some(address), Some(port)) = (self.client_address(), self.client_port()) else {
+        let Some(port) = self.client_port() else {
             let why = "its zoo.cfg sets no clientPort";
             let unknown = || ServerState::Unknown(why.to_owned());
             return self.query_process().unwrap_or_else(unknown);
         };
-        let found = address.to_socket_addrs();
+        let address = self.address_of(port.bound, port.port);
+        let found = look_up(&self.host_of(port.bound), port.port);
         let gone = |error: &io::Error| ServerState::Unreachable(format!("{address}: {error}"));
-        let failed = match found.and_then(|found| port.query(found.as_slice())) {
+        let failed = match found.and_then(|found| port.query(&found)) {
             Ok(answer) => return ServerState::read(&answer),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 ServerState::Unknown(format!(
@@ -482,8 +488,8 @@ pub(super) fn query_unmanaged(member: &Member) -> (Option<String>, ServerState) 
     } else {
         &client.host
     };
-    let found = (host.as_str(), client.port).to_socket_addrs();
-    let answer = found.and_then(|found| status::query(found.as_slice()));
+    let found = look_up(host, client.port);
+    let answer = found.and_then(|found| status::query(&found));
     let state = match answer {
         Ok(answer) => ServerState::read(&answer),
         Err(error) => ServerState::Unreachable(error.to_string()),

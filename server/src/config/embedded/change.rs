@@ -1,11 +1,11 @@
 //! Rejects a change of the list after which the old and the new members could each have a quorum.
 //! Both lists are in use during a rolling deploy.
 
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::{ConfigError, ProblemKind, ipv4_twin};
+use crate::config::{ConfigError, ProblemKind, ipv4_twin, look_up};
 use crate::membership::{Member, Members, ServerId};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -62,8 +62,7 @@ fn doubled_member(earlier: &Members, new: &Members) -> Option<ServerId> {
 /// Returns the address at which a member accepts connections, and its twin if it has one.
 fn listening_addresses(member: &Member) -> Option<Vec<SocketAddr>> {
     let at = member.addresses.first()?;
-    let found = (at.host.as_str(), at.election_port).to_socket_addrs();
-    let found: Vec<SocketAddr> = found.ok()?.collect();
+    let found = look_up(&at.host, at.election_port).ok()?;
     let accepts = |it: &&SocketAddr| TcpStream::connect_timeout(it, CONNECT_TIMEOUT).is_ok();
     let address = *found.iter().find(accepts)?;
     let twin = ipv4_twin(address.ip(), found.iter().map(SocketAddr::ip));

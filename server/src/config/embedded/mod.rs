@@ -3,15 +3,16 @@
 mod change;
 pub(crate) mod directory;
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use self::directory::Directory;
-use super::{Config, ConfigError, Embedding, ProblemKind};
+use super::{Config, ConfigError, Embedding, ProblemKind, look_up};
 use crate::error::ServerError;
 use crate::membership::{Member, Members, MembershipRules, ServerId, is_wildcard};
 use crate::storage::disk::RealDisk;
@@ -56,7 +57,7 @@ impl Config {
         if let Some(client) = &own_member(id, &members)?.client {
             wait_for_name(&client.host).await?;
         }
-        let loaded = tokio::task::spawn_blocking(move || store_and_load(id, &members, &directory));
+        let loaded = spawn_blocking(move || store_and_load(id, &members, &directory));
         (loaded.await).map_err(|panic| ServerError::Thread(panic.into()))?
     }
 }
@@ -121,7 +122,7 @@ fn invalid_address(what: String) -> ConfigError {
 /// Waits until a name resolves. That of a pod enters DNS only after the pod has started.
 async fn wait_for_name(host: &str) -> Result<(), ConfigError> {
     let mut deadline = None;
-    while let Err(error) = lookup_host((host, 0)).await {
+    while let Err(error) = try_name(host).await {
         let what = format!("this member's host name {host:?} does not resolve: {error}");
         let deadline = *deadline.get_or_insert_with(|| {
             tracing::warn!("{what}; retrying for {NAME_TIMEOUT:?}");
@@ -133,6 +134,12 @@ async fn wait_for_name(host: &str) -> Result<(), ConfigError> {
         }
         sleep(RETRY_INTERVAL).await;
     }
+    Ok(())
+}
+
+async fn try_name(host: &str) -> io::Result<()> {
+    let host = host.to_owned();
+    spawn_blocking(move || look_up(&host, 0)).await??;
     Ok(())
 }
 

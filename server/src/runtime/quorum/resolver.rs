@@ -2,7 +2,7 @@
 //! ensemble can elect a leader during a DNS outage.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::MemberRuntime;
+use crate::config::look_up;
 use crate::log_relay;
 
 /// How long a lookup may take before the last known addresses are used. A follower has little more
@@ -24,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resolver of this process, which uses the system's name service.
 pub(crate) static SYSTEM: LazyLock<Resolver> =
-    LazyLock::new(|| Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect())));
+    LazyLock::new(|| Resolver::new(|host| look_up(host, 0)));
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 

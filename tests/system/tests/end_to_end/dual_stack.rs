@@ -147,3 +147,25 @@ fn named_client_address_stays_on_ipv6_and_causes_a_warning() {
         .has(advice);
     assert!(std::net::TcpStream::connect(cluster.address(1)).is_err());
 }
+
+/// The names of the servers, with only their IPv4 addresses.
+const IPV4_HOSTS: &str = "10.0.0.1 zk1\n10.0.0.2 zk2\n10.0.0.3 zk3\n";
+
+#[test]
+fn server_does_not_bind_the_link_local_address_that_its_name_lists_first() {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    run(&cluster, 1, "ip address add 169.254.0.1/16 dev eth0").ends_with(0);
+    let hosts = format!("169.254.0.1 zk1\n{IPV4_HOSTS}");
+    cluster.network().write_hosts(&hosts);
+    let system_order = run(&cluster, 1, "getent ahosts zk1").out;
+    assert!(system_order.starts_with("169.254.0.1"), "{system_order}");
+
+    cluster.set(1, "clientPortAddress", "zk1");
+    cluster.start_all();
+    run(&cluster, 1, "quorate-server check zoo.cfg")
+        .ends_with(0)
+        .has("10.0.0.1:2181 is served")
+        .has("10.0.0.1:3888 is served");
+}

@@ -37,6 +37,9 @@ const RULES: &[(&str, Rule)] = &[
         "disk_usage.rs", "http/snapshots.rs", "standalone.rs", "tls/context.rs",
         "tls/revocation.rs", "tls/stores.rs",
     ])),
+    // The server and its commands must agree on the first address of a name. TLS only confirms a
+    // reverse lookup, for which the order does not matter.
+    ("server/src", OnlyIn(LOOKUPS, &["config/lookup.rs", "runtime/tls/host_name.rs"])),
 
     ("client/src", Layers { except: &[], order: &["platform", "net", "watch", "session"] }),
     ("client/src", Acyclic { except: &[] }),
@@ -94,6 +97,9 @@ const FILES: Signs = &[
     ".is_dir()",
     ".metadata()",
 ];
+
+/// Asking the system's resolver for the addresses of a name.
+const LOOKUPS: Signs = &["ToSocketAddrs", "to_socket_addrs", "lookup_host"];
 
 /// Retrying a request by hand.
 const RETRIES: Signs = &[

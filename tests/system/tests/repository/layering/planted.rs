@@ -13,6 +13,7 @@ const SOCKETS: Uses = &["TcpStream::connect(to);", "UdpSocket::bind(at);"];
 const THREADS: Uses = &["thread::spawn(work);", "tokio::spawn(work);"];
 const TIME_TYPES: Uses = &["struct At(Instant);", "struct At(SystemTime);"];
 const RETRIES: Uses = &["client.retry(read);", "client.retrying();"];
+const LOOKUPS: Uses = &["name.to_socket_addrs();", "lookup_host(name);"];
 const CLOCK: Uses = &[
     "SystemTime::now();",
     "Instant::now();",
@@ -32,6 +33,7 @@ const FORBIDDEN: &[(&str, &[Uses])] = &[
     ("server/src/member", &[SOCKETS, THREADS, CLOCK, TIME_TYPES]),
     ("server/src/replica", &[SOCKETS, THREADS, CLOCK, TIME_TYPES]),
     ("server/src/runtime", &[FILES]),
+    ("server/src", &[LOOKUPS]),
     ("recipes/src", &[RETRIES]),
 ];
 
