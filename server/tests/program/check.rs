@@ -232,6 +232,25 @@ fn check_reports_port_conflicts_and_unknown_four_letter_words() {
 }
 
 #[test]
+fn check_lets_the_hosts_of_a_line_share_ports_unless_they_are_one_address() {
+    let (quorum, election) = (free_port(), free_port());
+    // The resolver reads `127.1` as 127.0.0.1, but to the server it is a name.
+    for (second_host, setting, collides) in [
+        ("127.2", "", false),
+        ("127.0.0.1", "", true),
+        ("127.0.0.1", "quorumListenOnAllIPs=true", false),
+    ] {
+        let line = format!("127.1:{quorum}:{election}|{second_host}:{quorum}:{election}");
+        let lines = THREE.replace("127.0.0.1:2:3", &line);
+        let site = Site::member(1, &format!("multiAddress.enabled=true\n{lines}{setting}"));
+        let out = site.run("check").out;
+        let conflict = format!("{quorum} is also the quorum port");
+        assert_eq!(out.contains(&conflict), collides, "{out}");
+        assert!(out.contains(&format!(":{election} is free")), "{out}");
+    }
+}
+
+#[test]
 fn check_validates_myid() {
     let site = Site::with(&format!("{LIMITS}{THREE}"));
     site.run("check")

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use crate::config::Config;
 use crate::{Certificate, ValidityProblem, own_certificate};
 
-use super::network::peer_addresses;
+use super::peer_listeners::peer_addresses;
 use crate::cli::report::{CheckReport, Subject};
 
 pub(super) fn check(config: &Config, report: &mut CheckReport) {

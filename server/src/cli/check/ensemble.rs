@@ -11,8 +11,7 @@ use std::{
 
 use crate::{
     config::{
-        Config, Ensemble, Member, Members, PeerAddress, ipv4_twin, is_own_everywhere, is_wildcard,
-        look_up,
+        Config, Ensemble, Member, Members, PeerAddress, is_own_everywhere, is_wildcard, look_up,
     },
     platform::is_mounted,
     probe::{self, Answer},
@@ -26,7 +25,8 @@ use tokio::{
 };
 
 use super::{
-    network::{peer_addresses, port, twin_port},
+    network::{FIX_HOST_NAME, peer_ports},
+    peer_listeners::{PeerListeners, peer_addresses},
     version,
 };
 use crate::cli::{
@@ -37,8 +37,6 @@ use crate::cli::{
 
 /// Timeout for each step of probing a peer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-const FIX_HOST_NAME: &str = "correct the name, or add it to DNS or /etc/hosts";
 
 /// The result of probing one address of a peer.
 pub(super) struct ProbeResult {
@@ -66,6 +64,7 @@ impl ProbeResult {
 pub(super) fn check(
     config: &Config,
     ensemble: &Ensemble,
+    listeners: &PeerListeners,
     running: Option<u32>,
     report: &mut CheckReport,
 ) {
@@ -82,7 +81,7 @@ pub(super) fn check(
         }
     };
     own_addresses(config, ensemble, running, report);
-    own_ports(config, running, report);
+    peer_ports(config, listeners, running, report);
     let members = &ensemble.members;
     let mut found = runtime.block_on(probe_all(config, members, ensemble.my_id));
     runtime.block_on(query_versions(config, members, &mut found));
@@ -331,38 +330,6 @@ fn misplaced_listener(pid: u32, port: u16, ips: &[IpAddr]) -> Option<SocketAddr>
         return None;
     }
     own.first().copied()
-}
-
-/// Checks that this server can bind its quorum and election ports. It binds those of its `server.N`
-/// line first, even if a stored membership then moves them.
-pub(super) fn own_ports(config: &Config, running: Option<u32>, report: &mut CheckReport) {
-    let subject = format!("server.{}", config.server_id());
-    for address in peer_addresses(config) {
-        let ips = match ips_of(address) {
-            _ if config.quorum_listen_on_all_ips => vec![IpAddr::from([0_u16; 8])],
-            Ok(ips) => ips,
-            Err(error) => {
-                let host = &address.host;
-                report.about(&subject).error(
-                    format!("cannot resolve this server's host name {host:?}: {error}"),
-                    FIX_HOST_NAME,
-                );
-                continue;
-            }
-        };
-        let ip = ips[0];
-        let twin = ipv4_twin(ip, ips);
-        for (name, number) in [
-            ("quorum port", address.quorum_port),
-            ("election port", address.election_port),
-        ] {
-            let mut about = report.about(format!("{subject} {name}"));
-            port(&mut about, SocketAddr::new(ip, number), config, running);
-            if let Some(twin) = twin {
-                twin_port(&mut about, SocketAddr::new(twin, number), running);
-            }
-        }
-    }
 }
 
 /// Formats a host name with its IP address, unless the name is that address.

@@ -8,6 +8,7 @@ mod ensemble;
 mod kerberos;
 mod membership;
 mod network;
+mod peer_listeners;
 mod rejoin;
 mod version;
 
@@ -32,6 +33,7 @@ use crate::cli::{
 };
 
 pub(crate) use access::root_only_key;
+use peer_listeners::PeerListeners;
 
 /// Runs all checks and prints the report. If `restored` is set, prints only the errors that would
 /// prevent restoring a backup of that many bytes and serving afterwards. Returns true if there are
@@ -81,11 +83,12 @@ fn everything(files: &ServerFiles, options: &Options) -> CheckReport {
     data::check(config, running, &mut report);
     let ensemble = membership::check(config, running, &mut report);
     my_id(config, ensemble.as_ref(), &mut report);
-    network::check(&reading, running, &mut report);
+    let listeners = PeerListeners::of(config);
+    network::check(&reading, &listeners, running, &mut report);
     certificates::check(config, &mut report);
     access::check(files, config, options, Level::Error, &mut report);
     if let Some(ensemble) = &ensemble {
-        ensemble::check(config, ensemble, running, &mut report);
+        ensemble::check(config, ensemble, &listeners, running, &mut report);
     }
     clock(config, &mut report);
     open_files(config, &mut report);
@@ -131,10 +134,11 @@ fn without_data(
     if let Some(obstacle) = running.and_then(processes::unstoppable) {
         report.about("process").error(obstacle, "");
     }
-    network::check(&reading, running, report);
+    let listeners = PeerListeners::of(config);
+    network::check(&reading, &listeners, running, report);
     if let Some(ensemble) = &config.ensemble {
         ensemble::same_addresses(&ensemble.members, report);
-        ensemble::own_ports(config, running, report);
+        network::peer_ports(config, &listeners, running, report);
     }
     (reading.config, running)
 }

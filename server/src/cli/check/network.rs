@@ -1,19 +1,19 @@
 //! Checks ports and addresses.
 
-use std::{
-    io::ErrorKind,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-};
+use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr};
 
 use crate::{
-    config::{Config, PartialConfig, PeerAddress, Problem, ProblemKind},
+    config::{Config, PartialConfig, Problem, ProblemKind},
     ipv4_fallback,
 };
 
+use super::peer_listeners::PeerListeners;
 use crate::cli::{
     processes::{self, ListeningProcess, overlap},
     report::{CheckReport, Subject},
 };
+
+pub(super) const FIX_HOST_NAME: &str = "correct the name, or add it to DNS or /etc/hosts";
 
 /// Whether a port can be bound.
 enum PortState {
@@ -24,10 +24,16 @@ enum PortState {
     Unusable(String, &'static str),
 }
 
-/// Checks the server's ports. `running` is the server's pid, if it is running.
-pub(super) fn check(reading: &PartialConfig, running: Option<u32>, report: &mut CheckReport) {
+/// Checks the server's client and HTTP ports, and that no two of its listeners conflict. `running`
+/// is the server's pid, if it is running.
+pub(super) fn check(
+    reading: &PartialConfig,
+    peers: &PeerListeners,
+    running: Option<u32>,
+    report: &mut CheckReport,
+) {
     let config = &reading.config;
-    same_ports(config, report);
+    same_ports(config, peers, report);
     if let Some(address) = config.secure_client_address() {
         let mut about = report.about("secureClientPort");
         port(&mut about, address, config, running);
@@ -57,11 +63,6 @@ pub(super) fn check(reading: &PartialConfig, running: Option<u32>, report: &mut 
     }
 }
 
-/// Returns the peer addresses in this server's `server.N` line, if it has one.
-pub(super) fn peer_addresses(config: &Config) -> &[PeerAddress] {
-    config.own_member().map_or(&[], |own| &own.addresses)
-}
-
 /// Returns true if this problem may conceal a configured client port: `clientPort` is invalid, or
 /// this server's `server.N` line, which may contain the port, cannot be identified.
 fn hides_client_port(problem: &Problem) -> bool {
@@ -85,27 +86,29 @@ fn optional_ports(config: &Config) -> [(&'static str, Option<SocketAddr>); 3] {
 }
 
 /// Checks that no two of the server's listeners use the same address and port.
-fn same_ports(config: &Config, report: &mut CheckReport) {
-    const ANYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    let mut ports = vec![
-        ("clientPort", config.client_address()),
-        ("secureClientPort", config.secure_client_address()),
-    ];
-    for peer in peer_addresses(config) {
-        let address = |port| Some((peer.host.parse().unwrap_or(ANYWHERE), port).into());
-        ports.push(("the quorum port", address(peer.quorum_port)));
-        ports.push(("the election port", address(peer.election_port)));
+fn same_ports(config: &Config, peers: &PeerListeners, report: &mut CheckReport) {
+    let mut listeners = Vec::new();
+    let mut add = |name: &str, address: Option<SocketAddr>| {
+        if let Some(address) = address.filter(|at| at.port() != 0) {
+            listeners.push((name.to_owned(), address));
+        }
+    };
+    add("clientPort", config.client_address());
+    add("secureClientPort", config.secure_client_address());
+    for peer in peers.required.iter().chain(&peers.twins) {
+        add(&format!("the {}", peer.name), Some(peer.address));
     }
-    let ports = ports.into_iter().chain(optional_ports(config));
-    let ports: Vec<(&str, SocketAddr)> = ports
-        .filter_map(|(name, address)| Some((name, address.filter(|at| at.port() != 0)?)))
-        .collect();
-    for (at, (name, address)) in ports.iter().enumerate() {
-        let same = ports[..at]
-            .iter()
-            .find(|(_, other)| overlap(*address, *other));
-        if let Some((other, _)) = same {
-            report.about(*name).error(
+    for (name, address) in optional_ports(config) {
+        add(name, address);
+    }
+    // A port with several addresses is reported only once.
+    let mut reported = BTreeSet::new();
+    for (at, (name, address)) in listeners.iter().enumerate() {
+        let mut earlier = listeners[..at].iter();
+        if let Some((other, _)) = earlier.find(|(_, other)| overlap(*address, *other))
+            && reported.insert((name, address.port()))
+        {
+            report.about(name).error(
                 format!("{} is also {other}", address.port()),
                 "choose another port: two listeners cannot share one",
             );
@@ -113,13 +116,32 @@ fn same_ports(config: &Config, report: &mut CheckReport) {
     }
 }
 
-/// Checks that a required port can be bound.
-pub(super) fn port(
-    about: &mut Subject<'_>,
-    address: SocketAddr,
+/// Checks that this server can bind its quorum and election ports.
+pub(super) fn peer_ports(
     config: &Config,
+    peers: &PeerListeners,
     running: Option<u32>,
+    report: &mut CheckReport,
 ) {
+    let subject = format!("server.{}", config.server_id());
+    for (host, error) in &peers.unresolved {
+        report.about(&subject).error(
+            format!("cannot resolve this server's host name {host:?}: {error}"),
+            FIX_HOST_NAME,
+        );
+    }
+    for listener in &peers.required {
+        let mut about = report.about(format!("{subject} {}", listener.name));
+        port(&mut about, listener.address, config, running);
+    }
+    for twin in &peers.twins {
+        let mut about = report.about(format!("{subject} {}", twin.name));
+        twin_port(&mut about, twin.address, running);
+    }
+}
+
+/// Checks that a required port can be bound.
+fn port(about: &mut Subject<'_>, address: SocketAddr, config: &Config, running: Option<u32>) {
     match state(address, running) {
         PortState::Usable(what) => about.ok(what),
         PortState::Unusable(what, advice) => about.error(what, advice),
@@ -136,7 +158,7 @@ pub(super) fn port(
 }
 
 /// Warns if a quorum or election port cannot also listen on the IPv4 address `twin` of its name.
-pub(super) fn twin_port(about: &mut Subject<'_>, twin: SocketAddr, running: Option<u32>) {
+fn twin_port(about: &mut Subject<'_>, twin: SocketAddr, running: Option<u32>) {
     // The running server has the same port on IPv6, which says nothing about this address.
     let running = running.filter(|&pid| {
         let own = processes::addresses_of(pid);

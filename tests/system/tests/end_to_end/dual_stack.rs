@@ -89,6 +89,7 @@ fn line_may_list_the_ipv4_address_beside_the_name() {
     }
     cluster.start_all();
     assert!(!cluster.log(1).contains("retrying"), "{}", cluster.log(1));
+    run(&cluster, 1, "quorate-server check zoo.cfg").ends_with(0);
 }
 
 #[test]
