@@ -10,6 +10,7 @@ mod membership;
 mod network;
 mod peer_listeners;
 mod rejoin;
+mod server_lists;
 mod version;
 
 use std::{
