@@ -1,6 +1,6 @@
 //! Compares this server's list of members with that of a peer.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use crate::{
     cli::report::Subject,
@@ -52,18 +52,58 @@ fn differences(ours: &Members, theirs: &Members) -> Vec<String> {
     found
 }
 
-/// Compares two server lines. Ignores the client address, which may be configured elsewhere, and a
-/// wildcard host, which a server uses in its own line to bind all addresses.
+/// Compares two server lines. Ignores the client address, which may be configured elsewhere, and
+/// the order of the addresses, which Apache ZooKeeper does not preserve.
 fn same_member(here: &Member, there: &Member) -> bool {
-    let same_address = |(here, there): (&PeerAddress, &PeerAddress)| {
-        let same_host =
-            here.host == there.host || is_wildcard(&here.host) || is_wildcard(&there.host);
-        let same_ports =
-            (here.quorum_port, here.election_port) == (there.quorum_port, there.election_port);
-        same_host && same_ports
+    let is_covered = |one: &Member, other: &Member| {
+        let has_match = |address| other.addresses.iter().any(|it| same_address(address, it));
+        one.addresses.iter().all(has_match)
     };
-    let mut pairs = here.addresses.iter().zip(&there.addresses);
     here.role == there.role
         && here.addresses.len() == there.addresses.len()
-        && pairs.all(same_address)
+        && is_covered(here, there)
+        && is_covered(there, here)
+}
+
+/// Compares two addresses. A wildcard host matches any other, because a server uses one in its own
+/// line to bind all addresses.
+fn same_address(one: &PeerAddress, other: &PeerAddress) -> bool {
+    let same_host = is_wildcard(&one.host)
+        || is_wildcard(&other.host)
+        || canonical(&one.host) == canonical(&other.host);
+    same_host && one.quorum_port == other.quorum_port && one.election_port == other.election_port
+}
+
+/// Gives each IP address one spelling. Apache ZooKeeper reports IPv6 addresses without `::`.
+fn canonical(host: &str) -> String {
+    let (address, zone) = host.split_at(host.find('%').unwrap_or(host.len()));
+    match address.parse::<IpAddr>() {
+        Ok(ip) => format!("{}{zone}", ip.to_canonical()),
+        Err(_) => host.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn same(here: &str, there: &str) -> bool {
+        same_member(&here.parse().unwrap(), &there.parse().unwrap())
+    }
+
+    #[test]
+    fn spellings_of_an_ip_address_are_equal() {
+        assert!(same("[2001:DB8::01]:1:2", "[2001:db8:0:0:0:0:0:1]:1:2"));
+        assert!(same("[fe80::1%eth0]:1:2", "[fe80:0:0:0:0:0:0:1%eth0]:1:2"));
+        assert!(same("[::ffff:10.0.0.1]:1:2", "10.0.0.1:1:2"));
+        assert!(!same("[2001:db8::1]:1:2", "[2001:db8:0:0:0:0:0:2]:1:2"));
+        assert!(!same("[2001:db8::1]:1:2", "[2001:db8:0:0:0:0:0:1]:1:3"));
+    }
+
+    #[test]
+    fn order_of_the_addresses_does_not_matter() {
+        assert!(same("b:1:2|a:1:2", "a:1:2|b:1:2"));
+        assert!(!same("b:1:2|a:3:4", "a:1:2|b:3:4"));
+        assert!(!same("a:1:2|a:1:2", "a:1:2|b:1:2"));
+    }
 }
