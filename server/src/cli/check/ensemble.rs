@@ -319,16 +319,23 @@ fn own_addresses(
     }
 }
 
-/// Returns where process `pid` listens on `port`, if it does so on none of `ips`.
+/// Returns where process `pid` listens on `port`, if peers cannot reach it there by a name with the
+/// addresses `ips`.
 fn misplaced_listener(pid: u32, port: u16, ips: &[IpAddr]) -> Option<SocketAddr> {
     let mut own = processes::addresses_of(pid);
     own.retain(|at| at.port() == port);
-    let is_reachable =
-        |at: &SocketAddr| at.ip().is_unspecified() || ips.contains(&at.ip().to_canonical());
-    if own.iter().any(is_reachable) {
+    if own.iter().any(|at| is_reachable(at.ip(), ips)) {
         return None;
     }
     own.first().copied()
+}
+
+/// Returns whether peers reach a listener on `bound` by a name with the addresses `ips`.
+fn is_reachable(bound: IpAddr, ips: &[IpAddr]) -> bool {
+    let bound = bound.to_canonical();
+    // Debian maps a host's own name to 127.0.1.1, and that line may remain beside the real ones.
+    let is_leftover = bound.is_loopback() && !ips[0].is_loopback();
+    bound.is_unspecified() || (ips.contains(&bound) && !is_leftover)
 }
 
 /// Formats a host name with its IP address, unless the name is that address.
@@ -539,5 +546,28 @@ fn same_ids(ensemble: &Ensemble, found: &[ProbeResult], report: &mut CheckReport
             format!("{} share the id {sid}", servers.join(" and ")),
             "give each server a unique number in its myid file",
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reaches(bound: &str, name: &str) -> bool {
+        let ips: Vec<IpAddr> = name.split(' ').map(|it| it.parse().unwrap()).collect();
+        is_reachable(bound.parse().unwrap(), &ips)
+    }
+
+    #[test]
+    fn loopback_listener_is_reachable_only_by_a_loopback_name() {
+        assert!(!reaches("127.0.1.1", "fd00::1 127.0.1.1 10.0.0.1"));
+        assert!(reaches("::ffff:127.0.0.1", "::1 127.0.0.1"));
+    }
+
+    #[test]
+    fn other_listener_is_reachable_at_any_address_of_the_name() {
+        assert!(reaches("10.0.0.1", "fd00::1 127.0.1.1 10.0.0.1"));
+        assert!(reaches("::", "10.0.0.1"));
+        assert!(!reaches("10.0.0.2", "fd00::1 10.0.0.1"));
     }
 }

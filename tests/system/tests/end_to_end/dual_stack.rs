@@ -170,3 +170,21 @@ fn server_does_not_bind_the_link_local_address_that_its_name_lists_first() {
         .has("10.0.0.1:2181 is served")
         .has("10.0.0.1:3888 is served");
 }
+
+#[test]
+fn check_fails_for_a_server_that_is_left_on_a_loopback_address() {
+    let Some(mut cluster) = three(Cluster::settings()) else {
+        return;
+    };
+    cluster.network().write_hosts("127.0.1.1 zk1\n");
+    cluster.restart(1);
+    let check = || run(&cluster, 1, "quorate-server check zoo.cfg");
+    wait_until("the port is open", || {
+        check().out.contains("127.0.1.1:3888 is served")
+    });
+    let hosts = format!("2001:db8::1 zk1\n{IPV4_HOSTS}127.0.1.1 zk1\n");
+    cluster.network().write_hosts(&hosts);
+    check()
+        .ends_with(1)
+        .has("the server listens on 127.0.1.1:3888");
+}
