@@ -34,13 +34,14 @@ pub(super) fn ipv6_only_warning(
     let twin = ipv4_twin(bound, addresses)?;
     Some(format!(
         "the port listens only on {bound}, the IPv6 address of {host}; write {twin} instead to \
-         accept IPv4 clients, as Apache ZooKeeper does, or {bound} to keep this address"
+         accept IPv4 clients, as Apache ZooKeeper does, or [{bound}] to keep this address"
     ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Member, values};
 
     /// Returns the twin of the first of these addresses.
     fn twin(addresses: &str) -> Option<String> {
@@ -55,6 +56,18 @@ mod tests {
         assert_eq!(twin("fd00::1 127.0.1.1"), None);
         assert_eq!(twin("::1 10.0.0.1"), None);
         assert_eq!(twin("fd00::1 0.0.0.0"), None);
+    }
+
+    #[test]
+    fn warning_suggests_an_ipv6_address_that_a_line_and_a_setting_accept() {
+        let (ipv6, ipv4) = ("fd00::1".parse().unwrap(), "10.0.0.1".parse().unwrap());
+        let warning = ipv6_only_warning("zk1", ipv6, vec![ipv6, ipv4]).unwrap();
+        let advice = warning.strip_suffix(" to keep this address").unwrap();
+        let (_, suggested) = advice.rsplit_once(' ').unwrap();
+
+        let member: Member = format!("zk1:1:2;{suggested}:2181").parse().unwrap();
+        assert_eq!(member.client.unwrap().host, "fd00::1");
+        assert_eq!(values::resolve(suggested), Ok(vec![ipv6]));
     }
 
     #[test]

@@ -482,6 +482,7 @@ fn check_reports_peers_with_conflicting_configurations() {
             "server.2",
             "server.3 is missing there; server.4 is missing here",
         )
+        .has("forward their ports unchanged, and set quorumListenOnAllIPs=true")
         .has_error("server.2", "its quorum port")
         .has_warning("server.3", "does not speak the election protocol");
 }
@@ -497,7 +498,8 @@ fn check_reports_own_address_that_peers_cannot_reach() {
         .has_error("server.1", "which other servers cannot reach");
     check("192.0.2.3")
         .ends_with(1)
-        .has_error("server.1 election port", "192.0.2.3 is not a local address");
+        .has_error("server.1 election port", "192.0.2.3 is not a local address")
+        .has("keep the public address, and set quorumListenOnAllIPs=true");
 }
 
 #[test]

@@ -15,11 +15,20 @@ use crate::cli::{
 
 pub(super) const FIX_HOST_NAME: &str = "correct the name, or add it to DNS or /etc/hosts";
 
+/// The remedy for a client port on an address that this host lacks.
+const FIX_CLIENT_ADDRESS: &str =
+    "use one that `ip address` lists, or omit it to bind all addresses";
+/// The same for a quorum or election port.
+const FIX_PEER_ADDRESS: &str = "correct the server line or this server's myid; behind NAT, keep the \
+    public address, and set quorumListenOnAllIPs=true";
+
 /// Whether a port can be bound.
 enum PortState {
     Usable(String),
     /// Another process is using the port.
     Taken(String),
+    /// This host does not have the address.
+    NotLocal(String),
     /// The problem and its remedy.
     Unusable(String, &'static str),
 }
@@ -36,11 +45,11 @@ pub(super) fn check(
     same_ports(config, peers, report);
     if let Some(address) = config.secure_client_address() {
         let mut about = report.about("secureClientPort");
-        port(&mut about, address, config, running);
+        port(&mut about, address, FIX_CLIENT_ADDRESS, config, running);
     }
     let mut about = report.about("clientPort");
     match config.client_address() {
-        Some(address) => port(&mut about, address, config, running),
+        Some(address) => port(&mut about, address, FIX_CLIENT_ADDRESS, config, running),
         None if config.secure_client_port.is_some() => {}
         None if reading.problems.iter().any(hides_client_port) => {}
         None => about.warning(
@@ -55,10 +64,12 @@ pub(super) fn check(
         let mut about = report.about(key);
         match state(address, running) {
             PortState::Usable(what) => about.ok(what),
-            PortState::Taken(what) | PortState::Unusable(what, _) => about.warning(
-                format!("{what}; the server starts without this port"),
-                "choose another port, or 0 to pick a free one",
-            ),
+            PortState::Taken(what) | PortState::NotLocal(what) | PortState::Unusable(what, _) => {
+                about.warning(
+                    format!("{what}; the server starts without this port"),
+                    "choose another port, or 0 to pick a free one",
+                );
+            }
         }
     }
 }
@@ -132,7 +143,13 @@ pub(super) fn peer_ports(
     }
     for listener in &peers.required {
         let mut about = report.about(format!("{subject} {}", listener.name));
-        port(&mut about, listener.address, config, running);
+        port(
+            &mut about,
+            listener.address,
+            FIX_PEER_ADDRESS,
+            config,
+            running,
+        );
     }
     for twin in &peers.twins {
         let mut about = report.about(format!("{subject} {}", twin.name));
@@ -140,10 +157,17 @@ pub(super) fn peer_ports(
     }
 }
 
-/// Checks that a required port can be bound.
-fn port(about: &mut Subject<'_>, address: SocketAddr, config: &Config, running: Option<u32>) {
+/// Checks that a required port can be bound. `fix_address` is the advice if its address is not local.
+fn port(
+    about: &mut Subject<'_>,
+    address: SocketAddr,
+    fix_address: &str,
+    config: &Config,
+    running: Option<u32>,
+) {
     match state(address, running) {
         PortState::Usable(what) => about.ok(what),
+        PortState::NotLocal(what) => about.error(what, fix_address),
         PortState::Unusable(what, advice) => about.error(what, advice),
         PortState::Taken(what) if config.ensemble.is_some() => about.error(
             what,
@@ -165,7 +189,9 @@ fn twin_port(about: &mut Subject<'_>, twin: SocketAddr, running: Option<u32>) {
         // The sockets of another user's process are not visible.
         own.is_empty() || own.iter().any(|&address| overlap(address, twin))
     });
-    if let PortState::Taken(what) | PortState::Unusable(what, _) = state(twin, running) {
+    if let PortState::Taken(what) | PortState::NotLocal(what) | PortState::Unusable(what, _) =
+        state(twin, running)
+    {
         about.warning(
             format!("cannot also listen on {twin}: {what}"),
             "peers may dial each address of this server's name: free the port, correct the name's \
@@ -191,10 +217,9 @@ fn state(address: SocketAddr, running: Option<u32>) -> PortState {
             format!("permission denied to bind port {}", address.port()),
             "use port 1024 or higher, or grant CAP_NET_BIND_SERVICE",
         ),
-        ErrorKind::AddrNotAvailable => PortState::Unusable(
-            format!("{} is not a local address", address.ip()),
-            "use one that `ip address` lists, or omit it to bind all addresses",
-        ),
+        ErrorKind::AddrNotAvailable => {
+            PortState::NotLocal(format!("{} is not a local address", address.ip()))
+        }
         _ => PortState::Unusable(format!("cannot listen on {address}: {error}"), ""),
     }
 }
