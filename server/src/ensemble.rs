@@ -23,15 +23,16 @@ use crate::storage::disk_faults::DiskFaults;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which server status is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A lower limit of open files, such as the default of macOS, is raised.
-const MIN_FILE_LIMIT: u64 = 1024;
+/// The default limit of open files on Linux. It is raised, as is a lower one.
+const DEFAULT_FILE_LIMIT: u64 = 1024;
 
 /// An in-process ensemble on 127.0.0.1.
 ///
 /// Dropping it stops all its servers.
 ///
 /// Each server needs about a dozen file descriptors. So that tests can run in parallel, starting an
-/// ensemble raises the soft limit of open files if it is below 1,024, as it is on macOS.
+/// ensemble raises the soft limit of open files if it is at most 1,024, as it is by default on Linux
+/// and macOS.
 ///
 /// # Examples
 ///
@@ -421,7 +422,7 @@ impl EnsembleBuilder {
     ///
     /// Fails like [`Ensemble::start`].
     pub async fn start(self) -> Result<Ensemble, ServerError> {
-        if platform::file_limit().is_some_and(|limit| limit < MIN_FILE_LIMIT) {
+        if platform::file_limit().is_some_and(|limit| limit <= DEFAULT_FILE_LIMIT) {
             platform::raise_file_limit();
         }
         let mut all_ports = Vec::new();
