@@ -84,8 +84,14 @@ pub(crate) fn run(
             Err(error) => return Err(error),
         }
     }
-    if let Some(file) = &history {
-        keep(&mut editor, file)?;
+    // The commands have run, so a read-only home directory must not change the exit code.
+    if let Some(file) = &history
+        && let Err(error) = keep(&mut editor, file)
+    {
+        note(format_args!(
+            "cannot save the history in {}: {error}; set XDG_STATE_HOME to a writable directory",
+            file.display()
+        ));
     }
     Ok(())
 }

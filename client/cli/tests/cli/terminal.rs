@@ -127,6 +127,20 @@ async fn shell_runs_pasted_and_typed_ahead_lines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shell_keeps_its_exit_code_if_it_cannot_save_its_history() {
+    let cli = Cli::start().await;
+    // Unlike a missing permission, this also stops root.
+    let script = "XDG_STATE_HOME=/dev/null quorate-cli; echo \"exit code $?.\"";
+    let mut terminal = Terminal::start(&cli, script);
+    terminal.shows(") 0] ");
+    terminal.press("quit\r");
+    terminal.shows("cannot save the history in /dev/null/quorate/cli-history: ");
+    terminal.shows("exit code 0.");
+    drop(terminal);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn errors_cannot_inject_escape_sequences() {
     let cli = Cli::start().await;
     let mut terminal = Terminal::start(&cli, "read; quorate-cli import export; echo finished");
