@@ -108,7 +108,7 @@ fn show(servers: &[Server], before: &[Reading], now: &[Reading]) -> CommandOutpu
     let head = [
         "SERVER", "ROLE", "REQ/S", "MS/REQ", "CLIENTS", "QUEUED", "LAG", "ZNODES", "WATCHES",
     ];
-    let mut table = vec![head.map(str::to_owned)];
+    let mut table = vec![head.map(str::to_owned).to_vec()];
     let mut rows = Vec::new();
     let mut sources = Sources::default();
     for ((server, before), now) in servers.iter().zip(before).zip(now) {
@@ -121,10 +121,7 @@ fn show(servers: &[Server], before: &[Reading], now: &[Reading]) -> CommandOutpu
             Err(absent) => {
                 let state = absent.to_string();
                 rows.push(json!({ "server": server.address, "id": server.id, "state": state }));
-                let mut row = [const { String::new() }; 9];
-                row[0] = name;
-                row[1] = state;
-                table.push(row);
+                table.push(vec![name, state]);
                 continue;
             }
         };
@@ -186,12 +183,12 @@ impl Activity {
         }
     }
 
-    fn row(&self, name: String, sample: &Sample) -> [String; 9] {
+    fn row(&self, name: String, sample: &Sample) -> Vec<String> {
         let metric = |name| sample.text(name).unwrap_or("-").to_owned();
         let rounded = |number: Option<f64>, digits| {
             number.map_or_else(|| "-".into(), |number| format!("{number:.digits$}"))
         };
-        [
+        vec![
             name,
             metric("server_state"),
             rounded(self.requests, 0),
@@ -220,10 +217,14 @@ impl Activity {
     }
 }
 
-/// Formats rows with columns as wide as their widest field.
+/// Formats rows with columns as wide as their widest field. The last field of a row needs no
+/// padding, so it widens no column: it may be the long error of a stopped server.
 fn columns(rows: &[impl AsRef<[String]>]) -> String {
     let rows: Vec<&[String]> = rows.iter().map(AsRef::as_ref).collect();
-    let width = |at: usize| rows.iter().map(|row| row[at].len()).max().unwrap_or(0);
+    let width = |at: usize| {
+        let padded = rows.iter().filter(|row| at + 1 < row.len());
+        padded.map(|row| row[at].len()).max().unwrap_or(0)
+    };
     let columns = rows.first().map_or(0, |row| row.len());
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();

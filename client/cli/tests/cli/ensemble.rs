@@ -89,6 +89,19 @@ async fn top_shows_each_server_and_the_busiest_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn top_does_not_widen_the_other_rows_for_the_error_of_a_stopped_server() {
+    let ensemble = talkative().await;
+    let stopped = format!("127.0.0.1:{}", quorate_testkit::ports::free_port());
+    let servers = format!("{},{stopped}", ensemble.connect_string());
+    let is_narrow = |ran: &Ran| {
+        let is_error = |row: &str| row.starts_with(&stopped) && row.contains("unreachable");
+        ran.out.lines().any(is_error) && ran.out.contains("  ROLE      REQ/S")
+    };
+    until(&["--server", &servers, "top", "--once"], is_narrow).await;
+    ensemble.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn top_ranks_clients_by_bytes_and_names_their_user_and_path() {
     let ensemble = talkative().await;
     let servers = ensemble.connect_string();
