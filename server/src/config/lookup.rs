@@ -5,32 +5,18 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// Returns the addresses of `host`, at least one. A port binds the first. This blocks.
 ///
-/// The order is the system's, except that link-local addresses come last. `nss-myhostname` lists
-/// one first for the host's own name, but other hosts know that name by another address.
+/// The order is the system's, except that link-local IPv6 addresses come last.
 pub(crate) fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let mut found: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
+    in_order_of_use((host, port).to_socket_addrs()?.collect())
+}
+
+fn in_order_of_use(mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     if found.is_empty() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    found.sort_by_key(rank);
+    // `nss-myhostname` lists one first for the host's own name, even on a network with only IPv4.
+    found.sort_by_key(|it| matches!(it.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()));
     Ok(found)
-}
-
-/// The kinds of addresses, from the most useful to the least.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Ordinary,
-    LinkLocalIpv4,
-    /// Such an address is ambiguous without its zone, which the settings cannot hold.
-    LinkLocalIpv6,
-}
-
-fn rank(address: &SocketAddr) -> Rank {
-    match address.ip() {
-        IpAddr::V4(ip) if ip.is_link_local() => Rank::LinkLocalIpv4,
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => Rank::LinkLocalIpv6,
-        _ => Rank::Ordinary,
-    }
 }
 
 #[cfg(test)]
@@ -42,10 +28,9 @@ mod tests {
     }
 
     #[test]
-    fn link_local_addresses_come_last_and_the_others_keep_their_order() {
-        let mut found = addresses("[fe80::1%2]:1 169.254.0.1:1 [fd00::1]:1 127.0.1.1:1 10.0.0.1:1");
-        found.sort_by_key(rank);
-        let sorted = addresses("[fd00::1]:1 127.0.1.1:1 10.0.0.1:1 169.254.0.1:1 [fe80::1%2]:1");
-        assert_eq!(found, sorted);
+    fn link_local_ipv6_addresses_come_last_and_the_others_keep_their_order() {
+        let found = addresses("[fe80::1%2]:1 169.254.0.1:1 [fd00::1]:1 127.0.1.1:1 10.0.0.1:1");
+        let sorted = addresses("169.254.0.1:1 [fd00::1]:1 127.0.1.1:1 10.0.0.1:1 [fe80::1%2]:1");
+        assert_eq!(in_order_of_use(found).unwrap(), sorted);
     }
 }

@@ -149,26 +149,28 @@ fn named_client_address_stays_on_ipv6_and_causes_a_warning() {
     assert!(std::net::TcpStream::connect(cluster.address(1)).is_err());
 }
 
-/// The names of the servers, with only their IPv4 addresses.
-const IPV4_HOSTS: &str = "10.0.0.1 zk1\n10.0.0.2 zk2\n10.0.0.3 zk3\n";
-
 #[test]
 fn server_does_not_bind_the_link_local_address_that_its_name_lists_first() {
     let Some(mut cluster) = three(Cluster::settings()) else {
         return;
     };
-    run(&cluster, 1, "ip address add 169.254.0.1/16 dev eth0").ends_with(0);
-    let hosts = format!("169.254.0.1 zk1\n{IPV4_HOSTS}");
-    cluster.network().write_hosts(&hosts);
+    // Unlike `nss-myhostname`, this file gives an address no zone. The system therefore lists it
+    // first only beside another address without a route, which the host must be allowed to bind.
+    let hosts = "fe80::1 zk1\n192.0.2.1 zk1\n";
+    cluster.network().write_hosts(hosts);
+    let allow = "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind";
+    run(&cluster, 1, allow).ends_with(0);
     let system_order = run(&cluster, 1, "getent ahosts zk1").out;
-    assert!(system_order.starts_with("169.254.0.1"), "{system_order}");
+    assert!(system_order.starts_with("fe80::1"), "{system_order}");
 
     cluster.set(1, "clientPortAddress", "zk1");
-    cluster.start_all();
-    run(&cluster, 1, "quorate-server check zoo.cfg")
-        .ends_with(0)
-        .has("10.0.0.1:2181 is served")
-        .has("10.0.0.1:3888 is served");
+    cluster.restart(1);
+    let check = || run(&cluster, 1, "quorate-server check zoo.cfg");
+    wait_until("the ports are open", || {
+        let out = check().out;
+        out.contains("192.0.2.1:2181 is served") && out.contains("192.0.2.1:3888 is served")
+    });
+    check().ends_with(0);
 }
 
 #[test]
@@ -182,8 +184,8 @@ fn check_fails_for_a_server_that_is_left_on_a_loopback_address() {
     wait_until("the port is open", || {
         check().out.contains("127.0.1.1:3888 is served")
     });
-    let hosts = format!("2001:db8::1 zk1\n{IPV4_HOSTS}127.0.1.1 zk1\n");
-    cluster.network().write_hosts(&hosts);
+    let hosts = "2001:db8::1 zk1\n10.0.0.1 zk1\n127.0.1.1 zk1\n";
+    cluster.network().write_hosts(hosts);
     check()
         .ends_with(1)
         .has("the server listens on 127.0.1.1:3888");
