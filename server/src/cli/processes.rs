@@ -98,10 +98,10 @@ pub(crate) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (ips[0] == ips[1] || ips.iter().any(IpAddr::is_unspecified))
 }
 
-/// Binds an address to test that it is free. Sockets in TIME_WAIT do not conflict, because `std`
+/// Binds the first of `addresses` that is free. Sockets in TIME_WAIT do not conflict, because `std`
 /// sets `SO_REUSEADDR`, as the server does.
-pub(crate) fn bind_unless_served(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address)?;
+pub(crate) fn bind_unless_served(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(addresses)?;
     let bound = listener.local_addr()?;
     // The server would take the clients of that listener.
     let is_shadowed =

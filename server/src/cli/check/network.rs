@@ -204,7 +204,7 @@ fn state(address: SocketAddr, running: Option<u32>) -> PortState {
     if address.port() == 0 {
         return PortState::Usable("a free port is picked at startup".to_owned());
     }
-    let error = match processes::bind_unless_served(address) {
+    let error = match processes::bind_unless_served(&[address]) {
         Ok(_) => return PortState::Usable(format!("{address} is free")),
         Err(error) => error,
     };

@@ -295,7 +295,7 @@ fn free_port(
             "port {base} + {index} is out of range; choose a lower --{name}-port"
         ))
     })?;
-    let bound = look_up(host, port).and_then(|found| processes::bind_unless_served(found[0]));
+    let bound = look_up(host, port).and_then(|found| processes::bind_unless_served(&found));
     let listener = bound.map_err(|error| match error.kind() {
         ErrorKind::AddrInUse => io::Error::other(format!(
             "the {name} port {port} of server {} is in use by {}; choose another with \
