@@ -19,8 +19,8 @@ pub(super) const FIX_HOST_NAME: &str = "correct the name, or add it to DNS or /e
 const FIX_CLIENT_ADDRESS: &str =
     "use one that `ip address` lists, or omit it to bind all addresses";
 /// The same for a quorum or election port.
-const FIX_PEER_ADDRESS: &str = "correct the server line or this server's myid; behind NAT, keep the \
-    public address, and set quorumListenOnAllIPs=true";
+const FIX_PEER_ADDRESS: &str = "correct the server line, its name's address or myid; behind NAT, \
+    keep the public address, and set quorumListenOnAllIPs=true";
 
 /// Whether a port can be bound.
 enum PortState {

@@ -27,8 +27,9 @@ pub(super) fn same_lists(ensemble: &Ensemble, theirs: &Membership, about: &mut S
     } else {
         about.error(
             format!("its server list differs: {what}"),
-            "use the same server.N, group and weight lines on all servers; behind NAT, write the \
-             public addresses, forward their ports unchanged, and set quorumListenOnAllIPs=true",
+            "use the same server.N, group and weight lines on all servers, and restart those that \
+             you have changed; behind NAT, write the public addresses, forward their ports \
+             unchanged, and set quorumListenOnAllIPs=true",
         );
     }
 }
