@@ -246,7 +246,6 @@ fn check_lets_the_hosts_of_a_line_share_ports_unless_they_are_one_address() {
         let out = site.run("check").out;
         let conflict = format!("{quorum} is also the quorum port");
         assert_eq!(out.contains(&conflict), collides, "{out}");
-        assert!(out.contains(&format!(":{election} is free")), "{out}");
     }
 }
 

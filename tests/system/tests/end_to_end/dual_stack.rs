@@ -18,6 +18,14 @@ fn run(cluster: &Cluster, id: usize, line: &str) -> CommandOutput {
     CommandOutput::by(&mut cluster.on_host(id, shell))
 }
 
+/// Waits until server 1 listens on these addresses. `check` would take a port that is still free.
+fn await_listeners(cluster: &Cluster, addresses: [&str; 2]) {
+    wait_until("the ports are open", || {
+        let listeners = run(cluster, 1, "ss --listening --tcp --numeric").out;
+        addresses.iter().all(|it| listeners.contains(it))
+    });
+}
+
 fn forms_and_fails_over_without(family: Family) {
     let Some(mut cluster) = three(Cluster::settings()) else {
         return;
@@ -165,12 +173,8 @@ fn server_does_not_bind_the_link_local_address_that_its_name_lists_first() {
 
     cluster.set(1, "clientPortAddress", "zk1");
     cluster.restart(1);
-    let check = || run(&cluster, 1, "quorate-server check zoo.cfg");
-    wait_until("the ports are open", || {
-        let out = check().out;
-        out.contains("192.0.2.1:2181 is served") && out.contains("192.0.2.1:3888 is served")
-    });
-    check().ends_with(0);
+    await_listeners(&cluster, ["192.0.2.1:2181", "192.0.2.1:3888"]);
+    run(&cluster, 1, "quorate-server check zoo.cfg").ends_with(0);
 }
 
 #[test]
@@ -180,13 +184,10 @@ fn check_fails_for_a_server_that_is_left_on_a_loopback_address() {
     };
     cluster.network().write_hosts("127.0.1.1 zk1\n");
     cluster.restart(1);
-    let check = || run(&cluster, 1, "quorate-server check zoo.cfg");
-    wait_until("the port is open", || {
-        check().out.contains("127.0.1.1:3888 is served")
-    });
+    await_listeners(&cluster, [":2181", "127.0.1.1:3888"]);
     let hosts = "2001:db8::1 zk1\n10.0.0.1 zk1\n127.0.1.1 zk1\n";
     cluster.network().write_hosts(hosts);
-    check()
+    run(&cluster, 1, "quorate-server check zoo.cfg")
         .ends_with(1)
         .has("the server listens on 127.0.1.1:3888");
 }
