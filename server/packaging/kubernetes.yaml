@@ -107,7 +107,6 @@ spec:
             # With unanimousBootstrap, pods that have lost their volumes cannot form a second, empty ensemble.
             # With standaloneEnabled=false, a pod that lists only itself in ZOO_SERVERS waits instead of serving alone.
             # memoryLimit leaves room in the pod's memory for connections, and for a backup's copy of the data.
-            # The ACL of / authorizes snapshots over HTTP, and any client can change it until you restrict it.
             - name: ZOO_CFG_EXTRA
               value: >-
                 unanimousBootstrap=true
@@ -115,7 +114,6 @@ spec:
                 standaloneEnabled=false
                 quorumListenOnAllIPs=true
                 admin.serverAddress=0.0.0.0
-                admin.snapshot.enabled=false
                 memoryLimit=384MiB
                 superUser=super
                 metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider

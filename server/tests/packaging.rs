@@ -186,9 +186,7 @@ fn packaged_deployments_bootstrap_unanimously_and_serve_no_snapshots() {
         assert!(!config.admin_snapshot_enabled, "{file}");
     }
     let compose = text("server/packaging/docker/compose.yaml");
-    assert!(
-        compose.contains("ZOO_CFG_EXTRA: unanimousBootstrap=true admin.snapshot.enabled=false")
-    );
+    assert!(compose.contains("ZOO_CFG_EXTRA: unanimousBootstrap=true\n"));
 }
 
 /// The manual's procedures are tested with its example, and thereby with the packaged settings.

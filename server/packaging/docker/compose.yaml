@@ -12,8 +12,7 @@ x-server: &server
 x-settings: &settings
   ZOO_SERVERS: server.1=zoo1:2888:3888;2181 server.2=zoo2:2888:3888;2181 server.3=zoo3:2888:3888;2181
   # Servers that have lost their volumes cannot form a second, empty ensemble.
-  # The ACL of / authorizes snapshots over HTTP, and any client can change it until you restrict it.
-  ZOO_CFG_EXTRA: unanimousBootstrap=true admin.snapshot.enabled=false
+  ZOO_CFG_EXTRA: unanimousBootstrap=true
   ZOO_AUTOPURGE_PURGEINTERVAL: 24
   # Four-letter words that `quorate-cli doctor` and `top` need.
   ZOO_4LW_COMMANDS_WHITELIST: mntr,conf,cons,load

@@ -438,10 +438,12 @@ settings! {
     "admin.needClientAuth" Property SWITCH => admin_need_client_auth: bool = false;
     /// Minimum interval between restores over HTTP.
     "admin.rateLimiterIntervalInMS" Property MILLIS => admin_rate_limit: Duration = Duration::from_millis(300_000);
-    /// Enables the `snapshot` command.
-    "admin.snapshot.enabled" Property PROPERTY_SWITCH => admin_snapshot_enabled: bool = true;
-    /// Enables the `restore` command, which replaces all data.
-    "admin.restore.enabled" Property PROPERTY_SWITCH => admin_restore_enabled: bool = true;
+    /// Enables the `snapshot` command, which returns all data. Restrict the ACL of `/` first,
+    /// because it authorizes the command.
+    "admin.snapshot.enabled" Property PROPERTY_SWITCH => admin_snapshot_enabled: bool = false;
+    /// Enables the `restore` command, which replaces all data. Restrict the ACL of `/` first,
+    /// because it authorizes the command.
+    "admin.restore.enabled" Property PROPERTY_SWITCH => admin_restore_enabled: bool = false;
     /// Enables the web console at `/console` on the AdminServer. It shows the ensemble, sessions,
     /// znodes and recipes, and edits znodes.
     "admin.console.enabled" Property PROPERTY_SWITCH => admin_console_enabled: bool = false;

@@ -26,11 +26,13 @@ use super::{OK, RUNTIME, answer_to, connect, create_ephemeral, server};
 const SUPER: &str = "user1:+owfoSBn/am19roBPzR1/MfCblE=";
 const OPERATOR: &str = "Authorization: digest user1:12345\r\n";
 
-/// Starts a server with an admin port.
+/// Starts a server with an admin port, on which `snapshot` and `restore` are enabled.
 fn server_with_admin(change: impl FnOnce(&mut Config)) -> (Server, SocketAddr, SocketAddr) {
     let (server, clients) = server(|config| {
         config.admin_enabled = true;
         config.admin_port = Some(0);
+        config.admin_snapshot_enabled = true;
+        config.admin_restore_enabled = true;
         config.admin_rate_limit = Duration::ZERO;
         config.super_digest = Some(Secret::new(SUPER));
         change(config);
@@ -564,12 +566,20 @@ fn restore_is_rate_limited_but_snapshot_is_not() {
         assert_eq!(metrics[name], count, "{name}");
     }
     assert!(metrics["cnt_snapshottime"].as_u64() >= Some(2), "{metrics}");
-    let (_server, _, admin) = server_with_admin(|config| {
-        config.admin_snapshot_enabled = false;
-        config.admin_restore_enabled = false;
+}
+
+#[test]
+fn snapshot_and_restore_are_disabled_by_default() {
+    let (server, _) = server(|config| {
+        config.admin_enabled = true;
+        config.admin_port = Some(0);
+        config.super_digest = Some(Secret::new(SUPER));
     });
-    get_as_operator(admin, "/commands/snapshot").is(503);
-    restore(admin, b"").is(503);
+    let admin = server.admin_addr().unwrap();
+    let snapshot = get_as_operator(admin, "/commands/snapshot");
+    snapshot.is(503).has("admin.snapshot.enabled=true");
+    let restored = restore(admin, b"");
+    restored.is(503).has("admin.restore.enabled=true");
 }
 
 #[test]

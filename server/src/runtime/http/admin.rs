@@ -311,7 +311,8 @@ fn require(enabled: bool, command: &str, key: &str) -> Result<(), Response<Body>
     if enabled {
         return Ok(());
     }
-    let why = format!("{command} is disabled by {key}=false");
+    let why =
+        format!("{command} is disabled; to enable it, restrict the ACL of / and set {key}=true");
     Err(refusal(command, StatusCode::SERVICE_UNAVAILABLE, &why))
 }
 
