@@ -13,7 +13,7 @@ use crate::storage::recovery::RecoveryReport;
 use crate::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
 use crate::storage::space::{Pressure, SpaceTrigger};
 use crate::storage::{SnapshotTrigger, Storage};
-use crate::tree::NodeWalk;
+use crate::tree::{NodeWalk, Tree};
 
 /// Bytes of znodes encoded before the tree's lock is released.
 const NODE_BYTES_PER_TREE_LOCK: usize = 8 << 10;
@@ -57,7 +57,7 @@ impl Snapshots {
     /// the caller must roll the log and [begin](Snapshots::begin) a snapshot.
     pub(crate) fn are_due(&mut self, service: &Service, txns: u64, log_size: u64) -> bool {
         self.overdue |= self.trigger.appended(txns, log_size);
-        let size = || estimated_size(service);
+        let size = || estimated_size(&service.tree());
         if !self.overdue && !self.is_running() && self.space.is_due(&self.storage, size) {
             let free = self.storage.free_space().ok();
             tracing::warn!(free, "the disk is filling up: taking an early snapshot");
@@ -106,9 +106,8 @@ impl Snapshots {
 }
 
 /// Returns the approximate size of an uncompressed snapshot.
-fn estimated_size(service: &Service) -> u64 {
+fn estimated_size(tree: &Tree) -> u64 {
     const BYTES_PER_STAT: u64 = 80;
-    let tree = service.tree();
     tree.size() + tree.len() as u64 * BYTES_PER_STAT
 }
 
@@ -223,11 +222,12 @@ impl Pace {
 /// A point-in-time snapshot of a running service: a backup that needs no log.
 ///
 /// It is encoded in memory under the tree's lock, which blocks writes for about 200 ms per million
-/// znodes, and written afterwards.
+/// znodes, and written afterwards. It needs memory for one copy of the data.
 #[cfg(feature = "http")]
 pub(crate) struct PointInTimeSnapshot {
     head: SnapshotHead,
-    nodes: Vec<u8>,
+    /// The encoded znodes that are not written yet.
+    nodes: bytes::Bytes,
     tail: SnapshotTail,
 }
 
@@ -235,11 +235,12 @@ pub(crate) struct PointInTimeSnapshot {
 impl PointInTimeSnapshot {
     pub(crate) fn of(service: &Service) -> Self {
         let tree = service.tree();
-        let mut nodes = Vec::new();
+        // Some allocators copy a buffer when it grows.
+        let mut nodes = Vec::with_capacity(estimated_size(&tree) as usize);
         NodeWalk::new(&tree).encode_next(&tree, usize::MAX, &mut nodes);
         PointInTimeSnapshot {
             head: SnapshotHead::of(&tree),
-            nodes,
+            nodes: nodes.into(),
             tail: SnapshotTail::of(&tree, service.config.digest_enabled),
         }
     }
@@ -252,11 +253,41 @@ impl SnapshotSource for PointInTimeSnapshot {
     }
 
     fn nodes(&mut self, out: &mut Vec<u8>) -> Progress {
-        out.append(&mut self.nodes);
-        Progress::Done
+        const CHUNK_BYTES: usize = 128 << 10;
+        let chunk = self.nodes.split_to(self.nodes.len().min(CHUNK_BYTES));
+        out.extend_from_slice(&chunk);
+        if self.nodes.is_empty() {
+            Progress::Done
+        } else {
+            Progress::More
+        }
     }
 
     fn tail(&mut self) -> SnapshotTail {
         self.tail
+    }
+}
+
+#[cfg(all(test, feature = "http"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn point_in_time_snapshot_is_written_without_a_second_copy() {
+        let nodes = vec![7; 4_000_001];
+        let mut snapshot = PointInTimeSnapshot {
+            head: SnapshotHead::default(),
+            nodes: nodes.clone().into(),
+            tail: SnapshotTail::of(&Tree::new(), true),
+        };
+        let mut written = Vec::new();
+        let mut progress = Progress::More;
+        while progress == Progress::More {
+            let mut chunk = Vec::new();
+            progress = snapshot.nodes(&mut chunk);
+            assert!(chunk.len() < nodes.len() / 10);
+            written.extend(chunk);
+        }
+        assert!(written == nodes);
     }
 }
