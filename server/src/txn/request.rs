@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_proto::jute::{Decode, DecodeError, Encode, Reader};
 use quorate_proto::{
-    CreateMode, CreateRequest, CreateTtlRequest, MultiOp, MultiRequest, OpCode, ReconfigRequest,
-    SetAclRequest, SetDataRequest, VersionRequest,
+    Acl, CreateMode, CreateRequest, CreateTtlRequest, MultiOp, MultiRequest, OpCode,
+    ReconfigRequest, SetAclRequest, SetDataRequest, VersionRequest,
 };
 
 use crate::tree;
@@ -196,7 +196,7 @@ pub struct Operation {
     pub path: String,
     /// The mode, for a create.
     pub mode: Option<CreateMode>,
-    /// The new ACL, for a setACL. Password hashes are masked.
+    /// The new ACL, for a setACL, without passwords and their hashes.
     pub acl: Option<String>,
 }
 
@@ -217,7 +217,7 @@ impl From<&Single<'_>> for Operation {
         let acl = match single {
             Single::SetAcl(request) => {
                 let acl = request.acl.as_deref().map(tree::masked);
-                acl.map(|entries| entries.iter().map(ToString::to_string).collect())
+                acl.map(|entries| entries.into_iter().map(audited).collect())
             }
             _ => None,
         };
@@ -228,6 +228,20 @@ impl From<&Single<'_>> for Operation {
             acl,
         }
     }
+}
+
+/// Formats a [masked](tree::masked) ACL entry, and omits an id that may be a password. Scripts
+/// often write `auth:USER:PASSWORD`, and a rejected entry may be a misspelling of that.
+fn audited(mut entry: Acl<'_>) -> String {
+    let is_public = match &*entry.id.scheme {
+        "world" | "ip" | "sasl" | "x509" => true,
+        "digest" => entry.id.id.contains(':'),
+        _ => false,
+    };
+    if !is_public {
+        entry.id.id = "".into();
+    }
+    entry.to_string()
 }
 
 /// A decoded write.

@@ -163,3 +163,30 @@ fn soft_quota_warning_is_logged_at_most_once_per_second() {
     let allowed = 1..=begun.elapsed().as_secs() + 2;
     assert!(allowed.contains(&lines), "{log}");
 }
+
+#[test]
+fn audit_log_omits_the_passwords_in_acls() {
+    let site = Site::with("audit.enable=true\n");
+    let server = site.foreground("start-foreground ./zoo.cfg");
+    let mut client = site.connect();
+    assert_eq!(client.authenticate("digest", b"ann:tulip"), ErrorCode::OK);
+    // The server accepts only the first entry, but logs all of them.
+    for (scheme, id) in [
+        ("auth", "ann:tulip"),
+        ("Auth", "ann:tulip"),
+        ("digest", "tulip"),
+    ] {
+        let acl = Some(vec![Acl::new(Perms::ALL, scheme, id)]);
+        let path = &format!("/{scheme}");
+        let mut create = znode(path, b"", 0);
+        create.acl.clone_from(&acl);
+        client.ask(OpCode::Create, &create);
+        let ops = vec![MultiOp::Create(create)];
+        client.ask(OpCode::Multi, &MultiRequest { ops });
+        let version = -1;
+        client.ask(OpCode::SetAcl, &SetAclRequest { path, acl, version });
+    }
+    let log = end(server, Signal::TERM);
+    assert!(log.contains("acl=auth::cdrwa\tresult=success"), "{log}");
+    assert!(!log.contains("tulip"), "{log}");
+}

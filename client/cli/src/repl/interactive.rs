@@ -108,9 +108,14 @@ async fn run_line(shell: &mut Shell, line: &str) -> io::Result<bool> {
     }
 }
 
-/// Returns whether a line contains credentials, which are not saved.
+/// Returns whether a line contains credentials, which are not saved: `addauth`, its common
+/// misspellings, and an ACL entry such as `auth:USER:PASSWORD:cdrwa`.
 fn holds_a_secret(line: &str) -> bool {
-    line.trim_start().starts_with("addauth")
+    let line = line.trim_start().to_ascii_lowercase();
+    let mut entries = line.split([' ', '\t', ',', '"', '\'']);
+    line.starts_with("addauth")
+        || line.starts_with("login")
+        || entries.any(|entry| entry.starts_with("auth:") && !entry.starts_with("auth::"))
 }
 
 fn prompt(shell: &Shell) -> String {
@@ -305,5 +310,20 @@ mod tests {
             ["-members "]
         );
         assert!(complete_flag("nonsense -", "-").is_empty());
+    }
+
+    #[test]
+    fn history_omits_lines_with_passwords() {
+        for line in [
+            " addauth digest ann:pw",
+            "addAuth digest ann:pw",
+            "setAcl /a auth:ann:pw:cdrwa",
+            "create /a data 'world:anyone:r,auth:ann:pw:cdrwa'",
+        ] {
+            assert!(holds_a_secret(line), "{line}");
+        }
+        for line in ["setAcl /a auth::cdrwa", "get /oauth:token"] {
+            assert!(!holds_a_secret(line), "{line}");
+        }
     }
 }
