@@ -278,6 +278,15 @@ impl Config {
             "quorum SASL authentication is enabled, but no password is configured",
             "set quorum.auth.user and quorum.auth.passwordPath, or java.security.auth.login.config",
         );
+        if let Some(user) = logins.user_without_password() {
+            rule(
+                self.quorum_sasl,
+                "quorum.auth.enableSasl",
+                BadValue,
+                &format!("the quorum password of the user {user:?} is empty"),
+                "give all servers a long random password",
+            );
+        }
     }
 
     fn check_ensemble(&self, rule: Rule<'_>) {

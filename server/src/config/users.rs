@@ -18,7 +18,9 @@ use super::Secret;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaslUsers {
     purpose: Purpose,
-    hashes: BTreeMap<String, PasswordHash>,
+    /// A user with an empty password has no hash. It still counts as a user, because a server
+    /// without users lets clients continue unauthenticated.
+    hashes: BTreeMap<String, Option<PasswordHash>>,
     /// The other valid password of each user whose password is being changed.
     second_hashes: BTreeMap<String, PasswordHash>,
 }
@@ -40,8 +42,10 @@ impl SaslUsers {
     }
 
     /// Adds a user, or changes its password. Only a hash of the password is stored.
+    ///
+    /// A user with an empty password cannot log in.
     pub fn add(&mut self, user: &str, password: &str) {
-        let hash = PasswordHash::new(self.purpose, user, password);
+        let hash = (!password.is_empty()).then(|| PasswordHash::new(self.purpose, user, password));
         self.hashes.insert(user.to_owned(), hash);
     }
 
@@ -51,7 +55,18 @@ impl SaslUsers {
     }
 
     pub(crate) fn hash_of(&self, user: &str) -> Option<PasswordHash> {
-        self.hashes.get(user).copied()
+        *self.hashes.get(user)?
+    }
+
+    /// Returns true if this user exists, but has an empty password.
+    pub(crate) fn has_empty_password(&self, user: &str) -> bool {
+        self.hashes.get(user) == Some(&None)
+    }
+
+    /// Returns the users that have an empty password.
+    pub(super) fn without_password(&self) -> impl Iterator<Item = &str> {
+        let users = self.hashes.keys().map(String::as_str);
+        users.filter(|user| self.has_empty_password(user))
     }
 
     /// Accepts a second password for a user.
@@ -140,12 +155,21 @@ impl Default for ServerLogins {
 }
 
 impl ServerLogins {
-    /// Returns one user name and password that all servers share.
+    /// Returns one user name and password that all servers share. A server with quorum SASL does
+    /// not start if the password is empty.
     pub fn shared(user: &str, password: &str) -> Self {
         let mut logins = ServerLogins::default();
         logins.accepted.add(user, password);
         logins.own = Some((user.to_owned(), Secret::new(password)));
         logins
+    }
+
+    /// Returns a user whose accepted or presented password is empty, if there is one.
+    pub(super) fn user_without_password(&self) -> Option<&str> {
+        match &self.own {
+            Some((user, password)) if password.expose().is_empty() => Some(user),
+            _ => self.accepted.without_password().next(),
+        }
     }
 }
 

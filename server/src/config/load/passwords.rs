@@ -10,6 +10,8 @@ use crate::config::text::read_text;
 use crate::config::{ProblemKind, Secret, ServerLogins, shell::UNKNOWN, text};
 use crate::platform;
 
+const SUPER_PASSWORD_KEY: &str = "SASLAuthenticationProvider.superPassword";
+
 impl Reader {
     /// Reads the SASL credentials of clients and peers.
     pub(super) fn read_users(&mut self) {
@@ -38,6 +40,9 @@ impl Reader {
         {
             let read = read_secret(&path).and_then(|content| {
                 let password = text::single_password(&content)?;
+                if password.is_empty() {
+                    return Err("the password is empty; write one to the file".to_owned());
+                }
                 self.config.server_logins = ServerLogins::shared(&user, password);
                 Ok(())
             });
@@ -45,6 +50,25 @@ impl Reader {
         }
         if let Some(password) = &self.config.sasl_super_password {
             self.config.sasl_users.add("super", password.expose());
+        }
+        self.warn_about_empty_passwords();
+    }
+
+    /// Names the clients' users that have an empty password, which is usually an unset variable in
+    /// a template.
+    fn warn_about_empty_passwords(&mut self) {
+        let users = &self.config.sasl_users;
+        let mut names = Vec::from_iter(users.without_password().map(str::to_owned));
+        // An empty value of this key defines no user.
+        if self.origins.contains_key(SUPER_PASSWORD_KEY)
+            && users.hash_of("super").is_none()
+            && !users.has_empty_password("super")
+        {
+            names.push("super".to_owned());
+        }
+        for user in names {
+            let text = format!("the SASL user {user:?} cannot log in: its password is empty");
+            self.notice_on("", text);
         }
     }
 

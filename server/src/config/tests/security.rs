@@ -17,6 +17,50 @@ fn jaas_password_with_an_undefined_property_disables_only_its_user() {
     }
 }
 
+/// Returns a configuration with these lines, and a file `secret` that only its owner can read.
+fn with_secret(lines: &str, secret: &str) -> Fixture {
+    use std::os::unix::fs::PermissionsExt;
+    let fixture = Fixture::new(&format!("dataDir=DIR\n{lines}")).with("secret", secret);
+    fs::set_permissions(fixture.path("secret"), PermissionsExt::from_mode(0o600)).unwrap();
+    fixture
+}
+
+#[test]
+fn empty_password_disables_its_user_with_a_warning() {
+    let jaas = r#"Server { M required user_super=""; };"#;
+    for (line, secret) in [
+        ("sasl.users.path=DIR/secret", "super:old\nsuper: \n"),
+        ("java.security.auth.login.config=DIR/secret", jaas),
+        ("SASLAuthenticationProvider.superPassword=", ""),
+    ] {
+        let fixture = with_secret(line, secret);
+        assert_eq!(fixture.config().sasl_users.hash_of("super"), None);
+        let warning = "\"super\" cannot log in: its password is empty";
+        assert_contains(&fixture.notices().concat(), warning);
+    }
+}
+
+#[test]
+fn empty_quorum_password_prevents_startup() {
+    let file = "quorum.auth.user=zk\nquorum.auth.passwordPath=DIR/secret";
+    let jaas = "java.security.auth.login.config=DIR/secret\nquorum.auth.enableSasl=true\n\
+                quorum.auth.learnerRequireSasl=true";
+    let sections = |accepted: &str, own: &str| {
+        format!(
+            "QuorumServer {{ M required user_zk=\"{accepted}\"; }};\n\
+             QuorumLearner {{ M required username=zk password=\"{own}\"; }};"
+        )
+    };
+    for (lines, secret) in [
+        (file, "\n".to_owned()),
+        (jaas, sections("", "pw")),
+        (jaas, sections("pw", "")),
+    ] {
+        let error = with_secret(lines, &secret).source().load().unwrap_err();
+        assert_contains(&error, "is empty");
+    }
+}
+
 /// Reads a configuration in this environment; `DIR` stands for its directory.
 fn read_in(fixture: &Fixture, environment: &[(&str, &str)]) -> PartialConfig {
     let dir = fixture.dir.path();

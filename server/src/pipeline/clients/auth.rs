@@ -172,9 +172,13 @@ impl SaslStage {
                 let mut why = "malformed SASL DIGEST-MD5 response".to_owned();
                 let hash_of = |user: &str| {
                     let hash = config.sasl_users.hash_of(user);
+                    let is_disabled = config.sasl_users.has_empty_password(user);
                     let user = excerpt(user);
                     why = match hash {
                         Some(_) => format!("wrong password for the SASL user {user:?}"),
+                        None if is_disabled => {
+                            format!("the configured password of the SASL user {user:?} is empty")
+                        }
                         None => format!("unknown SASL user {user:?}"),
                     };
                     hash
@@ -285,6 +289,18 @@ mod tests {
         let mut stage = SaslStage::Challenged("nonce".to_owned());
         let reply = stage.take(&config, &connection, b"username=\"ann\"");
         assert_eq!(reply.unwrap_err().why, "unknown SASL user \"ann\"");
+    }
+
+    #[test]
+    fn sasl_user_with_an_empty_password_is_rejected() {
+        let mut config = Config::new("unused");
+        config.sasl_users.add("ann", "");
+        let connection = Connection::new(0, ([10, 0, 0, 1], 1).into(), 0);
+        let mut stage = SaslStage::Unused;
+        let challenge = stage.take(&config, &connection, b"").unwrap();
+        assert!(challenge.is_some());
+        let reply = stage.take(&config, &connection, b"username=\"ann\"");
+        assert!(reply.unwrap_err().why.ends_with("\"ann\" is empty"));
     }
 
     #[test]
