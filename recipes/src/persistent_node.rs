@@ -1,6 +1,7 @@
 //! An ephemeral znode that is re-created when it is lost (spec: recipes, section 3.8).
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -160,10 +161,19 @@ impl Drop for Claim {
 /// Resolves an external change: maps the data found and the application's data to the data to keep.
 type Merge = fn(&Bytes, &Bytes) -> Bytes;
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Desired {
     data: Bytes,
     closed: bool,
+}
+
+/// Omits the data.
+impl fmt::Debug for Desired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Desired")
+            .field("closed", &self.closed)
+            .finish_non_exhaustive()
+    }
 }
 
 impl PersistentNode {

@@ -2,6 +2,7 @@
 //! injection.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,6 @@ pub struct Ensemble {
 }
 
 /// A server's configuration and data, which outlive restarts.
-#[derive(Debug)]
 struct ServerSlot {
     config: Config,
     client: Option<SocketAddr>,
@@ -67,6 +67,16 @@ struct ServerSlot {
     server: Option<Server>,
     links: Faults,
     disk: DiskFaults,
+}
+
+/// Omits the settings and the state of the server.
+impl fmt::Debug for ServerSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerSlot")
+            .field("client", &self.client)
+            .field("is_running", &self.server.is_some())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Ensemble {

@@ -1,6 +1,7 @@
 //! The cached znodes, shared by a cache, its task and its event streams.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,7 +23,6 @@ const MAX_LAG: Duration = Duration::from_secs(1);
 /// Returns whether the data of a znode is valid, and logs it if it is not.
 pub(crate) type Validator = fn(&str, &Bytes) -> bool;
 
-#[derive(Debug)]
 pub(super) struct Shared {
     pub(super) root: String,
     pub(super) depth: usize,
@@ -30,6 +30,16 @@ pub(super) struct Shared {
     pub(super) validator: Option<Validator>,
     pub(super) state: Mutex<State>,
     pub(super) progress: watch::Sender<Progress>,
+}
+
+/// Omits the cached znodes.
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared")
+            .field("root", &self.root)
+            .field("depth", &self.depth)
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -82,10 +92,17 @@ impl Progress {
 }
 
 /// The pending changes of one event stream.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Reader {
     pub(super) backlog: Mutex<Backlog>,
     pub(super) woken: Notify,
+}
+
+/// Omits the unread events, which contain data.
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader").finish_non_exhaustive()
+    }
 }
 
 impl Reader {

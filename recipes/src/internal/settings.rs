@@ -1,5 +1,7 @@
 //! The settings that recipes have in common.
 
+use std::fmt;
+
 use quorate_client::{Acl, Client, OPEN_ACL};
 
 use crate::internal::requests::Requests;
@@ -9,7 +11,7 @@ use crate::internal::writes::protect::NodeSpec;
 use crate::layout::{Layout, Naming};
 
 /// The path of a recipe, and how it creates znodes.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) client: Client,
     pub(crate) path: String,
@@ -19,6 +21,17 @@ pub(crate) struct Settings {
     pub(crate) layout: Layout,
     pub(crate) data: Vec<u8>,
     pub(crate) acl: Vec<Acl<'static>>,
+}
+
+/// Omits the data, and the ACL, which may contain passwords or their hashes.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings")
+            .field("client", &self.client)
+            .field("path", &self.path)
+            .field("layout", &self.layout)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Settings {

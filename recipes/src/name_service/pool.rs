@@ -1,6 +1,7 @@
 //! The instances of a service, indexed so that selecting one takes constant time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,6 @@ pub enum Pick {
     Sticky,
 }
 
-#[derive(Debug)]
 pub(super) struct Pool<P> {
     pick: Pick,
     turn: usize,
@@ -44,6 +44,16 @@ pub(super) struct Pool<P> {
     failures: HashMap<String, Vec<Instant>>,
     /// The oldest time of each id in `failures`.
     oldest_failures: BTreeSet<(Instant, String)>,
+}
+
+/// Omits the instances, which contain payloads.
+impl<P> fmt::Debug for Pool<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool")
+            .field("pick", &self.pick)
+            .field("instances", &self.instances.len())
+            .finish_non_exhaustive()
+    }
 }
 
 impl<P> Pool<P> {

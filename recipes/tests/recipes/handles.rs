@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_recipes::client::{Acl, Perms};
 use quorate_recipes::{
     Config, ConfigTree, Election, Error, FencingToken, Group, Instance, Job, Json, NameService,
     Pick, Queue,
@@ -28,6 +29,20 @@ async fn candidacy_lasts_until_a_clone_resigns_or_all_are_dropped() {
     let successor = soon("a successor", election.campaign()).await.unwrap();
     successor.release().await.unwrap();
     assert!(election.leader().await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn debug_of_handles_omits_data_and_acls() {
+    let (_server, client) = one_client().await;
+    let secret = "tulip".to_owned();
+    Config::new(&client, "/app/a").set(&secret).await.unwrap();
+    let tree = ConfigTree::<String>::new(&client, "/app");
+    next(&mut tree.changes()).await.unwrap();
+    let acl = [Acl::new(Perms::ALL, "auth", "ann:tulip")];
+    let election = Election::new(&client, PATH).data("tulip").acl(&acl);
+    let text = format!("{tree:?} {election:?}");
+    assert!(text.contains("/app") && text.contains(PATH), "{text}");
+    assert!(!text.contains("tulip") && !text.contains("116, 117, 108"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ mod passwords;
 mod reader;
 mod realm;
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ use super::{Config, ConfigError, DigestAlgorithm, Notice, Problem, SettingOrigin
 /// println!("clients connect to {:?}", loaded.config.client_address());
 /// # Ok::<(), quorate_server::config::ConfigError>(())
 /// ```
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct Source {
     file: Option<PathBuf>,
     /// `-Dname=value` options. Later ones take precedence.
@@ -49,6 +50,15 @@ pub struct Source {
     pub(super) remarks: Vec<Notice>,
     /// Flag, key and value.
     flags: Vec<(String, String, String)>,
+}
+
+/// Omits the options and flags, which may contain passwords.
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Source")
+            .field("file", &self.file)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A valid configuration, with its warnings.

@@ -1,5 +1,6 @@
 //! The state that all connections share, as a set of parts.
 
+use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLockReadGuard};
@@ -28,7 +29,6 @@ use crate::tree::Tree;
 use crate::watches::Watches;
 
 /// The state shared by all connections.
-#[derive(Debug)]
 pub struct Service {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
@@ -54,6 +54,16 @@ pub struct Service {
     pub(crate) telemetry: Telemetry,
     /// The audit log, if enabled.
     pub(crate) audit: Option<AuditLog>,
+}
+
+/// Omits the state, which includes all znodes and the identities of clients.
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Service")
+            .field("id", &self.config.server_id())
+            .field("mode", &self.mode())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Service {

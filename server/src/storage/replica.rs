@@ -1,5 +1,6 @@
 //! A member's on-disk state, which executes the disk outputs of [`crate::zab`] in order.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -49,7 +50,6 @@ const MAX_BUFFERED_BYTES: usize = 256 << 10;
 /// assert!(matches!(read, LogRead::Entries(entries) if entries.len() == 1));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug)]
 pub struct Replica {
     storage: Storage,
     log: LogWriter,
@@ -65,6 +65,16 @@ pub struct Replica {
     watermarks: WatermarkFile,
     /// The last transaction of the data that was most recently set aside.
     last_copied: Option<Zxid>,
+}
+
+/// Omits the buffered transactions.
+impl fmt::Debug for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica")
+            .field("last_zxid", &self.last_zxid)
+            .field("committed", &self.committed)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Replica {

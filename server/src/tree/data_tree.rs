@@ -1,5 +1,7 @@
 //! The data tree: reads, and the application of transactions.
 
+use std::fmt;
+
 use hashbrown::{HashMap, HashSet};
 use quorate_proto::abridgement::Abridgement;
 use quorate_proto::jute::Encode;
@@ -121,7 +123,6 @@ fn failed_parts(parts: &[Txn<'_>]) -> Option<Applied> {
 }
 
 /// All replicated state of a server.
-#[derive(Debug)]
 pub struct Tree {
     pub(super) nodes: Nodes,
     pub(super) root: NodeId,
@@ -137,6 +138,16 @@ pub struct Tree {
     pub(super) last_zxid: Zxid,
     /// No session was created after this transaction.
     pub(super) last_session_zxid: Zxid,
+}
+
+/// Omits the znodes and their ACLs.
+impl fmt::Debug for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tree")
+            .field("len", &self.len())
+            .field("last_zxid", &self.last_zxid)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Default for Tree {

@@ -13,6 +13,7 @@ mod pending;
 mod quota_refusals;
 mod request;
 
+use std::fmt;
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
@@ -205,7 +206,6 @@ struct NewTxn<'a> {
 }
 
 /// Validates writes and assigns their zxids, like ZooKeeper's `PrepRequestProcessor`.
-#[derive(Debug)]
 pub struct Preparer {
     rules: Rules,
     pending: PendingChanges,
@@ -225,6 +225,15 @@ pub struct Preparer {
     length_log: LogLimit,
     quota_log: LogLimit,
     quota_refusals: Arc<QuotaRefusals>,
+}
+
+/// Omits the pending changes.
+impl fmt::Debug for Preparer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Preparer")
+            .field("last_zxid", &self.last_zxid)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Preparer {

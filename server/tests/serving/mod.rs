@@ -10,6 +10,7 @@ mod acls;
 #[cfg(feature = "http")]
 mod admin;
 mod advisories;
+mod debug;
 mod event_replay;
 mod file_limit;
 mod limits;

@@ -1,5 +1,6 @@
 //! Reads the records of one log file, and classifies how the file ends.
 
+use std::fmt;
 use std::path::Path;
 
 use quorate_proto::Zxid;
@@ -39,7 +40,6 @@ const CHECKED_PADDING_BYTES: usize = 256 << 10;
 const SEARCHED_BYTES: usize = 64 << 20;
 
 /// Reads the records of one file.
-#[derive(Debug)]
 pub(super) struct LogFile {
     file: LatchedFile,
     len: u64,
@@ -58,6 +58,16 @@ pub(super) struct LogFile {
     /// The log was not fsynced, so any part of it may be missing.
     unsynced: bool,
     has_records: bool,
+}
+
+/// Omits the buffered transactions.
+impl fmt::Debug for LogFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogFile")
+            .field("path", &self.file.path())
+            .field("ending", &self.ending)
+            .finish_non_exhaustive()
+    }
 }
 
 impl LogFile {
