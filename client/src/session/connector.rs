@@ -282,6 +282,21 @@ impl Connector {
         }
     }
 
+    /// Counts a failed attempt as another demand for a credential, if a server has made one and
+    /// this server has closed the connection. A server that admits only certificates rejects a
+    /// resume in that way. Returns whether all hosts have now made that demand.
+    pub(super) fn count_rejected_resume(&mut self, error: &ConnectError) -> bool {
+        let is_closed = matches!(
+            error,
+            ConnectError::Unreachable(error) if error.kind() == io::ErrorKind::UnexpectedEof
+        );
+        if !is_closed || self.auth_demands == 0 {
+            return false;
+        }
+        self.auth_demands += 1;
+        self.auth_demands >= self.hosts()
+    }
+
     /// Records that a server accepted a credential, or that there is none to reject.
     pub(super) fn auth_succeeded(&mut self) {
         self.auth_failures = 0;

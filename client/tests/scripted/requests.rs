@@ -609,6 +609,23 @@ async fn requests_rejected_for_a_missing_credential_are_resent_to_another_server
 }
 
 #[tokio::test(start_paused = true)]
+async fn missing_certificate_is_reported_if_the_next_server_rejects_the_resume() {
+    let (first, second) = (Server::start(), Server::start());
+    let servers = format!("{},{}", first.address(), second.address());
+    let client = client_builder().shuffle(false).connect_lazy(&servers);
+    let client = client.unwrap();
+    let created = client.create("/a", "", Persistent);
+    let mut peer = first.serve(LONG).await;
+    let query = peer.query().await;
+    let demanded = ErrorCode::SESSION_CLOSED_REQUIRE_SASL_AUTH;
+    peer.refuse(&query, demanded).await;
+    drop(peer);
+    second.accept().await.hello().await;
+    let error = soon("the reason", created).await.unwrap_err();
+    assert_eq!(error.code(), Some(demanded), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn oversized_reply_fails_only_its_request() {
     let server = Server::start();
     let builder = client_builder().max_reply(1000);

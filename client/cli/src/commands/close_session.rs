@@ -80,7 +80,10 @@ async fn close_at(prober: &Prober, address: &str, session: SessionId) -> io::Res
         match outcome(&prober.exchange(address, &request).await?) {
             // An earlier attempt may have succeeded without a reply.
             Some(Outcome::Unknown) if attempt > 0 => return Ok(Outcome::Closed),
-            None if attempt == 0 => return Err(io::Error::other("not serving requests")),
+            None if attempt == 0 => {
+                let why = "not serving requests, or not without a client certificate";
+                return Err(io::Error::other(why));
+            }
             Some(Outcome::Interrupted) | None => {}
             Some(outcome) => return Ok(outcome),
         }

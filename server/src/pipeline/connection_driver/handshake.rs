@@ -99,9 +99,15 @@ impl ConnectionDriver {
             return Err(CloseReason::TooFast);
         }
         let session = SessionId(request.session_id);
+        let is_new = session == SessionId(0);
+        // A resume would disconnect the session's owner, and keep the session of a dead owner alive.
+        if !is_new && self.lacks_required_certificate() {
+            let why = "resuming a session needs a TLS client certificate";
+            return Err(CloseReason::Login(why.into()));
+        }
         self.stage = Stage::AwaitingAdmission(Box::new(Handshake {
             session,
-            is_new: session == SessionId(0),
+            is_new,
             knows_password: request.password == Some(&password(session)),
             timeout: request.timeout,
             last_zxid_seen: Zxid(request.last_zxid_seen),

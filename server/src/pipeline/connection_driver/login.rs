@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_proto::jute::{Decode, Encode};
-use quorate_proto::{AuthPacket, ErrorCode, OpCode, ReplyHeader, SaslToken, frame};
+use quorate_proto::{AuthPacket, ErrorCode, Id, OpCode, ReplyHeader, SaslToken, frame};
 
 use super::close_reason::CloseReason;
 use super::state::{ConnectionDriver, UnverifiedToken};
@@ -40,6 +40,23 @@ impl ConnectionDriver {
             self.sasl.take(config, connection, token)
         };
         self.reply_to_login(op, xid, reply, None);
+    }
+
+    /// Returns true if the client has logged in as the server requires, or does not have to.
+    pub(crate) fn has_required_login(&self) -> bool {
+        let config = &self.service.config;
+        let is_login = |id: &Id<'_>| config.accepts_login_by(&id.scheme);
+        !config.demands_login() || self.connection.ids().iter().any(is_login)
+    }
+
+    /// Returns true if the server admits only clients with a certificate, and this one has none.
+    /// Unlike any other login, a certificate is known before the connect request.
+    pub(super) fn lacks_required_certificate(&self) -> bool {
+        let config = &self.service.config;
+        let mut schemes = config.enforce_auth_schemes.iter();
+        config.accepts_login_by("x509")
+            && schemes.all(|scheme| scheme == "x509")
+            && !self.has_required_login()
     }
 
     /// Takes the Kerberos token that awaits verification, if any. The caller must then call

@@ -189,18 +189,13 @@ impl ConnectionDriver {
             self.reject_op(header);
             return None;
         };
-        let config = &self.service.config;
         let is_free = match op {
             OpCode::Auth | OpCode::Sasl => true,
             // A session that this connection opened owns nothing until the client logs in.
             OpCode::CloseSession => !self.connection.has(Flag::Resumed),
             _ => false,
         };
-        let is_known = || {
-            let ids = self.connection.ids();
-            ids.iter().any(|id| config.accepts_login_by(&id.scheme))
-        };
-        if config.demands_login() && !is_free && !is_known() {
+        if !is_free && !self.has_required_login() {
             let err = ErrorCode::SESSION_CLOSED_REQUIRE_SASL_AUTH;
             let reason = CloseReason::Protocol("not authenticated with a required scheme");
             self.reject(header.xid, 0, err, reason);

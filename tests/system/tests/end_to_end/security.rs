@@ -17,6 +17,7 @@ use quorate_testkit::cluster::{Cluster, Seat};
 use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, word};
+use quorate_testkit::raw::{self, RawClient};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
 use quorate_testkit::{assert_matches, eventually, soon, until};
 use socket2::{Domain, Socket, Type};
@@ -76,6 +77,34 @@ async fn client_certificates_determine_identity() {
     }))
     .await;
     alice.get_data("/alice").await.unwrap();
+}
+
+#[tokio::test]
+async fn resume_without_a_required_certificate_leaves_the_session_alone() {
+    let authority = Authority::new();
+    let own = authority.issue("localhost").both;
+    let settings = tls_settings(free_port(), &own, &authority.file)
+        .with("client.portUnification", true)
+        .with("enforce.auth.enabled", true)
+        .with("enforce.auth.schemes", "x509");
+    let server = ServerProcess::start(Quorate::from_env(), settings);
+    let address = format!("localhost:{}", server.address().port());
+    let alice = builder().tls(known(&authority, "alice"));
+    let owner = alice.clone().connect(&address).await.unwrap();
+    let session = owner.session().unwrap();
+    let stolen = raw::Session {
+        id: session.id().0,
+        password: session.id().password().to_vec(),
+        timeout: 10_000,
+    };
+    let mut stranger = RawClient::open(server.address()).unwrap();
+    assert!(stranger.handshake(&stolen, 0).is_none());
+    let monitor = word(server.address(), "mntr").unwrap();
+    assert!(monitor.contains("zk_connection_revalidate_count\t0\n"));
+
+    let detached = owner.detach().await.unwrap();
+    let resumed = alice.session(detached).connect(&address).await.unwrap();
+    assert_eq!(resumed.session().unwrap().id(), session.id());
 }
 
 /// `openssl x509 -req` generates such certificates if no extensions are requested.
