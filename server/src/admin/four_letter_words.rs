@@ -16,7 +16,7 @@ use super::exposition;
 use super::gauges::COUNTED_TWICE;
 use super::session_watches;
 use crate::blocking::assert_may_block;
-use crate::config::PeerType;
+use crate::config::{Embedding, PeerType};
 use crate::escape::Escaped;
 use crate::membership::Roster;
 use crate::pipeline::connection_driver::Word;
@@ -62,6 +62,10 @@ static WORDS: [(&str, Handler); 19] = [
 /// The words that are available even when the server is not serving requests.
 const ALWAYS_AVAILABLE: [&str; 6] = ["conf", "envi", "gtmk", "isro", "ruok", SET_TRACE_MASK];
 
+/// The words whose responses have no znode path, identity or session id, apart from the quotas in
+/// `mntr`.
+const PROBES: [&str; 5] = ["conf", "isro", "mntr", "ruok", "srvr"];
+
 /// The bytes that telnet sends when it closes. They cannot be whitelisted.
 const TELNET_CLOSE: ([u8; 4], &str) = ([0xff, 0xf4, 0xff, 0xfd], "telnet close");
 
@@ -101,11 +105,32 @@ pub(crate) fn read(service: &Service, input: &[u8], ended: bool) -> Option<Word>
     Some(Word::Complete)
 }
 
-/// Executes the word that [`read`] has recognized, and returns its response. This blocks.
-pub(crate) fn execute(service: &Service, input: &[u8]) -> Option<String> {
+/// Executes the word that [`read`] has recognized, and returns its response. `has_login` is false
+/// if the connection lacks a login that the server requires of clients. This blocks.
+pub(crate) fn execute(service: &Service, input: &[u8], has_login: bool) -> Option<String> {
     assert_may_block();
     let (name, argument) = split(input)?;
+    // An operator chooses the whitelist of every other server, but that of a replica is fixed.
+    let is_stranger = !has_login && service.config.embedding == Some(Embedding::Replica);
+    if is_stranger && service.config.answers(name) {
+        return answer_stranger(name, argument, service);
+    }
     answer(name, argument, service)
+}
+
+/// Like [`answer`], but reveals no znode path, identity or session id.
+fn answer_stranger(name: &str, argument: &[u8], service: &Service) -> Option<String> {
+    if !PROBES.contains(&name) {
+        // Tools recognize the beginning of this sentence.
+        return Some(format!(
+            "{name} is not executed because it is not in the whitelist for connections without a \
+             client certificate.\n"
+        ));
+    }
+    let text = answer(name, argument, service)?;
+    // The name of a quota's metric contains a top-level znode.
+    let is_public = |line: &&str| !line.contains("_per_namespace\t");
+    Some(text.split_inclusive('\n').filter(is_public).collect())
 }
 
 /// The word whose argument is eight bytes.

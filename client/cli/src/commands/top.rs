@@ -149,6 +149,12 @@ fn show(servers: &[Server], before: &[Reading], now: &[Reading]) -> CommandOutpu
             "add load to 4lw.commands.whitelist to see bytes, users, hot paths and slow requests",
         );
     }
+    if now.iter().any(|it| it.lacks(NoLoad::NeedsCertificate)) {
+        return output.with_note(
+            "a secured replica shows its clients and paths only to a connection with a client \
+             certificate",
+        );
+    }
     output
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::connect::probe::Prober;
+use crate::connect::probe::{Prober, WordResponse};
 
 /// The sources of a server's load.
 #[derive(Debug, Clone, Deserialize)]
@@ -66,6 +66,8 @@ pub(crate) enum NoLoad {
     Unsupported,
     /// The word is not in `4lw.commands.whitelist`.
     NotAllowed,
+    /// The server is a secured replica, and the connection has no client certificate.
+    NeedsCertificate,
     /// The server is unreachable or has no leader.
     Unavailable,
 }
@@ -75,9 +77,10 @@ impl Load {
     pub(crate) async fn query(prober: &Prober, address: &str) -> Result<Load, NoLoad> {
         let response = prober.exchange(address, b"load").await;
         let response = response.map_err(|_| NoLoad::Unavailable)?;
-        serde_json::from_slice(&response).map_err(|_| match &response[..] {
-            [] => NoLoad::Unsupported,
-            text if text.starts_with(b"load is not executed") => NoLoad::NotAllowed,
+        serde_json::from_slice(&response).map_err(|_| match WordResponse::from_bytes(&response) {
+            _ if response.is_empty() => NoLoad::Unsupported,
+            WordResponse::NotAllowed => NoLoad::NotAllowed,
+            WordResponse::NeedsCertificate => NoLoad::NeedsCertificate,
             _ => NoLoad::Unavailable,
         })
     }

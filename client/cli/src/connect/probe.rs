@@ -35,11 +35,15 @@ pub(crate) enum WordResponse {
     NotServing(String),
     /// The word is not in `4lw.commands.whitelist`.
     NotAllowed,
+    /// The server is a secured replica, and the connection has no client certificate.
+    NeedsCertificate,
 }
 
 impl WordResponse {
     pub(super) fn new(text: String) -> Self {
-        if text.contains("is not executed because it is not in the whitelist") {
+        if text.contains("is not in the whitelist for connections without a client certificate") {
+            WordResponse::NeedsCertificate
+        } else if text.contains("is not executed because it is not in the whitelist") {
             WordResponse::NotAllowed
         } else if text.contains("is not currently serving requests") {
             let reasons: Vec<&str> = text.lines().skip(1).collect();

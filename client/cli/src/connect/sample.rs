@@ -19,6 +19,8 @@ pub(crate) struct Sample {
     pub(crate) is_complete: bool,
     /// The connections of its clients, if `cons` is allowed.
     pub(crate) connections: Option<Vec<Connection>>,
+    /// Whether `cons` is allowed only with a client certificate, which the shell has not presented.
+    pub(crate) needs_certificate: bool,
 }
 
 /// Why a server could not be sampled.
@@ -57,16 +59,17 @@ impl Sample {
         let (srvr, mntr, cons) = tokio::join!(query("srvr"), query("mntr"), query("cons"));
         let mut metrics = match srvr? {
             WordResponse::Text(text) => from_srvr(&text),
-            WordResponse::NotAllowed => BTreeMap::new(),
+            WordResponse::NotAllowed | WordResponse::NeedsCertificate => BTreeMap::new(),
             WordResponse::NotServing(reason) => return Err(SampleError::NotServing(reason)),
         };
-        let mntr = mntr?;
+        let (mntr, cons) = (mntr?, cons?);
         metrics.extend(mntr.text().into_iter().flat_map(from_mntr));
         Ok(Sample {
             at: Instant::now(),
             metrics,
             is_complete: mntr.text().is_some(),
-            connections: cons?.text().map(|text| connections(text).collect()),
+            connections: cons.text().map(|text| connections(text).collect()),
+            needs_certificate: cons == WordResponse::NeedsCertificate,
         })
     }
 
@@ -207,6 +210,7 @@ mod tests {
             metrics: srvr,
             is_complete: false,
             connections: None,
+            needs_certificate: false,
         };
         assert!(
             sample
@@ -256,6 +260,7 @@ mod tests {
                 metrics,
                 is_complete: true,
                 connections: Some(connections(&text).collect()),
+                needs_certificate: false,
             };
             let _ = (
                 sample.growth("max_latency", &sample),
@@ -277,6 +282,7 @@ mod tests {
                 metrics: metrics.collect(),
                 is_complete: true,
                 connections: None,
+                needs_certificate: false,
             };
             sample.digests().collect()
         };

@@ -2,6 +2,7 @@
 
 mod identity;
 mod stopping;
+mod strangers;
 
 use std::fs;
 use std::future::pending;

@@ -216,8 +216,9 @@ pub(super) fn metrics_ports(seen: &[Inspection], findings: &mut Findings) {
     }
 }
 
-/// Reports the checks that were skipped because a four-letter word is not whitelisted.
+/// Reports the checks that were skipped because a server did not execute a four-letter word.
 pub(super) fn skipped_checks(seen: &[Inspection], findings: &mut Findings) {
+    const OF_CONS: &str = "clock skew, connections per host";
     let mut unseen = Vec::new();
     let mut ask = |word: &str, subjects: &str, is_reported: fn(&Inspection, &Sample) -> bool| {
         let silent =
@@ -229,8 +230,8 @@ pub(super) fn skipped_checks(seen: &[Inspection], findings: &mut Findings) {
     };
     let of_mntr = "disks, file descriptors, watches, data digests, quorum certificates";
     ask("mntr", of_mntr, |_, sample| sample.is_complete);
-    ask("cons", "clock skew, connections per host", |_, sample| {
-        sample.connections.is_some()
+    ask("cons", OF_CONS, |_, sample| {
+        sample.connections.is_some() || sample.needs_certificate
     });
     ask("conf", "mismatched settings", |one, _| {
         one.settings.is_some()
@@ -240,6 +241,15 @@ pub(super) fn skipped_checks(seen: &[Inspection], findings: &mut Findings) {
             Severity::Note,
             format!("not checked: {}", unseen.join("; ")),
             "Add these words to 4lw.commands.whitelist in the servers' configuration.",
+        );
+    }
+    let is_secured = |one: &&Inspection| one.sample().is_some_and(|it| it.needs_certificate);
+    let secured = Vec::from_iter(seen.iter().filter(is_secured));
+    if !secured.is_empty() {
+        findings.add(
+            Severity::Note,
+            format!("not checked: {OF_CONS} (`cons` of {})", names(&secured)),
+            "A secured replica lists its connections only to a client with a certificate.",
         );
     }
 }
