@@ -124,6 +124,14 @@ pub(crate) fn stop(config: &Config, options: &Options, timeout: Duration) -> io:
             writeln!(out, "no zookeeper to stop (could not find file {shown})")?;
             return Ok(true);
         }
+        Ok(Holder::Hidden) => {
+            writeln!(
+                out,
+                "cannot find the process that holds {shown}; run this command on the host or in \
+                 the container of that server, as its user"
+            )?;
+            return Ok(false);
+        }
         Ok(Holder::Stale(why)) => {
             pid_file::remove_stale(&path);
             writeln!(out, "no zookeeper to stop (stale pid file {shown}: {why})")?;

@@ -23,6 +23,8 @@ pub(crate) enum Holder {
     Server(u32),
     /// A running Apache ZooKeeper server.
     Apache(u32),
+    /// A process that this one cannot see or inspect, such as a server in another container.
+    Hidden,
     /// The file does not identify a running server, for the given reason.
     Stale(String),
 }
@@ -39,16 +41,13 @@ pub(crate) fn holder(path: &Path) -> io::Result<Holder> {
     };
     let text = read_text(&mut file)?;
     let pid = text.trim().parse::<u32>().ok();
-    let locked = match platform::try_lock(&file, LockMode::Shared) {
-        Ok(()) => false,
-        Err(TryLockError::WouldBlock) => true,
-        Err(TryLockError::Error(error)) => return Err(error),
-    };
+    let locked = is_locked(&file)?;
     Ok(match pid {
         // The content may have been copied from another server's pid file.
-        Some(pid) if locked => match processes::process_with_open_file(&file, pid) {
+        Some(pid) if locked => match processes::lock_holder(&file, pid) {
             Some(holder) => Holder::Server(holder),
-            None => Holder::Stale(format!("process {pid} does not hold it")),
+            None if is_locked(&file)? => Holder::Hidden,
+            None => Holder::Stale("its server has just exited".to_owned()),
         },
         None if locked => Holder::Stale("it is locked but has no pid yet".to_owned()),
         Some(pid) if processes::is_running(pid) && processes::is_apache(pid) => Holder::Apache(pid),
@@ -154,6 +153,14 @@ pub(crate) fn remove_stale(path: &Path) {
     }
 }
 
+fn is_locked(file: &File) -> io::Result<bool> {
+    match platform::try_lock(file, LockMode::Shared) {
+        Ok(()) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
 fn read_text(file: &mut File) -> io::Result<String> {
     const LONGEST: u64 = 64;
     let mut text = Vec::new();
@@ -200,13 +207,17 @@ mod tests {
             .unwrap();
         let said = server.stdout.as_mut().unwrap();
         said.read_exact(&mut [0]).unwrap();
-        // A running process that is unrelated to the file.
-        let other = std::os::unix::process::parent_id();
-        fs::write(&path, other.to_string()).unwrap();
-        let found = holder(&path);
+        // One process is unrelated to the file, and the other only reads it.
+        let others = [std::os::unix::process::parent_id(), std::process::id()];
+        let found = others.map(|other| {
+            fs::write(&path, other.to_string()).unwrap();
+            holder(&path)
+        });
         server.kill().unwrap();
         server.wait().unwrap();
-        assert_eq!(found.unwrap(), Holder::Server(server.id()));
+        for found in found {
+            assert_eq!(found.unwrap(), Holder::Server(server.id()));
+        }
     }
 
     #[test]

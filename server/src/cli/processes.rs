@@ -125,19 +125,23 @@ pub(crate) fn holders(port: u16) -> String {
     }
 }
 
-/// Returns another process that has `file` open. `likely` is tried first, and is also returned if
-/// it cannot be inspected.
-pub(crate) fn process_with_open_file(file: &File, likely: u32) -> Option<u32> {
+/// Returns the process that holds the exclusive lock on `file`, if it can be identified. `likely`
+/// is tried first. It may be unrelated, for example if it is the pid from another container.
+pub(crate) fn lock_holder(file: &File, likely: u32) -> Option<u32> {
     let Some(file) = FileId::of_open(file) else {
         return Some(likely);
     };
-    let has_open = |pid| processes::has_open(pid, file);
-    let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    if has_open(likely).unwrap_or_else(|error| !is_gone(&error)) {
+    // Some file systems do not list their locks, so an open file is the better evidence. Only a
+    // server opens this one for writing.
+    let is_writer = |pid| processes::has_open_for_writing(pid, file);
+    let is_listed = |error: io::Error| {
+        error.kind() != io::ErrorKind::NotFound && processes::may_hold_lock(likely, file)
+    };
+    if is_writer(likely).unwrap_or_else(is_listed) {
         return Some(likely);
     }
     let mut others = processes::pids().filter(|pid| *pid != std::process::id());
-    others.find(|pid| has_open(*pid).unwrap_or(false))
+    others.find(|pid| is_writer(*pid).unwrap_or(false))
 }
 
 /// Truncates long text, such as a JVM class path.

@@ -70,6 +70,27 @@ fn root_runs_the_server_as_the_owner_of_its_data() {
 }
 
 #[test]
+fn stop_spares_a_process_that_cannot_be_inspected_and_holds_no_lock() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("root", "only root can signal what it cannot inspect");
+    }
+    let site = Site::running();
+    let server = site.pid();
+    // Its capabilities exceed those of `stop`, which therefore may not inspect it.
+    let mut stranger = Command::new("sleep").arg("600").spawn().unwrap();
+    fs::write(site.pid_file(), stranger.id().to_string()).unwrap();
+    let stopped = run_without_ptrace(&site, "stop");
+    let is_spared = stranger.try_wait().unwrap().is_none();
+    stranger.kill().unwrap();
+    stranger.wait().unwrap();
+    let is_kept = site.pid_file().exists();
+    fs::write(site.pid_file(), server.to_string()).unwrap();
+    assert!(is_spared && is_kept);
+    stopped.ends_with(1).has("cannot find the process");
+    run_without_ptrace(&site, "stop").has("STOPPED");
+}
+
+#[test]
 fn server_stays_root_while_only_root_can_read_its_key_store() {
     if !rustix::process::geteuid().is_root() {
         return skip("root", "only root can run a server as another user");

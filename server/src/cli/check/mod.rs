@@ -264,6 +264,10 @@ fn process(config: &Config, options: &Options, report: &mut CheckReport) -> Opti
             );
             return Some(pid);
         }
+        Ok(Holder::Hidden) => about.warning(
+            format!("cannot find the process that holds {shown}"),
+            "run this command on the host or in the container of that server, as its user",
+        ),
         Ok(Holder::Stale(why)) => about.warning(
             format!("stale pid file {shown}: {why}"),
             "no action needed: the next start overwrites it",

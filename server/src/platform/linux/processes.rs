@@ -91,13 +91,31 @@ pub(crate) fn resolve(pid: u32, path: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Returns true if process `pid` has the file open. Fails with [`io::ErrorKind::NotFound`] if there
-/// is no such process, and otherwise if it cannot be inspected.
-pub(crate) fn has_open(pid: u32, file: FileId) -> io::Result<bool> {
+/// Returns true if process `pid` has the file open for writing. Fails with
+/// [`io::ErrorKind::NotFound`] if there is no such process, and otherwise if it cannot be inspected.
+pub(crate) fn has_open_for_writing(pid: u32, file: FileId) -> io::Result<bool> {
     has_descriptor(pid, |link| {
         // This fails if the descriptors may not be inspected, unlike the comparison.
         fs::read_link(link)?;
-        Ok(FileId::of(link) == Some(file))
+        // The permissions of the link are the access mode of the descriptor.
+        Ok(FileId::of(link) == Some(file) && fs::symlink_metadata(link)?.mode() & 0o200 != 0)
+    })
+}
+
+/// Returns false if the system lists the file locks, and process `pid` has none on this file. Every
+/// user can read that list, which omits the processes of other pid namespaces.
+pub(crate) fn may_hold_lock(pid: u32, file: FileId) -> bool {
+    let Ok(locks) = fs::read_to_string("/proc/locks") else {
+        return true;
+    };
+    // A line is `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`. On some file systems, its
+    // device differs from that of `stat`.
+    let (pid, inode) = (pid.to_string(), format!(":{}", file.inode));
+    locks.lines().any(|line| {
+        let mut fields = line.split_whitespace().skip(3);
+        fields.next() == Some("WRITE")
+            && fields.next() == Some(&pid)
+            && fields.next().is_some_and(|id| id.ends_with(&inode))
     })
 }
 

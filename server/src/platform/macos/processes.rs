@@ -36,7 +36,9 @@ unsafe impl Plain for SocketInfo {}
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct VnodeInfo {
-    _file: [u64; 3],
+    /// `fi_openflags`, the first field of `struct proc_fileinfo`.
+    open_flags: u32,
+    _rest_of_file: [u32; 5],
     vnode: libc::vnode_info,
 }
 
@@ -192,17 +194,24 @@ pub(crate) fn resolve(pid: u32, path: &Path) -> Option<PathBuf> {
     Some(working_directory(pid)?.join(path))
 }
 
-pub(crate) fn has_open(pid: u32, file: FileId) -> io::Result<bool> {
+pub(crate) fn has_open_for_writing(pid: u32, file: FileId) -> io::Result<bool> {
     const PROC_PIDFDVNODEINFO: c_int = 1;
+    const FWRITE: u32 = 2;
     if !is_running(pid) {
         return Err(io::ErrorKind::NotFound.into());
     }
     let descriptors = descriptors(pid)?;
     let mut files = of_type(&descriptors, libc::PROX_FDTYPE_VNODE)
         .filter_map(|open| descriptor_info::<VnodeInfo>(pid, open, PROC_PIDFDVNODEINFO))
+        .filter(|open| open.open_flags & FWRITE != 0)
         .map(|open| open.vnode.vi_stat);
     // `dev_t` has 32 bits, which the standard library extends with their sign.
     Ok(files.any(|open| (open.vst_dev, open.vst_ino) == (file.device as u32, file.inode)))
+}
+
+/// The system does not list file locks.
+pub(crate) fn may_hold_lock(_pid: u32, _file: FileId) -> bool {
+    true
 }
 
 fn of_type(descriptors: &[proc_fdinfo], kind: c_int) -> impl Iterator<Item = &proc_fdinfo> {

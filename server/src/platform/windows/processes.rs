@@ -58,8 +58,12 @@ pub(crate) fn resolve(_pid: u32, _path: &Path) -> Option<PathBuf> {
     None
 }
 
-pub(crate) fn has_open(_pid: u32, _file: FileId) -> io::Result<bool> {
+pub(crate) fn has_open_for_writing(_pid: u32, _file: FileId) -> io::Result<bool> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn may_hold_lock(_pid: u32, _file: FileId) -> bool {
+    true
 }
 
 /// See "Using `SO_REUSEADDR` and `SO_EXCLUSIVEADDRUSE`".
