@@ -143,6 +143,7 @@ fn prepare(
     let mut known = effective.stored.unwrap_or_default().members;
     let proposed = effective.proposed.unwrap_or_default();
     known.servers.extend(proposed.members.servers);
+    known.servers.retain(|_, it| !it.has_placeholder());
     known.servers.extend(committed.members.servers.clone());
     let mut new = Members::default();
     for id in ids.iter().copied().map(ServerId) {

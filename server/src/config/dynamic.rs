@@ -8,10 +8,12 @@
 //! | [`store`] | holds the memberships, and a record of the `server` lines, in the data directory |
 //! | [`export`] | copies them next to `zoo.cfg`, for Apache ZooKeeper and earlier releases |
 //! | [`decision`] | chooses the membership to start with, without I/O |
+//! | [`standalone`] | keeps the data of a member from starting as a standalone server |
 
 mod decision;
 mod export;
 mod location;
+mod standalone;
 mod store;
 
 use std::path::Path;
@@ -24,18 +26,20 @@ use self::decision::{Decision, Facts, Row, Source, Stored, decide};
 use self::export::Export;
 #[cfg(feature = "program")]
 pub(crate) use self::location::MAX_FILE_BYTES;
+pub use self::standalone::reject_data_of_a_member;
 use self::store::Store;
 use super::effective::{EffectiveMembership, foreign_error, is_foreign};
 use super::{Config, Embedding};
 use crate::membership::{Members, Membership, ServerId};
 use crate::storage::StorageError;
 use crate::storage::disk::{Disk, RealDisk};
+use crate::storage::epoch::is_across_recovery;
 
 /// A member's dynamic configuration files.
 ///
 /// They are stored in the data directory. If the configuration file is writable, they are also
-/// exported next to it, where Apache ZooKeeper keeps them. Without `reconfigEnabled`, the server only
-/// keeps up to date what the data directory already has.
+/// exported next to it, where Apache ZooKeeper keeps them. Without `reconfigEnabled`, the server
+/// exports nothing, and uses only the quorums of the stored membership.
 #[derive(Debug)]
 pub struct DynamicFiles {
     id: ServerId,
@@ -54,7 +58,7 @@ pub struct DynamicFiles {
 /// Returns the files that [`DynamicFiles::new`] returns, on any disk.
 pub fn dynamic_files(disk: Arc<dyn Disk>, config: &Config) -> DynamicFiles {
     let id = config.server_id();
-    let mut files = DynamicFiles::within(Arc::clone(&disk), id, &config.data_dir);
+    let mut files = DynamicFiles::with_store(id, Store::of(Arc::clone(&disk), config));
     if config.embedding == Some(Embedding::Replica) {
         return files;
     }
@@ -83,10 +87,14 @@ impl DynamicFiles {
     /// Returns files that are stored in `dir`, without a configuration file. The highest version is
     /// the committed one.
     pub fn within(disk: Arc<dyn Disk>, id: ServerId, dir: &Path) -> Self {
+        DynamicFiles::with_store(id, Store::new(disk, dir))
+    }
+
+    fn with_store(id: ServerId, store: Store) -> Self {
         DynamicFiles {
             id,
             is_enabled: true,
-            store: Store::new(disk, dir),
+            store,
             export: None,
             has_operator: false,
             unrecorded_lines: OnceLock::new(),
@@ -125,6 +133,10 @@ impl DynamicFiles {
         data: DataFacts,
     ) -> Result<EffectiveMembership, StorageError> {
         let (facts, decision) = self.decide(configured, data)?;
+        if let Some(err) = self.unreadable_leftover() {
+            tracing::warn!(%err, "failed to read the stored membership; replacing it by the server lines");
+            self.forget()?;
+        }
         self.persist(&decision, &facts.configured)?;
         let effective = self.explain(decision);
         tracing::info!("membership: {}", effective.describe());
@@ -152,9 +164,9 @@ impl DynamicFiles {
         Ok(self.explain(decision))
     }
 
-    /// Returns whether the member stores its memberships.
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.is_enabled || matches!(self.store.newest(), Ok(Some(_)))
+    /// Records that the ensemble exists, so that the server does not help to found it again.
+    pub(crate) fn record_member(&self) -> Result<(), StorageError> {
+        self.store.record_id(self.id)
     }
 
     /// Returns the newest committed configuration in the data directory.
@@ -183,19 +195,19 @@ impl DynamicFiles {
     }
 
     fn read_store(&self) -> Result<Stored, StorageError> {
-        if self.is_enabled {
-            return self.store.read();
+        match self.unreadable_leftover() {
+            Some(_) => Ok(Stored::default()),
+            None => self.store.read(),
         }
-        // Without `reconfigEnabled`, leftover files do not prevent a start.
-        let stored = self.store.read().unwrap_or_else(|err| {
-            tracing::warn!(%err, "failed to read the stored membership; using only the server lines");
-            Stored::default()
-        });
-        Ok(if stored.committed.is_empty() {
-            Stored::default()
-        } else {
-            stored
-        })
+    }
+
+    /// Returns the error for unreadable files on which the server has never relied. Release 0.9 starts
+    /// despite them unless it has `reconfigEnabled`, and records no id.
+    fn unreadable_leftover(&self) -> Option<StorageError> {
+        if self.is_enabled || self.store.has_id() {
+            return None;
+        }
+        self.store.read().err()
     }
 
     /// Fails if new lines show that the data directory is a copy, whose files would lead the member
@@ -207,7 +219,9 @@ impl DynamicFiles {
         let committed = &decision.committed;
         let (contacted, file) = match (decision.row.source(), &decision.proposed) {
             (Source::Stored, _) => (committed, self.store.files().committed(committed.version)),
-            (_, Some(proposed)) if facts.stored.proposed.is_some() => {
+            (_, Some(proposed))
+                if facts.stored.proposed.is_some() && proposed.replaces_lines(self.is_enabled) =>
+            {
                 (proposed, self.store.files().proposed())
             }
             _ => return Ok(()),
@@ -221,13 +235,15 @@ impl DynamicFiles {
 
     /// Brings the files up to date with `decision`.
     fn persist(&self, decision: &Decision, configured: &Membership) -> Result<(), StorageError> {
+        // A server must be able to start on a full disk.
+        if decision.was_member
+            && let Err(err) = self.record_member()
+        {
+            tracing::warn!(%err, "failed to record that this server is a member");
+        }
         if decision.row == Row::NoData {
             self.forget()?;
-        }
-        if !self.is_in_use() {
-            return Ok(());
-        }
-        if decision.row != Row::NoData {
+        } else {
             self.store.import(&decision.import)?;
         }
         self.try_export(Export::forget_removal);
@@ -261,6 +277,7 @@ impl DynamicFiles {
             stored: decision.stored,
             proposed: decision.proposed,
             file: (decision.row.source() == Source::Stored).then_some(file),
+            was_member: decision.was_member,
             patterns: self.patterns(),
         }
     }
@@ -281,9 +298,6 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if the data directory is not writable.
     pub fn propose(&mut self, config: &Membership) -> Result<(), StorageError> {
-        if !self.is_in_use() {
-            return Ok(());
-        }
         let is_pending = config.version > self.stored_version()?;
         self.set_proposed(is_pending.then_some(config))
     }
@@ -295,9 +309,6 @@ impl DynamicFiles {
     /// # Errors
     /// Fails if the files cannot be read, or if the data directory is not writable.
     pub fn await_tree(&mut self, shown: &Membership) -> Result<(), StorageError> {
-        if !self.is_in_use() {
-            return Ok(());
-        }
         let active = self.stored_version()?;
         let kept = self.store.files().read_proposed()?;
         let has_pending_change = kept.is_some_and(|it| it.is_change() && it.version > active);
@@ -318,7 +329,7 @@ impl DynamicFiles {
             return Ok(());
         }
         let is_newer = config.version > self.stored_version()?;
-        self.store(config)?;
+        self.write_committed(config)?;
         if let Some(lines) = self.unrecorded_lines.get() {
             if *lines != config.members {
                 warn_of_ignored_edit(config);
@@ -336,6 +347,15 @@ impl DynamicFiles {
 
     /// Durably stores a committed configuration, and leaves the `server` lines as they are.
     pub(crate) fn store(&self, config: &Membership) -> Result<(), StorageError> {
+        // In such an epoch, lines without a record count as a recovery by a release before 0.5.
+        if config.origin().is_lines() && is_across_recovery(0, config.version.epoch()) {
+            self.store.record_lines(&config.members)?;
+        }
+        self.write_committed(config)
+    }
+
+    fn write_committed(&self, config: &Membership) -> Result<(), StorageError> {
+        self.record_member()?;
         self.store.files().write_committed(config)
     }
 

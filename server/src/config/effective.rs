@@ -18,6 +18,8 @@ pub(crate) struct EffectiveMembership {
     pub(crate) proposed: Option<Membership>,
     /// The file in the data directory that holds `committed`, if any.
     pub(crate) file: Option<PathBuf>,
+    /// Whether the data directory shows that the ensemble exists, even if the data is gone.
+    pub(crate) was_member: bool,
     /// The shell patterns of all files that can override the `server` lines.
     pub(super) patterns: String,
 }

@@ -47,6 +47,7 @@ pub use digest_algorithm::DigestAlgorithm;
 pub(crate) use dual_stack::ipv4_twin;
 pub(crate) use dynamic::DataFacts;
 pub use dynamic::DynamicFiles;
+pub(crate) use dynamic::reject_data_of_a_member;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
 #[cfg(feature = "program")]

@@ -137,13 +137,11 @@ impl<S: Socket> MemberDriver<S> {
         seed: u64,
         now: Millis,
     ) -> Self {
-        let configs = [&recovered.committed]
-            .into_iter()
-            .chain(&recovered.proposed);
-        let configs = configs.cloned().map(Arc::new).collect();
-        service.activate(recovered.committed.clone());
+        let active = &recovered.committed;
+        service.activate(active.clone());
+        let mut configs = vec![Arc::new(active.clone())];
         if let Some(proposed) = recovered.proposed.clone() {
-            service.propose_config(proposed);
+            configs.extend(outputs::show_proposal(service, active, proposed));
         }
         let core = Core {
             peer: QuorumPeer::new(settings, recovered, seed, now),

@@ -41,4 +41,4 @@ pub use self::settings::settings;
 pub use self::snapshot_sender::{SnapshotProgress, SnapshotSender, TreeReplaced};
 pub use self::startup::{Started, Startup};
 pub use self::tree_facts::stored_membership;
-pub use crate::config::dynamic::dynamic_files;
+pub use crate::config::dynamic::{dynamic_files, reject_data_of_a_member};

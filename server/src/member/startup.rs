@@ -124,6 +124,7 @@ impl<S: Socket> Startup<S> {
             proposed: members.proposed,
             declared_new: report.declared_new,
             was_standalone,
+            was_member: members.was_member,
             logged_config,
             has_client_data: has_client_data(tree),
         })

@@ -89,6 +89,11 @@ pub trait Disk: Debug + Send + Sync {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Returns the number of bytes available to this process under `dir`; `u64::MAX` if unknown.
     fn free_space(&self, dir: &Path) -> io::Result<u64>;
+    /// Returns whether this process is denied the creation of files in `dir`.
+    fn is_read_only(&self, dir: &Path) -> bool {
+        let _ = dir;
+        false
+    }
 }
 
 /// The operating system's file system.
@@ -157,6 +162,12 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
+    fn is_read_only(&self, dir: &Path) -> bool {
+        use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+        let created = tempfile::tempfile_in(dir);
+        created.is_err_and(|err| matches!(err.kind(), PermissionDenied | ReadOnlyFilesystem))
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         self.check_thread();
         let mut entries = Vec::new();

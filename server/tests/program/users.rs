@@ -70,6 +70,28 @@ fn root_runs_the_server_as_the_owner_of_its_data() {
 }
 
 #[test]
+fn member_that_may_write_only_to_version_2_stores_its_membership_there() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("root", "only root can run a server as another user");
+    }
+    let (quorum, election) = (free_port(), free_port());
+    let site = Site::with(&format!(
+        "initLimit=10\nsyncLimit=5\nstandaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}\n"
+    ));
+    site.write("data/myid", "1");
+    fs::create_dir(site.path("data/version-2")).unwrap();
+    chown(site.path("data/version-2"), Some(SERVICE), Some(SERVICE)).unwrap();
+    for name in ["", "data", "data/myid", "zoo.cfg"] {
+        fs::set_permissions(site.path(name), Permissions::from_mode(0o755)).unwrap();
+    }
+    site.run("start").ends_with(0).has("running as");
+    wait_until("the membership is stored", || {
+        let stored = site.path("data/version-2/members.dynamic.100000000");
+        stored.exists()
+    });
+}
+
+#[test]
 fn stop_spares_a_process_that_cannot_be_inspected_and_holds_no_lock() {
     if !rustix::process::geteuid().is_root() {
         return skip("root", "only root can signal what it cannot inspect");

@@ -15,8 +15,6 @@
 
 use std::fmt;
 
-use quorate_proto::Zxid;
-
 use super::membership::Origin;
 use super::peer_state::PeerState;
 use super::{Membership, Output, ServerId};
@@ -90,10 +88,10 @@ impl<'a> PendingEdit<'a> {
                 name_voters(lines, |sid| !is_present(sid))
             ),
             PendingEdit::Lines { lines, stored } => format!(
-                "unless this server has merely missed a `reconfig`, put the former lines back, \
-                 restart the servers, and start {} too. Then change the members with `reconfig`, \
-                 which needs reconfigEnabled=true and a superuser. Only if those voters are gone \
-                 for good, see \"Overriding the stored membership\" in the manual",
+                "unless this server has merely missed a change of the members, put the former lines \
+                 back, restart the servers, and start {} too. Then shrink in smaller steps, each of \
+                 which keeps more than half of the voters, or use `reconfig`. Only if those voters \
+                 are gone for good, see \"Overriding the stored membership\" in the manual",
                 name_voters(stored, |sid| !lines.is_voter(sid))
             ),
         }
@@ -135,32 +133,36 @@ impl PeerState {
         self.stored.as_ref().unwrap_or(&self.in_use)
     }
 
-    /// Returns whether the member persists its configurations. Without `reconfigEnabled`, it only
-    /// keeps up to date what it has stored before.
-    pub(super) fn is_storing_configs(&self) -> bool {
-        self.settings.reconfig || self.stored.is_some()
-    }
-
     /// As the leader of `epoch`, proposes the `server` lines with a version, so that all members
-    /// adopt them. Lines with a wildcard address stay local to each member.
+    /// store them.
     pub(super) fn propose_lines(&mut self, epoch: u32) {
-        let lines = &self.in_use;
-        let needs_version = match &self.stored {
-            None => self.settings.reconfig && lines.origin() == Origin::Lines,
-            Some(stored) => self.settings.reconfig || lines.members != stored.members,
-        };
         // An earlier proposal may already be committed, so it must be completed instead.
-        if needs_version && self.proposed.is_none() && !lines.has_wildcard() {
-            let mut config = lines.clone();
-            config.version = Zxid::new(epoch, 0);
-            self.propose_config(config);
+        if self.proposed.is_some() {
+            return;
+        }
+        let lines = &self.in_use;
+        let versioned = lines.versioned(epoch);
+        match &self.stored {
+            Some(stored) => {
+                let ends_edit = versioned.replaces_lines(self.settings.reconfig);
+                if ends_edit || !lines.has_same_servers(stored) {
+                    self.propose_config(versioned);
+                }
+            }
+            None if lines.origin() == Origin::Lines => self.propose_config(versioned),
+            // A `dynamicConfigFile` keeps its version, which Apache ZooKeeper may have too. With
+            // `reconfigEnabled`, the startup has stored it.
+            None if !self.settings.reconfig => self.store_config(lines.clone()),
+            None => {}
         }
     }
 
     /// Records the leader's committed configuration, before any of the leader's history.
     pub(super) fn learn_committed(&mut self, config: Membership) {
-        // Without `reconfigEnabled`, a `dynamicConfigFile` has a version, but is not stored.
-        let is_unstored = !self.is_storing_configs() && config.version == self.in_use.version;
+        // Without `reconfigEnabled`, the startup does not store a `dynamicConfigFile`.
+        let is_unstored = !self.settings.reconfig
+            && self.stored.is_none()
+            && config.version == self.in_use.version;
         if config.version <= self.last_committed().version && !is_unstored {
             return;
         }
@@ -192,8 +194,8 @@ impl PeerState {
     }
 
     /// Removes a stored membership with other quorums than the lines. An active leader must have the
-    /// quorums of those lines, and be unable to commit them. The stored membership would otherwise
-    /// demand its former voters forever.
+    /// quorums of those lines, and be unable to commit them, as Apache ZooKeeper is. The stored
+    /// membership would otherwise demand its former voters forever.
     pub(super) fn forget_outdated_stored(&mut self) {
         let stored = self.stored.as_ref();
         let is_outdated = stored.is_some_and(|it| !it.has_same_quorums(&self.in_use));

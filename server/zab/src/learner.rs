@@ -64,7 +64,8 @@ pub(super) struct Learner {
     config: Option<Membership>,
     /// Whether the leader's configuration has the same quorums as the one that this member uses.
     has_leaders_quorums: bool,
-    /// Whether the leader can commit an edit: it has sent MEMBERS, and has no wildcard address.
+    /// Whether the leader can commit an edit: it has sent a stored membership, and can propose its
+    /// own lines.
     can_commit_edit: bool,
 }
 
@@ -399,7 +400,7 @@ impl Learner {
                     config,
                 },
             ) => {
-                self.can_commit_edit = true;
+                self.can_commit_edit |= is_committed;
                 store_members(member, is_committed, &config)
             }
             (LearnerPhase::AwaitingSync, Packet::Snapshot { zxid }) => {
@@ -661,11 +662,9 @@ impl Learner {
         let config = String::from_utf8_lossy(text).parse::<Membership>().ok();
         let is_ours = |config: &Membership| config.has_same_quorums(&member.in_use);
         self.has_leaders_quorums = config.as_ref().is_some_and(is_ours);
-        self.can_commit_edit &= !config.as_ref().is_some_and(Membership::has_wildcard);
-        // The leader may have versioned its initial configuration. An Apache ZooKeeper server
-        // without `reconfigEnabled` has not, and ignores votes of members that have a newer one.
-        let counts = |config: &Membership| member.is_storing_configs() || config.is_change();
-        let config = config.filter(counts);
+        let has_wildcard = config.as_ref().is_some_and(Membership::has_wildcard);
+        self.can_commit_edit &= !has_wildcard || self.features.placeholders();
+        // The leader may have versioned its initial configuration.
         self.config = config.filter(|config| config.version > member.in_use.version);
         let last_committed = member.last_committed().version;
         let proposed = member.proposed.as_ref();
@@ -904,7 +903,7 @@ fn store_members(member: &mut PeerState, is_committed: bool, text: &[u8]) -> Ste
     let config = parsed.map_err(|_| RoleEnded::because("malformed configuration from leader"))?;
     if is_committed {
         member.learn_committed(config);
-    } else if member.is_storing_configs() && config.version > member.last_committed().version {
+    } else if config.version > member.last_committed().version {
         member.propose_config(config);
     }
     Ok(())

@@ -14,7 +14,7 @@ pub struct Features(pub u32);
 
 impl Features {
     /// All features of this version.
-    pub const ALL: Features = Features(15);
+    pub const ALL: Features = Features(31);
 
     /// Returns whether COMMIT and ACK are cumulative, HANDOVER is supported, and REVALIDATE may
     /// carry several sessions.
@@ -36,6 +36,12 @@ impl Features {
     /// Returns whether DURABLE is supported.
     pub fn quorum_of_two(self) -> bool {
         self.0 & 8 != 0
+    }
+
+    /// Returns whether a configuration with a
+    /// [placeholder](crate::Membership::has_placeholder) is supported.
+    pub fn placeholders(self) -> bool {
+        self.0 & 16 != 0
     }
 }
 

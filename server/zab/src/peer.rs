@@ -637,10 +637,12 @@ impl QuorumPeer {
                 Err(RoleEnded::because("another ensemble supersedes this one"))
             }
             Some(Decision::Outranked) => {
-                self.member.disown_history();
-                Err(RoleEnded::because(
+                // The role ends first, because that records the member's history as committed.
+                self.end_role(RoleEnded::because(
                     "another server has client data, and this one has never stored any",
-                ))
+                ));
+                self.member.disown_history();
+                Ok(())
             }
             None => Ok(()),
         }

@@ -36,6 +36,8 @@ pub struct Recovered {
     pub declared_new: bool,
     /// Whether the data is that of a standalone server.
     pub was_standalone: bool,
+    /// Whether the member has recorded that its ensemble exists, even if its own data is gone.
+    pub was_member: bool,
     /// The version of the newest configuration in the history at startup.
     pub logged_config: Zxid,
     /// Whether a client has ever written to the tree.
@@ -64,7 +66,8 @@ pub(super) struct PeerState {
     /// The configuration in use.
     pub(super) in_use: Membership,
     /// The stored membership, while `in_use` is only the `server` lines: after an
-    /// [edit](super::edit), or without `reconfigEnabled`. Every decision also needs a quorum of it.
+    /// [edit](super::edit), or if it [cannot replace them](Membership::replaces_lines). Every
+    /// decision also needs a quorum of it.
     pub(super) stored: Option<Membership>,
     pub(super) proposed: Option<Membership>,
     /// Whether the configurations have changed in this step.
@@ -148,7 +151,14 @@ impl RoleEnded {
 pub(super) type StepResult = Result<(), RoleEnded>;
 
 impl PeerState {
-    pub(super) fn new(settings: Settings, recovered: Recovered, seed: u64, now: Millis) -> Self {
+    pub(super) fn new(
+        mut settings: Settings,
+        recovered: Recovered,
+        seed: u64,
+        now: Millis,
+    ) -> Self {
+        // Rule `former-member`: an ensemble that exists must not be founded again.
+        settings.unanimous_bootstrap |= recovered.was_member;
         let proposed = recovered.proposed.as_ref();
         let last_committed = recovered.stored.as_ref().unwrap_or(&recovered.committed);
         assert!(
@@ -275,14 +285,14 @@ impl PeerState {
         if config.version <= self.in_use.version || config.version < self.last_committed().version {
             return;
         }
+        if !config.replaces_lines(self.settings.reconfig) {
+            return self.store_config(config);
+        }
         if self.settings.reconfig {
             self.stored = None;
-        } else if self.stored.is_some() {
+        } else {
+            // The next start returns to the lines.
             self.store_config(config.clone());
-            // Without `reconfigEnabled`, only a reconfiguration replaces the lines.
-            if !config.is_change() {
-                return;
-            }
         }
         self.out.push(Output::Activate {
             config: config.clone(),
@@ -547,8 +557,10 @@ impl PeerState {
             let quorum = addresses.map(|at| (at.host.clone(), at.quorum_port));
             Some(quorum.collect::<Vec<_>>())
         };
-        let moves = place(&self.in_use).is_some_and(|old| Some(old) != place(self.newest_config()));
-        self.newest_config().is_voter(self.id()) && !moves
+        let newest = self.newest_config();
+        let moves = newest.replaces_lines(self.settings.reconfig)
+            && place(&self.in_use).is_some_and(|old| Some(old) != place(newest));
+        newest.is_voter(self.id()) && !moves
     }
 
     /// Returns whether the member is an observer.

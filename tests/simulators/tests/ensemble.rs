@@ -70,11 +70,17 @@ fn membership_changes_show_no_violation() {
 fn any_lines_show_no_violation() {
     for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(8) {
         assert_eq!(
-            operator::run_edits(seed, false, false).violation,
+            operator::run_edits(seed, None, false).violation,
             None,
             "replay: cargo run --profile simulation -p quorate-simulators --bin simulate -- --seed {seed} --operator --edits"
         );
     }
+}
+
+/// The leader commits its lines while a server with default settings is still synchronizing.
+#[test]
+fn late_learner_stores_the_first_membership() {
+    assert_eq!(operator::run_edits(1_025, None, false).violation, None);
 }
 
 /// Removed servers keep electing a leader that has no quorum, and a current member keeps joining it.
@@ -159,14 +165,19 @@ fn forgotten_memberships_are_detected() {
 }
 
 #[test]
-fn each_mistake_loses_a_write_without_the_stored_quorum() {
+fn each_mistake_loses_a_write_without_its_protection() {
     for mistake in operator::Mistake::ALL {
-        let violation = |seed, is_planted| operator::run_edits(seed, is_planted, false).violation;
-        let mut seeds =
-            (0..16_000).filter(|seed| operator::Mistake::of_seed(*seed) == Some(mistake));
+        let violation = |seed, bug| operator::run_edits(seed, bug, false).violation;
+        let loses_write = |seed: &u64| {
+            let found = violation(*seed, Some(mistake.exposes()));
+            found.is_some_and(|it| it.what.starts_with("lost write"))
+        };
+        // These seeds start without `reconfigEnabled`.
+        let seeds = (0..32_000).filter(|seed| seed % 32 < 16);
         let seed = seeds
-            .find(|seed| violation(*seed, true).is_some_and(|it| it.what.starts_with("lost write")))
+            .filter(|seed| operator::Mistake::of_seed(*seed) == Some(mistake))
+            .find(loses_write)
             .unwrap_or_else(|| panic!("no seed loses a write after {mistake:?}"));
-        assert_eq!(violation(seed, false), None, "seed {seed} without the bug");
+        assert_eq!(violation(seed, None), None, "seed {seed} without the bug");
     }
 }

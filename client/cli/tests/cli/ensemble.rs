@@ -283,9 +283,10 @@ async fn doctor_requests_the_tls_ports() {
     ensemble.shutdown().await.unwrap();
 }
 
-/// Writes to the data of a stopped member by running it standalone.
+/// Writes to the data of a stopped member by running it standalone, as release 0.9 permits.
 async fn write_alone(version_2: &str) {
     let data = Path::new(version_2).parent().unwrap();
+    std::fs::remove_file(data.join("members.dynamic.id")).unwrap();
     let mut config = Config::temporary().unwrap();
     config.data_dir = data.to_owned();
     // With digests in the log, the next leader would detect the divergence and send snapshots.

@@ -1,12 +1,15 @@
 //! Reports the membership that the server would start with.
 
+use std::sync::Arc;
+
 use quorate_proto::Zxid;
 
 use crate::cli::{processes, report::CheckReport};
-use crate::config::{Config, DataFacts, DynamicFiles, Ensemble};
+use crate::config::{Config, DataFacts, DynamicFiles, Ensemble, reject_data_of_a_member};
 use crate::member::stored_membership;
 use crate::membership::Membership;
 use crate::storage::Storage;
+use crate::storage::disk::RealDisk;
 
 /// Returns the ensemble that the server would start in, or the configured one after an error.
 /// `running` is the server's pid, if it is running.
@@ -15,11 +18,15 @@ pub(super) fn check(
     running: Option<u32>,
     report: &mut CheckReport,
 ) -> Option<Ensemble> {
-    let configured = config.ensemble.as_ref()?;
     let mut about = report.about("membership");
-    let files = DynamicFiles::new(config);
-    let data = files.is_in_use().then(|| inspect_data(config, running));
-    let effective = match files.effective(configured.into(), data.unwrap_or_default()) {
+    let Some(configured) = &config.ensemble else {
+        if let Err(error) = reject_data_of_a_member(Arc::new(RealDisk::default()), config) {
+            about.error(error, "");
+        }
+        return None;
+    };
+    let data = inspect_data(config, running);
+    let effective = match DynamicFiles::new(config).effective(configured.into(), data) {
         Ok(effective) => effective,
         Err(error) => {
             about.error(error, "");
@@ -47,7 +54,8 @@ pub(super) fn check(
 /// Returns what the server's data shows, as far as it can be loaded.
 fn inspect_data(config: &Config, running: Option<u32>) -> DataFacts {
     let storage = Storage::new(config.storage_options());
-    let can_load = running.is_none_or(processes::has_memory_for_copy);
+    // The tree matters only for a pending or exported reconfiguration, and loading it takes long.
+    let can_load = config.reconfig_enabled && running.is_none_or(processes::has_memory_for_copy);
     let state = can_load.then(|| storage.state(None).ok()?).flatten();
     let last_zxid = state.as_ref().map_or(Zxid(0), |it| it.report.last_zxid);
     let epochs = storage.inspect_epochs(last_zxid);

@@ -42,6 +42,8 @@ pub(super) struct Stored {
     pub(super) lines: Vec<Members>,
     /// The version that the configuration file was last known to point to, or 0.
     pub(super) last_export: Zxid,
+    /// Whether the server has recorded its id, which outlasts its memberships.
+    pub(super) has_id: bool,
 }
 
 /// The files next to the configuration file.
@@ -66,6 +68,8 @@ pub(super) struct Decision {
     pub(super) proposed: Option<Membership>,
     /// Whether the settings list members that the server has no record of.
     pub(super) has_new_lines: bool,
+    /// Whether the files show that the ensemble exists.
+    pub(super) was_member: bool,
     pub(super) import: Import,
 }
 
@@ -78,7 +82,7 @@ pub(super) enum Row {
     Outdated,
     Unexported,
     NoData,
-    ReconfigDisabled,
+    QuorumsOnly,
     Edit,
 }
 
@@ -95,7 +99,8 @@ pub(super) enum Source {
 #[derive(Debug, Clone, Copy)]
 struct Case {
     lines: Lines,
-    is_enabled: bool,
+    /// Whether the stored membership can replace the lines.
+    is_usable: bool,
     /// See [`Stored::is_editable`].
     is_editable: bool,
     has_data: bool,
@@ -134,13 +139,15 @@ pub(super) fn decide(facts: &Facts) -> Decision {
     let files = facts.stored.with(&import);
     let lines = &facts.configured;
     let proposed = pending(facts, files.version());
+    let newest = files.committed.last();
     let row = row_of(Case {
         lines: classify(facts, &files, proposed.as_ref()),
-        is_enabled: facts.is_enabled,
+        is_usable: facts.is_enabled && !newest.is_some_and(Membership::has_placeholder),
         is_editable: facts.has_operator && files.is_editable(facts.id),
         has_data: facts.data.has_epoch,
     });
-    let newest = files.committed.last();
+    // The servers of a new ensemble may have imported the `dynamicConfigFile` that they were given.
+    let is_adopted = |it: &Membership| facts.data.has_epoch || it.version != lines.version;
     let (committed, stored) = match row.source() {
         Source::Lines => (lines, None),
         Source::Stored => (newest.unwrap_or(lines), None),
@@ -152,6 +159,7 @@ pub(super) fn decide(facts: &Facts) -> Decision {
         stored: stored.cloned(),
         proposed: proposed.filter(|it| row != Row::NoData && it.version > committed.version),
         has_new_lines: !files.history().any(|it| is_same(it, &lines.members)),
+        was_member: files.has_id || newest.is_some_and(is_adopted),
         import,
     }
 }
@@ -161,12 +169,12 @@ fn row_of(case: Case) -> Row {
     match case.lines {
         Lines::First => Row::NothingStored,
         Lines::Newer => Row::Versioned,
-        Lines::SameVersion if case.is_enabled => Row::Versioned,
-        Lines::UpToDate if case.is_enabled => Row::UpToDate,
-        Lines::Outdated if case.is_enabled => Row::Outdated,
-        Lines::New if case.is_enabled && !case.is_editable => Row::Unexported,
+        Lines::SameVersion if case.is_usable => Row::Versioned,
+        Lines::UpToDate if case.is_usable => Row::UpToDate,
+        Lines::Outdated if case.is_usable => Row::Outdated,
+        Lines::New if case.is_usable && !case.is_editable => Row::Unexported,
         _ if !case.has_data => Row::NoData,
-        _ if !case.is_enabled => Row::ReconfigDisabled,
+        _ if !case.is_usable => Row::QuorumsOnly,
         _ => Row::Edit,
     }
 }
@@ -176,7 +184,7 @@ impl Row {
         match self {
             Row::NothingStored | Row::Versioned | Row::NoData => Source::Lines,
             Row::UpToDate | Row::Outdated | Row::Unexported => Source::Stored,
-            Row::ReconfigDisabled | Row::Edit => Source::Both,
+            Row::QuorumsOnly | Row::Edit => Source::Both,
         }
     }
 }
@@ -257,7 +265,11 @@ fn import(facts: &Facts) -> Import {
 
 /// Returns the proposal that is still pending after the version `committed`.
 fn pending(facts: &Facts, committed: Zxid) -> Option<Membership> {
-    let files = facts.exported.proposed.iter().chain(&facts.stored.proposed);
+    // Like Apache ZooKeeper, ignore lines next to settings that point to no `dynamicConfigFile`.
+    let is_pointer = facts.configured.version != Zxid(0);
+    let exported = facts.exported.proposed.iter();
+    let exported = exported.filter(|it| is_pointer || it.is_change());
+    let files = exported.chain(&facts.stored.proposed);
     let kept = files.max_by_key(|it| it.version)?;
     if kept.version <= committed {
         return None;
@@ -335,13 +347,13 @@ mod tests {
         Outdated,
         New,
     ];
-    /// The lines that a server without `reconfigEnabled` compares with a stored membership.
+    /// The lines that do not supersede a stored membership.
     const NOT_NEWER: &[Lines] = &[SameVersion, EditedInPlace, UpToDate, Outdated, New];
     const YES: &[bool] = &[true];
     const NO: &[bool] = &[false];
     const ANY: &[bool] = &[false, true];
 
-    /// The lines, and the values of `is_enabled`, `is_editable` and `has_data`.
+    /// The lines, and the values of `is_usable`, `is_editable` and `has_data`.
     type Inputs = (&'static [Lines], [&'static [bool]; 3]);
 
     /// Unlike the rows of the specification, these do not overlap, so their order does not matter.
@@ -355,7 +367,7 @@ mod tests {
         ((&[New], [YES, YES, NO]), Row::NoData),
         ((&[EditedInPlace], [YES, ANY, NO]), Row::NoData),
         ((NOT_NEWER, [NO, ANY, NO]), Row::NoData),
-        ((NOT_NEWER, [NO, ANY, YES]), Row::ReconfigDisabled),
+        ((NOT_NEWER, [NO, ANY, YES]), Row::QuorumsOnly),
         ((&[New], [YES, YES, YES]), Row::Edit),
         ((&[EditedInPlace], [YES, ANY, YES]), Row::Edit),
     ];
@@ -364,16 +376,16 @@ mod tests {
         ANY_LINES.iter().flat_map(|&lines| {
             (0..8).map(move |bits| Case {
                 lines,
-                is_enabled: bits & 1 != 0,
+                is_usable: bits & 1 != 0,
                 is_editable: bits & 2 != 0,
                 has_data: bits & 4 != 0,
             })
         })
     }
 
-    fn covers((lines, [is_enabled, is_editable, has_data]): Inputs, case: Case) -> bool {
+    fn covers((lines, [is_usable, is_editable, has_data]): Inputs, case: Case) -> bool {
         lines.contains(&case.lines)
-            && is_enabled.contains(&case.is_enabled)
+            && is_usable.contains(&case.is_usable)
             && is_editable.contains(&case.is_editable)
             && has_data.contains(&case.has_data)
     }

@@ -161,6 +161,11 @@ impl Location {
         self.sync()
     }
 
+    /// Returns whether this process may not create files here.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.disk.is_read_only(directory(&self.base))
+    }
+
     /// Makes the names of all files durable.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
         let dir = directory(&self.base);

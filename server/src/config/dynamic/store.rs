@@ -8,7 +8,8 @@ use quorate_proto::java::numbers::hexadecimal;
 
 use super::decision::{Import, Stored};
 use super::location::{Location, malformed};
-use crate::membership::{Members, Membership};
+use crate::config::Config;
+use crate::membership::{Members, Membership, ServerId};
 use crate::storage::StorageError;
 use crate::storage::disk::Disk;
 
@@ -22,6 +23,23 @@ impl Store {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
         let files = Location::within(disk, dir);
         Store { files }
+    }
+
+    /// Returns the store of a server. It is in `version-2` if the server may write only there, which
+    /// Apache ZooKeeper permits.
+    pub(super) fn of(disk: Arc<dyn Disk>, config: &Config) -> Self {
+        let inner = Store::new(Arc::clone(&disk), &config.snapshot_dir());
+        let outer = Store::new(disk, &config.data_dir);
+        // Root can write anywhere, so existing files decide first.
+        if !inner.is_empty() || outer.is_empty() && outer.files.is_read_only() {
+            inner
+        } else {
+            outer
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.has_id() && !matches!(self.newest(), Ok(Some(_)))
     }
 
     pub(super) fn files(&self) -> &Location {
@@ -42,6 +60,7 @@ impl Store {
             proposed: self.files.read_proposed()?,
             lines,
             last_export: self.last_export()?,
+            has_id: self.has_id(),
         })
     }
 
@@ -92,6 +111,29 @@ impl Store {
         self.files.write(&file, &lines.to_string())
     }
 
+    /// Returns the id under which the server has been a member.
+    pub(super) fn id(&self) -> Result<Option<ServerId>, StorageError> {
+        let file = self.id_file();
+        let Some(text) = self.files.read(&file)? else {
+            return Ok(None);
+        };
+        let advised = |what| malformed(&file, format!("{what}; remove the file"));
+        let id = text.trim().parse().map_err(advised)?;
+        Ok(Some(ServerId(id)))
+    }
+
+    pub(super) fn has_id(&self) -> bool {
+        matches!(self.files.read(&self.id_file()), Ok(Some(_)))
+    }
+
+    /// Records that the server is a member of an ensemble that exists.
+    pub(super) fn record_id(&self, id: ServerId) -> Result<(), StorageError> {
+        if self.id().is_ok_and(|recorded| recorded == Some(id)) {
+            return Ok(());
+        }
+        self.files.write(&self.id_file(), &format!("{id}\n"))
+    }
+
     /// Records that the configuration file points to `version`.
     pub(super) fn record_export(&self, version: Zxid) -> Result<(), StorageError> {
         let text = format!("{version:x}\n");
@@ -118,6 +160,10 @@ impl Store {
         };
         let advised = |what| malformed(&file, format!("{what}; remove the file"));
         hexadecimal(text.trim()).map_err(advised)
+    }
+
+    fn id_file(&self) -> PathBuf {
+        self.files.with_suffix(".dynamic.id")
     }
 
     fn last_lines_file(&self) -> PathBuf {

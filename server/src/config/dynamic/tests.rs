@@ -254,8 +254,8 @@ fn membership_survives_a_failed_export() {
     let second = membership(0x3_0000_0007, 1..=2);
     let mut member = files();
     // The directory is writable, but the file is a bind mount.
-    // Each of the two files before it takes three operations.
-    let at = disk.writes() + 8;
+    // Each of the three files before it takes three operations.
+    let at = disk.writes() + 11;
     disk.fail(Verb::Write, at, io::ErrorKind::ResourceBusy);
     member.activate(&first).unwrap();
     assert_eq!(text(&disk, "zoo.cfg"), before);
@@ -335,20 +335,74 @@ fn import_is_repeated_after_a_crash() {
 }
 
 #[test]
-fn dynamic_files_are_unused_without_reconfig() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = Config::new(dir.path());
-    config.file = Some(dir.path().join("zoo.cfg"));
-    let leftover = dir.path().join("zoo.cfg.dynamic.next");
-    std::fs::write(&leftover, "from an earlier life").unwrap();
-    let mut files = DynamicFiles::new(&config);
+fn exported_files_are_unused_without_reconfig() {
+    let disk = disk();
+    disk.put("conf/zoo.cfg.dynamic.next", b"from an earlier life");
+    let exported = disk.names("conf");
+    let mut files = plain_files(&disk);
     let (configured, other) = (membership(0, 1..=3), membership(5, 1..=2));
     let loaded = files.load(configured.clone(), Some(other.clone()));
     assert_eq!(loaded.unwrap(), (configured, None));
     files.propose(&other).unwrap();
+    files.store(&other).unwrap();
     files.activate(&other).unwrap();
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-    assert!(leftover.exists());
+    assert_eq!(disk.names("conf"), exported);
+    assert_eq!(files.last_stored().unwrap(), Some(other));
+}
+
+/// Returns the files of a server without `reconfigEnabled`.
+fn plain_files(disk: &MemDisk) -> DynamicFiles {
+    let mut config = Config::new("/data");
+    config.file = Some("conf/zoo.cfg".into());
+    dynamic_files(Arc::new(disk.clone()), &config)
+}
+
+#[test]
+fn damaged_membership_prevents_a_start_once_the_server_has_relied_on_it() {
+    let disk = disk();
+    let (lines, stored) = (membership(0, 1..=3), membership(1 << 32, 1..=3));
+    disk.put("/data/members.dynamic.900000000", b"server.1=nonsense");
+    plain_files(&disk).load(lines.clone(), None).unwrap();
+    plain_files(&disk).store(&stored).unwrap();
+    assert_eq!(plain_files(&disk).last_stored().unwrap(), Some(stored));
+
+    disk.put("/data/members.dynamic.100000000", b"server.1=nonsense");
+    let err = plain_files(&disk).load(lines, None).unwrap_err();
+    assert!(err.to_string().contains("dynamic.100000000: "), "{err}");
+}
+
+#[test]
+fn exported_proposal_of_lines_counts_only_beside_a_pointer() {
+    let stale = membership(3 << 32, 1..=5);
+    for (version, proposed) in [(0, None), (0x2_0000_0122, Some(stale.clone()))] {
+        let disk = disk();
+        disk.put("conf/zoo.cfg.dynamic.next", stale.to_string().as_bytes());
+        let configured = membership(version, 1..=3);
+        let loaded = files(&disk).load(configured.clone(), None).unwrap();
+        assert_eq!(loaded, (configured, proposed));
+    }
+}
+
+#[test]
+fn imported_file_does_not_make_a_new_server_a_former_member() {
+    let disk = disk();
+    let configured = membership(0x2_0000_0122, 1..=3);
+    let start = || files(&disk).start(configured.clone(), DataFacts::default());
+    for _ in 0..2 {
+        assert!(!start().unwrap().was_member);
+    }
+    files(&disk).activate(&membership(3 << 32, 1..=3)).unwrap();
+    assert!(start().unwrap().was_member);
+}
+
+#[test]
+fn lines_that_were_stored_after_a_restore_are_no_recovery() {
+    let disk = disk();
+    let stored = membership(Zxid::new(499_687, 0).0, 1..=3);
+    plain_files(&disk).store(&stored).unwrap();
+    let enabled = behind_lines(Arc::new(disk), ServerId(2), Path::new("/data"));
+    let edited = membership(0, 1..=5);
+    assert_eq!(enabled.load(edited.clone(), None).unwrap(), (edited, None));
 }
 
 #[test]
@@ -366,6 +420,7 @@ fn errors_name_the_broken_file() {
         assert!(err.to_string().contains(&format!("{file}: ")), "{err}");
     }
     let disk = disk();
+    files(&disk).record_member().unwrap();
     disk.fail(Verb::Write, disk.writes() + 1, io::ErrorKind::StorageFull);
     let err = files(&disk).activate(&membership(1, 1..=2)).unwrap_err();
     assert!(err.to_string().contains("/data/members.dynamic.1"), "{err}");

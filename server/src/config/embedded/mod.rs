@@ -156,11 +156,11 @@ fn store_and_load(
         return Err(ConfigError::in_code(ProblemKind::MyId, what, advice).into());
     }
     let earlier = directory.lines()?;
-    let committed = directory.membership(id)?.map(|it| it.members);
+    let committed = directory.membership(id)?;
     match &earlier {
         None => {}
         // A reconfiguration has already made this change.
-        Some(_) if committed.as_ref() == Some(members) => {}
+        Some(_) if committed.as_ref().is_some_and(|it| it.members == *members) => {}
         Some((lines, Embedding::Replica)) if committed.is_some() || lines != members => {
             let what = format!("{path} belongs to a `Replica` with other members or ids");
             let advice = "start it as a `Replica`";
@@ -170,8 +170,12 @@ fn store_and_load(
     }
     directory.store(id, members, Embedding::Fixed)?;
     if matches!(earlier, Some((_, Embedding::Replica))) {
-        // The list decides from now on, so the stored membership would become stale.
+        // The list decides from now on.
         directory.clear_membership()?;
+    } else if committed.is_some_and(|it| !it.is_quorum(|id| members.servers.contains_key(&id))) {
+        // The change is known to be safe, as from two members to one, or the operator has forced it.
+        // The member would otherwise wait forever for a quorum of the stored voters.
+        directory.dynamic_files(id).forget()?;
     }
     directory.load(Embedding::Fixed)
 }

@@ -8,7 +8,7 @@ use super::{AfterStep, MemberDriver, RoleState};
 use crate::member::lost_leader::LostLeader;
 use crate::member::tree_facts::size_of;
 use crate::member::{DiskWork, LinkEnd, MemberEnv, SnapshotSender, Socket};
-use crate::pipeline::millis;
+use crate::pipeline::{Service, millis};
 use crate::zab::election::Notification;
 use crate::zab::{Link, Membership, Output, ServerId};
 
@@ -177,8 +177,9 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
 
     fn propose_config(&self, config: Membership) {
         self.env.work(DiskWork::ProposeConfig(config.clone()));
-        self.driver.service.propose_config(config.clone());
-        self.set_configs(&[self.driver.config(), Arc::new(config)]);
+        let active = self.driver.config();
+        let proposed = show_proposal(&self.driver.service, &active, config);
+        self.set_configs(&Vec::from_iter([active].into_iter().chain(proposed)));
     }
 
     fn add_config(&self, config: Membership) {
@@ -206,6 +207,28 @@ impl<S: Socket, E: MemberEnv<Socket = S>> Executor<'_, S, E> {
         *self.driver.configs.lock() = configs.to_vec();
         self.env.reach(configs);
     }
+}
+
+/// Passes a proposed configuration to the service, and returns it with the addresses to use. Proposing
+/// the active configuration withdraws the earlier proposal.
+pub(super) fn show_proposal(
+    service: &Service,
+    active: &Membership,
+    mut proposed: Membership,
+) -> Option<Arc<Membership>> {
+    let is_withdrawal = proposed == *active;
+    if proposed.replaces_lines(service.config.reconfig_enabled) {
+        service.propose_config(proposed.clone());
+    } else {
+        // Only its quorums count. Clients never see it, and its addresses are those of another server.
+        service.propose_config(active.clone());
+        for (sid, server) in &mut proposed.members.servers {
+            if let Some(line) = active.members.servers.get(sid) {
+                server.addresses.clone_from(&line.addresses);
+            }
+        }
+    }
+    (!is_withdrawal).then(|| Arc::new(proposed))
 }
 
 fn report_difference(sid: ServerId, last_zxid: Zxid) {

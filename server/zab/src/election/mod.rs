@@ -93,7 +93,7 @@ pub enum Decision {
     /// Another ensemble supersedes the member's. Its role must end.
     Superseded,
     /// The member's history has no client data, and a voter has another history with some. The caller
-    /// must start the election again without that history.
+    /// must end any role, and start the election again without that history.
     Outranked,
 }
 
@@ -324,14 +324,15 @@ impl Election {
         if let Some(config) = self.view.forgotten_config(from, notification) {
             return Some(self.adopt(now, config));
         }
-        if matches!(self.state, State::Looking(_)) {
-            if self.view.outranks(notification) {
-                return None;
-            }
-            if self.view.is_outranked(from, notification) {
-                self.view.evidence.has_history = true;
-                return Some(Decision::Outranked);
-            }
+        let is_outranked = match self.state {
+            State::Looking(_) if self.view.outranks(notification) => return None,
+            State::Looking(_) => self.view.is_outranked(from, notification),
+            State::Decided(Role::Leading, _) => self.view.must_step_down(from, notification),
+            _ => false,
+        };
+        if is_outranked {
+            self.view.evidence.has_history = true;
+            return Some(Decision::Outranked);
         }
         self.reconcile(now, from, notification, out)
     }

@@ -45,4 +45,18 @@ impl View {
             && self.is_candidate(from)
             && is_not_behind
     }
+
+    /// Returns whether a leader must give up its role and its history for a voter with data. The first
+    /// write of a client would shut that voter out for good.
+    pub(super) fn must_step_down(&self, from: ServerId, vote: &Notification) -> bool {
+        let own = self.candidacy;
+        let has_returned = vote.state == Role::Looking
+            && vote.zxid >= Zxid(0)
+            && vote.client_data == ClientData::Committed;
+        // Rule `step-down`: with `initialize`, the operator has asked for a new database instead.
+        own.client_data.is_unused(own.ensemble_id)
+            && !own.declared_new
+            && self.is_candidate(from)
+            && has_returned
+    }
 }

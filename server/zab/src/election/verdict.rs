@@ -192,6 +192,9 @@ impl Search {
         } else {
             vote_of(leader).is_some_and(|vote| vote.state == Role::Leading)
         };
-        leads && view.is_quorum(|sid| vote_of(sid).is_some_and(|vote| vote.agrees(&claim)))
+        let follows = |sid| vote_of(sid).is_some_and(|vote| vote.agrees(&claim));
+        // Rule `join-stored`: during a rolling edit, the leader may still have the former lines.
+        let stored = view.configs.stored.as_ref().filter(|_| leader != view.id);
+        leads && (view.is_quorum(follows) || stored.is_some_and(|it| it.is_quorum(follows)))
     }
 }

@@ -154,7 +154,14 @@ impl View {
 
     /// Returns whether `config` could replace the configuration in use.
     pub(super) fn is_newer(&self, config: &Membership) -> bool {
-        self.settings.reconfig && config.version > self.configs.in_use.version
+        // Rule `keep-lines`: the member could not return to a stored membership that lacks an address.
+        let unusable = self
+            .configs
+            .stored
+            .as_ref()
+            .filter(|it| it.has_placeholder());
+        let own = unusable.unwrap_or(&self.configs.in_use);
+        self.settings.reconfig && config.version > own.version
     }
 
     /// Returns the other members, and all other connected servers.

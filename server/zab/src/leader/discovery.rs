@@ -321,9 +321,6 @@ impl Leader {
         if let Some(config) = member.proposed.take() {
             member.activate_config(config);
         }
-        if member.in_use.has_wildcard() {
-            member.forget_outdated_stored();
-        }
         member.apply(self.initial_zxid);
         if !stays {
             self.admit(member);

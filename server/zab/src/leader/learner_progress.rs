@@ -32,6 +32,8 @@ pub(super) struct LearnerProgress {
     pub(super) features: Features,
     /// The version of the configuration that it used when it connected.
     pub(super) config_version: Zxid,
+    /// The version of the leader's stored membership when the synchronization began.
+    stored_at_sync: Zxid,
     pub(super) stage: JoinStage,
     pub(super) id_stage: IdStage,
     /// The time of its last packet or other progress.
@@ -141,6 +143,7 @@ impl LearnerProgress {
             observer: false,
             features: Features::default(),
             config_version: Zxid(0),
+            stored_at_sync: Zxid(0),
             stage: JoinStage::Connected,
             id_stage: IdStage::Unsupported,
             last_heard: now,
@@ -183,9 +186,10 @@ impl LearnerProgress {
 
     /// Sends the stored membership and a proposed edit of it. A learner that had the leader's history
     /// without them could later be elected by a quorum of other voters.
-    fn send_members(&self, member: &mut PeerState) {
+    fn send_members(&mut self, member: &mut PeerState) {
         let stored = member.last_committed();
-        if !self.features.extended() || !member.is_storing_configs() || stored.version == Zxid(0) {
+        self.stored_at_sync = stored.version;
+        if !self.features.extended() {
             return;
         }
         let packet = |is_committed, config: &Membership| Packet::Members {
@@ -193,12 +197,24 @@ impl LearnerProgress {
             config: Bytes::from(config.to_string()),
         };
         // A learner without `reconfigEnabled` may have the same version without having stored it.
-        let missing = (stored.version >= self.config_version).then(|| packet(true, stored));
-        let edit = member.proposed.as_ref().filter(|it| !it.is_change());
+        let is_missing = stored.version != Zxid(0) && stored.version >= self.config_version;
+        let missing = Some(stored).filter(|it| is_missing && self.can_store(it, member));
+        let missing = missing.map(|it| packet(true, it));
+        let edit = member.proposed.as_ref();
+        let edit = edit.filter(|it| !it.is_change() && self.can_store(it, member));
         let edit = edit.map(|it| packet(false, it));
         for packet in missing.into_iter().chain(edit) {
             member.send(self.link, packet);
         }
+    }
+
+    /// Returns whether the learner may receive `config`. Apache ZooKeeper cannot store a configuration
+    /// without using its addresses, and release 0.9 may take a placeholder for an address.
+    fn can_store(&self, config: &Membership, member: &PeerState) -> bool {
+        if config.has_placeholder() {
+            return self.features.placeholders();
+        }
+        self.features.extended() || config.replaces_lines(member.settings.reconfig)
     }
 
     /// Starts synchronization. `own` is the leader's digest at the learner's last zxid.
@@ -372,10 +388,17 @@ impl LearnerProgress {
     }
 
     fn send_new_leader(&mut self, member: &mut PeerState, status: &LeaderStatus) {
-        // An active leader's pending reconfiguration follows as a proposal, and may never commit.
-        let config = match &member.proposed {
-            Some(proposed) if !status.active => Bytes::from(proposed.to_string()),
-            _ => member.in_use.announcement(member.stored.as_ref()),
+        let initial = if status.active {
+            // A pending reconfiguration follows as a proposal, and may never commit. But the leader
+            // may have committed its lines while this learner was synchronizing.
+            let stored = member.stored.as_ref();
+            stored.filter(|it| it.version > self.stored_at_sync)
+        } else {
+            member.proposed.as_ref()
+        };
+        let config = match initial.filter(|it| self.can_store(it, member)) {
+            Some(initial) => Bytes::from(initial.to_string()),
+            None => member.in_use.announcement(member.stored.as_ref()),
         };
         let packet = Packet::NewLeader {
             epoch: status.epoch,

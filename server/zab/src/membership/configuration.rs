@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use quorate_proto::Zxid;
 
-use super::{Ensemble, Members, PeerType, ServerId};
+use super::{Ensemble, Member, Members, PeerAddress, PeerType, ServerId};
 
 /// A configuration of the ensemble.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
@@ -81,6 +81,43 @@ impl Membership {
     /// configuration.
     pub(crate) fn has_wildcard(&self) -> bool {
         self.members.hidden().next().is_some()
+    }
+
+    /// Returns whether both configurations have the same quorums and servers. A wildcard address
+    /// matches any other, because each server may list itself by one.
+    pub(crate) fn has_same_servers(&self, other: &Membership) -> bool {
+        let ours = &self.members.servers;
+        let theirs = &other.members.servers;
+        let is_same = |(a, b): (&Member, &Member)| a == b || a.is_wildcard() || b.is_wildcard();
+        self.has_same_quorums(other)
+            && ours.keys().eq(theirs.keys())
+            && ours.values().zip(theirs.values()).all(is_same)
+    }
+
+    /// Returns these `server` lines as the leader of `epoch` proposes them. A wildcard address would
+    /// lead each other member to itself, so a placeholder replaces it.
+    pub(crate) fn versioned(&self, epoch: u32) -> Membership {
+        let mut config = self.clone();
+        config.version = Zxid::new(epoch, 0);
+        if self.has_wildcard() {
+            let servers = config.members.servers.values_mut();
+            for server in servers.filter(|it| it.is_wildcard()) {
+                server.addresses = vec![PeerAddress::placeholder()];
+            }
+        }
+        config
+    }
+
+    /// Returns whether a leader has proposed these lines without knowing the address of a member.
+    pub fn has_placeholder(&self) -> bool {
+        let mut servers = self.members.servers.values();
+        self.origin() == Origin::VersionedLines && servers.any(Member::has_placeholder)
+    }
+
+    /// Returns whether a member uses this configuration instead of its `server` lines once it is
+    /// committed. Otherwise the lines give the addresses, and the configuration adds only its quorums.
+    pub fn replaces_lines(&self, is_reconfig_enabled: bool) -> bool {
+        self.is_change() || is_reconfig_enabled && !self.has_placeholder()
     }
 
     /// Returns the text in which a member announces that it uses this configuration. An edited

@@ -112,6 +112,17 @@ impl Member {
             secure_client: None,
         }
     }
+
+    /// Returns whether all its peer addresses are wildcards.
+    pub(crate) fn is_wildcard(&self) -> bool {
+        self.addresses.iter().all(|at| is_wildcard(&at.host))
+    }
+
+    /// Returns whether its peer address is the placeholder for an unknown one.
+    #[doc(hidden)]
+    pub fn has_placeholder(&self) -> bool {
+        self.addresses == [PeerAddress::placeholder()]
+    }
 }
 
 /// The host and ports at which a server's peers connect to it.
@@ -134,6 +145,12 @@ impl PeerAddress {
             quorum_port,
             election_port,
         }
+    }
+
+    /// Returns the placeholder for an unknown address. Every release can parse it, but no working
+    /// `server` line has it, so none takes a membership with it for its own lines.
+    pub(crate) fn placeholder() -> Self {
+        PeerAddress::new("0.0.0.0", 0, 1)
     }
 }
 
@@ -187,9 +204,8 @@ impl Members {
     pub fn hidden(&self) -> impl Iterator<Item = ServerId> {
         let mut hosts = self.servers.values().flat_map(|server| &server.addresses);
         let on_one_machine = hosts.all(|address| is_own_everywhere(&address.host));
-        let is_hidden = |server: &Member| server.addresses.iter().all(|at| is_wildcard(&at.host));
         let servers = self.servers.iter();
-        let hidden = servers.filter(move |(_, server)| !on_one_machine && is_hidden(server));
+        let hidden = servers.filter(move |(_, server)| !on_one_machine && server.is_wildcard());
         hidden.map(|(id, _)| *id)
     }
 

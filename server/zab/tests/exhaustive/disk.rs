@@ -19,8 +19,16 @@ pub(crate) struct Disk {
     pub(crate) log: History,
     pub(crate) epochs: Epochs,
     pub(crate) identity: Identity,
-    /// The last configuration that was activated; `None` for the `server` lines.
+    /// The stored membership.
     pub(crate) config: Option<Membership>,
+    /// `server` lines that a leader has proposed. A proposed reconfiguration is in the log.
+    pub(crate) proposed_lines: Option<Membership>,
+    /// Whether the server has recorded that its ensemble exists.
+    pub(crate) was_member: bool,
+    /// The number of servers, counted from server 1, that its `server` lines list.
+    pub(crate) listed: usize,
+    /// That number after its next power failure.
+    pub(crate) listed_after_restart: usize,
 }
 
 /// A write that a power failure would undo. Writes complete in order.
@@ -42,6 +50,18 @@ impl Disk {
             },
             identity: Identity::default(),
             config: None,
+            proposed_lines: None,
+            was_member: false,
+            listed: Sid::ALL.len(),
+            listed_after_restart: Sid::ALL.len(),
+        }
+    }
+
+    /// Returns the disk of a member whose `version-2` was removed.
+    pub(crate) fn emptied() -> Disk {
+        Disk {
+            was_member: true,
+            ..Disk::empty()
         }
     }
 
@@ -63,8 +83,36 @@ impl Disk {
                 epoch,
                 proposal,
             },
-            config: None,
+            config: Some(config_text(None, Zxid::new(epoch, 0)).parse().unwrap()),
+            ..Disk::emptied()
         }
+    }
+
+    /// Returns the disk as a server leaves it that stores no membership.
+    pub(crate) fn without_membership(self) -> Disk {
+        Disk {
+            config: None,
+            was_member: false,
+            ..self
+        }
+    }
+
+    /// Stores or removes the membership.
+    pub(crate) fn store(&mut self, config: Option<Membership>) {
+        self.was_member |= config.is_some();
+        let is_superseded = |it: &mut Membership| {
+            config
+                .as_ref()
+                .is_none_or(|config| it.version <= config.version)
+        };
+        self.proposed_lines.take_if(is_superseded);
+        self.config = config;
+    }
+
+    /// Replaces the proposal. One that is not newer than the stored membership only withdraws it.
+    pub(crate) fn propose(&mut self, config: Membership) {
+        let stored = self.config.as_ref().map_or(Zxid(0), |it| it.version);
+        self.proposed_lines = Some(config).filter(|it| !it.is_change() && it.version > stored);
     }
 
     /// Returns the disk after a further write in its current epoch.
@@ -104,21 +152,30 @@ impl Disk {
     }
 
     /// Returns what a server reads at startup.
-    pub(crate) fn recover(&self) -> Recovered {
-        let server_lines = || config_text(None, Zxid(0)).parse().unwrap();
-        let committed = self.config.clone().unwrap_or_else(server_lines);
+    pub(crate) fn recover(&self, is_reconfig_enabled: bool) -> Recovered {
+        let mut lines: Membership = config_text(None, Zxid(0)).parse().unwrap();
+        let listed = &Sid::ALL[..self.listed];
+        let servers = &mut lines.members.servers;
+        servers.retain(|id, _| listed.contains(&Sid::from(*id)));
+        let (committed, stored) = match self.config.clone() {
+            Some(config) if is_reconfig_enabled => (config, None),
+            stored => (lines, stored),
+        };
         let logged = last_config(&self.log);
+        let logged_config = logged.as_ref().map_or(Zxid(0), |config| config.version);
+        let pending = logged.filter(|config| config.version > committed.version);
         Recovered {
             epochs: self.epochs,
             identity: self.identity,
             last_zxid: last_zxid(&self.log),
             recent: self.log.clone(),
-            logged_config: logged.as_ref().map_or(Zxid(0), |config| config.version),
-            proposed: logged.filter(|config| config.version > committed.version),
+            logged_config,
+            proposed: pending.or_else(|| self.proposed_lines.clone()),
             committed,
-            stored: None,
+            stored,
             declared_new: false,
             was_standalone: false,
+            was_member: self.was_member,
             has_client_data: self.log.iter().any(Entry::is_client_write),
         }
     }

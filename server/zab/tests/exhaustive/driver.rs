@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_proto::{OpCode, SessionId, Zxid};
 use zab::election::Notification;
-use zab::{Entry, Input, Link, LogRead, Output, Packet, PacketSource, Request, Role};
+use zab::{Entry, Input, Link, LogRead, Membership, Output, Packet, PacketSource, Request, Role};
 
 use crate::catalog::{Parcel, Values};
 use crate::disk::{self, Disk, DiskWrite, History};
@@ -155,8 +155,16 @@ impl<'a> Driver<'a> {
                 if config.is_change() {
                     self.reach(Milestone::Reconfiguration);
                 }
-                self.disk.config = Some(config);
+                self.disk.store(Some(config));
             }
+            Output::StoreConfig { config } => {
+                let is_edit = |it: &Membership| it.members.servers.len() < Sid::ALL.len();
+                if config.as_ref().is_some_and(is_edit) {
+                    self.reach(Milestone::Edit);
+                }
+                self.disk.store(config);
+            }
+            Output::ProposeConfig { config } => self.disk.propose(config),
             Output::SetAside { .. } => self.reach(Milestone::ChangeOfEnsemble),
             other => self.execute_for_clients(other),
         }

@@ -5,7 +5,7 @@ use zab::EnsembleId;
 use crate::disk::{Disk, History};
 use crate::network::Sid;
 use crate::properties::Milestone::{
-    Abstention, AgreedId, ChangeOfEnsemble, Commit, EmptyEnsemble, ForeignVote, Leader,
+    Abstention, AgreedId, ChangeOfEnsemble, Commit, Edit, EmptyEnsemble, ForeignVote, Leader,
     ReturnOfData, SecondLeader, Snapshot,
 };
 use crate::scenario::{Budget, Delays, Elections, Scenario, Start, Timing, Voting, scaled};
@@ -127,7 +127,7 @@ fn new_ensemble_agrees_on_one_id() {
 
 #[test]
 fn upgraded_ensemble_agrees_on_one_id() {
-    let disk = Disk::with_write("old", 1, EnsembleId::NONE);
+    let disk = Disk::with_write("old", 1, EnsembleId::NONE).without_membership();
     verify(&Scenario {
         disks: [disk.clone(), disk.clone(), disk],
         budget: Budget {
@@ -166,7 +166,7 @@ fn last_copy_outranks_an_empty_ensemble_whenever_a_fault_strikes() {
 }
 
 #[test]
-fn last_copy_returns_when_an_empty_ensemble_restarts() {
+fn last_copy_returns_to_an_unused_ensemble() {
     let voting = Voting {
         last_round: scaled(2, 3),
         ..FAULTS_WHEN_QUIET
@@ -176,11 +176,60 @@ fn last_copy_returns_when_an_empty_ensemble_restarts() {
         start: Start::FirstIsLate,
         budget: Budget {
             sessions: scaled(0, 1),
-            faults: 1,
+            faults: scaled(0, 1),
             ..Budget::default()
         },
         milestones: &[EmptyEnsemble, ReturnOfData],
         ..ensemble(voting)
+    });
+}
+
+#[test]
+fn emptied_members_found_no_ensemble() {
+    verify(&Scenario {
+        disks: [member(), Disk::emptied(), Disk::emptied()],
+        start: Start::FirstIsLate,
+        milestones: &[Abstention, Leader, Snapshot],
+        ..ensemble(scaled(FAULTS_ANYTIME, ANY_ORDER))
+    });
+}
+
+/// The members have stored nothing at first, so the first leader must store the membership.
+#[test]
+fn truncated_lines_elect_no_second_leader() {
+    let mut disks = [(); 3].map(|()| member().without_membership());
+    disks[0].listed_after_restart = 1;
+    verify(&Scenario {
+        disks,
+        start: Start::Serving,
+        budget: Budget {
+            writes: 2,
+            faults: scaled(1, 2),
+            ..Budget::default()
+        },
+        milestones: &[Commit, SecondLeader],
+        ..ensemble(FAULTS_WHEN_QUIET)
+    });
+}
+
+#[test]
+fn edit_keeps_a_write_whenever_faults_strike() {
+    let edited = || Disk {
+        listed: 2,
+        listed_after_restart: 2,
+        ..member()
+    };
+    verify(&Scenario {
+        disks: [edited(), edited(), member()],
+        start: Start::Together,
+        budget: Budget {
+            writes: 1,
+            faults: scaled(0, 1),
+            delays: 1,
+            ..Budget::default()
+        },
+        milestones: &[Commit, Edit],
+        ..ensemble(FAULTS_ANYTIME)
     });
 }
 

@@ -52,6 +52,8 @@ pub(crate) enum Milestone {
     Snapshot,
     Transfer,
     Reconfiguration,
+    /// A server stores edited `server` lines as committed.
+    Edit,
     Abstention,
     /// A server serves under an ensemble id that has a number.
     AgreedId,

@@ -111,6 +111,7 @@ pub(crate) struct Status {
     pub(crate) awaits_reports: bool,
     pub(crate) accepted_epoch: u32,
     pub(crate) current_epoch: u32,
+    pub(crate) was_member: bool,
     pub(crate) ensemble_id: EnsembleId,
     /// The history on its disk.
     pub(crate) log: Id,
@@ -141,11 +142,18 @@ impl Server {
     pub(crate) fn step(&mut self, event: Event, setup: Setup, values: &mut Values) -> Vec<Effect> {
         match event {
             Event::Start => self.start(setup),
-            Event::PowerFailure => self.process = None,
+            Event::PowerFailure => {
+                self.process = None;
+                self.disk.listed = self.disk.listed_after_restart;
+            }
             Event::DiskLoss => {
                 self.process = None;
-                // The configuration is stored beside `zoo.cfg`, on another disk.
-                let config = self.disk.config.take();
+                // With `reconfigEnabled`, the configuration is also beside `zoo.cfg`, on another disk.
+                let config = self
+                    .disk
+                    .config
+                    .take()
+                    .filter(|_| setup.is_reconfig_enabled);
                 self.disk = Disk {
                     config,
                     ..Disk::empty()
@@ -178,7 +186,8 @@ impl Server {
             reconfig: setup.is_reconfig_enabled,
             ..defaults
         };
-        let mut peer = QuorumPeer::new(settings, self.disk.recover(), self.seed, 0);
+        let recovered = self.disk.recover(setup.is_reconfig_enabled);
+        let mut peer = QuorumPeer::new(settings, recovered, self.seed, 0);
         if std::mem::take(&mut self.has_served) {
             peer.assume_served();
         }
@@ -205,6 +214,7 @@ impl Server {
             awaits_reports: false,
             accepted_epoch: self.disk.epochs.accepted,
             current_epoch: self.disk.epochs.current,
+            was_member: self.disk.was_member,
             ensemble_id: self.disk.ensemble_id(),
             log: values.histories.intern(self.disk.log.clone()),
             last_zxid: last_zxid(&self.disk.log),

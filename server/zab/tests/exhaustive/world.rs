@@ -128,10 +128,13 @@ impl World {
         }
     }
 
-    /// Two servers without data cannot tell their situation from a first start, so they may found
+    /// Two servers with new disks cannot tell their situation from a first start, so they may found
     /// another ensemble (spec: election, section 10.4).
     fn note_empty_quorum(&mut self, cx: &Context) {
-        let is_empty = |sid: &Sid| self.status(*sid, cx).current_epoch == 0;
+        let is_empty = |sid: &Sid| {
+            let server = self.status(*sid, cx);
+            server.current_epoch == 0 && !server.was_member
+        };
         if Sid::ALL.into_iter().filter(is_empty).count() >= 2 {
             self.witness.allow_fork();
         }

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_simulators::ensemble_simulator::operator::{self, MembershipBug};
+use quorate_simulators::ensemble_simulator::operator::{self, EditBug, MembershipBug};
 use quorate_simulators::ensemble_simulator::plan::Severity;
 use quorate_simulators::ensemble_simulator::{Counts, Mutant, Outcome, name_of, run};
 
@@ -55,9 +55,9 @@ struct Options {
     /// With `--operator`: give any `server` lines to any server at any restart instead.
     #[arg(long, requires = "operator", conflicts_with_all = ["deploys", "membership"])]
     edits: bool,
-    /// With `--edits`: plant the bug that edited lines need no quorum of the stored voters.
+    /// With `--edits`: disable this protection against the operator's mistakes.
     #[arg(long, requires = "edits")]
-    skip_stored_quorum: bool,
+    edit_bug: Option<EditBug>,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -109,7 +109,7 @@ fn main() -> io::Result<ExitCode> {
 
 fn run_one(options: &Options, seed: u64, mutant: Option<Mutant>, traced: bool) -> Outcome {
     if options.edits {
-        return operator::run_edits(seed, options.skip_stored_quorum, traced);
+        return operator::run_edits(seed, options.edit_bug, traced);
     }
     if options.membership {
         return operator::run_membership(seed, options.membership_bug, traced);
@@ -221,7 +221,6 @@ fn replay_flags(options: &Options) -> String {
         (options.deploys, " --deploys"),
         (options.membership, " --membership"),
         (options.edits, " --edits"),
-        (options.skip_stored_quorum, " --skip-stored-quorum"),
     ] {
         if is_set {
             flags += flag;
@@ -229,6 +228,9 @@ fn replay_flags(options: &Options) -> String {
     }
     if let Some(bug) = options.membership_bug {
         flags += &format!(" --membership-bug {}", name_of(&bug));
+    }
+    if let Some(bug) = options.edit_bug {
+        flags += &format!(" --edit-bug {}", name_of(&bug));
     }
     flags
 }

@@ -194,9 +194,18 @@ impl Around {
         }
     }
 
+    /// Returns whether a configuration of the member lists `sid`, if only with a placeholder.
+    pub fn lists(&self, sid: ServerId) -> bool {
+        let has = |config: &Arc<Membership>| config.members.servers.contains_key(&sid);
+        self.addresses.borrow().iter().any(has)
+    }
+
     /// Returns whether the member knows the address of `sid`.
     pub fn has_address(&self, sid: ServerId) -> bool {
-        let has = |config: &Arc<Membership>| config.members.servers.contains_key(&sid);
+        let has = |config: &Arc<Membership>| {
+            let server = config.members.servers.get(&sid);
+            server.is_some_and(|it| it.addresses[0].host != "0.0.0.0")
+        };
         self.addresses.borrow().iter().any(has)
     }
 
@@ -265,7 +274,7 @@ impl MemberEnv for Around {
     }
 
     fn dial(&self, link: Link, to: ServerId) {
-        assert!(self.has_address(to), "P16: it does not know where {to} is");
+        assert!(self.lists(to), "P16: it does not know where {to} is");
         self.note(Deed::Dials(link, to));
     }
 

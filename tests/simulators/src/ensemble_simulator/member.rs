@@ -30,6 +30,7 @@ use super::flaw::{Flaw, FlawedDisk};
 use super::links::SentTree;
 use super::member_bug::MemberBug;
 use super::network::WireEnd;
+use super::operator::EditBug;
 use super::process::Call;
 use super::process_disk::{CrashPoint, ProcessDisk};
 use super::service::{self, HostedService};
@@ -70,8 +71,8 @@ pub struct Member {
     pub reconfig_enabled: Option<bool>,
     /// Whether its lines may be so unrelated to its stored membership that it refuses to start.
     pub may_reject_lines: bool,
-    /// A planted bug: it needs only a quorum of its edited lines, and none of the stored voters.
-    pub skips_stored_quorum: bool,
+    /// A planted bug in the protection against an operator's mistakes.
+    pub edit_bug: Option<EditBug>,
     /// When such a server crashes.
     pub crash_point: CrashPoint,
     /// The memberships that it has finished storing, oldest first.
@@ -417,7 +418,7 @@ impl Member {
     pub fn boot(&self, disk: &MemDisk, boot: Boot) -> Result<Found, StorageError> {
         let id = self.id;
         let mut config = self.config(disk, boot.service_tick);
-        config.reconfig_enabled &= self.reconfig_enabled != Some(false);
+        config.reconfig_enabled = boot.settings.reconfig;
         let disk = match self.zoo_cfg {
             Some(file) => self.process_disk(disk, file == ZooCfg::Writable),
             None => FlawedDisk::put(disk, boot.flaw),
@@ -442,8 +443,10 @@ impl Member {
             if let Some(bug) = boot.bug {
                 bug.recover(id, recovered);
             }
-            if self.skips_stored_quorum {
-                recovered.stored = None;
+            match self.edit_bug {
+                Some(EditBug::SkipsStoredQuorum) => recovered.stored = None,
+                Some(EditBug::ForgetsThatItWasAMember) => recovered.was_member = false,
+                Some(EditBug::StartsStandalone) | None => {}
             }
         })?;
         Ok(Found {
@@ -482,7 +485,8 @@ impl Member {
     ) -> DynamicFiles {
         match self.zoo_cfg {
             None if self.is_replica => DynamicFiles::within(disk, self.id, Path::new(DATA_DIR)),
-            None => DynamicFiles::within(disk, self.id, Path::new(DATA)),
+            None if reconfig_enabled => DynamicFiles::within(disk, self.id, Path::new(DATA)),
+            None => member::dynamic_files(disk, config),
             Some(file) => {
                 let mut config = config.clone();
                 config.file = (file != ZooCfg::Absent).then(|| zoo_cfg::PATH.into());

@@ -291,7 +291,12 @@ impl World {
             let (committed, proposed) = peer.membership();
             let configs = proposed.into_iter().chain([committed]);
             for other in configs.flat_map(|config| config.members.servers.keys()) {
-                let is_known = process.around.has_address(*other);
+                let is_peer = *other != peer.id() && committed.members.servers.contains_key(other);
+                let is_known = if is_peer {
+                    process.around.has_address(*other)
+                } else {
+                    process.around.lists(*other)
+                };
                 demand!("P16", is_known, "{} cannot find {other}", Name(at));
             }
         }

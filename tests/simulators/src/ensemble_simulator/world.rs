@@ -140,7 +140,7 @@ impl World {
             zoo_cfg: None,
             reconfig_enabled: None,
             may_reject_lines: false,
-            skips_stored_quorum: false,
+            edit_bug: None,
             crash_point: CrashPoint::never(),
             adopted: Vec::new(),
             is_replica: false,

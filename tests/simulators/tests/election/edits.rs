@@ -28,6 +28,105 @@ fn edit_without_a_stored_quorum_elects_no_leader() {
 }
 
 #[test]
+fn every_ensemble_needs_its_stored_voters() {
+    for deployment in [STATIC, RECONFIG] {
+        for has_wildcards in [false, true] {
+            let configure = |op: &mut Operator, hosts: &[usize]| {
+                op.edit_lines(hosts, &voters(hosts));
+                for &host in hosts.iter().filter(|_| has_wildcards) {
+                    op.regenerate(&[host], &with_wildcard(host, &voters(hosts)));
+                }
+            };
+            play(deployment, |op| {
+                configure(op, FIVE);
+                op.start(FIVE);
+                op.expect_service(FIVE);
+                op.stop(&[1, 2]);
+                op.write(5);
+                op.stop(FIVE);
+                configure(op, THREE);
+                op.start(&[1, 2]);
+                op.expect_not_elected(2);
+                op.start(&[3]);
+                op.expect_service(THREE);
+                op.stop(THREE);
+                op.start(&[1, 2]);
+                op.expect_service(&[1, 2]);
+            });
+        }
+    }
+}
+
+/// A StatefulSet adds two pods, and then restarts the others from the highest down.
+#[test]
+fn restarted_server_joins_a_leader_with_the_former_lines() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.edit_lines(&[4, 5], &voters(FIVE));
+        op.boot(&[4, 5]);
+        for host in [3, 2, 1] {
+            op.regenerate(&[host], &voters(FIVE));
+            op.pass(3 * SECOND);
+            op.start(&[host]);
+            op.write(host);
+            op.expect_no_rival();
+        }
+        op.expect_service(FIVE);
+    });
+}
+
+#[test]
+fn wildcard_lines_outlast_the_vote_of_a_removed_server() {
+    play(READ_ONLY, |op| {
+        op.deploy(THREE);
+        op.stop(THREE);
+        for host in [1, 2] {
+            op.edit_lines(&[host], &with_wildcard(host, &voters(&[1, 2])));
+        }
+        op.edit_lines(&[], &voters(&[1, 2]));
+        op.start(&[1, 2]);
+        op.expect_service(&[1, 2]);
+        op.stop(&[1, 2]);
+        op.boot(&[3, 1]);
+        op.start(&[2]);
+        op.expect_service(&[1, 2]);
+    });
+}
+
+#[test]
+fn reconfig_replaces_wildcard_lines() {
+    play(RECONFIG, |op| {
+        for &host in THREE {
+            op.regenerate(&[host], &with_wildcard(host, &voters(THREE)));
+        }
+        op.start(THREE);
+        op.write(1);
+        op.regenerate(&[4], &voters(FOUR));
+        op.boot(&[4]);
+        op.reconfigure(1, &voters(FOUR));
+        op.stop(FOUR);
+        op.start(&[1, 2, 4]);
+        op.expect_service(&[1, 2, 4]);
+    });
+}
+
+#[test]
+fn data_of_a_member_does_not_start_standalone() {
+    for deployment in [STATIC, RECONFIG] {
+        play(deployment, |op| {
+            op.deploy(THREE);
+            // This server follows, but no leader has listed it yet.
+            op.regenerate(&[4], &voters(FOUR));
+            op.boot(&[4]);
+            for host in [1, 4] {
+                op.try_standalone(host);
+                op.expect_not_elected(host);
+            }
+        });
+    }
+}
+
+#[test]
 fn abandoned_edit_returns_to_the_stored_membership() {
     play(RECONFIG, |op| {
         op.deploy(THREE);
@@ -163,7 +262,7 @@ fn replaced_server_stores_the_membership_without_reconfig_enabled() {
     });
 }
 
-/// Nothing is stored here, as after a migration from Apache ZooKeeper.
+/// That server has stored nothing, as after a migration from Apache ZooKeeper.
 #[test]
 fn server_with_an_outdated_dynamic_file_does_not_lead_without_reconfig_enabled() {
     play(STATIC, |op| {
@@ -171,7 +270,7 @@ fn server_with_an_outdated_dynamic_file_does_not_lead_without_reconfig_enabled()
         op.start(FIVE);
         op.expect_service(FIVE);
         op.stop(FIVE);
-        op.regenerate(&[5], &edited(&[3, 4, 5], "version=0", "version=100000000"));
+        op.reset_members(&[5], &edited(&[3, 4, 5], "version=0", "version=100000000"));
         op.boot(&[3, 4, 5]);
         assert!(!op.is_serving(5));
     });

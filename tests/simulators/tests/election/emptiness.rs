@@ -32,35 +32,78 @@ fn id_of(op: &Operator, host: usize) -> EnsembleId {
 }
 
 #[test]
-fn restart_of_an_empty_ensemble_brings_the_data_back() {
+fn unused_ensemble_yields_to_a_voter_with_data() {
     for deployment in [STATIC, RECONFIG] {
         for (epoch, starts) in [(3, 1), (1, 1), (1, 4)] {
             play(deployment, |op| {
                 lose_two_disks(op, epoch);
                 run_without_clients(op, starts);
                 op.start(&[3]);
-                op.expect_last_copy(3);
-                op.stop(&[1, 2]);
-                op.start(&[1, 2]);
-                op.expect_service(THREE);
+                op.expect_service_within(10 * SECOND, THREE);
             });
         }
     }
 }
 
 #[test]
-fn restart_of_the_leader_brings_the_data_back_to_an_ensemble_without_transactions() {
+fn restart_of_an_empty_ensemble_brings_the_data_back() {
+    for deployment in [STATIC, RECONFIG] {
+        for (epoch, starts) in [(3, 1), (1, 1), (1, 4)] {
+            play(deployment, |op| {
+                lose_two_disks(op, epoch);
+                run_without_clients(op, starts);
+                op.stop(&[1, 2]);
+                op.boot(&[3]);
+                op.start(&[1, 2]);
+                op.expect_service_within(10 * SECOND, THREE);
+            });
+        }
+    }
+}
+
+#[test]
+fn ensemble_without_transactions_yields_to_a_voter_with_data() {
     play(STATIC, |op| {
         lose_two_disks(op, 1);
         for _ in 0..3 {
             op.stop(&[1, 2]);
             op.boot(&[1, 2]);
         }
-        op.boot(&[3]);
-        op.stop(&[2]);
-        op.boot(&[2]);
+        op.start(&[3]);
         op.expect_service(THREE);
     });
+}
+
+#[test]
+fn initialized_ensemble_keeps_serving_beside_the_last_copy() {
+    play(STATIC, |op| {
+        lose_two_disks(op, 1);
+        op.initialize(1);
+        op.initialize(2);
+        run_without_clients(op, 1);
+        op.start(&[3]);
+        op.expect_no_outage(&[1, 2]);
+        op.expect_last_copy(3);
+    });
+}
+
+#[test]
+fn emptied_members_wait_for_the_last_copy() {
+    for deployment in [STATIC, RECONFIG] {
+        play(deployment, |op| {
+            op.deploy(THREE);
+            op.stop(THREE);
+            op.remove_data(1);
+            op.remove_data(2);
+            for _ in 0..2 {
+                op.stop(&[1, 2]);
+                op.start(&[1, 2]);
+                op.expect_not_elected(2);
+            }
+            op.start(&[3]);
+            op.expect_service(THREE);
+        });
+    }
 }
 
 #[test]
@@ -81,9 +124,6 @@ fn single_server_keeps_its_data_if_its_new_members_start_first() {
         op.edit_members(THREE, &voters(THREE));
         run_without_clients(op, 2);
         op.start(&[3]);
-        op.expect_last_copy(3);
-        op.stop(&[1, 2]);
-        op.start(&[1, 2]);
         op.expect_service(THREE);
     });
 }

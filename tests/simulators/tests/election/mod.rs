@@ -13,7 +13,7 @@ mod identity;
 mod recovery;
 
 use quorate_server::zab::Membership;
-use quorate_simulators::ensemble_simulator::operator::{self, Operator, voters};
+use quorate_simulators::ensemble_simulator::operator::{self, Operator, voters, with_wildcard};
 use quorate_simulators::ensemble_simulator::plan::{Deployment, MILLI, SECOND};
 use quorate_testkit::env_number;
 

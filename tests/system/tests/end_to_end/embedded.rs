@@ -89,6 +89,16 @@ async fn shut_down(servers: Vec<Server>) {
 }
 
 #[tokio::test]
+async fn list_shrinks_from_two_members_to_one() {
+    let mut service = Service::new(2);
+    let servers = service.start_all().await;
+    create(&servers[1], "/kept").await;
+    shut_down(servers).await;
+    service.members.pop();
+    assert_eq!(children(&service.serving(1).await).await, ["kept"]);
+}
+
+#[tokio::test]
 async fn sole_member_listens_only_on_its_address_and_keeps_its_data() {
     let service = Service::new(1);
     let server = service.serving(1).await;

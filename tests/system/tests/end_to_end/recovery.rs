@@ -357,6 +357,7 @@ fn with_empty_ensemble() -> Hosts {
     hosts.stop(&hosts.ids);
     hosts.home(1).wipe();
     hosts.home(2).wipe();
+    hosts.on(&[1, 2], "rm /var/lib/quorate/members.dynamic.*");
     hosts.start(&[1, 2]);
     hosts.confirm(&[1, 2], "quorate-server status zoo.cfg", "Mode: ");
     hosts
@@ -628,6 +629,11 @@ fn survivors_that_were_not_recovered_keep_a_copy_when_outvoted() {
         &[3],
         "cp zoo.cfg original; sed -i '/^server\\.[12]/d' zoo.cfg",
     );
+    hosts
+        .run(3, "quorate-server check zoo.cfg")
+        .ends_with(1)
+        .has("members.dynamic.*");
+    hosts.on(&[3], "rm /var/lib/quorate/members.dynamic.*");
     hosts.start(&[3]);
     hosts.create(3, "/survivor");
     hosts.stop(&[3]);

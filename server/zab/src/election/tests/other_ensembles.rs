@@ -130,6 +130,7 @@ fn peer_with_data() -> QuorumPeer {
         stored: None,
         declared_new: false,
         was_standalone: false,
+        was_member: false,
         logged_config: Zxid(0),
         has_client_data: true,
     };

@@ -5,20 +5,21 @@
 //! lines are wrong, but only one leader may commit, and it must have every acknowledged write. In the
 //! end, all servers get the newest stored members, and must serve again.
 //!
-//! The search leaves out only what the specification exempts: it has no standalone server, removes no
-//! files, starts with a stored membership, and never lets empty servers be a quorum of their lines.
+//! Half of the runs start with the default settings. In half of the runs, servers list themselves as
+//! `0.0.0.0`. The search leaves out only what the specification exempts: it removes no stored
+//! membership, and never lets servers with new disks be a quorum of their lines.
 
-use quorate_proto::Zxid;
+use clap::ValueEnum;
 use quorate_server::zab::Membership;
 
 use super::plans::without;
-use super::{HOSTS, Operator, voters};
+use super::{HOSTS, Operator, voters, with_wildcard};
 use crate::ensemble_simulator::checker::{index, sid};
 use crate::ensemble_simulator::plan::MILLI;
 use crate::ensemble_simulator::reconfig;
 use crate::ensemble_simulator::zoo_cfg::{self, ZooCfg};
 
-/// A mistake with the `server` lines that real operators make.
+/// A mistake that real operators make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {
     /// All hosts get new lines, and only some have restarted with them when the power fails.
@@ -27,20 +28,46 @@ pub enum Mistake {
     OwnLineOnly,
     /// The ensemble is stopped, and only some of its hosts get the new lines.
     SomeHostsOnly,
+    /// One template has lost its lines, so that its settings are those of a standalone server.
+    NoLines,
+    /// `version-2` is removed on most servers, which then start before the others.
+    RemovedData,
 }
 
 impl Mistake {
     /// All mistakes.
-    pub const ALL: [Mistake; 3] = [
+    pub const ALL: [Mistake; 5] = [
         Mistake::HalfDoneRollingEdit,
         Mistake::OwnLineOnly,
         Mistake::SomeHostsOnly,
+        Mistake::NoLines,
+        Mistake::RemovedData,
     ];
 
-    /// Returns the only change of the lines in a seed's run, or `None` if the run mixes all kinds.
+    /// Returns the only mistake in a seed's run, or `None` if the run mixes all kinds of steps.
     pub fn of_seed(seed: u64) -> Option<Mistake> {
         Mistake::ALL.get((seed % 16) as usize).copied()
     }
+
+    /// Returns the bug with which this mistake loses a write.
+    pub fn exposes(self) -> EditBug {
+        match self {
+            Mistake::NoLines => EditBug::StartsStandalone,
+            Mistake::RemovedData => EditBug::ForgetsThatItWasAMember,
+            _ => EditBug::SkipsStoredQuorum,
+        }
+    }
+}
+
+/// A planted bug that disables one protection against these mistakes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum EditBug {
+    /// Edited lines need only a quorum of their own.
+    SkipsStoredQuorum,
+    /// The data of a member starts as a standalone server.
+    StartsStandalone,
+    /// A member without its data helps to found a new ensemble.
+    ForgetsThatItWasAMember,
 }
 
 /// The state of one run.
@@ -50,10 +77,15 @@ struct Search<'a> {
     templates: [Option<Membership>; HOSTS + 1],
     /// The hosts that are set up.
     hosts: Vec<usize>,
+    /// The hosts that list themselves as `0.0.0.0`.
+    wildcard_hosts: Vec<usize>,
 }
 
 pub(super) fn follow_random_edits(op: &mut Operator, only: Option<Mistake>) {
+    let all = Vec::from_iter(1..=HOSTS);
+    let count = [0, 0, 0, HOSTS / 2, HOSTS, HOSTS][op.world.rng.usize(..6)];
     let mut search = Search {
+        wildcard_hosts: op.draw(&all, count),
         op,
         templates: Default::default(),
         hosts: Vec::new(),
@@ -85,7 +117,8 @@ impl Search<'_> {
     fn take_any_step(&mut self) {
         match self.op.world.rng.u8(..16) {
             0..3 => {
-                let mistake = Mistake::ALL[self.op.world.rng.usize(..Mistake::ALL.len())];
+                // The last mistake can remove every copy of a write that a lagging server has missed.
+                let mistake = Mistake::ALL[self.op.world.rng.usize(..Mistake::ALL.len() - 1)];
                 self.make(mistake);
             }
             3..6 => self.edit_stopped_ensemble(),
@@ -127,8 +160,35 @@ impl Search<'_> {
                 hosts.extend(without(&listed_in(&lines), &self.hosts));
                 self.configure_all(&hosts, &lines);
             }
+            Mistake::NoLines => self.start_one_standalone(),
+            Mistake::RemovedData => self.remove_most_data(),
         }
         self.restart_all();
+    }
+
+    /// Starts a voter with standalone settings, if the server permits that.
+    fn start_one_standalone(&mut self) {
+        let host = self.op.draw(&self.hosts, 1)[0];
+        let stored = self.op.stored_config(host).unwrap_or_default();
+        if stored.is_voter(sid(host - 1)) && stored.members.servers.len() > 1 {
+            self.op.try_standalone(host);
+            self.probe_later();
+        }
+    }
+
+    /// Leaves a minority with data, and starts the other servers twice.
+    fn remove_most_data(&mut self) {
+        let count = (self.hosts.len() / 2 + 1).min(self.hosts.len() - 1);
+        let emptied = self.op.draw(&self.hosts, count);
+        self.crash_all();
+        for &host in &emptied {
+            self.op.remove_data(host);
+        }
+        for _ in 0..2 {
+            self.crash_all();
+            self.start_in_any_order(&emptied);
+            self.probe_later();
+        }
     }
 
     /// Gives all servers the same new lines, and usually leaves the omitted ones stopped.
@@ -271,17 +331,39 @@ impl Search<'_> {
     fn repair(&mut self) {
         self.op.world.note(|| "! repair");
         self.op.end_faults();
+        let has_reconfig = self.op.has_reconfig();
+        self.restart_all_with(&self.newest_stored(), has_reconfig);
+        // The manual says that an edit which a leader has proposed may have to complete first. With
+        // `reconfigEnabled`, a server may ignore its lines.
+        for is_enabled in [has_reconfig, false] {
+            if !self.op.finds_leader()
+                && let Some(edit) = self.proposed_edit()
+            {
+                self.restart_all_with(&edit, is_enabled);
+            }
+        }
+        self.op.expect_leader();
+        self.op.expect_no_loss();
+    }
+
+    fn restart_all_with(&mut self, members: &Membership, is_enabled: bool) {
         self.crash_all();
-        let newest = self.newest_stored();
         for host in 1..=HOSTS {
-            let mut lines = newest.clone();
+            let mut lines = members.clone();
             add_own_line(&mut lines, host);
             self.configure(host, &lines);
         }
-        self.op.set_reconfig_enabled(&self.hosts, true);
+        self.op.set_reconfig_enabled(&self.hosts, is_enabled);
         self.op.start(&self.hosts);
-        self.op.expect_leader();
-        self.op.expect_no_loss();
+    }
+
+    /// Returns the newest `server` lines that a running server has as a proposal.
+    fn proposed_edit(&self) -> Option<Membership> {
+        let proposal_of = |host| self.op.peer(host, |it| it.membership().1.cloned())?;
+        let edits = (1..=HOSTS)
+            .filter_map(proposal_of)
+            .filter(|it| !it.is_change());
+        edits.max_by_key(|it| it.version).as_ref().map(lines_of)
     }
 
     fn configure_all(&mut self, hosts: &[usize], lines: &Membership) {
@@ -311,8 +393,18 @@ impl Search<'_> {
         if !self.hosts.contains(&host) {
             self.set_up(host, lines);
         }
-        self.op.regenerate(&[host], lines);
-        self.templates[host] = self.one_in(2).then(|| lines.clone());
+        let lines = self.as_seen_by(host, lines);
+        self.op.regenerate(&[host], &lines);
+        self.templates[host] = self.one_in(2).then_some(lines);
+    }
+
+    fn as_seen_by(&self, host: usize, lines: &Membership) -> Membership {
+        // A sole wildcard line means that all servers are on this machine.
+        if self.wildcard_hosts.contains(&host) && lines.members.servers.len() > 1 {
+            with_wildcard(host, lines)
+        } else {
+            lines.clone()
+        }
     }
 
     fn set_up(&mut self, host: usize, lines: &Membership) {
@@ -366,10 +458,7 @@ impl Search<'_> {
     fn newest_stored(&self) -> Membership {
         let stored = (1..=HOSTS).filter_map(|host| self.op.stored_config(host));
         let newest = stored.max_by_key(|it| it.version);
-        Membership {
-            version: Zxid(0),
-            ..newest.expect("the ensemble has a stored membership")
-        }
+        lines_of(newest.as_ref().unwrap_or(&self.op.site.intended))
     }
 
     fn has_data(&self, host: usize) -> bool {
@@ -379,6 +468,19 @@ impl Search<'_> {
     fn one_in(&mut self, count: u8) -> bool {
         self.op.world.rng.u8(..count) == 0
     }
+}
+
+/// Returns the `server` lines of a membership, which may itself lack the address of its leader.
+fn lines_of(config: &Membership) -> Membership {
+    let line = |id: &_| {
+        (
+            *id,
+            reconfig::member(index(*id), config.is_voter(*id), false),
+        )
+    };
+    let mut lines = Membership::default();
+    lines.members.servers = config.members.servers.keys().map(line).collect();
+    lines
 }
 
 fn listed_in(lines: &Membership) -> Vec<usize> {

@@ -3,7 +3,7 @@
 use quorate_server::tree::Tree;
 use quorate_server::zab::{QuorumPeer, Role};
 
-use super::{HOSTS, Operator, TIMEOUT};
+use super::{HOSTS, Operator, TIMEOUT, with_wildcard};
 use crate::ensemble_simulator::Micros;
 use crate::ensemble_simulator::checker::Z;
 use crate::ensemble_simulator::plan::{MILLI, SECOND};
@@ -111,12 +111,19 @@ impl Operator {
     /// Requires that a leader comes to commit a write.
     #[track_caller]
     pub(super) fn expect_leader(&mut self) {
+        assert!(self.finds_leader(), "no leader: {}", self.describe());
+    }
+
+    /// Returns whether a leader comes to commit a write.
+    pub(super) fn finds_leader(&mut self) -> bool {
         let deadline = self.world.now + TIMEOUT;
         while !self.probe() {
-            let is_in_time = self.world.now < deadline;
-            assert!(is_in_time, "no leader: {}", self.describe());
+            if self.world.now >= deadline {
+                return false;
+            }
             self.pass(100 * MILLI);
         }
+        true
     }
 
     #[track_caller]
@@ -137,9 +144,9 @@ impl Operator {
         } else if hosts.iter().any(|host| term(*host) != term(leader)) {
             Some("no service")
         } else {
-            let is_wrong = self.peer(leader, |it| {
-                it.membership().0.members != self.site.intended.members
-            })?;
+            let intended = &self.site.intended;
+            let right = [&intended.members, &with_wildcard(leader, intended).members];
+            let is_wrong = self.peer(leader, |it| !right.contains(&&it.membership().0.members))?;
             is_wrong.then_some("wrong members")
         }
     }

@@ -24,7 +24,7 @@ use fastrand::Rng;
 use quorate_server::zab::{Membership, QuorumPeer};
 use quorate_simulation::{Checked, Trace, catch};
 
-pub use self::edits::Mistake;
+pub use self::edits::{EditBug, Mistake};
 pub use self::membership::MembershipBug;
 pub use self::offline::Backup;
 use self::sites::Site;
@@ -74,17 +74,17 @@ pub fn run_membership(seed: u64, bug: Option<MembershipBug>, traced: bool) -> Ou
 }
 
 /// Runs a seed's random edits, which give any `server` lines to any server at any restart.
-/// `skips_stored_quorum` plants the bug that edited lines need only a quorum of their own.
-pub fn run_edits(seed: u64, skips_stored_quorum: bool, traced: bool) -> Outcome {
+pub fn run_edits(seed: u64, bug: Option<EditBug>, traced: bool) -> Outcome {
     let deployment = Deployment {
-        reconfig: true,
-        unanimous_bootstrap: seed.is_multiple_of(3),
+        // Each kind of run repeats after 16 seeds.
+        reconfig: seed / 16 % 2 == 1,
+        unanimous_bootstrap: seed % 3 == 2,
         read_only: false,
     };
     play(seed, deployment, traced, |operator| {
         for member in &mut operator.world.members {
             member.may_reject_lines = true;
-            member.skips_stored_quorum = skips_stored_quorum;
+            member.edit_bug = bug;
         }
         edits::follow_random_edits(operator, Mistake::of_seed(seed));
     })
@@ -137,6 +137,15 @@ pub fn voters(hosts: &[usize]) -> Membership {
     let mut config = Membership::default();
     config.members.servers.extend(hosts.iter().map(line));
     config
+}
+
+/// Returns `lines` as a container image writes them for this host, which lists itself as `0.0.0.0`.
+pub fn with_wildcard(host: usize, lines: &Membership) -> Membership {
+    let mut lines = lines.clone();
+    if let Some(own) = lines.members.servers.get_mut(&sid(host - 1)) {
+        "0.0.0.0".clone_into(&mut own.addresses[0].host);
+    }
+    lines
 }
 
 /// Controls the hosts and their network, and records what the ensemble owes.

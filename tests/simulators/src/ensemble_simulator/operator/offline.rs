@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_proto::Zxid;
-use quorate_server::member::stored_membership;
+use quorate_server::member::{reject_data_of_a_member, stored_membership};
 use quorate_server::storage::disk::{Disk as _, LatchedDisk};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::{
@@ -18,7 +18,7 @@ use quorate_server::storage::{
 use quorate_server::tree::{Loader, Tree};
 use quorate_server::zab::Membership;
 
-use super::{Operator, voters};
+use super::{EditBug, Operator, voters};
 use crate::ensemble_simulator::member::{DATA, DATA_DIR, Member, options};
 use crate::ensemble_simulator::plan::USUAL_TICK;
 use crate::ensemble_simulator::zoo_cfg::{self, ZooCfg};
@@ -108,6 +108,10 @@ impl Operator {
         let storage = Storage::on(Arc::clone(&disk), options(false));
         let epochs = storage.raise_epochs(storage.inspect()?.last_zxid)?;
         if !self.has_reconfig() {
+            let disk = self.disk(host);
+            let mut stored = files(&disk, DATA_DIR, "members.dynamic.");
+            stored.retain(|path| !path.ends_with("members.dynamic.id"));
+            remove_files(&disk, stored);
             self.regenerate(&[host], &voters(survivors));
             return Ok(());
         }
@@ -212,6 +216,22 @@ impl Operator {
             member.configured.members = config.members.clone();
             zoo_cfg::write(&member.disk, config);
         }
+    }
+
+    /// Starts a host's data with standalone settings, unless the server refuses that. The simulator
+    /// has no standalone server, so an ensemble of one without a stored membership stands for it.
+    pub fn try_standalone(&mut self, host: usize) {
+        self.stop(&[host]);
+        let member = self.member(host);
+        let config = member.config(&member.disk, USUAL_TICK);
+        let is_refused = reject_data_of_a_member(Arc::new(member.disk.clone()), &config).is_err();
+        if is_refused && member.edit_bug != Some(EditBug::StartsStandalone) {
+            return self
+                .world
+                .note(|| format!("{host}: refuses to run standalone"));
+        }
+        self.reset_members(&[host], &voters(&[host]));
+        self.start(&[host]);
     }
 
     /// Sets `reconfigEnabled` for the next start of these servers.

@@ -190,7 +190,7 @@ impl Operator {
         let mut running = self.members();
         let lost = without(members, &running);
         if !self.has_reconfig() && !lost.is_empty() {
-            self.edit_members(members, &voters(members));
+            self.edit_lines(members, &voters(members));
             self.start(&running);
             self.between_steps();
         }

@@ -1,0 +1,55 @@
+//! Keeps the data of a member from starting as a standalone server.
+//!
+//! A standalone server continues the member's epoch with transactions of its own. Once its `server`
+//! lines return, its longer log wins an election, and replaces the writes of the majority.
+
+use std::sync::Arc;
+
+use super::decision::Stored;
+use super::store::Store;
+use crate::config::Config;
+use crate::membership::{Membership, ServerId};
+use crate::storage::StorageError;
+use crate::storage::disk::{Disk, LatchedDisk};
+use crate::storage::epoch::{self, EpochFile};
+
+/// Checks that a standalone server may start with the data directory of `config`. This blocks.
+///
+/// # Errors
+/// Fails if the data is that of a member that has peers, or if its files cannot be read.
+pub fn reject_data_of_a_member(disk: Arc<dyn Disk>, config: &Config) -> Result<(), StorageError> {
+    let store = Store::of(Arc::clone(&disk), config);
+    // Release 0.9 records no id, and may have run this data standalone for a long time.
+    if !store.has_id() {
+        return Ok(());
+    }
+    // A standalone server writes no epoch.
+    let disk = LatchedDisk::new(disk);
+    let epoch = epoch::read(&disk, &config.snapshot_dir(), EpochFile::Current)?;
+    let (Some(id), Some(1..)) = (store.id()?, epoch) else {
+        return Ok(());
+    };
+    let stored = store.read()?;
+    let Some(ensemble) = ensemble_of(id, &stored) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "this is the data of server {id} in an ensemble with the voters {}, but the settings are \
+         those of a standalone server. Put the server lines back. Only if this data is a copy, or \
+         will never join those servers again, remove {}; it may lack their latest writes",
+        ensemble.voter_list(),
+        store.files().pattern()
+    );
+    let path = config.data_dir.clone();
+    Err(StorageError::Content { path, reason })
+}
+
+/// Returns the membership in which server `id` has peers, or is about to join them.
+fn ensemble_of(id: ServerId, stored: &Stored) -> Option<&Membership> {
+    let lists_it = |config: &Membership| config.members.servers.contains_key(&id);
+    let has_peers = |config: &Membership| config.members.servers.keys().any(|it| *it != id);
+    let was_listed = stored.committed.iter().any(lists_it);
+    let mut current = stored.committed.last().into_iter().chain(&stored.proposed);
+    // A membership that has removed the server has no further use for its data.
+    current.find(|it| has_peers(it) && (lists_it(it) || !was_listed))
+}
