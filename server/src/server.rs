@@ -5,6 +5,7 @@ pub(crate) mod replica;
 pub(crate) mod role;
 mod waiting;
 
+use std::fmt;
 use std::io::ErrorKind::Interrupted;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -16,12 +17,13 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::admin::exposition;
-use crate::config::Config;
+use crate::config::{Config, DynamicFiles, reject_data_of_a_member};
 use crate::error::ServerError;
 use crate::membership::ServerId;
 use crate::pipeline::{ClientPort, Clock, Connection, Service};
 use crate::runtime::clients::{ClientListener, ClientPorts, MAX_WAIT_FOR_IDLE};
 use crate::runtime::listener::{Listener, connectable};
+use crate::runtime::quorum::growth::has_standalone_voter;
 use crate::runtime::quorum::{Faults, MemberRuntime, MemberStatus, Ports, RecoveredMember};
 use crate::runtime::standalone::{Logger, LoggerWaker};
 use crate::runtime::startup::run_blocking;
@@ -62,7 +64,6 @@ use crate::storage::{Case, DataLock, LockOwner, SharedLock, Storage, StorageErro
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
 pub struct Server {
     service: Arc<Service>,
     clients: Arc<ClientListener>,
@@ -158,6 +159,9 @@ impl Server {
         wait_for_predecessors(&lock).await?;
         // Recovery modifies the data, so it runs only once every port is bound.
         let opened = ports.as_mut().and_then(|ports| ports.client.take());
+        // This precedes the binding of the client port, or new servers would wait for each other.
+        // Servers whose ports are bound in advance start together.
+        let is_growing = opened.is_none() && has_standalone_voter(&config).await?;
         let (client_ports, admin_listeners);
         (config, client_ports, admin_listeners) =
             run_blocking(move || load_keys_and_bind(config, opened)).await?;
@@ -168,7 +172,8 @@ impl Server {
         options.create_database =
             run_blocking(move || Ok(settings.may_create_database_at_startup())).await?;
         let storage = Storage::locked_by(&lock, disk, options);
-        let replication = Box::pin(lock_and_recover(&lock, config, &storage, ports)).await?;
+        let recovered = lock_and_recover(&lock, config, &storage, ports, is_growing);
+        let replication = Box::pin(recovered).await?;
         let (service, report, logger) = replication.state();
         service.config.check_ttl_nodes(&service.tree())?;
         service.telemetry.metrics.count_start(report);
@@ -400,6 +405,16 @@ impl Server {
     }
 }
 
+/// Omits the state, which includes recent transactions.
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server")
+            .field("service", &self.service)
+            .field("client_addr", &self.client_addr())
+            .finish_non_exhaustive()
+    }
+}
+
 impl Drop for Server {
     fn drop(&mut self) {
         self.service.drain();
@@ -453,8 +468,10 @@ impl Replication {
     async fn standalone(config: Config, storage: &Storage) -> Result<Self, ServerError> {
         let disk = storage.clone();
         let lock = storage.share_lock();
+        let settings = config.clone();
         let recover = move || {
             let _lock = lock;
+            reject_data_of_a_member(Arc::new(RealDisk::default()), &settings)?;
             Ok(disk.recover()?)
         };
         let Recovered { tree, report } = run_blocking(recover).await?;
@@ -506,11 +523,20 @@ async fn lock_and_recover(
     config: Config,
     storage: &Storage,
     ports: Option<Ports>,
+    is_growing: bool,
 ) -> Result<Replication, ServerError> {
     let settings = config.clone();
     let disk = storage.clone();
     let lock = lock.clone();
-    run_blocking(move || lock_and_make_room(&settings, &disk).map(|it| lock.hold(it))).await?;
+    run_blocking(move || {
+        lock.hold(lock_and_make_room(&settings, &disk)?);
+        if is_growing {
+            // This server may restart while the standalone one is down.
+            DynamicFiles::new(&settings).record_member()?;
+        }
+        Ok(())
+    })
+    .await?;
     match ports {
         Some(ports) => {
             let member = MemberRuntime::recover(config, storage, seed()).await?;

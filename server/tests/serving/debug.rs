@@ -29,6 +29,8 @@ fn debug_of_a_standalone_server_omits_data_and_hashes() {
 fn debug_of_an_ensemble_omits_data_and_hashes() {
     let (ensemble, addresses) = ensemble(tolerant());
     assert_prints_no_data(&ensemble, addresses[0]);
+    let member = ensemble.server(ensemble.ids()[0]);
+    assert!(!format!("{member:?}").contains("tulip"));
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod metrics;
 mod monitoring;
 mod multis;
 mod order;
+mod plain_settings;
 mod read_only;
 mod reaping;
 mod reply_replay;

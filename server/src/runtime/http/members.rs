@@ -6,8 +6,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::dial;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -128,7 +126,7 @@ async fn query_srvr(peer: &Peer) -> io::Result<String> {
     }
     let address = peer.member.addresses.first();
     let address = address.ok_or(io::ErrorKind::NotFound)?;
-    connect(&address.host, address.election_port).await?;
+    resolver::connect(&address.host, address.election_port, QUERY_TIMEOUT).await?;
     Ok(String::new())
 }
 
@@ -144,7 +142,7 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
         "" | "0.0.0.0" | "::" => &address.host,
         host => host,
     };
-    let stream = connect(host, client.port).await?;
+    let stream = resolver::connect(host, client.port, QUERY_TIMEOUT).await?;
     // Another member's `127.0.0.1:2181` reaches this server's own client port, whose response
     // would be shown as that member's.
     if Some(stream.peer_addr()?) == *own {
@@ -155,11 +153,4 @@ async fn exchange(peer: &Peer, request: &str) -> io::Result<Option<String>> {
         ..WordQuery::new(request)
     };
     query.send(stream.into()).await.map(Some)
-}
-
-/// Connects to a member, at its last known address if the name server is slow or fails.
-async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses = resolver::SYSTEM.resolve(host, port, QUERY_TIMEOUT).await?;
-    let (stream, _) = dial::connect(&addresses, QUERY_TIMEOUT).await?;
-    Ok(stream)
 }

@@ -11,6 +11,7 @@ mod disk_queue;
 mod election;
 mod faults;
 mod foreign;
+pub(crate) mod growth;
 mod heartbeat;
 mod kerberos;
 mod link;

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use parking_lot::Mutex;
+use quorate_proto::dial;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +28,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The resolver of this process, which uses the system's name service.
 pub(crate) static SYSTEM: LazyLock<Resolver> =
     LazyLock::new(|| Resolver::new(|host| look_up(host, 0)));
+
+/// Connects to a member, at its last known address if the name server is slow or fails. The `limit`
+/// applies to the lookup, and again to the connection.
+pub(crate) async fn connect(host: &str, port: u16, limit: Duration) -> io::Result<TcpStream> {
+    let addresses = SYSTEM.resolve(host, port, limit).await?;
+    let (stream, _) = dial::connect(&addresses, limit).await?;
+    Ok(stream)
+}
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
