@@ -347,11 +347,23 @@ impl DynamicFiles {
 
     /// Durably stores a committed configuration, and leaves the `server` lines as they are.
     pub(crate) fn store(&self, config: &Membership) -> Result<(), StorageError> {
+        let earlier = self.store.read()?;
         // In such an epoch, lines without a record count as a recovery by a release before 0.5.
-        if config.origin().is_lines() && is_across_recovery(0, config.version.epoch()) {
+        let needs_record = config.origin().is_lines()
+            && is_across_recovery(0, config.version.epoch())
+            && !earlier.lines.contains(&config.members);
+        if needs_record {
             self.store.record_lines(&config.members)?;
         }
-        self.write_committed(config)
+        self.write_committed(config)?;
+        // If the servers spell their addresses differently, each new leader proposes its own lines.
+        let is_respelled = |it: &&Membership| {
+            it.origin().is_lines() && it.version < config.version && it.has_same_quorums(config)
+        };
+        match earlier.committed.last().filter(is_respelled) {
+            Some(replaced) if !self.is_enabled => self.store.remove(replaced.version),
+            _ => Ok(()),
+        }
     }
 
     fn write_committed(&self, config: &Membership) -> Result<(), StorageError> {

@@ -92,6 +92,11 @@ impl Store {
         Ok(())
     }
 
+    /// Removes a committed membership that a newer one has replaced.
+    pub(super) fn remove(&self, version: Zxid) -> Result<(), StorageError> {
+        self.files.remove(&self.files.committed(version))
+    }
+
     /// Records the current `server` lines, and keeps the previous ones.
     pub(super) fn record_lines(&self, lines: &Members) -> Result<(), StorageError> {
         // Such lines would not parse again.

@@ -372,6 +372,17 @@ fn damaged_membership_prevents_a_start_once_the_server_has_relied_on_it() {
 }
 
 #[test]
+fn lines_with_the_same_quorums_replace_their_predecessor() {
+    let disk = disk();
+    for (epoch, servers) in [(1, 3), (2, 4), (3, 4)] {
+        let stored = membership(epoch << 32, 1..=servers);
+        plain_files(&disk).store(&stored).unwrap();
+    }
+    let versions = plain_files(&disk).store.files().versions().unwrap();
+    assert_eq!(versions, [Zxid::new(1, 0), Zxid::new(3, 0)]);
+}
+
+#[test]
 fn exported_proposal_of_lines_counts_only_beside_a_pointer() {
     let stale = membership(3 << 32, 1..=5);
     for (version, proposed) in [(0, None), (0x2_0000_0122, Some(stale.clone()))] {

@@ -83,12 +83,16 @@ impl Membership {
         self.members.hidden().next().is_some()
     }
 
-    /// Returns whether both configurations have the same quorums and servers. A wildcard address
-    /// matches any other, because each server may list itself by one.
+    /// Returns whether both configurations have the same quorums and servers. Each server may list
+    /// itself by a wildcard address, and omit the client addresses of the others.
     pub(crate) fn has_same_servers(&self, other: &Membership) -> bool {
         let ours = &self.members.servers;
         let theirs = &other.members.servers;
-        let is_same = |(a, b): (&Member, &Member)| a == b || a.is_wildcard() || b.is_wildcard();
+        let is_same = |(a, b): (&Member, &Member)| {
+            let clients = a.client.as_ref().zip(b.client.as_ref());
+            (a.addresses == b.addresses || a.is_wildcard() || b.is_wildcard())
+                && clients.is_none_or(|(a, b)| a.port == b.port)
+        };
         self.has_same_quorums(other)
             && ours.keys().eq(theirs.keys())
             && ours.values().zip(theirs.values()).all(is_same)
