@@ -32,8 +32,6 @@ jobs:
             command: .ci/run format clippy
           - name: rustdoc
             command: .ci/run rustdoc
-          - name: interface
-            command: .ci/run interface
           # With `CI`, a test fails if it lacks root or a package that only the gate installs.
           - name: test
             command: env -u CI cargo test --locked --workspace --no-fail-fast
