@@ -4,14 +4,14 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_recipes::coordination::{Cluster, Worker, WorkerInfo};
+use quorate_recipes::coordination::Cluster;
 use quorate_recipes::{
     Barrier, Client, Config, Counter, DelayQueue, Error, IdGenerator, Job, Json, Lease, Lock,
     PriorityQueue, Queue, RwLock, Semaphore, SharedValue,
 };
-use quorate_testkit::soon;
+use quorate_testkit::{soon, until};
 
-use super::data_0_3::members;
+use super::data_0_3::{members, worker};
 use super::fixture::serve;
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.2.0/data/version-2";
@@ -94,11 +94,11 @@ async fn cluster(client: &Client) -> Result<(), Error> {
         .await?
         .unwrap()
         .value;
-    let mut worker = Worker::join(&cluster, &WorkerInfo::new("new")).await?;
+    let worker = worker(&cluster, "new").await?;
     let master = cluster.master("new");
     tokio::select! {
         error = master.run() => return Err(error),
-        changed = worker.changed() => changed?,
+        () = until("the assignment", async || worker.task("region").is_some()) => {}
     }
     let task = &worker.tasks()["region"];
     assert!(task.epoch() > epoch && task.fencing_token().get() > token);

@@ -143,12 +143,11 @@ async fn cluster(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn worker(cluster: &Cluster, id: &str) -> Result<Worker, Error> {
-    let worker = Worker::join(cluster, &WorkerInfo::new(id)).await?;
-    drop(worker.serve(async |task: ServedTask| {
+pub(super) async fn worker(cluster: &Cluster, id: &str) -> Result<Worker, Error> {
+    let handler = async |task: ServedTask| {
         task.ready();
         task.revoked().await;
         Ok::<_, Error>(())
-    }));
-    Ok(worker)
+    };
+    Worker::start(cluster, &WorkerInfo::new(id), Duration::MAX, handler).await
 }

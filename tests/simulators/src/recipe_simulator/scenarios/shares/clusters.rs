@@ -1,9 +1,10 @@
 //! Masters that resign, and workers that drain or are dropped, while tasks are added and removed.
 
-#![allow(deprecated, reason = "this scenario covers workers without a handler")]
-
+use std::convert::Infallible;
 use std::rc::Rc;
+use std::time::Duration;
 
+use futures::future::select;
 use futures::{FutureExt, StreamExt};
 use quorate_recipes::Client;
 use quorate_recipes::coordination::{Cluster, Overview, ServedTask, Worker, WorkerInfo};
@@ -136,10 +137,10 @@ impl Clusters {
         let (last, slot) = (host.is_over(), host.process.slot);
         let cluster = Cluster::new(client, PATH);
         let info = WorkerInfo::new(format!("worker-{slot}"));
-        let Some(worker) = maybe_cancel(host, "join", Worker::join(&cluster, &info)).await else {
+        let start = Worker::start(&cluster, &info, Duration::MAX, keep_open);
+        let Some(worker) = maybe_cancel(host, "start", start).await.transpose()? else {
             return Ok(());
         };
-        let mut worker = worker?;
         if last {
             self.aftermath.stay(host);
         }
@@ -155,9 +156,8 @@ impl Clusters {
             users
                 .during(administer(host, &cluster, &worker, &self.aftermath))
                 .await?;
-            match users.during(timeout(LOOK, worker.changed())).await {
-                Ok(changed) => changed?,
-                Err(_) => users.check_unchanged(&worker.tasks())?,
+            if let Ok(stopped) = users.during(timeout(LOOK, worker.stopped())).await {
+                return Ok(stopped?);
             }
         }
         if fastrand::bool() {
@@ -173,6 +173,13 @@ impl Clusters {
     }
 }
 
+/// Keeps a task open. Its users find it in [`Worker::tasks`], and outlast this handler.
+async fn keep_open(task: ServedTask) -> Result<(), Infallible> {
+    task.ready();
+    task.revoked().await;
+    Ok(())
+}
+
 /// Adds a task or, until the faults end, sometimes removes one or reports a load. Once the cluster
 /// has recovered unaided, it sometimes ends the backoffs, which shortens the run.
 async fn administer(
@@ -184,7 +191,10 @@ async fn administer(
     let thing = THINGS[fastrand::usize(..THINGS.len())];
     let outcome = match fastrand::u8(..12) {
         0 if !host.is_over() => maybe_cancel(host, "remove_task", cluster.remove_task(thing)).await,
-        1 if !host.is_over() => Some(worker.report(fastrand::u64(..100)).await),
+        1 if !host.is_over() => {
+            worker.report(fastrand::u64(..100));
+            None
+        }
         2 if aftermath.has_recovered() => Some(end_backoffs(cluster).await),
         _ if host.is_over() && exists(host, &format!("tasks/{thing}")) => None,
         _ => maybe_cancel(host, "add_task", cluster.add_task(thing)).await,
@@ -214,6 +224,6 @@ impl Handle for ServedTask {
     }
 
     fn stopped(&self) -> impl Future<Output = ()> + 'static {
-        self.lost().map(drop)
+        select(self.revoked().boxed(), self.ended().boxed()).map(drop)
     }
 }
