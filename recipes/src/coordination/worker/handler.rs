@@ -34,8 +34,6 @@ pub(super) struct Handler {
     call: Arc<dyn Fn(ServedTask) -> BoxFuture<'static, Outcome> + Send + Sync>,
     /// `None` selects the client's runtime.
     runtime: Option<Handle>,
-    /// Whether a task is listed only once its znode says that it is open.
-    pub(super) lists_late: bool,
 }
 
 impl Handler {
@@ -47,7 +45,6 @@ impl Handler {
     {
         Handler {
             runtime,
-            lists_late: false,
             call: Arc::new(move |task| {
                 let serving = handler.clone()(task);
                 async move { serving.await.map_err(|error| format!("{error:#}")) }.boxed()
@@ -60,7 +57,7 @@ impl Handler {
         let (mut finished, outcome) = oneshot::channel();
         let worker = Arc::clone(&task.grant.worker);
         let client = worker.client().clone();
-        let user = task.internal_clone();
+        let user = task.clone();
         let mut serving = async move { (self.call)(task).await }.boxed();
         let guarded = poll_fn(move |cx| {
             // In a paused or starved process, the handler may be due before the cancellation is.

@@ -4,7 +4,6 @@ mod clones;
 mod crashes;
 mod deploys;
 mod handlers;
-mod legacy;
 mod rejections;
 mod shutdown;
 mod status;
