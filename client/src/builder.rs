@@ -352,12 +352,6 @@ impl ClientBuilder {
         self
     }
 
-    /// Same as [`recover_lost_replies`](Self::recover_lost_replies).
-    #[deprecated(note = "use `recover_lost_replies`")]
-    pub fn settle(self, settle: bool) -> Self {
-        self.recover_lost_replies(settle)
-    }
-
     /// Sets the policy of [`Client::retry`] and [`Client::retry_idempotent`].
     pub fn retry_policy(mut self, policy: RetryPolicy) -> Self {
         self.retry = policy;

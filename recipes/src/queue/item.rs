@@ -61,13 +61,6 @@ impl<T> Item<T> {
         &self.payloads
     }
 
-    /// Returns the payload, and **returns the item to the queue**, as dropping it does. Use
-    /// [`into_parts`](Self::into_parts) to keep the claim.
-    #[deprecated(note = "it returns the item to the queue; use `Queue::pop` or `into_parts`")]
-    pub fn into_payload(mut self) -> T {
-        self.payloads.swap_remove(0)
-    }
-
     /// Moves the [payloads](Self::payloads) out. The remaining item keeps the claim, and can be
     /// completed or requeued with its original data.
     pub fn into_parts(self) -> (Vec<T>, Item<()>) {
@@ -162,16 +155,6 @@ impl<T> Item<T> {
     #[doc(alias = "nack")]
     pub async fn release(self) -> Result<(), Error> {
         self.guard.release().await
-    }
-
-    /// Same as [`release`](Self::release).
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Guard::release`].
-    #[deprecated(note = "use `release`, as for other guards")]
-    pub async fn give_back(self) -> Result<(), Error> {
-        self.release().await
     }
 }
 

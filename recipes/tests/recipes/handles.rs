@@ -104,9 +104,6 @@ async fn queue_payload_need_not_be_clone() {
     queue.clone().put(&Json(Mail(1))).await.unwrap();
     let take = async || soon("the item", queue.take()).await.unwrap();
     take().await.release().await.unwrap();
-    #[allow(deprecated, reason = "it must keep working")]
-    let payload = take().await.into_payload();
-    assert_eq!(payload, Json(Mail(1)));
     take().await.into_parts().1.requeue().await.unwrap();
     let (payloads, claim) = take().await.into_parts();
     assert_eq!(payloads, [Json(Mail(1))]);
