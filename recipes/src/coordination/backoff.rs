@@ -49,7 +49,7 @@ pub struct WorkerBackoff {
     pub was_unproven: bool,
     /// The znode name of the worker that has crashed or failed last.
     pub worker: String,
-    /// How far the id has recovered; `None` if release 0.5.0 has written the record.
+    /// How far the id has recovered; `None` if the stored record has no stage.
     #[serde(default)]
     pub stage: Option<BackoffStage>,
     /// The number of consecutive backoffs that failed tasks have caused.

@@ -14,8 +14,8 @@ const MAX_ERROR_CHARS: usize = 256;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The errors of [`Cause::Crash`] and [`Cause::Poison`]. Release 0.5.0 identifies a crash by these
-/// sentences, and erases the cause when it writes a task, so they must not change.
+/// The errors of [`Cause::Crash`] and [`Cause::Poison`]. A stored failure without a cause is
+/// recognized as a crash by these sentences.
 const CRASH: &str = "the worker was lost while or soon after the task opened";
 const POISON: &str = "the worker was lost while or soon after only this task opened";
 
@@ -39,7 +39,7 @@ pub struct Failure {
     /// The backoff after a crash in milliseconds, until the task is assigned again.
     #[serde(default)]
     pub backoff_millis: u64,
-    /// The sum of the task's backoffs as poison. Releases up to 0.6.0 erase it.
+    /// The sum of the task's backoffs as poison.
     #[serde(default)]
     pub(super) poison_millis: u64,
 }
@@ -108,7 +108,7 @@ impl Failure {
         matches!(self.cause(), Cause::Crash | Cause::Poison)
     }
 
-    /// Returns whether both describe one event, even if an earlier release has erased fields.
+    /// Returns whether both describe one event, even if its backoff has ended since.
     pub(super) fn is_same_as(&self, other: &Failure) -> bool {
         self.attempts == other.attempts
             && self.worker == other.worker
@@ -118,7 +118,7 @@ impl Failure {
     /// Returns how long the task stays offline.
     pub(super) fn delay(&self) -> Duration {
         match self.cause() {
-            // Release 0.5.0 stores only the end of a backoff, which is a time on another clock.
+            // Such a failure has only the end of its backoff, which is a time on another clock.
             Cause::Poison if self.stored_cause.is_none() => backoff(self.attempts),
             Cause::Poison | Cause::Crash => Duration::from_millis(self.backoff_millis),
             Cause::Handler => retry_delay(self.attempts),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_of_release_0_5_0_are_recognized_and_still_written() {
+    fn crash_without_a_stored_cause_is_recognized_by_its_error() {
         for (error, cause) in [
             (
                 "the worker was lost while or soon after the task opened",
@@ -163,10 +163,6 @@ mod tests {
         ] {
             let stored = json!({"attempts": 2, "worker": "w,1", "error": error, "until_millis": 7});
             assert_eq!(Failure::deserialize(stored).unwrap().cause(), cause);
-            assert_eq!(
-                Failure::of_crash(cause, 2, "w,1", Duration::ZERO, 7).error,
-                error
-            );
         }
     }
 

@@ -325,17 +325,6 @@ impl Entry {
         } else {
             self.is_since_exact = true;
         }
-        // A worker of release 0.6.0 erases this sum with each attempt.
-        if let (Some(failure), Some(earlier)) = (&mut self.task.failure, &before.task.failure)
-            && failure.is_same_as(earlier)
-        {
-            failure.poison_millis = failure.poison_millis.max(earlier.poison_millis);
-        }
-        // A worker of release 0.2.0 erases the destination of a move when it returns the task.
-        if before.task.pinned && self.task.home.is_none() {
-            self.task.home = before.task.home;
-            self.task.pinned = true;
-        }
     }
 
     /// Returns the worker of the last failure. Unless that is the home, the current worker stands

@@ -63,7 +63,7 @@ async fn task_token_increases_when_it_moves_to_an_older_worker() {
     serves(&older, 1).await;
     let second = older.tasks()["task"].fencing_token();
     assert!(second > first, "{second} after {first}");
-    // A worker of release 0.2.0 uses the token of its membership.
+    // A store may have seen the token of the membership.
     assert!(first > younger.guard().fencing_token());
 
     cluster.remove_task("task").await.unwrap();

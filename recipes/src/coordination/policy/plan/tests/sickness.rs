@@ -538,17 +538,3 @@ fn retries_from_a_large_worker_do_not_overload_small_ones() {
     let loads = [0, 1].map(|id| model.load_after(id, SECOND));
     assert!(loads[0] + loads[1] <= 2 * 20, "{loads:?}");
 }
-
-#[test]
-fn backoff_of_a_poison_task_grows_although_an_old_worker_erases_its_sum() {
-    let mut model = Model::new(&[1], 8);
-    assert_eq!(model.crashes_of_poison(15, false), 3);
-    for seconds in [40, 40, 80, 160] {
-        let loads = [seconds - 1, 1].map(|s| model.load_after(0, s * SECOND));
-        assert_eq!(loads, [8, 9]);
-        let (name, mut task) = model.tasks().pop().unwrap();
-        task.failure.as_mut().unwrap().poison_millis = 0;
-        model.write(&name, Some(task));
-        model.restart(0, 0);
-    }
-}
