@@ -52,15 +52,12 @@ pub(super) async fn close(
     }
 
     let mut records = survey.records;
-    let copied = foreign::finished(znodes, &roster, &records).await?;
-    let finished = records.iter().chain(&copied).cloned().collect();
-    let has_closed = publish(znodes, round, &mut roster, &finished).await?;
+    let has_closed = publish(znodes, round, &mut roster, &records).await?;
     if !has_closed {
         // The listing may have records of a later round.
         records.retain(|name| roster.contains(name) || name == path::name(&round.directory));
     }
-    let cleanup = delete_records(znodes, &records, has_closed && !copied.is_empty());
-    log_failed_cleanup(znodes, cleanup.await);
+    log_failed_cleanup(znodes, delete_records(znodes, &records).await);
     Ok(())
 }
 
@@ -217,11 +214,7 @@ async fn publish(
 }
 
 /// Deletes the `records` of closed rounds, except the reports that members have yet to read.
-async fn delete_records(
-    znodes: &Znodes,
-    records: &BTreeSet<String>,
-    has_copies: bool,
-) -> Result<(), ClientError> {
+async fn delete_records(znodes: &Znodes, records: &BTreeSet<String>) -> Result<(), ClientError> {
     let path = |name: &String| join(&znodes.records, name);
     let finished = records.iter().filter(|name| !is_foreign(name));
     delete_all(znodes, &Vec::from_iter(finished.map(path))).await?;
@@ -233,12 +226,6 @@ async fn delete_records(
         let entries = znodes.requests().names(&directory).await?;
         delete_all(znodes, &joined_among(&directory, &entries).1).await?;
         delete_directory(znodes, &directory).await?;
-    }
-    if has_copies {
-        // Earlier versions keep each copy while any of its names exists, and `round` recurs.
-        let clear = znodes.client().transaction();
-        let clear = clear.set_data(&znodes.records, "", None);
-        optional(znodes.commit(clear).await)?;
     }
     Ok(())
 }

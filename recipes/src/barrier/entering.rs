@@ -244,19 +244,17 @@ impl Arrival<'_> {
         let (members, acl) =
             join(znodes.read_members(listing.members), znodes.directory_acl()).await;
         let members = members?;
-        let mut roster = Roster::default();
-        if let Some((data, stat)) = &ready {
-            if members.iter().all(|member| member.czxid > stat.czxid) {
-                delete_stale_ready(znodes, stat.czxid).await?;
-                return Ok(Step::Retry);
-            }
-            // Earlier versions store a roster, and other libraries something else.
-            roster = Roster::decode(&znodes.ready, data).unwrap_or_default();
+        if let Some((_, stat)) = &ready
+            && members.iter().all(|member| member.czxid > stat.czxid)
+        {
+            delete_stale_ready(znodes, stat.czxid).await?;
+            return Ok(Step::Retry);
         }
         let is_announced = ready.is_some() || self.has_seen_ready;
         if !is_announced && members.len() < self.needed {
             return Ok(Step::Retry);
         }
+        let mut roster = Roster::default();
         for member in &members {
             roster.add(&member.name, &member.data);
         }
@@ -290,8 +288,7 @@ impl Arrival<'_> {
         loop {
             let mut open = Round::open(znodes, self.name, &roster, listed, acl)?;
             if !is_announced {
-                let data = foreign::ready_data(znodes, &roster)?;
-                open = open.create(&znodes.ready, &data, znodes.persistent());
+                open = open.create(&znodes.ready, "", znodes.persistent());
             }
             match znodes.commit(open).await {
                 Err(ClientError::TooLarge { .. }) if roster.drop_labels() => {}

@@ -1,24 +1,20 @@
-//! The foreign members of a double barrier: those of Curator, kazoo and versions up to 0.2.0.
+//! The foreign members of a double barrier: those of Curator and kazoo.
 //!
 //! They know nothing of rounds, and rely on the member with the lowest name to keep its znode until
 //! all others have left. Our names sort after theirs, so that duty always falls to one of them.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_proto::recipes::names::OWN_PREFIX;
 use tokio::time::timeout;
 use uuid::{Uuid, Version};
 
-use super::report::Roster;
 use super::znodes::{Member, Znodes};
 use crate::error::Error;
 use crate::internal::grants::handover::deleted;
-use crate::internal::paths::join;
 use crate::internal::requests::optional;
 use crate::internal::runtime::env::unique;
 use crate::internal::settings::Settings;
-use crate::payload::{Json, decode};
 
 /// How long to wait for a foreign member before checking whether it is still inside.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,12 +32,12 @@ pub(super) fn is_foreign(name: &str) -> bool {
     !name.starts_with(OWN_PREFIX)
 }
 
-/// Returns whether a name has the form that Curator uses. Some earlier versions use it too.
+/// Returns whether a name has the form that Curator uses.
 pub(super) fn is_curator(name: &str) -> bool {
     is_random(name) && name.contains('-')
 }
 
-/// Returns whether a name has the form that kazoo uses. Some earlier versions use it too.
+/// Returns whether a name has the form that kazoo uses.
 pub(super) fn is_kazoo(name: &str) -> bool {
     is_random(name) && !name.contains('-')
 }
@@ -56,15 +52,6 @@ fn is_random(name: &str) -> bool {
 pub(super) async fn let_kazoo_enter(znodes: &Znodes) -> Result<(), Error> {
     let leaving = timeout(KAZOO_ENTRY, deleted(znodes.client(), &znodes.ready));
     Ok(leaving.await.unwrap_or(Ok(()))?)
-}
-
-/// Returns the data for the `ready` znode, from which earlier versions read the roster.
-pub(super) fn ready_data(znodes: &Znodes, roster: &Roster) -> Result<Vec<u8>, Error> {
-    if roster.names().any(is_foreign) {
-        roster.encode(&znodes.ready)
-    } else {
-        Ok(Vec::new())
-    }
 }
 
 /// Waits until a foreign member may have left.
@@ -87,24 +74,4 @@ pub(super) async fn wait_for(znodes: &Znodes, member: &Member) -> Result<(), Err
         Err(_) => {}
     }
     Ok(())
-}
-
-/// Returns the names that earlier versions have recorded as finished, given the current `records`.
-///
-/// Such a member has an ephemeral record, and copies the names of all records to the data of their
-/// parent before it deletes it. Until then it also needs ours.
-pub(super) async fn finished(
-    znodes: &Znodes,
-    roster: &Roster,
-    records: &BTreeSet<String>,
-) -> Result<Vec<String>, Error> {
-    for name in roster.names() {
-        if is_foreign(name) && records.contains(name) {
-            deleted(znodes.client(), &join(&znodes.records, name)).await?;
-        }
-    }
-    let found = znodes.requests().data(&znodes.records).await?;
-    // Any other data is that of the tool that created the znode.
-    let lists = found.and_then(|(data, _)| decode(&znodes.records, &data).ok());
-    Ok(lists.map_or_else(Vec::new, |Json::<Vec<Vec<String>>>(lists)| lists.concat()))
 }

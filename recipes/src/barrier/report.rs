@@ -60,7 +60,7 @@ impl<'a> Labels<'a> {
     fn into_sorted(self) -> Vec<String> {
         let mut labels = self.whole;
         labels.extend(self.suffixes.iter().map(|it| [OWN_PREFIX, &it.0].concat()));
-        // This merges the two sorted runs in linear time. Earlier releases store them unsorted.
+        // This merges the two sorted runs in linear time.
         labels.sort();
         labels
     }

@@ -110,7 +110,7 @@ impl Znodes {
     /// Returns the sorted names of the members among the barrier's children.
     pub(super) fn members_among(&self, mut children: Vec<String>) -> Result<Vec<String>, Error> {
         children.retain(|name| name != READY);
-        reject_foreign(self.path(), &children, is_member)?;
+        reject_foreign(self.path(), &children, is_unique)?;
         children.sort_unstable();
         Ok(children)
     }
@@ -209,29 +209,5 @@ fn cause(error: ClientError) -> ClientError {
     match error {
         ClientError::Transaction { source, .. } => *source,
         error => error,
-    }
-}
-
-/// Returns whether a name is that of a member. In version 0.2.0, the UUID may end in a sequence
-/// number, which turns negative when it wraps around.
-fn is_member(name: &str) -> bool {
-    let has_wrapped = |(prefix, number): (&str, &str)| {
-        number.parse::<u32>().is_ok() && is_unique(&format!("{prefix}0000000000"))
-    };
-    is_unique(name) || name.rsplit_once('-').is_some_and(has_wrapped)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn member_name_may_end_in_any_sequence_number() {
-        for prefix in ["de305d54-75b4-831b-adb2-eb", "de305d5475b4831badb2eb"] {
-            for number in [7, i32::MIN, -1] {
-                assert!(is_member(&format!("{prefix}{number:010}")), "{number}");
-            }
-        }
-        assert!(!is_member("lock-0000000007"));
     }
 }

@@ -1,12 +1,12 @@
-//! Rounds with a scripted member of another library or of version 0.2.0.
+//! Rounds with a scripted member of another library.
 
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Inside};
-use quorate_testkit::{soon, spawn, until};
+use quorate_testkit::{soon, spawn};
 
-use super::{assert_no_znodes, double, enter_all, entering, records};
-use crate::support::{PATH, children, contenders, one_client, relayed_and_direct};
+use super::{assert_no_znodes, double, enter_all, entering};
+use crate::support::{PATH, contenders, one_client, relayed_and_direct};
 
 const NAME: &str = "fffffffe-ffff-4fff-bfff-ffffffffffff";
 
@@ -57,27 +57,5 @@ async fn double_barrier_is_opened_by_a_transient_ready_znode() {
     open.delete(&ready, None).commit().await.unwrap();
     let ours = soon("entry", ours).await.unwrap().unwrap();
     let _ = soon("the end", ours.leave()).await.unwrap();
-    assert_no_znodes(&client).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn double_barrier_exchanges_completions_with_earlier_versions() {
-    let (_server, client) = one_client().await;
-    let (foreign, record) = (format!("{PATH}/{NAME}"), format!("{}/{NAME}", records()));
-    let ours = enter_beside(&client, &foreign).await;
-    let name = ours.node().rsplit('/').next().unwrap().to_owned();
-    client.create(&record, "", Ephemeral).await.unwrap();
-    client.delete(&foreign, None).await.unwrap();
-    let leaving = spawn(ours.leave());
-    until("our record", async || {
-        children(&client, &records()).await.contains(&name)
-    })
-    .await;
-    assert!(!leaving.is_finished());
-    let copy = format!(r#"[["{NAME}","{name}","round"]]"#);
-    client.set_data(&records(), &copy, None).await.unwrap();
-    client.delete(&record, None).await.unwrap();
-    let report = soon("the end", leaving).await.unwrap().unwrap();
-    assert_eq!(report.finished, ["foreign", "ours"]);
     assert_no_znodes(&client).await;
 }
