@@ -1,11 +1,6 @@
-//! The assignment by hashing, which members of all releases can compute without shared state.
+//! The assignment by hashing, which members can compute without shared state.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The id suffix of members that partition evenly. Older versions use a rule that may leave a
-/// member without items. While one of them is present all members use that rule, so that no item is
-/// left unassigned.
-pub(super) const DIVIDES_EVENLY: &str = ",even";
 
 /// Returns the items of the member `id`, by rendezvous hashing with bounded loads: each item goes
 /// to the highest-weighted member that still has capacity. The result depends only on the
@@ -20,14 +15,6 @@ pub(super) fn share(
     }
     let part = items.len() / members.len();
     let mut left_over = items.len() % members.len();
-    if left_over > 0
-        && !members
-            .iter()
-            .all(|member| member.ends_with(DIVIDES_EVENLY))
-    {
-        // The older rule: every member may take an extra item, so some get fewer.
-        left_over = members.len();
-    }
     let mut taken: BTreeMap<&String, usize> = members.iter().map(|member| (member, 0)).collect();
     let mut mine = BTreeSet::new();
     for item in items {
@@ -73,17 +60,14 @@ mod tests {
         fn shares_are_disjoint_complete_and_balanced(
             members in btree_set("[a-z]{1,8}", 1..8),
             items in btree_set("[a-z]{1,8}", 0..40),
-            older in any::<bool>(),
         ) {
-            let mark = if older { "" } else { DIVIDES_EVENLY };
-            let members: BTreeSet<_> = members.iter().map(|id| format!("{id}{mark}")).collect();
             let shares: Vec<_> = members.iter().map(|id| share(id, &members, &items)).collect();
             let total: usize = shares.iter().map(BTreeSet::len).sum();
             prop_assert_eq!(total, items.len());
             let all: BTreeSet<_> = shares.iter().flatten().cloned().collect();
             prop_assert_eq!(&all, &items);
             let most = items.len().div_ceil(members.len());
-            let least = if older { 0 } else { items.len() / members.len() };
+            let least = items.len() / members.len();
             prop_assert!(shares.iter().all(|share| (least..=most).contains(&share.len())));
         }
     }
@@ -93,7 +77,7 @@ mod tests {
         let items: BTreeSet<String> = (0..100).map(|n| n.to_string()).collect();
         let members = |n: usize| {
             (0..n)
-                .map(|n| format!("host-{n}{DIVIDES_EVENLY}"))
+                .map(|n| format!("host-{n},even"))
                 .collect::<BTreeSet<_>>()
         };
         let kept: usize = members(4)

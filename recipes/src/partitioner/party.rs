@@ -9,7 +9,7 @@ use quorate_client::{Error as ClientError, OneshotWatch};
 use quorate_proto::recipes::names;
 use tracing::warn;
 
-use super::hashing::{DIVIDES_EVENLY, share, weight};
+use super::hashing::{share, weight};
 use super::plan::{Items, Plan, rebalance};
 use crate::cache::values::decode_or_skip;
 use crate::error::Error;
@@ -22,6 +22,10 @@ use crate::internal::settings::Settings;
 use crate::internal::writes::if_version::set_data_if;
 use crate::layout::Layout;
 use crate::payload::{Json, Payload as _, encode};
+
+/// Ends the id of every member. Beside an id without it, members of release 0.9 ignore the plan and
+/// hash by another rule, so the shares would disagree.
+const DIVIDES_EVENLY: &str = ",even";
 
 /// Precedes the hash of the item set in the id of a member that follows the plan.
 const SET_MARKER: &str = ",set-";

@@ -189,9 +189,10 @@ async fn partitioner_moves_only_the_items_of_a_leaving_member() {
     }
 }
 
-/// A member of an earlier release computes its share by hashing, so the others must do the same.
+/// A member whose item set is too large to store computes its share by hashing, so the others
+/// must do the same.
 #[tokio::test(flavor = "multi_thread")]
-async fn partitioner_leaves_room_for_a_member_of_an_earlier_release() {
+async fn partitioner_leaves_room_for_a_member_without_a_stored_set() {
     let (_server, client) = one_client().await;
     let mut share = partitioner(&client).join("new").await.unwrap();
     has(&mut share, 6).await;
