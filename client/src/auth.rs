@@ -12,6 +12,7 @@ use crate::session::request;
 /// An authenticated identity of a connection.
 #[doc(alias = "ClientInfo")]
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Identity {
     /// The scheme, such as `ip` or `digest`.
     pub scheme: String,

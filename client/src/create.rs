@@ -167,6 +167,7 @@ pub(crate) fn encode_acl(acl: &[Acl<'_>], out: &mut Vec<u8>) {
 
 /// A created znode.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Created {
     /// The path, with the sequence number that the server appended in sequential modes.
     pub path: String,

@@ -368,7 +368,7 @@ impl Plan {
     /// Redraws all faults that are not of one of `kinds`, including manual operator actions.
     pub fn limit(&mut self, rng: &mut fastrand::Rng, slots: usize, kinds: &[FaultKind]) {
         self.profile.honest = true;
-        if !kinds.iter().any(|kind| FaultKind::ALL.contains(kind)) {
+        if !kinds.iter().any(|kind| FaultKind::DEFAULT.contains(kind)) {
             self.faults.clear();
         }
         let is_wanted = |fault: &Fault| fault.kind().is_some_and(|kind| kinds.contains(&kind));

@@ -46,7 +46,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// The default faults, unless [others](crate::Simulation::faults) are selected.
-    pub const ALL: [FaultKind; 9] = [
+    pub const DEFAULT: &[FaultKind] = &[
         FaultKind::Pause,
         FaultKind::Kill,
         FaultKind::Block,

@@ -41,12 +41,12 @@ impl Default for Simulation {
 }
 
 impl Simulation {
-    /// Creates the default settings: 100 seeds with the faults of [`FaultKind::ALL`].
+    /// Creates the default settings: 100 seeds with the faults of [`FaultKind::DEFAULT`].
     pub fn new() -> Self {
         Simulation {
             seeds: SEEDS,
             session_timeout: None,
-            faults: FaultKind::ALL.into(),
+            faults: FaultKind::DEFAULT.to_vec(),
             replaces_watches: false,
         }
     }

@@ -5,6 +5,7 @@ use quorate_client::Stat;
 
 /// A znode in a [`Cache`](crate::Cache).
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CachedNode {
     /// The data.
     pub data: Bytes,

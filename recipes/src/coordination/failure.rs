@@ -33,9 +33,9 @@ pub struct Failure {
     /// record it.
     #[serde(default)]
     pub until_millis: u64,
-    /// The cause, if the task records it. Use [`cause`](Self::cause), which otherwise infers it.
+    /// The cause, if the task records it. Otherwise [`cause`](Self::cause) infers it.
     #[serde(default, rename = "cause")]
-    pub stored_cause: Option<Cause>,
+    stored_cause: Option<Cause>,
     /// The backoff after a crash in milliseconds, until the task is assigned again.
     #[serde(default)]
     pub backoff_millis: u64,

@@ -5,6 +5,7 @@ use thiserror::Error;
 /// An error in the TLS settings, or in the files that they name.
 #[derive(Debug, Error)]
 #[error("cannot enable TLS: {at}: {reason}")]
+#[non_exhaustive]
 pub struct TlsError {
     /// The setting's key, with its value if that names a file.
     pub at: String,

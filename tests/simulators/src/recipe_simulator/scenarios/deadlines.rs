@@ -25,7 +25,7 @@ struct Deadlines(RefCell<BTreeMap<SessionId, Instant>>);
 
 impl Scenario for Deadlines {
     fn bears_only(&self) -> Option<&[FaultKind]> {
-        Some(&FaultKind::ALL)
+        Some(FaultKind::DEFAULT)
     }
 
     fn main(self: Rc<Self>, host: Host) -> Main {

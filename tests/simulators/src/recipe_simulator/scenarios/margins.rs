@@ -31,7 +31,7 @@ struct Margins {
 
 impl Scenario for Margins {
     fn bears_only(&self) -> Option<&[FaultKind]> {
-        Some(&FaultKind::ALL)
+        Some(FaultKind::DEFAULT)
     }
 
     fn main(self: Rc<Self>, host: Host) -> Main {
