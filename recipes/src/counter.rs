@@ -1,19 +1,16 @@
-//! Atomic counters, shared values and unique ids (spec: recipes, section 3.12).
+//! Atomic counters (spec: recipes, section 3.12).
 
 use std::iter::repeat;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use quorate_client::{Acl, Client, Error as ClientError, HandleKey, OpCode};
-use tokio::sync::Mutex;
 
-use crate::config::{Config, Versioned};
+use crate::config::Config;
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::batches::{Batch, Batches, Call};
-use crate::payload::{Payload, excerpt};
+use crate::payload::excerpt;
 
 /// A distributed atomic counter. Each update is applied exactly once, even across a connection
 /// loss.
@@ -157,7 +154,7 @@ impl Counter {
     ///
     /// Additions are not fair: of competing clients the fastest wins, so one that adds continuously
     /// can starve a more distant one. If that matters, add under a [`Lock`](crate::Lock), or reserve
-    /// blocks with an [`IdGenerator`].
+    /// blocks with an [`IdGenerator`](crate::IdGenerator).
     ///
     /// # Examples
     ///
@@ -323,155 +320,6 @@ impl Counter {
 
     fn write(&self, number: i64) -> Result<Bytes, Error> {
         self.sum(0, number).map(|(_, data)| data)
-    }
-}
-
-/// A versioned value with compare-and-set, like Curator's `SharedValue`. Unlike a [`Config`], it
-/// always has a value.
-///
-/// # Examples
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let server = quorate_server::Server::builder().start().await?;
-/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
-/// use quorate_recipes::SharedValue;
-///
-/// let colour = SharedValue::new(&client, "/values/colour", "red".to_owned());
-/// let red = colour.get().await?;
-/// assert!(colour.compare_and_set(&red, &"blue".to_owned()).await?);
-/// assert!(!colour.compare_and_set(&red, &"green".to_owned()).await?);
-/// # Ok(()) }
-/// ```
-#[derive(Debug, Clone)]
-#[must_use = "a shared value does nothing until it is used"]
-#[doc(alias = "VersionedValue")]
-pub struct SharedValue<T> {
-    config: Config<T>,
-    seed: T,
-}
-
-impl<T: Payload + Clone> SharedValue<T> {
-    /// Creates a handle to the value in the znode at `path`, which is created with `seed` if it is
-    /// missing.
-    pub fn new(client: &Client, path: impl Into<String>, seed: T) -> Self {
-        SharedValue {
-            config: Config::new(client, path),
-            seed,
-        }
-    }
-
-    /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].
-    /// That includes the write with which [`get`](Self::get) creates a missing value.
-    pub fn fenced_by(&self, guard: &Guard) -> Self {
-        SharedValue {
-            config: self.config.fenced_by(guard),
-            seed: self.seed.clone(),
-        }
-    }
-
-    /// Returns the underlying [`Config`], for instance to watch the value.
-    pub fn config(&self) -> &Config<T> {
-        &self.config
-    }
-
-    /// Returns the value and its version.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Config::get`].
-    pub async fn get(&self) -> Result<Versioned<T>, Error> {
-        let mut backoff = Backoff::default();
-        loop {
-            if let Some(value) = self.config.get().await? {
-                return Ok(value);
-            }
-            self.config.compare_and_set(None, &self.seed).await?;
-            backoff.wait().await;
-        }
-    }
-
-    /// Writes `value` if `read` is still the current value, and returns whether it did. The result
-    /// is accurate even across a connection loss.
-    ///
-    /// A value that was deleted and re-created counts as changed, even if its version is the same;
-    /// see [`Config::exchange`] for the one exception.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Config::update`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the request, which may still take effect.
-    pub async fn compare_and_set(&self, read: &Versioned<T>, value: &T) -> Result<bool, Error> {
-        self.config.exchange(read, value).await
-    }
-}
-
-/// Generates ids that are unique among all processes that use the same path.
-///
-/// Ids are reserved from a [`Counter`] in blocks, so most calls send no request. The unused part of
-/// a block is lost when its process exits.
-///
-/// Curator applications that share the counter must use the `postValue()` of their
-/// `CachedAtomicLong`, because `preValue()` can be the last id of the previous block.
-///
-/// # Examples
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let server = quorate_server::Server::builder().start().await?;
-/// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
-/// use quorate_recipes::{Counter, IdGenerator};
-///
-/// let counter = Counter::new(&client, "/ids/orders");
-/// let here = IdGenerator::new(counter.clone(), 100);
-/// let elsewhere = IdGenerator::new(counter, 100);
-/// assert_eq!(here.next().await?, 1);
-/// assert_eq!(elsewhere.next().await?, 101);
-/// assert_eq!(here.next().await?, 2);
-/// # Ok(()) }
-/// ```
-#[derive(Debug, Clone)]
-#[must_use = "a generator does nothing until it is used"]
-#[doc(alias = "CachedAtomicLong")]
-pub struct IdGenerator {
-    counter: Counter,
-    block: i64,
-    /// The last number used, and the last number of the block.
-    block_left: Arc<Mutex<(i64, i64)>>,
-}
-
-impl IdGenerator {
-    /// Creates a generator that reserves blocks of `block` numbers from `counter`.
-    pub fn new(counter: Counter, block: u32) -> Self {
-        IdGenerator {
-            counter,
-            block: i64::from(block.max(1)),
-            block_left: Arc::default(),
-        }
-    }
-
-    /// Returns the next unique id.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Counter::add`]. An error may skip ids, but never duplicates one.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    pub async fn next(&self) -> Result<i64, Error> {
-        let mut left = self.block_left.lock().await;
-        if left.0 == left.1 {
-            let last = self.counter.add(self.block).await?;
-            *left = (last - self.block, last);
-        }
-        left.0 += 1;
-        Ok(left.0)
     }
 }
 

@@ -185,6 +185,7 @@ mod followed;
 mod group;
 mod guard;
 pub mod guide;
+mod id_generator;
 mod internal;
 mod job;
 mod layout;
@@ -197,6 +198,7 @@ mod persistent_node;
 mod queue;
 #[cfg(feature = "replica")]
 mod replica;
+mod shared_value;
 pub mod toolkit;
 
 pub use barrier::{Barrier, Departures, DoubleBarrier, Inside};
@@ -206,7 +208,7 @@ pub use cache::{Cache, CacheEvent, CachedNode};
 pub use config::{Config, Versioned};
 pub use config_tree::ConfigTree;
 pub use contender::Contender;
-pub use counter::{Counter, Encoding, IdGenerator, SharedValue};
+pub use counter::{Counter, Encoding};
 pub use election::{Candidacy, Election, Leadership};
 pub use error::{Error, LostReason, Result};
 pub use exactly_once::ExactlyOnce;
@@ -216,6 +218,7 @@ pub use followed::Followed;
 pub use futures::Stream;
 pub use group::{Group, GroupEvent, Membership};
 pub use guard::Guard;
+pub use id_generator::IdGenerator;
 pub use internal::grants::hold::HoldState;
 pub use job::{Job, JobRun};
 pub use layout::Layout;
@@ -242,3 +245,4 @@ pub use quorate_server::ServerError;
 pub use replica::{Replica, ReplicaBuilder, ReplicaError, Security};
 #[doc(no_inline)]
 pub use serde_json::Value as JsonValue;
+pub use shared_value::SharedValue;
