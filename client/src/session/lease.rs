@@ -27,9 +27,8 @@
 //! other while the connection stays open. A local session is not in the tree, and gets no such
 //! reply until its upgrade. The client sends no `sync` heartbeats to a read-only server.
 //!
-//! The feature `CONFIRMS` implies only step 2. Leaders before Quorate 0.4 complete a `sync` without
-//! renewing the session if a late handshake has moved it to another server, or if they have decided
-//! to expire it but not yet proposed that. The first release of 0.1.0 never renews on a `sync`.
+//! The feature `CONFIRMS` implies only step 2, so a reply that reports no renewal counts as one of
+//! the other replies.
 //!
 //! # Other replies
 //!

@@ -1,4 +1,4 @@
-//! Emulates a server that does not abridge listings, as Apache ZooKeeper and Quorate before 0.7.
+//! Emulates a server that does not abridge listings, such as Apache ZooKeeper.
 
 use quorate_proto::jute::Reader;
 use quorate_proto::{OpCode, RequestHeader, WatchedRequest};

@@ -1,5 +1,5 @@
 //! Servers that grant a resumed session a longer timeout than their leader uses, as Apache
-//! ZooKeeper and Quorate before 0.5 do across a leader change.
+//! ZooKeeper does across a leader change.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

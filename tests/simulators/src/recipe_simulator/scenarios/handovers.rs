@@ -210,7 +210,7 @@ impl HandOvers {
         Ok(())
     }
 
-    /// Takes the lock as Curator, kazoo and earlier releases do: by listing the queue after every
+    /// Takes the lock as Curator and kazoo do: by listing the queue after every
     /// deletion, and without a marker. Closes the session after any error, to remove the znode.
     async fn as_other_library(&self, host: &Host, client: &Client, is_exclusive: bool) -> Round {
         match self.by_listing(host, client, is_exclusive).await {
