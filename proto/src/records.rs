@@ -454,9 +454,7 @@ impl Extensions {
     /// receive.
     pub const WITHHELD: i32 = 16;
 
-    /// The server may append a [`GetDataResponse`] to the events of a persistent watch. A client
-    /// subscribes by appending this number to a `getData` of the watched znode.
-    pub const VALUES: i32 = 32;
+    // The bit 32 is reserved, because servers of 0.9 advertise it.
 
     /// The server may append a [`GetDataResponse`] to the next event of a one-shot data watch, which
     /// then stays set for one more event. A client subscribes by appending this number to a

@@ -49,8 +49,8 @@ struct WatchEntry {
     watcher: WatcherId,
     data: Modes,
     child: Modes,
-    /// The modes of `data` that are subscribed to values (spec: extensions, section 7).
-    values: Modes,
+    /// Whether the one-shot data watch is subscribed to a value (spec: extensions, section 7).
+    wants_value: bool,
 }
 
 impl WatchEntry {
@@ -83,13 +83,13 @@ fn triggered_tables(event: EventType) -> (bool, bool) {
 
 /// Statistics of the data table, for the four-letter words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct WatchCounts {
+pub(crate) struct WatchCounts {
     /// Watchers with at least one watch.
-    pub watchers: usize,
+    pub(crate) watchers: usize,
     /// Paths with at least one watch.
-    pub paths: usize,
+    pub(crate) paths: usize,
     /// Number of watches.
-    pub total: usize,
+    pub(crate) total: usize,
 }
 
 /// The slab index of a watched path.
@@ -259,7 +259,7 @@ impl<S> Watchers<S> {
 
 /// All watches of a server. `S` is the sink that receives a watcher's events.
 #[derive(Debug)]
-pub struct Watches<S> {
+pub(crate) struct Watches<S> {
     paths: WatchedPaths,
     watchers: Watchers<S>,
     /// The number of recursive entries. If it is 0, ancestor lookups are skipped.
@@ -289,17 +289,23 @@ impl<S> Default for Watches<S> {
 
 impl<S: Clone> Watches<S> {
     /// Adds a one-shot watch on the data or the existence of `path`.
-    pub fn watch_data(&mut self, watcher: u64, sink: &S, path: &str) {
+    pub(crate) fn watch_data(&mut self, watcher: u64, sink: &S, path: &str) {
         self.add(watcher, sink, path, Modes::STANDARD, Modes::NONE);
     }
 
     /// Adds a one-shot watch on the children of `path`.
-    pub fn watch_children(&mut self, watcher: u64, sink: &S, path: &str) {
+    pub(crate) fn watch_children(&mut self, watcher: u64, sink: &S, path: &str) {
         self.add(watcher, sink, path, Modes::NONE, Modes::STANDARD);
     }
 
     /// Adds a persistent watch.
-    pub fn watch_persistently(&mut self, watcher: u64, sink: &S, path: &str, mode: AddWatchMode) {
+    pub(crate) fn watch_persistently(
+        &mut self,
+        watcher: u64,
+        sink: &S,
+        path: &str,
+        mode: AddWatchMode,
+    ) {
         let (data, child) = selected(match mode {
             AddWatchMode::Persistent => WatcherType::Persistent,
             AddWatchMode::PersistentRecursive => WatcherType::PersistentRecursive,
@@ -319,7 +325,7 @@ impl<S: Clone> Watches<S> {
                 watcher,
                 data: Modes::NONE,
                 child: Modes::NONE,
-                values: Modes::NONE,
+                wants_value: false,
             };
             watched.entries.insert(position, entry);
             self.watchers.add_path(watcher, id, watched.memory());
@@ -341,21 +347,20 @@ impl<S: Clone> Watches<S> {
         self.total += entry.tables() - before;
     }
 
-    /// Subscribes the watch of this kind that `watcher` has on `path`, if there is one, to values.
-    pub(crate) fn send_values(&mut self, watcher: u64, path: &str, kind: WatcherType) {
-        let (mode, _) = selected(kind);
+    /// Subscribes the one-shot data watch that `watcher` has on `path`, if any, to its next value.
+    pub(crate) fn send_next_value(&mut self, watcher: u64, path: &str) {
         if let Some((watcher, id)) = self.watchers.find(watcher).zip(self.paths.find(path))
             && let Some(watched) = self.paths.at_mut(id)
             && let Ok(position) = watched.position(watcher)
-            && watched.entries[position].data.has(mode)
+            && watched.entries[position].data.has(Modes::STANDARD)
         {
-            watched.entries[position].values.add(mode);
+            watched.entries[position].wants_value = true;
         }
     }
 
     /// Calls `notify` once for each watcher of `event` at `path`, and removes the one-shot watches
     /// that fired.
-    pub fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
+    pub(crate) fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
         self.fire_with_values(event, path, |sink, _| {
             notify(sink);
             false
@@ -379,11 +384,11 @@ impl<S: Clone> Watches<S> {
         let watched = id.and_then(|id| self.paths.at_mut(id));
         let entries = watched.into_iter().flat_map(|at| &mut at.entries);
         for entry in entries.filter(|entry| is_triggered(entry)) {
-            let wants_value = entry.values != Modes::NONE;
+            let wants_value = entry.wants_value;
             let watcher = self.watchers.at(entry.watcher);
             let has_value = watcher.is_some_and(|watcher| notify(&watcher.sink, wants_value));
             if data && !has_value {
-                entry.values.remove(Modes::STANDARD);
+                entry.wants_value = false;
             }
         }
         if data && self.recursive > 0 {
@@ -472,7 +477,7 @@ impl<S: Clone> Watches<S> {
         let memory = watched.memory();
         watched.entries.retain(|entry| {
             let before = entry.tables();
-            if data && !entry.values.remove(Modes::STANDARD) {
+            if data && !std::mem::take(&mut entry.wants_value) {
                 entry.data.remove(Modes::STANDARD);
             }
             if child {
@@ -489,7 +494,7 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Returns the persistent watches of `watcher`.
-    pub fn persistent(&self, watcher: u64) -> Vec<(AddWatchMode, Arc<str>)> {
+    pub(crate) fn persistent(&self, watcher: u64) -> Vec<(AddWatchMode, Arc<str>)> {
         let Some(id) = self.watchers.find(watcher) else {
             return Vec::new();
         };
@@ -530,7 +535,7 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Returns whether `watcher` has a watch of this kind on `path`.
-    pub fn contains(&self, watcher: u64, path: &str, kind: WatcherType) -> bool {
+    pub(crate) fn contains(&self, watcher: u64, path: &str, kind: WatcherType) -> bool {
         let (data, mut child) = selected(kind);
         if kind == WatcherType::Persistent {
             child = Modes::NONE;
@@ -543,7 +548,7 @@ impl<S: Clone> Watches<S> {
 
     /// Removes the watches of this kind that `watcher` has on `path`. Returns false if there were
     /// none.
-    pub fn remove(&mut self, watcher: u64, path: &str, kind: WatcherType) -> bool {
+    pub(crate) fn remove(&mut self, watcher: u64, path: &str, kind: WatcherType) -> bool {
         let watcher = self.watchers.find(watcher);
         let id = self.paths.find(path);
         let (Some(watcher), Some(id)) = (watcher, id) else {
@@ -568,7 +573,7 @@ impl<S: Clone> Watches<S> {
         let before = entry.tables();
         let had_data = entry.data.remove(data);
         let had_child = entry.child.remove(child);
-        entry.values.remove(data);
+        entry.wants_value &= entry.data.has(Modes::STANDARD);
         self.total -= before - entry.tables();
         if entry.tables() == 0 {
             watched.entries.remove(position);
@@ -579,7 +584,7 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Removes all watches of `watcher`.
-    pub fn remove_watcher(&mut self, watcher: u64) {
+    pub(crate) fn remove_watcher(&mut self, watcher: u64) {
         self.remove_paths(watcher, self.paths_of(watcher));
     }
 
@@ -611,13 +616,13 @@ impl<S: Clone> Watches<S> {
 
     /// Returns whether `watcher` may add a watch, given a total budget of `most` bytes. A watcher
     /// may use only as much as remains free, so that it cannot starve the others.
-    pub fn has_room(&self, watcher: u64, most: u64) -> bool {
+    pub(crate) fn has_room(&self, watcher: u64, most: u64) -> bool {
         let own = self.watchers.get(watcher);
         own.map_or(0, |own| own.bytes) < most.saturating_sub(self.watchers.bytes)
     }
 
     /// Returns each watch of the data table: the path and its watcher.
-    pub fn data_watches(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub(crate) fn data_watches(&self) -> impl Iterator<Item = (&str, u64)> {
         self.paths.slots.iter().flat_map(|(_, watched)| {
             let entries = watched.entries.iter();
             let of_data = entries.filter(|entry| entry.data != Modes::NONE);
@@ -627,12 +632,12 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Returns the number of watches in both tables.
-    pub fn total(&self) -> usize {
+    pub(crate) fn total(&self) -> usize {
         self.total
     }
 
     /// Returns the statistics of the data table.
-    pub fn counts(&self) -> WatchCounts {
+    pub(crate) fn counts(&self) -> WatchCounts {
         let mut watchers = HashSet::new();
         let mut paths = 0;
         let mut total = 0;

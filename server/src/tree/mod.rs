@@ -1,8 +1,5 @@
 //! The replicated state: znodes, their ACLs and quotas, and sessions.
 //!
-//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
-//! use it.
-//!
 //! The tree performs no I/O and reads no clock. It changes only through [`Tree::apply`], whether a
 //! transaction comes from a client, the leader or the log. It contains only committed transactions,
 //! so nothing is ever rolled back.
@@ -30,6 +27,3 @@ pub use quota::{Limit, QuotaNumbers};
 pub(crate) use quota::{QuotaIndex, data_length, is_orphan_limits_node, namespace};
 pub use snapshot::{Loader, NodeWalk, SnapshotVisitor};
 pub(crate) use snapshot::{PLACEHOLDER_ACL_KEY, placeholder_acl};
-
-// Re-exported for backward compatibility.
-pub use crate::watches::{WatchCounts, Watches};

@@ -145,23 +145,15 @@ fn subscription_of_a_oneshot_watch_does_not_pass_to_a_persistent_one() {
     assert_eq!(scene.events_after(&["d"]), ["-"]);
 }
 
-/// These are the requests of a client of release 0.5.0.
 #[test]
-fn subscribed_persistent_watch_gets_every_value() {
+fn reserved_feature_is_neither_advertised_nor_honored() {
+    const RESERVED: i32 = 32;
     let mut scene = Scene::new();
     let (_, extensions) = scene.watcher.get(Extensions::PATH);
     let features = Extensions::from_slice(&extensions).unwrap().features;
-    assert_ne!(features & 32, 0);
+    assert_eq!(features & RESERVED, 0);
     scene.watch_persistently();
-    let subscribing = Subscribing(read(PATH), 32);
+    let subscribing = Subscribing(watched(PATH), RESERVED);
     assert_eq!(scene.watcher.ask(OpCode::GetData, &subscribing), OK);
-    assert_eq!(scene.events_after(&["a", "b", "c"]), ["a", "b", "c"]);
-
-    // Such a client expects any event to consume its one-shot watch on the same znode.
-    assert_eq!(scene.watcher.ask(OpCode::GetData, &watched(PATH)), OK);
-    assert_eq!(scene.events_after(&["d"]), ["d"]);
-    let kind = WatcherType::Persistent.number();
-    let removal = WatchRequest { path: PATH, kind };
-    assert_eq!(scene.watcher.ask(OpCode::RemoveWatches, &removal), OK);
-    assert!(scene.events_after(&["e"]).is_empty());
+    assert_eq!(scene.events_after(&["a", "b"]), ["-", "-"]);
 }

@@ -273,7 +273,7 @@ impl<'a> ReadHandler<'a> {
         if watch && node.is_ok() {
             self.watch(|watches, id, sink| watches.watch_data(id, sink, path))?;
         }
-        self.subscribe_to_values(path);
+        self.subscribe_to_value(path);
         let node = node?;
         let encode = |out: &mut Vec<u8>| {
             node.data().encode(out);
@@ -296,17 +296,13 @@ impl<'a> ReadHandler<'a> {
         self.request.body.get(start..).unwrap_or_default()
     }
 
-    /// Subscribes the connection's watch on `path` to values, if the number of such a feature follows
-    /// the request's path and watch flag (spec: extensions, section 7).
-    fn subscribe_to_values(&self, path: &str) {
-        let feature = self.extension_fields(path).try_into().ok();
-        let kind = match feature.map(i32::from_be_bytes) {
-            Some(Extensions::NEXT_VALUE) => WatcherType::Data,
-            Some(Extensions::VALUES) => WatcherType::Persistent,
-            _ => return,
-        };
-        let id = self.request.connection.id();
-        self.service.watches.lock().send_values(id, path, kind);
+    /// Subscribes the connection's one-shot data watch on `path` to its next value, if the number of
+    /// that feature follows the request's path and watch flag (spec: extensions, section 7).
+    fn subscribe_to_value(&self, path: &str) {
+        if self.extension_fields(path) == Extensions::NEXT_VALUE.to_be_bytes() {
+            let id = self.request.connection.id();
+            self.service.watches.lock().send_next_value(id, path);
+        }
     }
 
     /// Echoes the path. The response to a heartbeat also states whether the leader has renewed the
@@ -331,7 +327,7 @@ impl<'a> ReadHandler<'a> {
         let features = self.service.replay.features() | confirms;
         (features != 0).then_some(Extensions {
             version: 1,
-            features: features | Extensions::VALUES | Extensions::NEXT_VALUE | ABRIDGED,
+            features: features | Extensions::NEXT_VALUE | ABRIDGED,
         })
     }
 
@@ -347,7 +343,7 @@ impl<'a> ReadHandler<'a> {
         if watch {
             self.watch(|watches, id, sink| watches.watch_data(id, sink, path))?;
         }
-        self.subscribe_to_values(path);
+        self.subscribe_to_value(path);
         node.ok_or(ErrorCode::NO_NODE)?.stat().encode(out);
         Ok(())
     }
