@@ -170,8 +170,8 @@ impl Ensemble {
                 return Ok(leader);
             }
             if Instant::now() > deadline {
-                let patience = READY_TIMEOUT;
-                return Err(ServerError::NoLeader { patience });
+                let time = READY_TIMEOUT;
+                return Err(ServerError::NoLeader { time });
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -380,12 +380,21 @@ impl ServerSlot {
 }
 
 /// Settings for an [`Ensemble`].
-#[derive(Debug)]
 pub struct EnsembleBuilder {
     voters: usize,
     observers: usize,
     tick_time: Duration,
-    configure: Option<fn(&mut Config)>,
+    configure: Box<dyn Fn(&mut Config) + Send + Sync>,
+}
+
+impl fmt::Debug for EnsembleBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EnsembleBuilder")
+            .field("voters", &self.voters)
+            .field("observers", &self.observers)
+            .field("tick_time", &self.tick_time)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Default for EnsembleBuilder {
@@ -394,7 +403,7 @@ impl Default for EnsembleBuilder {
             voters: 3,
             observers: 0,
             tick_time: Duration::from_millis(500),
-            configure: None,
+            configure: Box::new(|_| {}),
         }
     }
 }
@@ -420,8 +429,8 @@ impl EnsembleBuilder {
     }
 
     /// Sets a function that modifies each server's configuration before it starts.
-    pub fn configure(mut self, configure: fn(&mut Config)) -> Self {
-        self.configure = Some(configure);
+    pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
+        self.configure = Box::new(configure);
         self
     }
 
@@ -491,9 +500,7 @@ impl EnsembleBuilder {
         config.max_session_timeout = Some(self.tick_time * 60);
         config.init_limit = 20;
         config.sync_limit = 4;
-        if let Some(configure) = self.configure {
-            configure(&mut config);
-        }
+        (self.configure)(&mut config);
         Ok(ServerSlot {
             config,
             client: None,

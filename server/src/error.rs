@@ -69,11 +69,11 @@ pub enum ServerError {
     },
     /// The ensemble did not elect a leader in time.
     #[error(
-        "no leader elected within {patience:?}; check the server logs and that a quorum is running"
+        "no leader elected within {time:?}; check the server logs and that a quorum is running"
     )]
     NoLeader {
         /// The timeout that elapsed.
-        patience: std::time::Duration,
+        time: std::time::Duration,
     },
     /// The server had no leader when [`Server::serving`](crate::Server::serving) timed out.
     #[error("the server is not serving after {time:?}: {}", explain(reasons))]

@@ -137,6 +137,7 @@ impl Source {
     }
 
     /// Like [`Source::load`], but returns the partial configuration along with any problems.
+    #[doc(hidden)]
     pub fn read(self) -> PartialConfig {
         self.collect().finish()
     }

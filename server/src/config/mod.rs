@@ -46,13 +46,16 @@ pub use auth_to_local::AuthToLocal;
 pub use digest_algorithm::DigestAlgorithm;
 pub(crate) use dual_stack::ipv4_twin;
 pub(crate) use dynamic::DataFacts;
+#[doc(hidden)]
 pub use dynamic::DynamicFiles;
 pub(crate) use dynamic::reject_data_of_a_member;
 pub use error::{ConfigError, Notice, Problem, ProblemKind, SettingOrigin};
 pub(crate) use kerberos::{authorize_peer, peer_hosts, peer_target};
 #[cfg(feature = "program")]
 pub(crate) use kerberos_logins::ServiceKeys;
-pub use load::{LoadedConfig, PartialConfig, Source, similar_key};
+pub use load::{LoadedConfig, Source};
+#[doc(hidden)]
+pub use load::{PartialConfig, similar_key};
 pub(crate) use lookup::look_up;
 pub use settings::{Config, Scope, Setting};
 #[cfg(feature = "program")]
@@ -64,12 +67,12 @@ pub(crate) use types::is_secret;
 pub use types::{ClientAuth, FourLetterWords, Secret};
 pub use users::{SaslUsers, ServerLogins};
 
-#[doc(hidden)]
-pub use crate::membership::bracketed;
-pub use crate::membership::{
-    Ensemble, HostPort, Member, Members, PeerAddress, PeerType, is_own_everywhere, is_wildcard,
-};
+pub use crate::membership::{Ensemble, HostPort, Member, Members, PeerAddress, PeerType};
 use crate::membership::{Membership, ServerId};
+#[doc(hidden)]
+pub use crate::membership::{bracketed, is_own_everywhere, is_wildcard};
+#[doc(inline)]
+pub use crate::storage::snapshot::Compression;
 use crate::storage::{StorageOptions, VERSION_DIR, log::LogOptions};
 
 /// Apache ZooKeeper accepts at least this much beyond `jute.maxbuffer`, regardless of
@@ -134,6 +137,7 @@ impl Config {
     }
 
     /// Returns the storage options for this configuration.
+    #[doc(hidden)]
     pub fn storage_options(&self) -> StorageOptions {
         StorageOptions {
             data_dir: self.data_dir.clone(),
@@ -185,7 +189,7 @@ impl Config {
     }
 
     /// Returns the bind address of the AdminServer, like [`Config::client_address`].
-    pub fn operators_address(&self) -> Option<SocketAddr> {
+    pub(crate) fn operators_address(&self) -> Option<SocketAddr> {
         socket_address(self.admin_address, self.admin_port).filter(|_| self.admin_enabled)
     }
 
@@ -266,7 +270,7 @@ impl Config {
 
     /// Returns the maximum transaction size in bytes that every member, including an Apache server,
     /// accepts from its leader.
-    pub fn longest_txn(&self) -> usize {
+    pub(crate) fn longest_txn(&self) -> usize {
         let extra = self.jute_max_buffer_extra_size;
         let extra = extra.unwrap_or(self.jute_max_buffer).max(MIN_EXTRA_BYTES);
         self.jute_max_buffer.saturating_add(extra)

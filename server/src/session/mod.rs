@@ -1,9 +1,6 @@
 //! Session ids, passwords and expiry (spec: client protocol, section 2.1; server semantics, section
 //! 2).
 //!
-//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
-//! use it.
-//!
 //! Transactions create and close a session. In between, its state is spread over several servers:
 //!
 //! | State | Location |

@@ -88,6 +88,7 @@ impl StorageError {
     }
 
     /// Returns the case for which recovery rejected the files, if that is the error.
+    #[doc(hidden)]
     pub fn case(&self) -> Option<Case> {
         match self {
             StorageError::Refused(finding) => Some(finding.case),

@@ -1,9 +1,6 @@
 //! Persistent state in Apache ZooKeeper's formats: the transaction log, snapshots, epoch files, and
 //! recovery from them (spec: disk formats).
 //!
-//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
-//! use it.
-//!
 //! The disk model: a sector is written atomically; data that was not fsynced may be lost in any
 //! part and order; a rename is atomic; a name is durable once its directory is fsynced; and fsynced
 //! bytes do not change, or else a checksum detects it. After a failed fsync, a file's data may stay
@@ -20,11 +17,9 @@ mod error;
 mod files;
 pub(crate) mod fsync_watchdog;
 mod handle;
-#[doc(hidden)]
 pub mod identity;
 mod lock;
 pub mod log;
-#[doc(hidden)]
 pub mod mem_disk;
 mod options;
 pub mod purge;

@@ -1,9 +1,6 @@
 //! Turns writes into transactions. Each request is validated against the tree and the pending
 //! changes, assigned a zxid, and encoded once in its log format.
 //!
-//! **Unsupported:** this module is internal. Existing programs keep working, but new ones should not
-//! use it.
-//!
 //! All validation happens here, so applying a transaction that has a zxid never fails (spec: client
 //! protocol, section 5; server semantics, section 1).
 

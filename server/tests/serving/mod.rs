@@ -11,6 +11,7 @@ mod acls;
 mod admin;
 mod advisories;
 mod debug;
+mod embedding;
 mod event_replay;
 mod file_limit;
 mod limits;

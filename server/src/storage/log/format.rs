@@ -22,7 +22,7 @@ const END_BYTE: u8 = b'B';
 /// The minimum body size: a transaction header alone.
 const MIN_BODY: usize = TxnHeader::MIN_SIZE;
 /// The maximum body size, which bounds the allocation for a corrupt length. Current leaders write
-/// much shorter bodies; see [`Config::longest_txn`](crate::config::Config::longest_txn).
+/// much shorter bodies; see `Config::longest_txn`.
 pub(crate) const MAX_BODY: usize = 256 << 20;
 
 /// Appends one record: checksum, length, the body that `body` appends, end byte.

@@ -201,6 +201,7 @@ impl Members {
 
     /// Returns the servers that peers cannot reach because all their addresses are wildcards. Empty
     /// if all servers are on one machine.
+    #[doc(hidden)]
     pub fn hidden(&self) -> impl Iterator<Item = ServerId> {
         let mut hosts = self.servers.values().flat_map(|server| &server.addresses);
         let on_one_machine = hosts.all(|address| is_own_everywhere(&address.host));
@@ -215,6 +216,7 @@ impl Members {
     }
 
     /// Parses a dynamic configuration: the members, and its version.
+    #[doc(hidden)]
     pub fn read(text: &str) -> Result<(Members, Zxid), String> {
         let mut members = Members::default();
         let mut version = Zxid(0);
@@ -235,6 +237,7 @@ impl Members {
     }
 
     /// Returns true if `key` describes members.
+    #[doc(hidden)]
     pub fn owns(key: &str) -> bool {
         key.starts_with("server.") || key.starts_with("group") || key.starts_with("weight")
     }
