@@ -17,7 +17,7 @@ impl Restriction {
         match stage {
             Some("backed_off") => Some(Restriction::BackedOff),
             Some("probation") => Some(Restriction::Probation),
-            // Release 0.5.0 stores no stage.
+            // A stored record may lack the stage.
             None if until_millis > now_millis => Some(Restriction::BackedOff),
             _ => None,
         }

@@ -48,7 +48,7 @@ impl<'a> Registry<'a> {
     pub(super) fn admit(&self, address: &Address, tree: &Tree) -> Option<Write> {
         let mut all = self.all();
         let last = all.servers.keys().next_back()?.0.max(FIRST_ID.0 - 1);
-        // A replica of version 0.6 puts only the lowest byte of its id into its session ids.
+        // A member from `Config::embedded` puts only the lowest byte of its id into its session ids.
         let of_members = self.members.servers.keys().map(|id| id.0);
         let of_sessions = tree.sessions().map(|(session, _)| session.0 >> 56);
         let used_bytes = BTreeSet::from_iter(of_members.chain(of_sessions).map(|id| id & 0xff));

@@ -80,8 +80,8 @@ impl Sessions {
 
     /// On the leader: touches the sessions that a learner reported as active.
     ///
-    /// A learner of Apache ZooKeeper, or of Quorate before 0.5, may have granted a longer timeout,
-    /// which then applies. A shorter one does not: the client may have left that learner since.
+    /// A learner of Apache ZooKeeper may have granted a longer timeout, which then applies. A
+    /// shorter one does not: the client may have left that learner since.
     pub(crate) fn touch_reported(&self, heard: impl Iterator<Item = (SessionId, i32)>, now: u64) {
         let mut tracker = self.global();
         for (session, timeout) in heard {

@@ -13,8 +13,8 @@ use super::files::{Files, TEMPORARY_SUFFIX};
 /// The file's name in the snapshot directory; it holds hexadecimal numbers. It sorts before the
 /// logs, so a copy of a running server made in name order never claims more than its logs have.
 pub(super) const NAME: &str = "highWatermarks";
-/// The file's size. It fits in one sector, so updates are atomic. Earlier versions write and read
-/// only the first 34 bytes, without the epoch.
+/// The file's size. It fits in one sector, so updates are atomic. A stored file may have only the
+/// first 34 bytes, without the epoch.
 const SIZE: usize = 43;
 
 /// A server's durable and committed positions.
@@ -24,7 +24,7 @@ pub(super) struct Watermarks {
     pub(super) durable: Zxid,
     /// The newest transaction that was known to be committed.
     pub(super) committed: Zxid,
-    /// The newest epoch that the server had accepted; `None` if an earlier version wrote the file.
+    /// The newest epoch that the server had accepted; `None` if the file lacks that field.
     pub(super) epoch: Option<u32>,
 }
 
@@ -47,7 +47,7 @@ impl Watermarks {
         })
     }
 
-    /// Returns true if a program that ignores this file (an earlier version, or Apache ZooKeeper)
+    /// Returns true if a program that ignores this file (such as Apache ZooKeeper)
     /// may have truncated the log after `last`. It does that only for a leader of a later epoch,
     /// and never removes committed transactions.
     pub(super) fn may_be_outdated(&self, files: &Files, last: Zxid) -> bool {

@@ -163,8 +163,8 @@ impl Loader {
         self.newest = self.newest.max(stat.czxid).max(stat.mzxid).max(stat.pzxid);
         let acl = match acl_key {
             -1 => AclId::OPEN,
-            // Snapshots of Apache ZooKeeper and of version 0.2.0 may lack an ACL that was created
-            // while they were written.
+            // A stored snapshot, such as one of Apache ZooKeeper, may lack an ACL that was created
+            // while it was written.
             key => *self
                 .acls
                 .entry(key)
