@@ -60,19 +60,6 @@ pub(crate) fn lower_thread_priority() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the name and the home directory of the account that the server runs under.
-pub(crate) fn account() -> Option<[String; 2]> {
-    let id = rustix::process::getuid().to_string();
-    let accounts = fs::read_to_string("/etc/passwd").ok()?;
-    accounts.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split(':').collect();
-        match fields[..] {
-            [name, _, uid, _, _, home, ..] if uid == id => Some([name, home].map(str::to_owned)),
-            _ => None,
-        }
-    })
-}
-
 /// Changes the user of the calling thread, irreversibly.
 pub(super) fn switch_thread(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();

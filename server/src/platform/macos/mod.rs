@@ -5,7 +5,6 @@ pub(crate) mod processes;
 
 use std::ffi::CStr;
 use std::fs::File;
-use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{io, process, ptr};
@@ -96,24 +95,6 @@ fn sysctl(name: &CStr) -> Option<u64> {
     // SAFETY: `name` ends with a NUL, and the kernel writes at most `len` bytes to `value`.
     let result = unsafe { libc::sysctlbyname(name.as_ptr(), out, &mut len, ptr::null_mut(), 0) };
     (result == 0).then_some(value)
-}
-
-/// Accounts are in Open Directory, not in `/etc/passwd`.
-#[allow(unsafe_code, reason = "there is no safe interface")]
-pub(crate) fn account() -> Option<[String; 2]> {
-    let uid = rustix::process::getuid().as_raw();
-    let mut entry = MaybeUninit::uninit();
-    let mut found = ptr::null_mut();
-    let mut strings = [0; 4096];
-    let buffer = strings.as_mut_ptr();
-    let len = strings.len();
-    // SAFETY: The function writes to `entry`, to `found` and to at most `len` bytes of `strings`.
-    // `found` is then null or points to `entry`, whose fields point to C strings in `strings`.
-    unsafe {
-        libc::getpwuid_r(uid, entry.as_mut_ptr(), buffer, len, &mut found);
-        let fields = found.as_ref().map(|entry| [entry.pw_name, entry.pw_dir])?;
-        Some(fields.map(|field| CStr::from_ptr(field).to_string_lossy().into_owned()))
-    }
 }
 
 pub(super) fn switch_thread(_uid: u32, _gid: u32, _groups: &[u32]) -> io::Result<()> {

@@ -16,6 +16,7 @@ use rustix::time::{ClockId, clock_gettime};
 use socket2::Socket;
 use tokio::net::TcpStream;
 
+pub(crate) use account::account;
 pub(crate) use files::*;
 pub(crate) use notify::{NotifySocket, is_stderr_journal, send_notification};
 pub(crate) use signals::Signals;

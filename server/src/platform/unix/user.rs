@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, openat, sta
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use super::account::Account;
+use super::account::{account_of, groups_of};
 use crate::platform::{expose_to_user, switch_thread};
 
 /// A user other than root.
@@ -54,12 +54,12 @@ impl User {
     /// group.
     fn look_up(uid: u32, gid: u32) -> User {
         const NOGROUP: u32 = 65_534;
-        match Account::of(uid) {
+        match account_of(uid) {
             Some(account) => User {
-                name: account.name.to_string_lossy().into_owned(),
                 uid,
-                gid: account.gid,
-                groups: account.groups(),
+                gid: account.gid.as_raw(),
+                groups: groups_of(&account),
+                name: account.name,
             },
             None => User {
                 name: uid.to_string(),
