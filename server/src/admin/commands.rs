@@ -109,10 +109,15 @@ pub(crate) fn finish(command: &str, result: Result<Json, String>) -> Json {
     answer.and(object! { "command": command, "error": error })
 }
 
-/// Returns a parameter of a query string such as `a=1&b=2`, without percent-decoding it.
-pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a str> {
-    let mut pairs = query.unwrap_or_default().split('&');
-    pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+/// Returns the first value of a parameter in a query string such as `a=1&b=2`, decoded.
+pub(crate) fn parameter(query: Option<&str>, name: &str) -> Option<String> {
+    parameters(query, name).next()
+}
+
+/// Returns all values of a parameter, decoded. As in Apache ZooKeeper's Jetty, `+` is a space.
+pub(crate) fn parameters(query: Option<&str>, name: &str) -> impl Iterator<Item = String> {
+    let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    pairs.filter_map(move |(key, value)| (key == name).then(|| value.into_owned()))
 }
 
 fn no_op(_: &Service, _: Option<&str>) -> Result<Json, String> {

@@ -710,6 +710,10 @@ fn prometheus_port_serves_the_metrics() {
     get(address, "/metrics")
         .with("content-type", "text/plain; version=0.0.4; charset=utf-8")
         .has("\nznode_count ");
+    let selected = get(address, "/metrics?name[]=znode_count&name%5b%5d=uptime");
+    let selected = selected.text();
+    let samples = selected.lines().filter(|line| !line.starts_with('#'));
+    assert_eq!(samples.count(), 2, "{selected}");
     get(address, "/commands/ruok").is(404);
     ask(address, "TRACE", "/metrics", "", b"").is(405);
 }
@@ -830,6 +834,8 @@ fn console_creates_updates_and_deletes_znodes() {
     ] {
         change(method, what, b"x").is(status).has(why);
     }
+    change("POST", "path=%2F1+%2B+1", b"sum").is(200);
+    assert_eq!(client.get("/1 + 1"), (OK, b"sum".to_vec()));
     change("POST", "path=/own&acl=own", b"").is(200);
     assert_eq!(client.get("/own").0, ErrorCode::NO_AUTH);
     change("DELETE", "path=/a%20b&version=1", b"").is(200);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::admin::Admin;
 use super::body::{Body, page, run_blocking, text, with_header};
 use super::request::Caller;
-use crate::admin::exposition;
+use crate::admin::{commands, exposition};
 use crate::config::{ClientAuth, Config};
 use crate::pipeline::Service;
 use crate::platform;
@@ -341,13 +341,10 @@ async fn metrics(service: &Arc<Service>, request: Request<Incoming>) -> Response
         let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "TRACE is not allowed\n");
         return with_header(refusal, ALLOW, "GET, HEAD");
     }
-    let query = request.uri().query().unwrap_or_default();
-    let query = query.replace("%5B%5D", "[]");
+    let names = Vec::from_iter(commands::parameters(request.uri().query(), "name[]"));
     let service = Arc::clone(service);
     let respond = move || {
-        let pairs = query.split('&');
-        let names = Vec::from_iter(pairs.filter_map(|pair| pair.strip_prefix("name[]=")));
-        let is_wanted = |name: &str| names.is_empty() || names.contains(&name);
+        let is_wanted = |name: &str| names.is_empty() || names.iter().any(|it| it == name);
         let metrics = exposition::prometheus(&service, is_wanted);
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         page(StatusCode::OK, content_type, metrics)

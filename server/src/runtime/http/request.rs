@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use hyper::http::request::Parts;
-use percent_encoding::percent_decode_str;
 
 use crate::admin::commands;
 
@@ -21,6 +20,5 @@ pub(super) struct Caller {
 
 /// Returns a parameter of the request's query, decoded.
 pub(super) fn parameter(head: &Parts, name: &str) -> Option<String> {
-    let value = commands::parameter(head.uri.query(), name)?;
-    Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+    commands::parameter(head.uri.query(), name)
 }

@@ -86,7 +86,7 @@ impl Snapshots {
     pub(super) async fn take(&self, query: Option<&str>) -> Answer {
         let refuse = |status, why: &str| refusal("snapshot", status, why);
         self.require_service("snapshot")?;
-        let streams = commands::parameter(query, "streaming") != Some("false");
+        let streams = commands::parameter(query, "streaming").as_deref() != Some("false");
         let turn = Arc::clone(&self.writing).lock_owned().await;
         let service = Arc::clone(&self.service);
         let storage = self.storage.clone();

@@ -29,8 +29,7 @@ async function send(what, parameters, options) {
   // Header values are bytes, so encode the credential as UTF-8.
   const proof = String.fromCharCode(...new TextEncoder().encode(credential ?? ''));
   try {
-    // The server does not decode "+" as a space.
-    const url = `/console/data/${what}?${query.toString().replaceAll('+', '%20')}`;
+    const url = `/console/data/${what}?${query}`;
     return await fetch(url, { ...options, headers: { Authorization: proof } });
   } catch {
     throw new Error(options.method ? 'The server did not respond, so the change may or may not have been applied.'
