@@ -10,8 +10,6 @@ use crate::connect::probe::{Prober, WordResponse};
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Load {
     pub(crate) connections: Vec<Traffic>,
-    /// Servers before 0.3.0 do not report these.
-    #[serde(default)]
     pub(crate) short_connections: Vec<HostTraffic>,
     pub(crate) hot_paths: Vec<HotPath>,
     pub(crate) slow_requests: Vec<SlowRequest>,

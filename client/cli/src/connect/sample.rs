@@ -88,16 +88,11 @@ impl Sample {
 
     /// Returns the server's data digests, each with its zxid. Only Quorate servers report them.
     pub(crate) fn digests(&self) -> impl Iterator<Item = (i64, String)> {
-        // Release 0.1 reports them in a single metric.
-        let digests = self.text("digests").unwrap_or_default();
-        let digests = digests.split(' ').filter_map(|one| one.split_once('='));
-        let listed = digests.filter_map(|(after, digest)| Some((zxid(after)?, digest.to_owned())));
-        let single = ["digest", "earlier_digest"].into_iter().filter_map(|name| {
+        ["digest", "earlier_digest"].into_iter().filter_map(|name| {
             let number = |name: &str| self.text(name)?.parse::<i64>().ok();
             let digest = number(name)?.cast_unsigned();
             Some((number(&format!("{name}_zxid"))?, format!("{digest:#x}")))
-        });
-        listed.chain(single)
+        })
     }
 
     /// Returns the increase of a counter since an earlier sample, or `None` if it was reset.
@@ -247,7 +242,7 @@ mod tests {
     fn corrupt_responses_are_parsed_without_panic() {
         let responses = [
             "Latency min/avg/max: 0/1.25/17\nZxid: 0x1a\nMode: leader\n",
-            "zk_server_state\tleader\nzk_max_latency\t17\nzk_digests\t0x80=0x1c 0x8a=0x2d\n",
+            "zk_server_state\tleader\nzk_max_latency\t17\n",
             "zk_digest_zxid\t138\nzk_digest\t-45\n",
             " /[::1]:40112[1](queued=0,recved=9,sid=0x1000a7bb10c0003,est=5)\n",
         ];
@@ -274,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_parsed_from_every_release_format() {
+    fn digests_are_parsed_with_their_zxids() {
         let digests = |mntr: &str| -> Vec<(i64, String)> {
             let metrics = from_mntr(mntr);
             let sample = Sample {
@@ -290,13 +285,11 @@ mod tests {
             (0x80, "0x1c".to_owned()),
             (0x8a, "0xfffffffffffffffe".to_owned()),
         ];
-        let listed = digests("zk_digests\t0x80=0x1c 0x8a=0xfffffffffffffffe\n");
-        assert_eq!(listed, expected);
-        let mut single = digests(
+        let mut found = digests(
             "zk_digest_zxid\t138\nzk_digest\t-2\nzk_earlier_digest_zxid\t128\nzk_earlier_digest\t28\n",
         );
-        single.sort();
-        assert_eq!(single, expected);
+        found.sort();
+        assert_eq!(found, expected);
     }
 
     #[test]
