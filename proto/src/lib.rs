@@ -2,8 +2,8 @@
 //! client.
 //!
 //! The codecs do no I/O: decoded records borrow from the input, and encoding appends to a
-//! `Vec<u8>`. The crate also has internal helpers with which the server and the shell read
-//! configuration files and open connections.
+//! `Vec<u8>`. The modules that this documentation omits serve the other crates of Quorate, and can
+//! change in any release.
 //!
 //! ```
 //! use quorate_proto::jute::{Decode, Encode};
@@ -23,6 +23,7 @@
 pub mod abridgement;
 mod acl;
 #[cfg(feature = "tls")]
+#[doc(hidden)]
 pub mod certificate;
 mod code;
 #[cfg(feature = "tls")]
@@ -31,6 +32,11 @@ pub mod der;
 #[cfg(feature = "dial")]
 #[doc(hidden)]
 pub mod dial;
+#[cfg(feature = "durations")]
+#[doc(hidden)]
+pub mod duration;
+#[doc(hidden)]
+pub mod escape;
 pub mod frame;
 #[doc(hidden)]
 pub mod host_name;
@@ -42,9 +48,15 @@ pub mod jute;
 pub mod key_store;
 mod multi;
 pub mod path;
+#[cfg(feature = "programs")]
+#[doc(hidden)]
+pub mod programs;
+#[doc(hidden)]
+pub mod quota;
 #[doc(hidden)]
 pub mod recipes;
 mod records;
+#[doc(hidden)]
 pub mod sasl;
 mod session_id;
 mod txn;

@@ -7,8 +7,8 @@
 //! settings. [`Config::embedded`](config::Config::embedded) configures one member of an embedded
 //! ensemble. For tests and demos, [`Ensemble`] runs one or more servers in the current process.
 //!
-//! The undocumented modules `storage`, `tree`, `txn` and `session` are the server's internals. They
-//! keep working for existing programs, but are not supported for new ones.
+//! The items that this documentation omits serve Quorate's own programs and tests, and can change in
+//! any release.
 
 // Compiles and runs the examples of the README.
 #[cfg(doctest)]
@@ -25,7 +25,6 @@ mod clock;
 pub mod config;
 mod ensemble;
 mod error;
-mod escape;
 mod log_relay;
 #[doc(hidden)]
 pub mod member;
@@ -48,6 +47,8 @@ pub mod tree;
 pub mod txn;
 mod watches;
 
+use quorate_proto::escape;
+
 pub use ensemble::{Ensemble, EnsembleBuilder};
 pub use error::ServerError;
 #[doc(hidden)]
@@ -63,6 +64,8 @@ pub use runtime::word_client::ask_with_tls;
 pub use server::replica::{ReplicaMember, ReplicaView};
 pub use server::role::Role;
 pub use server::{Builder, Server};
+#[doc(inline)]
+pub use storage::StorageError;
 #[doc(hidden)]
 pub use zab;
 use zab::membership;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use parking_lot::Mutex;
+use quorate_proto::escape::is_special;
 use rustyline::ExternalPrinter;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -266,9 +267,7 @@ pub(crate) fn escape_controls(data: &[u8]) -> String {
     let text = String::from_utf8_lossy(data);
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        let is_mark = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}');
-        let changes_layout = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if (c.is_control() || is_mark || changes_layout) && !matches!(c, '\n' | '\t') {
+        if is_special(c) && !matches!(c, '\n' | '\t') {
             out.extend(c.escape_default());
         } else {
             out.push(c);

@@ -1,17 +1,16 @@
 //! Escapes untrusted text for line-oriented output, so that it cannot forge a line or control a
-//! terminal.
+//! terminal. Not a stable API.
 
 use std::fmt::{self, Write};
 
 /// Returns whether `c` is a control character or a line separator, or changes the direction of text.
-pub(crate) fn is_special(c: char) -> bool {
+pub fn is_special(c: char) -> bool {
     let is_mark = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}');
     c.is_control() || is_mark || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes the special characters that JSON permits in strings. The result has the same value.
-#[cfg(feature = "program")]
-pub(crate) fn in_json(json: &str) -> String {
+pub fn in_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
         // Lower ones are whitespace between values.
@@ -26,7 +25,7 @@ pub(crate) fn in_json(json: &str) -> String {
 
 /// Displays a value with its special characters as Rust escape sequences.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Escaped<T>(pub(crate) T);
+pub struct Escaped<T>(pub T);
 
 impl<T: fmt::Display> fmt::Display for Escaped<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
