@@ -1,6 +1,6 @@
 //! Command-line arguments and help text.
 
-use std::{ffi::OsStr, path::PathBuf};
+use std::{ffi::OsStr, path::PathBuf, time::Duration};
 
 use crate::{
     cli::moment::{Moment, parse_zxid},
@@ -9,7 +9,7 @@ use crate::{
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use quorate_proto::Zxid;
+use quorate_proto::{Zxid, duration};
 
 /// A ZooKeeper-compatible server.
 ///
@@ -100,9 +100,9 @@ pub(crate) enum Command {
     Start {
         #[command(flatten)]
         target: Target,
-        /// Startup timeout in seconds; a large data directory takes longer to load
-        #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-        wait: u64,
+        /// Startup timeout, in seconds or as in 2m; a large data directory takes longer to load
+        #[arg(long, value_name = "DURATION", default_value = "60", value_parser = duration::seconds)]
+        wait: Duration,
     },
     /// Run in the foreground, logging to standard error
     StartForeground {
@@ -116,9 +116,9 @@ pub(crate) enum Command {
     Stop {
         #[command(flatten)]
         target: Target,
-        /// Shutdown timeout in seconds
-        #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-        wait: u64,
+        /// Shutdown timeout, in seconds or as in 2m
+        #[arg(long, value_name = "DURATION", default_value = "60", value_parser = duration::seconds)]
+        wait: Duration,
     },
     /// Stop, then start
     ///
@@ -128,9 +128,9 @@ pub(crate) enum Command {
     Restart {
         #[command(flatten)]
         target: Target,
-        /// Timeout in seconds, for the shutdown and again for the startup
-        #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-        wait: u64,
+        /// Timeout, in seconds or as in 2m, for the shutdown and again for the startup
+        #[arg(long, value_name = "DURATION", default_value = "60", value_parser = duration::seconds)]
+        wait: Duration,
         /// Only validate the configuration, certificates, ports and data; exit code 1 on failure
         #[arg(long)]
         dry_run: bool,
@@ -568,9 +568,9 @@ pub(crate) struct ClusterLocation {
 /// The timeout for starting or stopping a server.
 #[derive(Debug, Args)]
 pub(crate) struct TimeoutArgs {
-    /// Timeout in seconds for the startup, and for the shutdown, of a server
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    pub(crate) wait: u64,
+    /// Timeout, in seconds or as in 2m, for the startup, and for the shutdown, of a server
+    #[arg(long, value_name = "DURATION", default_value = "60", value_parser = duration::seconds)]
+    pub(crate) wait: Duration,
 }
 
 /// The layout of a new ensemble, used if the directory does not contain one yet.

@@ -60,7 +60,7 @@ pub(crate) fn start(files: &ServerFiles, options: &Options, timeout: Duration) -
     let outcome = create_directories(&config, &pid_path, &log_path)
         .and_then(|()| launch(files, options, &log_path, timeout));
     let log = log_path.display();
-    let seconds = timeout.as_secs();
+    let seconds = timeout.as_secs_f64();
     match outcome {
         Ok(Outcome::Serving) => {
             writeln!(out, "STARTED")?;
@@ -164,7 +164,7 @@ pub(crate) fn stop(config: &Config, options: &Options, timeout: Duration) -> io:
         return Ok(false);
     }
     const NOTICE_DELAY: Duration = Duration::from_secs(3);
-    let seconds = timeout.as_secs();
+    let seconds = timeout.as_secs_f64();
     let mut gone = wait_until_gone(pid, timeout.min(NOTICE_DELAY));
     if !gone && timeout > NOTICE_DELAY {
         writeln!(

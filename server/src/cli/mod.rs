@@ -35,7 +35,6 @@ mod timeline;
 use std::{
     io::{self, BufWriter, Write},
     process::ExitCode,
-    time::Duration,
 };
 
 use clap::{CommandFactory, Parser};
@@ -93,16 +92,14 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
     };
     let mut out = io::stdout();
     let ok = match command {
-        Command::Start { target, wait } => {
-            background::start(&find(&target), options, Duration::from_secs(wait))?
-        }
+        Command::Start { target, wait } => background::start(&find(&target), options, wait)?,
         Command::StartForeground { target, detach } => {
             let files = ServerFiles::find(target.config.as_deref(), options);
             return Ok(run::foreground(&files, options, detach));
         }
         Command::Stop { target, wait } => {
             let config = find(&target).of_process(options)?;
-            background::stop(&config, options, Duration::from_secs(wait))?
+            background::stop(&config, options, wait)?
         }
         Command::Restart {
             target,
@@ -110,7 +107,7 @@ fn dispatch(command: Command, options: &Options) -> io::Result<ExitCode> {
             ..
         } => background::may_restart(&check::before_restart(&find(&target), options))?,
         Command::Restart { target, wait, .. } => {
-            background::restart(&find(&target), options, Duration::from_secs(wait))?
+            background::restart(&find(&target), options, wait)?
         }
         Command::Status { target } => status::print(&find(&target).of_port()?, options, &mut out)?,
         Command::Check {

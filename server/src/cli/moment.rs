@@ -2,8 +2,8 @@
 
 use std::{fmt, num::ParseIntError, str::FromStr};
 
-use jiff::{SignedDuration, Timestamp, Zoned, civil};
-use quorate_proto::{TxnHeader, Zxid};
+use jiff::{Timestamp, Zoned, civil};
+use quorate_proto::{TxnHeader, Zxid, duration};
 
 /// A point in the history of an ensemble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Moment {
             local(time).map(|time| time.timestamp())
         } else if let Ok(time) = text.parse() {
             local(now.date().to_datetime(time)).map(|time| time.timestamp())
-        } else if let Ok(ago) = text.parse::<SignedDuration>() {
+        } else if let Some(ago) = duration::signed(text) {
             now.timestamp().checked_add(ago)
         } else {
             return Err(
@@ -107,6 +107,7 @@ mod tests {
             ("2026-02-28 23:50", "2026-02-28T22:50:00Z"),
             ("2026-03-01T13:05:30.001Z", "2026-03-01T13:05:30.001Z"),
             ("10m ago", "2026-03-01T13:20:00Z"),
+            ("1d ago", "2026-02-28T13:30:00Z"),
         ] {
             assert_eq!(parse(text).as_deref(), Ok(moment), "{text}");
         }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_proto::duration;
 use quorate_proto::java::numbers::{integer, port, to_decimal};
 
 use super::auth_to_local::AuthToLocal;
@@ -98,14 +99,14 @@ pub(super) const NO_UNLESS_YES: Format<bool> = Format {
 };
 
 pub(super) const MILLIS: Format<Duration> = Format {
-    parse: |text| duration(text, Duration::from_millis(1)),
+    parse: millis,
     show: show_millis,
     unit: "ms",
 };
 
 /// Milliseconds; zero and negative values mean "not set".
 pub(super) const MILLIS_OR_OFF: Format<Option<Duration>> = Format {
-    parse: |text| off_unless_positive(text, |text| duration(text, Duration::from_millis(1))),
+    parse: |text| off_unless_positive(text, millis),
     show: |value| optional(value.as_ref(), show_millis),
     unit: "ms",
 };
@@ -116,7 +117,7 @@ pub(super) const MILLIS_OR_DEFAULT: Format<Option<Duration>> = Format {
         if text.starts_with('-') {
             integer::<i64>(text).map(|_| None)
         } else {
-            duration(text, Duration::from_millis(1)).map(Some)
+            millis(text).map(Some)
         }
     },
     show: |value| optional(value.as_ref(), show_millis),
@@ -125,7 +126,7 @@ pub(super) const MILLIS_OR_DEFAULT: Format<Option<Duration>> = Format {
 
 /// Hours; zero and negative values mean "not set".
 pub(super) const HOURS_OR_OFF: Format<Option<Duration>> = Format {
-    parse: |text| off_unless_positive(text, |text| duration(text, Duration::from_secs(3600))),
+    parse: |text| off_unless_positive(text, hours),
     show: |value| optional(value.as_ref(), |d| format!("{}ms", d.as_millis())),
     unit: "hours",
 };
@@ -370,30 +371,24 @@ fn off_unless_positive<T>(
     }
 }
 
-/// Parses a duration. A bare number counts `unit`s; ms, s, m, h and d may be added.
-fn duration(text: &str, unit: Duration) -> Result<Duration, String> {
-    let (number, suffix) = split_unit(text)?;
-    let unit = match suffix {
-        "" => unit,
-        "ms" => Duration::from_millis(1),
-        "s" => Duration::from_secs(1),
-        "m" => Duration::from_secs(60),
-        "h" => Duration::from_secs(3600),
-        "d" => Duration::from_secs(24 * 3600),
-        _ => {
-            return Err(format!(
-                "unknown time unit {suffix:?}: expected ms, s, m, h or d"
-            ));
-        }
-    };
+fn millis(text: &str) -> Result<Duration, String> {
+    bounded(text, duration::millis(text)?)
+}
+
+fn hours(text: &str) -> Result<Duration, String> {
+    bounded(text, duration::hours(text)?)
+}
+
+/// Rejects a duration of more than a century, and a bare number of more than 32 bits.
+fn bounded(text: &str, duration: Duration) -> Result<Duration, String> {
     // Apache ZooKeeper stores milliseconds in 32 or 64 bits. Deadlines add a duration to the
     // current time, and this bound keeps them from overflowing.
     const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
-    u32::try_from(number)
-        .ok()
-        .and_then(|number| unit.checked_mul(number))
-        .filter(|duration| *duration <= MAX_DURATION)
-        .ok_or_else(|| format!("duration {text} is too long"))
+    let is_wide = integer::<u64>(text).is_ok_and(|number| number > u32::MAX.into());
+    if is_wide || duration > MAX_DURATION {
+        return Err(format!("duration {text} is too long"));
+    }
+    Ok(duration)
 }
 
 /// Parses a size in bytes. A bare number counts `unit` bytes; K, M and G, with `iB` or without, are

@@ -26,6 +26,7 @@ use quorate_proto::{ErrorCode, dial};
 
 use crate::output::console::OutputFormat;
 use crate::platform::{ProcessUsage, own_cpu, process_usage};
+use crate::syntax::duration;
 use engine::{Engine, Goal, Shared};
 use error::BenchError;
 use report::{Load, Measured, Report, WatchRounds};
@@ -65,12 +66,12 @@ pub(crate) struct BenchArgs {
     /// Size of the data of each znode, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_size: u32,
-    /// Duration of the measurement, in seconds.
-    #[arg(long, value_name = "SECS", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=3600))]
-    duration: u16,
-    /// Duration of the load before the measurement, in seconds.
-    #[arg(long, value_name = "SECS", default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=3600))]
-    warmup: u16,
+    /// Duration of the measurement, in seconds or with a unit, as in 2m.
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = duration::phase::<1>)]
+    duration: Duration,
+    /// Duration of the load before the measurement, in seconds or with a unit.
+    #[arg(long, value_name = "DURATION", default_value = "2", value_parser = duration::phase::<0>)]
+    warmup: Duration,
     /// Number of znodes.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     nodes: u32,
@@ -244,7 +245,7 @@ impl<'a> Bench<'a> {
 
     /// Measures random reads and writes.
     fn measure_mixed(&mut self) -> Result<Load, BenchError> {
-        if self.args.warmup > 0 {
+        if !self.args.warmup.is_zero() {
             self.mixed("warming up", self.args.warmup)?;
         }
         let before = self.usage()?;
@@ -257,8 +258,7 @@ impl<'a> Bench<'a> {
         })
     }
 
-    fn mixed(&mut self, step: &'static str, seconds: u16) -> Result<Tally, BenchError> {
-        let length = Duration::from_secs(u64::from(seconds));
+    fn mixed(&mut self, step: &'static str, length: Duration) -> Result<Tally, BenchError> {
         let args = self.args;
         let layout = &self.layout;
         let value = &self.value;
@@ -289,7 +289,7 @@ impl<'a> Bench<'a> {
 
     /// Measures rounds of setting watches on a znode and changing it.
     fn measure_watchers(&mut self) -> Result<WatchRounds, BenchError> {
-        let length = Duration::from_secs(u64::from(self.args.duration));
+        let length = self.args.duration;
         let bar = time_bar("notifying the watchers", length);
         let layout = &self.layout;
         let value = &self.value;

@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
             option(
                 "-t",
                 "ttl",
-                "deleted after this many milliseconds without a change, if it has no children",
+                "deleted after this time (milliseconds, or as in 2m) without a change or a child",
             ),
             switch(
                 "-p",
@@ -325,8 +325,8 @@ async fn create(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         None => OPEN_ACL.to_vec(),
     };
     let mut options = CreateOptions::new(mode).acl(&acl);
-    if let Some(ttl) = args.number("-t", "a time in milliseconds")? {
-        options = options.ttl(Duration::from_millis(ttl));
+    if let Some(ttl) = args.duration("-t")? {
+        options = options.ttl(ttl);
     }
     let path = args.word(0);
     let length = data.as_ref().map_or(0, Vec::len);

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_proto::duration;
 use quorate_recipes::Layout;
 
 use crate::platform;
@@ -30,9 +31,9 @@ Without a command, prints the fencing token and holds until Ctrl-C. Not availabl
 pub(crate) struct LockArgs {
     /// The path of the lock or election, such as /locks/report
     pub(super) path: String,
-    /// Gives up after this many seconds, including the time to connect unless
-    /// --waitforconnection is given
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Gives up after this time, in seconds or with a unit, as in 2m. It includes the time to
+    /// connect unless --waitforconnection is given
+    #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
     wait: Option<Duration>,
     /// Gives up immediately if there is another holder
     #[arg(long = "try", conflicts_with = "wait")]
@@ -50,15 +51,6 @@ pub(crate) struct LockArgs {
     /// The command to run
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     pub(super) command: Vec<OsString>,
-}
-
-fn seconds(text: &str) -> Result<Duration, String> {
-    let number = text.strip_suffix('s').unwrap_or(text);
-    let duration = number.parse().map(Duration::try_from_secs_f64);
-    match duration {
-        Ok(Ok(duration)) => Ok(duration),
-        _ => Err("expected a number of seconds, such as 10 or 0.5".to_owned()),
-    }
 }
 
 impl LockArgs {

@@ -3,6 +3,9 @@
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::time::Duration;
+
+use quorate_proto::duration;
 
 use thiserror::Error;
 
@@ -156,6 +159,18 @@ impl Args {
                 flag,
                 value: value.to_owned(),
                 expected,
+            })
+        };
+        self.value(flag).map(parse).transpose()
+    }
+
+    /// Parses the value of the flag as a duration, in which a bare number counts milliseconds.
+    pub(crate) fn duration(&self, flag: &'static str) -> Result<Option<Duration>, ArgsError> {
+        let parse = |value: &str| {
+            duration::millis(value).map_err(|_| ArgsError::InvalidValue {
+                flag,
+                value: value.to_owned(),
+                expected: "a time in milliseconds or with a unit, as in 2m",
             })
         };
         self.value(flag).map(parse).transpose()

@@ -1,19 +1,23 @@
-//! Parses durations.
+//! The bounds of the durations in options.
 
-/// Parses a positive time into milliseconds: a number with the unit `ms`, `s`, `m` or `min`, or
-/// milliseconds without a unit.
+use std::time::Duration;
+
+use quorate_proto::duration;
+
+/// Parses a session timeout into milliseconds.
 pub(crate) fn millis(text: &str) -> Result<u32, String> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let factor = match unit {
-        "" | "ms" => Some(1),
-        "s" => Some(1000),
-        "m" | "min" => Some(60_000),
-        _ => None,
-    };
-    let millis = factor.and_then(|factor| number.trim().parse::<u32>().ok()?.checked_mul(factor));
-    millis
+    u32::try_from(duration::millis(text)?.as_millis())
+        .ok()
         .filter(|millis| *millis > 0)
-        .ok_or_else(|| "expected a positive time, such as 10s, 500ms or 30000".to_owned())
+        .ok_or_else(|| format!("expected a timeout from 1 to {} ms", u32::MAX))
+}
+
+/// Parses the length of a phase of `bench`, which is at least `MIN_SECONDS` and at most an hour.
+pub(crate) fn phase<const MIN_SECONDS: u64>(text: &str) -> Result<Duration, String> {
+    let bounds = Duration::from_secs(MIN_SECONDS)..=Duration::from_secs(3600);
+    Some(duration::seconds(text)?)
+        .filter(|length| bounds.contains(length))
+        .ok_or_else(|| format!("expected a duration from {MIN_SECONDS}s to 1h"))
 }
 
 #[cfg(test)]
@@ -21,12 +25,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_have_optional_units() {
-        for (text, expected) in [("9", 9), ("500ms", 500), ("10 s", 10_000), ("2m", 120_000)] {
-            assert_eq!(millis(text), Ok(expected));
-        }
-        for text in ["", "0", "s", "-1", "1.5", "3d", "4294968s"] {
-            assert!(millis(text).is_err(), "{text}");
-        }
+    fn durations_are_bounded() {
+        assert_eq!(millis("1.5s"), Ok(1500));
+        assert!(millis("0").is_err() && millis("4294968s").is_err());
+        assert_eq!(phase::<1>("1h"), Ok(Duration::from_secs(3600)));
+        assert!(phase::<1>("999ms").is_err() && phase::<0>("3601").is_err());
     }
 }

@@ -74,7 +74,7 @@ fn launch(
     timeout: &TimeoutArgs,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    let wait = format!("--wait={}", timeout.wait);
+    let wait = timeout.option();
     let log = options.log.as_ref().map(|log| format!("--log={log}"));
     // Spawn all before waiting for any: a server may need its peers in order to serve.
     let launched = servers.iter().map(|(member, command)| {
@@ -232,7 +232,7 @@ pub(super) fn stop(
             ok = false;
             writeln!(out, "server {id} was not stopped: {why}")?;
         } else if member.pid().is_some() {
-            let child = member.run(&["stop", &format!("--wait={}", timeout.wait)]);
+            let child = member.run(&["stop", &timeout.option()]);
             ok &= finish(member, "stopped", child, out)?;
         } else if member.runs() {
             ok = false;
@@ -314,6 +314,12 @@ pub(super) fn restart(
 
 impl TimeoutArgs {
     fn deadline(&self) -> Instant {
-        Instant::now() + Duration::from_secs(self.wait)
+        Instant::now() + self.wait
+    }
+
+    /// Returns the option for a server's own command.
+    fn option(&self) -> String {
+        // A remote host may have release 0.9, which accepts only whole seconds.
+        format!("--wait={}", self.wait.as_secs_f64().ceil())
     }
 }
