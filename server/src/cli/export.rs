@@ -4,23 +4,18 @@
 use std::{
     fs::File,
     io::{self, BufWriter, Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use quorate_proto::programs::export::{self, Kind, SIGNATURE, Znode};
 use quorate_proto::{Acl, Perms, path};
-use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::cli::quote::quote;
 use crate::cli::{args::PointInTime, deletions, server_files::cannot};
 use crate::config::Config;
-use crate::escape;
 use crate::storage::{backup, disk::directory};
 use crate::tree::{Node, Owner, Tree};
-
-/// The start of every export.
-const SIGNATURE: &str = r#"{"quorate_export":"#;
 
 /// Loads the tree of a backup.
 pub(crate) fn load(backup: &Path) -> io::Result<Tree> {
@@ -79,7 +74,9 @@ pub(crate) fn run(
         write(tree, node, is_undo, out)?
     } else {
         let save = || -> io::Result<u64> {
-            let file = follow_links(file)?;
+            let file = export::replaceable(file)?.ok_or_else(|| {
+                io::Error::other("it is an open descriptor; give - for standard output")
+            })?;
             let mut part = NamedTempFile::new_in(directory(&file))?;
             let znodes = write(tree, node, is_undo, &mut part)?;
             part.as_file().sync_all()?;
@@ -93,50 +90,23 @@ pub(crate) fn run(
     Ok(true)
 }
 
-/// Returns the file to which symbolic links lead, which need not exist.
-fn follow_links(file: &Path) -> io::Result<PathBuf> {
-    // This rejects a loop, and a link that the system does not let this user follow.
-    file.try_exists()?;
-    let mut file = file.to_owned();
-    while let Ok(target) = file.read_link() {
-        file.pop();
-        // On Linux, the links in this directory stand for open descriptors, which cannot be replaced.
-        if file
-            .canonicalize()
-            .is_ok_and(|dir| dir.starts_with("/proc"))
-        {
-            return Err(io::Error::other(
-                "it is an open descriptor; give - for standard output",
-            ));
-        }
-        file.push(target);
-    }
-    Ok(file)
-}
-
 /// Writes parents before their children, without ephemeral znodes. Returns the number of znodes.
 fn write(tree: &Tree, root: &Node, is_undo: bool, out: &mut dyn Write) -> io::Result<u64> {
     let mut out = BufWriter::new(out);
-    let text = |value: Value| escape::in_json(&value.to_string());
-    write!(out, r#"{SIGNATURE}1,"path":{}"#, text(json!(path_of(root))))?;
-    if is_undo {
-        write!(out, r#","zxid":"{:#x}""#, tree.last_zxid())?;
-    }
-    writeln!(out, "}}")?;
+    export::write_header(&mut out, path_of(root), is_undo.then(|| tree.last_zxid()))?;
     let mut pending = vec![root];
     let mut znodes = 0;
     while let Some(node) = pending.pop() {
         if matches!(node.owner(), Owner::Session(_)) {
             continue;
         }
-        writeln!(out, "{}", text(record(tree, node)))?;
+        export::write_znode(&mut out, &znode(tree, node))?;
         znodes += 1;
         let first = pending.len();
         pending.extend(children(tree, node));
         pending[first..].sort_unstable_by(|a, b| b.path().cmp(a.path()));
     }
-    writeln!(out, "{}", json!({ "complete": true }))?;
-    out.flush()?;
+    export::write_end(&mut out, 0)?;
     Ok(znodes)
 }
 
@@ -153,38 +123,35 @@ fn path_of(node: &Node) -> &str {
     }
 }
 
-/// Returns the line of a znode. Null data, an open ACL and a persistent kind are left out.
-fn record(tree: &Tree, node: &Node) -> Value {
-    let mut record = json!({ "path": path_of(node) });
-    match node.owner() {
-        Owner::Container => record["kind"] = json!("container"),
-        Owner::Ttl(ttl) => record["kind"] = json!({ "ttl_ms": ttl }),
-        Owner::Persistent | Owner::Session(_) => {}
+/// Returns what an export records of a znode.
+fn znode(tree: &Tree, node: &Node) -> Znode {
+    Znode {
+        path: path_of(node).to_owned(),
+        kind: match node.owner() {
+            Owner::Persistent => Kind::Persistent,
+            Owner::Session(_) => Kind::Ephemeral,
+            Owner::Container => Kind::Container,
+            Owner::Ttl(ttl) => Kind::TtlMs(ttl.cast_unsigned()),
+        },
+        data: node.data().map(<[u8]>::to_vec),
+        acl: match tree.acl(node).entries() {
+            // An empty list permits everything too, but cannot be set.
+            [] => vec![Acl::world(Perms::ALL)],
+            acl => acl.to_vec(),
+        },
+        next_number: next_number(tree, node),
     }
-    match node.data().map(|data| (data, str::from_utf8(data))) {
-        Some((_, Ok(text))) => record["data"] = json!(text),
-        Some((data, Err(_))) => record["data_base64"] = json!(STANDARD.encode(data)),
-        None => {}
-    }
-    let acl = tree.acl(node).entries();
-    // An empty list permits everything too, but cannot be set.
-    if !acl.is_empty() && acl != [Acl::world(Perms::ALL)] {
-        let entry = |entry: &Acl<'_>| {
-            let id = &entry.id;
-            let perms = entry.perms.to_string();
-            json!({ "scheme": id.scheme, "id": id.id, "perms": perms })
-        };
-        record["acl"] = acl.iter().map(entry).collect();
-    }
+}
+
+/// Returns the number of the next sequential child, if the znode may have issued any.
+fn next_number(tree: &Tree, node: &Node) -> Option<u32> {
     // The stored `cversion` counts creations only, which makes it the next sequence number.
     let next = node.persisted().cversion;
     let is_sequential = |child: &Node| sequence_number(child).is_some_and(|number| number < next);
     let has_lost_children =
         usize::try_from(next).is_ok_and(|ever| ever > children(tree, node).count());
-    if has_lost_children || children(tree, node).any(is_sequential) {
-        record["next_number"] = json!(next);
-    }
-    record
+    let has_issued = has_lost_children || children(tree, node).any(is_sequential);
+    u32::try_from(next).ok().filter(|_| has_issued)
 }
 
 /// Returns the number at the end of the name of a sequential znode.

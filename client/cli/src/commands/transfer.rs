@@ -1,10 +1,11 @@
 //! The commands `export`, `import` and `copy`.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_client::{CreateMode, Error, Session};
+use quorate_proto::programs::export::{self, Znode};
 use serde_json::{Value, json};
 
 use super::command::Command;
@@ -14,7 +15,7 @@ use crate::output::result::{CommandOutput, Failure};
 use crate::platform;
 use crate::shell::Shell;
 use crate::syntax::args::{Args, Flag, switch};
-use crate::transfer::export::{self, ExportFile, Znode, moved};
+use crate::transfer::export::{ExportFile, moved};
 use crate::transfer::replace::replace;
 use crate::transfer::source::{Source, Subtree};
 use crate::transfer::target::{Done, Existing, Target};
@@ -109,7 +110,7 @@ async fn write_file(
     first: Option<Znode>,
     subtree: &mut Subtree,
 ) -> Result<u64, Failure> {
-    let Some(file) = replaceable(Path::new(file))? else {
+    let Some(file) = export::replaceable(Path::new(file))? else {
         let out = File::options().append(true).open(file)?;
         return write(out, root, first, subtree).await;
     };
@@ -123,30 +124,6 @@ async fn write_file(
     out.sync_all()?;
     fs::rename(&part.0, file)?;
     Ok(znodes)
-}
-
-/// Follows symbolic links, and returns the file that an export replaces or creates. Returns `None`
-/// for a pipe, a device or an open descriptor such as `/dev/stdout`, which must be written in place.
-fn replaceable(file: &Path) -> io::Result<Option<PathBuf>> {
-    match fs::metadata(file) {
-        Ok(found) if !found.is_file() => return Ok(None),
-        // This rejects a loop, and a link that the system does not let this user follow.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = file.to_owned();
-    while let Ok(target) = fs::read_link(&file) {
-        file.pop();
-        // On Linux, the links in this directory stand for open descriptors.
-        if file
-            .canonicalize()
-            .is_ok_and(|dir| dir.starts_with("/proc"))
-        {
-            return Ok(None);
-        }
-        file.push(target);
-    }
-    Ok(Some(file))
 }
 
 /// The temporary file of an export, which is removed on drop unless it was renamed.
@@ -167,7 +144,7 @@ async fn write(
 ) -> Result<u64, Failure> {
     let mut out = BufWriter::new(out);
     let mut znodes = 0;
-    export::write_header(&mut out, root)?;
+    export::write_header(&mut out, root, None)?;
     while let Some(znode) = next {
         export::write_znode(&mut out, &znode)?;
         znodes += 1;

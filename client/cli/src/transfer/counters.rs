@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_client::{Client, CreateMode, Data, Error, path};
 use quorate_proto::ErrorCode;
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
+use quorate_proto::programs::export::Znode;
 
-use super::export::Znode;
 use super::source::{Failures, next_number, number};
 use crate::output::console::note;
 use crate::output::result::Failure;
@@ -159,7 +159,8 @@ mod tests {
     use quorate_server::Server;
     use quorate_testkit::relay::{Fault, Relay};
 
-    use super::super::export::Kind;
+    use quorate_proto::programs::export::Kind;
+
     use super::*;
 
     #[tokio::test]

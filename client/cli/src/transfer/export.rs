@@ -1,156 +1,21 @@
-//! The export format: a subtree as JSON lines.
-//!
-//! The first line has the format version and the exported path, and the last line records whether
-//! the export is complete. Between them is one line per znode, parents before their children.
+//! Reads an export, and reports errors with their lines.
 
-use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, BufReader, Write};
+use std::io;
 
 use quorate_client::{OPEN_ACL, path};
 use quorate_proto::Acl;
-use serde::{Deserialize, Serialize};
+use quorate_proto::programs::export::{End, Entry, Header, Record, VERSION, Znode};
 
 use crate::output::format;
 use crate::output::result::RAISE_MAX_FRAME;
 use crate::platform;
 use crate::syntax::text::Lines;
 
-/// The version of the format.
-const VERSION: u32 = 1;
-/// The last line. Without it, the export was interrupted.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct End {
-    complete: bool,
-    /// The number of znodes that could not be read. Their descendants are missing too.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    unread: usize,
-}
-
-fn is_zero(number: &usize) -> bool {
-    *number == 0
-}
-
-/// A znode without its stat.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Znode {
-    pub(crate) path: String,
-    pub(crate) kind: Kind,
-    /// The data; `None` for null.
-    pub(crate) data: Option<Vec<u8>>,
-    pub(crate) acl: Vec<Acl<'static>>,
-    /// The number that the next sequential child gets, if the znode may have issued any.
-    pub(crate) next_number: Option<u32>,
-}
-
-/// The lifetime of a znode. Servers report containers and TTL znodes as persistent, so those kinds
-/// appear only in an export of `quorate-server`, or an edited one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
-    /// It exists until a client deletes it.
-    #[default]
-    Persistent,
-    /// It is deleted when its session ends.
-    Ephemeral,
-    /// It is deleted after its last child.
-    Container,
-    /// It is deleted after this many milliseconds without a change or a child.
-    TtlMs(u64),
-}
-
-impl Kind {
-    fn is_persistent(&self) -> bool {
-        *self == Kind::Persistent
-    }
-}
-
-/// The first line.
-#[derive(Serialize, Deserialize)]
-struct Header<'a> {
-    quorate_export: u32,
-    path: Cow<'a, str>,
-    /// Hexadecimal, since JSON parsers may round large numbers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    zxid: Option<Cow<'a, str>>,
-}
-
-/// The line of a znode. Null data, an open ACL and the kind of a persistent znode are left out.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Record<'a> {
-    path: Cow<'a, str>,
-    #[serde(default, skip_serializing_if = "Kind::is_persistent")]
-    kind: Kind,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    data: Option<Cow<'a, str>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    data_base64: Option<Cow<'a, str>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    acl: Option<Vec<Entry<'a>>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    next_number: Option<u32>,
-}
-
-/// An entry of an ACL, as `getAcl` prints it.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Entry<'a> {
-    scheme: Cow<'a, str>,
-    id: Cow<'a, str>,
-    perms: Cow<'a, str>,
-}
-
-/// Writes the first line.
-pub(crate) fn write_header(out: &mut impl Write, path: &str) -> io::Result<()> {
-    let header = Header {
-        quorate_export: VERSION,
-        path: path.into(),
-        zxid: None,
-    };
-    write_line(out, &header)
-}
-
-/// Writes the line of a znode.
-pub(crate) fn write_znode(out: &mut impl Write, znode: &Znode) -> io::Result<()> {
-    let text = znode.data.as_deref().map(std::str::from_utf8);
-    let bytes = znode
-        .data
-        .as_deref()
-        .filter(|_| text.is_some_and(|text| text.is_err()));
-    let entry = |entry: &Acl<'static>| Entry {
-        scheme: entry.id.scheme.clone(),
-        id: entry.id.id.clone(),
-        perms: entry.perms.to_string().into(),
-    };
-    let record = Record {
-        path: (&znode.path).into(),
-        kind: znode.kind,
-        data: text.and_then(Result::ok).map(Cow::from),
-        data_base64: bytes.map(|bytes| format::base64(bytes).into()),
-        acl: (znode.acl != OPEN_ACL).then(|| znode.acl.iter().map(entry).collect()),
-        next_number: znode.next_number,
-    };
-    write_line(out, &record)
-}
-
-/// Writes the last line. `unread` znodes are missing.
-pub(crate) fn write_end(out: &mut impl Write, unread: usize) -> io::Result<()> {
-    let complete = unread == 0;
-    write_line(out, &End { complete, unread })?;
-    out.flush()
-}
-
-fn write_line(out: &mut impl Write, line: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, line)?;
-    out.write_all(b"\n")
-}
-
 /// An export that is being read.
 pub(crate) struct ExportFile {
     name: String,
-    lines: Lines<BufReader<File>>,
+    lines: Lines,
     /// Whether the input can be read again from the beginning.
     pub(crate) is_repeatable: bool,
     /// The exported path.
@@ -174,7 +39,7 @@ impl ExportFile {
         let mut file = ExportFile {
             name: name.to_owned(),
             is_repeatable: name != "-" && input.metadata().is_ok_and(|found| found.is_file()),
-            lines: Lines::new(BufReader::new(input), max_frame),
+            lines: Lines::new(input, max_frame),
             root: String::new(),
             zxid: None,
             unread: 0,
@@ -295,6 +160,7 @@ pub(crate) fn moved(path: &str, from: &str, to: &str) -> Option<String> {
 mod tests {
     use quorate_proto::Perms;
     use quorate_proto::frame::DEFAULT_MAX_FRAME;
+    use quorate_proto::programs::export::{Kind, write_end, write_header, write_znode};
     use quorate_testkit::damage::damaged;
 
     use super::*;
@@ -320,12 +186,16 @@ mod tests {
         guarded.next_number = Some(7);
         let znodes = [
             znode("/a", Kind::Persistent, None),
-            znode("/a/b", Kind::Container, Some(b"two\nlines \"\x1b")),
+            znode(
+                "/a/b",
+                Kind::Container,
+                Some(b"two\nlines \"\x1b\xe2\x80\xae"),
+            ),
             guarded,
             znode("/a/d", Kind::Ephemeral, Some(b"")),
         ];
         let mut out = Vec::new();
-        write_header(&mut out, "/a").unwrap();
+        write_header(&mut out, "/a", None).unwrap();
         for znode in &znodes {
             write_znode(&mut out, znode).unwrap();
         }
@@ -335,6 +205,7 @@ mod tests {
             text.lines().take(2).collect::<Vec<_>>(),
             [r#"{"quorate_export":1,"path":"/a"}"#, r#"{"path":"/a"}"#]
         );
+        assert!(text.is_ascii(), "{text}");
         let mut file = file(&text).unwrap();
         for znode in znodes {
             assert_eq!(file.next().unwrap(), Some(znode));

@@ -6,8 +6,7 @@
 use quorate_client::{Client, Error, Reply};
 use quorate_proto::Acl;
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
-
-use super::export::{Kind, Znode};
+use quorate_proto::programs::export::{Kind, Znode};
 
 /// How a znode fits into the default limit of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use futures::{StreamExt, stream};
 use quorate_client::{CreateMode, Error, path};
 use quorate_proto::ErrorCode;
+use quorate_proto::programs::export::{Kind, Znode};
 
 use super::counters::{self, Required};
-use super::export::{ExportFile, Kind, Znode, moved};
+use super::export::{ExportFile, moved};
 use super::source::IN_FLIGHT;
 use super::survey::Survey;
 use super::target::{Done, Target};

@@ -4,9 +4,10 @@ use futures::StreamExt;
 use futures::future::{LocalBoxFuture, try_join};
 use futures::stream::FuturesOrdered;
 use quorate_client::{Client, Error, Stat, path};
+use quorate_proto::programs::export::{Kind, Znode};
 
 use crate::output::result::Failure;
-use crate::transfer::export::{ExportFile, Kind, Znode};
+use crate::transfer::export::ExportFile;
 
 /// The number of znodes that are read or written concurrently. Each may hold 1 MiB.
 pub(super) const IN_FLIGHT: usize = 64;

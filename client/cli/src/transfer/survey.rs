@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::successors;
 
 use quorate_client::{Stat, path};
+use quorate_proto::programs::export::{Kind, Znode};
 
-use super::export::{Kind, Znode, moved};
+use super::export::moved;
 use super::source::{Subtree, next_number};
 use super::target::{Target, is_restored};
 use crate::output::result::Failure;

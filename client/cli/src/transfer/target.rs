@@ -10,13 +10,14 @@ use quorate_client::__private::ensure_path;
 use quorate_client::{
     Client, CreateMode, CreateOptions, Created, Data, Error, OPEN_ACL, Outcome, Reply, Stat, path,
 };
+use quorate_proto::programs::export::{Kind, Znode};
 
 use super::counters::{self, Counters};
 use super::large::{self, Size};
 use super::source::{Failures, IN_FLIGHT, Source, has_masked_digest};
 use crate::output::console::note;
 use crate::output::result::Failure;
-use crate::transfer::export::{Kind, Znode, moved};
+use crate::transfer::export::moved;
 
 /// How to handle znodes that already exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
