@@ -103,7 +103,7 @@ pub fn escape(value: &str) -> String {
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const WHITESPACE: [char; 3] = [' ', '\t', '\u{c}'];
 
-fn unix_lines(text: &str) -> String {
+pub(super) fn unix_lines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 

@@ -42,12 +42,22 @@ pub fn read_text(path: &Path) -> Result<String, String> {
 ///
 /// Fails if the bytes are binary data or UTF-16.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    if bytes.contains(&0) {
-        return Err("not a text file, or encoded as UTF-16; save it as UTF-8".to_owned());
-    }
+    require_text(bytes).map_err(|why| format!("{why}; save it as UTF-8"))?;
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let text: String = lines.map(|line| properties::decode(line.into())).collect();
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(properties::unix_lines(&text))
+}
+
+/// Rejects binary data and UTF-16, which the fallback to ISO 8859-1 would misread.
+///
+/// # Errors
+///
+/// Fails if the bytes contain a zero.
+pub fn require_text(bytes: &[u8]) -> Result<(), &'static str> {
+    if bytes.contains(&0) {
+        return Err("not a text file, or encoded as UTF-16");
+    }
+    Ok(())
 }
 
 /// Returns the password in a file that holds nothing else, without surrounding whitespace.

@@ -2,6 +2,7 @@
 
 use quorate_client::Membership;
 use quorate_proto::WatcherType;
+use quorate_proto::java::text::read_text;
 use serde_json::json;
 
 use super::command::Command;
@@ -10,7 +11,6 @@ use crate::output::format;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
 use crate::syntax::args::{Args, ArgsError, option, switch};
-use crate::syntax::text;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -157,7 +157,7 @@ fn members(args: &Args) -> Result<Option<String>, Failure> {
     let Some(file) = args.value("-file") else {
         return Ok(args.value("-members").map(str::to_owned));
     };
-    let text = text::read_file(file)
+    let text = read_text(file.as_ref())
         .map_err(|error| Failure::Refused(format!("cannot read {file}: {error}")))?;
     let members = member_lines(&text);
     if members.is_empty() {

@@ -2,19 +2,19 @@
 //! `-client-configuration`.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::path::Path;
 use std::sync::Arc;
+use std::{env, io};
 
 use quorate_client::TlsOptions;
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
 use quorate_proto::java::numbers;
 use quorate_proto::java::options::{self, AFTER_COMMAND_LINE, BEFORE_COMMAND_LINE};
 use quorate_proto::java::properties::{self, Property};
+use quorate_proto::java::text::read_text;
 use quorate_proto::java::tls::{self, SECURITY_FILE};
 
 use crate::connect::java_stores::{JavaStores, Password};
-use crate::syntax::text;
 
 /// Java properties, each with its value and the variable or file that sets it.
 #[derive(Default)]
@@ -28,7 +28,9 @@ impl JavaSettings {
         for variable in BEFORE_COMMAND_LINE.into_iter().chain(later) {
             let content = env::var_os(variable).unwrap_or_default();
             for word in options::split(variable, &content.to_string_lossy()) {
-                let found = options::expand(word, |path| text::read_file(Path::new(path)));
+                let found = options::expand(word, |path| {
+                    read_text(Path::new(path)).map_err(io::Error::other)
+                });
                 let found = found.map_err(|error| format!("{variable}: {error}"))?;
                 for (name, value) in found.iter().filter_map(|option| options::property(option)) {
                     settings
@@ -134,6 +136,20 @@ impl JavaSettings {
 }
 
 fn read_properties(file: &Path) -> Result<Vec<Property>, String> {
-    let text = text::read_file(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    let text = read_text(file).map_err(|error| format!("{}: {error}", file.display()))?;
     properties::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_configuration_may_mix_latin1_and_utf8() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"! caf\xe9\r\na=z\xc3\xbc\r\nb=z\xfc\r\n").unwrap();
+        let mut settings = JavaSettings::default();
+        settings.add_file(file.path()).unwrap();
+        assert_eq!(["a", "b"].map(|name| settings.get(name)), [Some("zü"); 2]);
+    }
 }

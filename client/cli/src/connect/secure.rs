@@ -205,9 +205,8 @@ impl SecureArgs {
                 )),
             });
         };
-        let text = text::read_file(file)
-            .map_err(|error| format!("cannot read the password in {}: {error}", file.display()))?;
-        Ok(text.lines().next().unwrap_or_default().to_owned())
+        text::read_first_line(file)
+            .map_err(|error| format!("cannot read the password in {}: {error}", file.display()))
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn run_stdin(
     stop_on_error: bool,
 ) -> io::Result<()> {
     shell.reads_commands = true;
-    let mut lines = Lines::new(io::stdin().lock(), shell.settings.max_frame);
+    let mut lines = Lines::new(io::stdin(), shell.settings.max_frame);
     while !shell.quit {
         let line = lines.read();
         let place = format!("standard input, line {}", lines.number());

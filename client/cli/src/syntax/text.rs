@@ -5,35 +5,26 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
+use quorate_proto::programs::text::decoded;
 
 /// The longest line, as a multiple of the largest request. JSON needs up to six characters for a
-/// byte, and UTF-16 two bytes for a character. The data and the ACL can each fill a request.
+/// byte. The data and the ACL can each fill a request.
 const LINE_BYTES_PER_FRAME_BYTE: u64 = 32;
 
-#[derive(Debug, Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// With the conversion for its byte order.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-/// The lines of a text, without byte order marks and line endings. It never waits for input beyond
-/// the current line.
-pub(crate) struct Lines<R> {
-    input: R,
-    /// Unknown until the first line is read.
-    encoding: Option<Encoding>,
+/// The lines of a text, without byte order marks and line endings. After the first three bytes, it
+/// never waits for input beyond the current line.
+pub(crate) struct Lines {
+    input: BufReader<Box<dyn Read + Send>>,
     number: u64,
     /// The length of the longest line, in bytes.
     limit: u64,
 }
 
-impl<R: BufRead> Lines<R> {
+impl Lines {
     /// Accepts every line that can describe requests of `max_frame` bytes.
-    pub(crate) fn new(input: R, max_frame: usize) -> Self {
+    pub(crate) fn new(input: impl Read + Send + 'static, max_frame: usize) -> Self {
         Lines {
-            input,
-            encoding: None,
+            input: BufReader::new(decoded(input)),
             number: 0,
             limit: LINE_BYTES_PER_FRAME_BYTE * (max_frame as u64 + 1),
         }
@@ -44,26 +35,20 @@ impl<R: BufRead> Lines<R> {
         self.number
     }
 
-    /// Reads a line; `None` at the end. Only a comment may be in another encoding. The error for a
-    /// line above the limit has the kind [`io::ErrorKind::FileTooLarge`].
+    /// Reads a line; `None` at the end. The error for a line above the limit has the kind
+    /// [`io::ErrorKind::FileTooLarge`].
     pub(crate) fn read(&mut self) -> io::Result<Option<String>> {
         self.number += 1;
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None => detect(&mut self.input)?,
-        };
-        self.encoding = Some(encoding);
         let mut input = (&mut self.input).take(self.limit);
-        let line = match encoding {
-            Encoding::Utf8 => utf8_line(&mut input),
-            Encoding::Utf16(unit) => utf16_line(&mut input, unit),
-        };
+        let mut line = Vec::new();
+        input.read_until(b'\n', &mut line)?;
         // This comes first, because the limit may have cut a character in two.
         if input.limit() == 0 {
             let what = format!("the line exceeds the limit of {} MiB", self.limit >> 20);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
         }
-        let line = line?;
+        let line = String::from_utf8(line)
+            .map_err(|_| io::Error::other("invalid text encoding; save the file as UTF-8"))?;
         let text = line.strip_suffix('\n').unwrap_or(&line);
         let text = text.strip_suffix('\r').unwrap_or(text);
         // Concatenated files have marks on later lines too.
@@ -74,7 +59,7 @@ impl<R: BufRead> Lines<R> {
 
 /// Reads a text file. An error in its content names the line.
 pub(crate) fn read_file(path: impl AsRef<Path>) -> io::Result<String> {
-    let mut lines = Lines::new(BufReader::new(File::open(path)?), DEFAULT_MAX_FRAME);
+    let mut lines = Lines::new(File::open(path)?, DEFAULT_MAX_FRAME);
     let mut text = String::new();
     loop {
         match lines.read() {
@@ -85,51 +70,17 @@ pub(crate) fn read_file(path: impl AsRef<Path>) -> io::Result<String> {
     }
 }
 
+/// Reads the first line of a text file, and ignores the rest.
+pub(crate) fn read_first_line(path: &Path) -> io::Result<String> {
+    let line = Lines::new(File::open(path)?, DEFAULT_MAX_FRAME).read()?;
+    Ok(line.unwrap_or_default())
+}
+
 /// Returns whether a line is a comment.
 pub(crate) fn is_comment(line: &str) -> bool {
     line.trim_start_matches('\u{feff}')
         .trim_start()
         .starts_with('#')
-}
-
-/// Consumes a UTF-16 byte order mark, whose bytes never occur in UTF-8.
-fn detect(input: &mut impl BufRead) -> io::Result<Encoding> {
-    if !matches!(input.fill_buf()?.first(), Some(0xfe | 0xff)) {
-        return Ok(Encoding::Utf8);
-    }
-    let mut mark = [0; 2];
-    match input.read_exact(&mut mark).map(|()| mark) {
-        Ok([0xff, 0xfe]) => Ok(Encoding::Utf16(u16::from_le_bytes)),
-        Ok([0xfe, 0xff]) => Ok(Encoding::Utf16(u16::from_be_bytes)),
-        _ => Err(unknown_encoding()),
-    }
-}
-
-fn utf8_line(input: &mut impl BufRead) -> io::Result<String> {
-    let mut line = Vec::new();
-    input.read_until(b'\n', &mut line)?;
-    String::from_utf8(line).or_else(|error| {
-        let line = String::from_utf8_lossy(error.as_bytes()).into_owned();
-        Some(line)
-            .filter(|line| is_comment(line))
-            .ok_or_else(unknown_encoding)
-    })
-}
-
-fn utf16_line(input: &mut impl BufRead, unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let mut units = Vec::new();
-    while units.last() != Some(&u16::from(b'\n')) && !input.fill_buf()?.is_empty() {
-        let mut bytes = [0; 2];
-        input
-            .read_exact(&mut bytes)
-            .map_err(|_| unknown_encoding())?;
-        units.push(unit(bytes));
-    }
-    String::from_utf16(&units).map_err(|_| unknown_encoding())
-}
-
-fn unknown_encoding() -> io::Error {
-    io::Error::other("invalid text encoding; save the file as UTF-8")
 }
 
 #[cfg(test)]
@@ -157,13 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn invalid_text_is_rejected_except_in_comments() {
-        assert_eq!(read(b" # caf\xe9\na").unwrap(), " # caf\u{fffd}\na\n");
-        for bytes in [
-            &b"a\ncaf\xe9\n"[..],
-            b"\xff\xfe\n\0a",
-            b"\xff\xfe\n\0\0\xd8",
-        ] {
+    fn invalid_utf8_is_rejected_with_its_line() {
+        for bytes in [&b"a\ncaf\xe9\n"[..], b"\xef\xbb\xbfa\n# caf\xe9"] {
             let error = read(bytes).unwrap_err();
             assert!(error.starts_with("line 2: invalid text"), "{error}");
         }

@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeMap, fs, io};
 
+use quorate_proto::programs::text::decoded;
+
 use super::remote::RemoteDir;
 use crate::ServerId;
 use crate::cli::{
@@ -15,12 +17,15 @@ pub(super) const FILE: &str = "hosts";
 /// Returns the remote servers. A local ensemble has no such file.
 pub(super) fn read(location: &ClusterLocation) -> io::Result<BTreeMap<ServerId, RemoteDir>> {
     let path = location.dir.join(FILE);
-    let text = match fs::read_to_string(&path) {
+    let text = match fs::File::open(&path)
+        .map(decoded)
+        .and_then(io::read_to_string)
+    {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(cannot("read", &path, &error)),
     };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let path = path.display();
     let mut remotes = BTreeMap::new();
     for (line, number) in text.split(['\n', '\r']).map(str::trim).zip(1..) {

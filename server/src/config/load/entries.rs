@@ -6,7 +6,7 @@ use quorate_proto::java::numbers::hexadecimal;
 use quorate_proto::java::properties::{self, Property};
 
 use super::Reader;
-use crate::config::text::read_bounded;
+use crate::config::text::{read_bounded, require_text};
 use crate::config::{Members, Problem, ProblemKind, Scope, Setting, SettingOrigin};
 use crate::config::{unsupported, values};
 
@@ -17,12 +17,10 @@ impl Reader {
     /// Reads the entries of a file, and reports a problem if it cannot be read.
     pub(super) fn read_properties(&mut self, path: &Path) -> Option<Vec<Property>> {
         let mut origin = SettingOrigin::whole(path);
-        let (why, advice) = match read_bounded(path) {
-            Ok(bytes) if bytes.contains(&0) => (
-                "not a text file, or encoded as UTF-16".to_owned(),
-                "save it as UTF-8",
-            ),
-            Ok(bytes) => match properties::parse(&properties::decode(bytes.clone())) {
+        let read = read_bounded(path).map(|bytes| require_text(&bytes).map(|()| bytes));
+        let (why, advice) = match read {
+            Ok(Err(why)) => (why.to_owned(), "save it as UTF-8"),
+            Ok(Ok(bytes)) => match properties::parse(&properties::decode(bytes.clone())) {
                 Ok(entries) => {
                     self.compare_with_java(path, &bytes, &entries);
                     return Some(entries);
