@@ -10,7 +10,6 @@ mod doctor;
 mod ensemble;
 mod local;
 mod members;
-mod quota_format;
 mod quotas;
 mod recipes;
 mod session;

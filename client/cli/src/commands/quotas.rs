@@ -3,13 +3,13 @@
 use quorate_client::__private::{ensure_path, list_subtree};
 use quorate_client::{Client, CreateMode, Data, Error, OPEN_ACL};
 use quorate_proto::path;
+use quorate_proto::quota::{
+    self, HARD_BYTES, HARD_COUNT, QuotaNode, QuotaNumbers, ROOT, UNLIMITED,
+};
 use serde_json::{Value, json};
 
 use super::command::Command;
 
-use crate::commands::quota_format::{
-    HARD_BYTES, HARD_COUNT, LIMITS, QUOTA_ROOT, Quota, UNLIMITED, USAGE, quota_path,
-};
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
 use crate::syntax::args::{Args, ArgsError, option, switch};
@@ -63,7 +63,7 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
     let (flag, value) = limit(args)?;
     let (client, path) = at_root(shell, args.word(0)).await?;
     let path = path.as_str();
-    if path == "/" || path.starts_with(QUOTA_ROOT) {
+    if path == "/" || path.starts_with(ROOT) {
         return Err(Failure::Refused(format!("{path} cannot have a quota")));
     }
     if client.exists(path).await?.is_none() {
@@ -74,11 +74,11 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
         .into());
     }
     refuse_overlap(&client, path).await?;
-    let limits_path = path::join(&quota_path(path), LIMITS);
-    let usage_path = path::join(&quota_path(path), USAGE);
+    let limits_path = quota::limits_path(path);
+    let usage_path = quota::usage_path(path);
     let limits = match client.get_data(&limits_path).await {
         Ok((data, _)) => {
-            let mut limits = Quota::parse(&String::from_utf8_lossy(&data));
+            let mut limits = QuotaNumbers::parse(&data);
             set_limit(&mut limits, flag, value);
             client
                 .set_data(&limits_path, &limits.to_string(), None)
@@ -86,14 +86,14 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
             limits
         }
         Err(Error::NoNode { .. }) => {
-            let mut limits = Quota::unlimited();
+            let mut limits = QuotaNumbers::unlimited();
             set_limit(&mut limits, flag, value);
             create_all(&client, &quota_path(path)).await?;
             create(&client, &limits_path, Data::from(&limits.to_string())).await?;
             create(
                 &client,
                 &usage_path,
-                Data::from(&Quota::unused().to_string()),
+                Data::from(&QuotaNumbers::usage(0, 0).to_string()),
             )
             .await?;
             limits
@@ -101,10 +101,10 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
         Err(error) => return Err(error.into()),
     };
     let (usage, _) = client.get_data(&usage_path).await?;
-    let used = Quota::parse(&String::from_utf8_lossy(&usage));
+    let used = QuotaNumbers::parse(&usage);
     let output = CommandOutput::quiet(report(path, &limits, &used));
     let is_hard = matches!(flag, "-N" | "-B");
-    Ok(if limits.is_exceeded_by(&used) {
+    Ok(if is_exceeded(&limits, &used) {
         output.with_note(&format!(
             "[Warning]: {path} already exceeds its quota: {used}"
         ))
@@ -113,6 +113,20 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
     } else {
         output
     })
+}
+
+/// Returns the parent of the znodes that store the quota of `path`.
+fn quota_path(path: &str) -> String {
+    format!("{ROOT}{path}")
+}
+
+/// Returns whether the usage exceeds one of the limits, soft or hard.
+fn is_exceeded(limits: &QuotaNumbers, used: &QuotaNumbers) -> bool {
+    let exceeds = |used: i64, soft: i64, hard: Option<i64>| {
+        (soft != UNLIMITED && used > soft) || hard.is_some_and(|hard| used > hard)
+    };
+    exceeds(used.count, limits.count, limits.hard(HARD_COUNT))
+        || exceeds(used.bytes, limits.bytes, limits.hard(HARD_BYTES))
 }
 
 /// Returns the single limit that is given, and its value.
@@ -140,7 +154,7 @@ fn limit(args: &Args) -> Result<(&'static str, i64), ArgsError> {
     }
 }
 
-fn set_limit(limits: &mut Quota, flag: &str, value: i64) {
+fn set_limit(limits: &mut QuotaNumbers, flag: &str, value: i64) {
     match flag {
         "-n" => limits.count = value,
         "-b" => limits.bytes = value,
@@ -154,7 +168,7 @@ fn set_limit(limits: &mut Quota, flag: &str, value: i64) {
 async fn refuse_overlap(client: &Client, path: &str) -> Result<(), Failure> {
     let mut above = path::parent(path);
     while let Some(ancestor) = above.filter(|ancestor| *ancestor != "/") {
-        let limits = path::join(&quota_path(ancestor), LIMITS);
+        let limits = quota::limits_path(ancestor);
         if client.exists(&limits).await?.is_some() {
             return Err(overlap(path, "parent", ancestor));
         }
@@ -171,10 +185,11 @@ async fn refuse_overlap(client: &Client, path: &str) -> Result<(), Failure> {
     let other = below
         .paths
         .iter()
-        .filter(|found| path::name(found) == LIMITS)
-        .filter_map(|found| path::parent(found))
-        .find(|quota| *quota != own);
-    match other.and_then(|quota| quota.strip_prefix(QUOTA_ROOT)) {
+        .find_map(|found| match QuotaNode::of(found) {
+            Some(QuotaNode::Limits(target)) if target != path => Some(target),
+            _ => None,
+        });
+    match other {
         Some(descendant) => Err(overlap(path, "child", descendant)),
         None => Ok(()),
     }
@@ -203,8 +218,7 @@ async fn create(client: &Client, path: &str, data: Data<'_>) -> Result<(), Error
 async fn list_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let path = args.word(0);
     let (client, full_path) = at_root(shell, path).await?;
-    let quota = quota_path(&full_path);
-    let limits_path = path::join(&quota, LIMITS);
+    let limits_path = quota::limits_path(&full_path);
     let (limits, _) = match client.get_data(&limits_path).await {
         Err(Error::NoNode { .. }) => {
             return Err(Failure::Refused(format!(
@@ -213,23 +227,23 @@ async fn list_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fai
         }
         result => result?,
     };
-    let (used, _) = client.get_data(&path::join(&quota, USAGE)).await?;
-    let limits = Quota::parse(&String::from_utf8_lossy(&limits));
-    let used = Quota::parse(&String::from_utf8_lossy(&used));
+    let (used, _) = client.get_data(&quota::usage_path(&full_path)).await?;
+    let limits = QuotaNumbers::parse(&limits);
+    let used = QuotaNumbers::parse(&used);
     let text = format!("Output quota for {path} {limits}\nOutput stat for {path} {used}\n");
     let output = CommandOutput::new(text, report(path, &limits, &used));
     Ok(output.with_note(&format!("absolute path is {limits_path}")))
 }
 
-fn report(path: &str, limits: &Quota, used: &Quota) -> Value {
+fn report(path: &str, limits: &QuotaNumbers, used: &QuotaNumbers) -> Value {
     let limit = |limit: i64| (limit != UNLIMITED).then_some(limit);
     json!({
         "path": path,
         "limits": {
             "count": limit(limits.count),
             "bytes": limit(limits.bytes),
-            "hard_count": limit(limits.hard(HARD_COUNT)),
-            "hard_bytes": limit(limits.hard(HARD_BYTES)),
+            "hard_count": limits.hard(HARD_COUNT),
+            "hard_bytes": limits.hard(HARD_BYTES),
         },
         "used": { "count": used.count, "bytes": used.bytes },
     })
@@ -238,8 +252,7 @@ fn report(path: &str, limits: &Quota, used: &Quota) -> Value {
 async fn del_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let path = args.word(0);
     let (client, full_path) = at_root(shell, path).await?;
-    let quota = quota_path(&full_path);
-    let limits_path = path::join(&quota, LIMITS);
+    let limits_path = quota::limits_path(&full_path);
     let (limits, _) = match client.get_data(&limits_path).await {
         Err(Error::NoNode { .. }) => {
             let text = format!("Quota does not exist for {path}\n");
@@ -256,10 +269,10 @@ async fn del_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
         .collect();
     if chosen.is_empty() {
         client.delete(&limits_path, None).await?;
-        client.delete(&path::join(&quota, USAGE), None).await?;
-        delete_empty(&client, &quota).await?;
+        client.delete(&quota::usage_path(&full_path), None).await?;
+        delete_empty(&client, &quota_path(&full_path)).await?;
     } else {
-        let mut limits = Quota::parse(&String::from_utf8_lossy(&limits));
+        let mut limits = QuotaNumbers::parse(&limits);
         for flag in chosen {
             set_limit(&mut limits, flag, UNLIMITED);
         }
@@ -275,13 +288,13 @@ async fn del_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
 /// Deletes a znode and its ancestors as long as they are empty.
 async fn delete_empty(client: &Client, path: &str) -> Result<(), Error> {
     let mut path = path;
-    while path != QUOTA_ROOT {
+    while path != ROOT {
         match client.delete(path, None).await {
             Ok(()) | Err(Error::NoNode { .. }) => {}
             Err(Error::NotEmpty { .. }) => return Ok(()),
             Err(error) => return Err(error),
         }
-        path = path::parent(path).unwrap_or(QUOTA_ROOT);
+        path = path::parent(path).unwrap_or(ROOT);
     }
     Ok(())
 }
@@ -296,4 +309,20 @@ async fn at_root(shell: &mut Shell, path: &str) -> Result<(Client, String), Fail
         (chroot, path) => format!("{chroot}{path}"),
     };
     Ok((client.at_root(), full))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_compared_with_usage() {
+        let mut limits = QuotaNumbers::unlimited();
+        let used = QuotaNumbers::usage(3, 11);
+        assert!(!is_exceeded(&limits, &used));
+        limits.count = 3;
+        assert!(!is_exceeded(&limits, &used));
+        limits.set_hard(HARD_BYTES, 10);
+        assert!(is_exceeded(&limits, &used));
+    }
 }
