@@ -1,10 +1,10 @@
 //! `top`: a live view of the activity of an ensemble.
 
-use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_proto::programs::table::columns;
 use serde_json::{Value, json};
 use tokio::signal::ctrl_c;
 use tokio::time::sleep;
@@ -221,25 +221,4 @@ impl Activity {
             "watches": sample.number("watch_count"),
         })
     }
-}
-
-/// Formats rows with columns as wide as their widest field. The last field of a row needs no
-/// padding, so it widens no column: it may be the long error of a stopped server.
-fn columns(rows: &[impl AsRef<[String]>]) -> String {
-    let rows: Vec<&[String]> = rows.iter().map(AsRef::as_ref).collect();
-    let width = |at: usize| {
-        let padded = rows.iter().filter(|row| at + 1 < row.len());
-        padded.map(|row| row[at].len()).max().unwrap_or(0)
-    };
-    let columns = rows.first().map_or(0, |row| row.len());
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut out = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (field, &width) in row.iter().zip(&widths) {
-            let _ = write!(line, "{field:<width$}  ");
-        }
-        let _ = writeln!(out, "{}", line.trim_end());
-    }
-    out
 }

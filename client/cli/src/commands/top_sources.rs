@@ -59,7 +59,7 @@ impl Client {
             bytes(0),
             bytes(1),
             self.session.clone().unwrap_or_else(|| "-".into()),
-            identities.map_or("-".into(), |all| on_one_line(&all.join(" "))),
+            identities.map_or("-".into(), |all| all.join(" ")),
         ]
     }
 
@@ -180,7 +180,7 @@ impl Sources {
                 format!("{:.0}", path.reads_per_second),
                 format!("{:.0}", path.writes_per_second),
                 size(path.bytes_per_second),
-                on_one_line(&path.path),
+                path.path.clone(),
             ]
         });
         let slow = self.slow.iter().map(|(server, request)| {
@@ -192,7 +192,7 @@ impl Sources {
                 request.client.clone(),
                 server.clone(),
                 request.operation.clone(),
-                on_one_line(request.path.as_deref().unwrap_or("-")),
+                request.path.as_deref().unwrap_or("-").to_owned(),
             ]
         });
         let clients = self.clients.iter().map(Client::row);
@@ -242,9 +242,4 @@ fn size(bytes: f64) -> String {
         1e3.. => format!("{:.1}kB", bytes / 1e3),
         _ => format!("{bytes:.0}B"),
     }
-}
-
-/// Escapes text that a client has chosen, so that it cannot forge a row.
-fn on_one_line(text: &str) -> String {
-    text.escape_debug().to_string()
 }

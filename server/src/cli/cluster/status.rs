@@ -6,6 +6,8 @@ use std::{
     io::{self, Write},
 };
 
+use quorate_proto::programs::table::columns;
+
 use crate::cli::quote::quote;
 use crate::{ServerId, config::Member};
 
@@ -74,7 +76,7 @@ pub(super) fn print(servers: &[ManagedServer], out: &mut dyn Write) -> io::Resul
         rows.push(row(*id, mode(&state), address, state.serving(), None));
         remarks.extend(unknown(*id, &state));
     }
-    print_table(&rows, out)?;
+    write!(out, "{}", columns(&rows))?;
     remarks
         .iter()
         .try_for_each(|remark| writeln!(out, "{remark}"))?;
@@ -171,17 +173,4 @@ fn unknown(id: ServerId, state: &ServerState) -> Option<String> {
         ServerState::Unknown(why) => Some(format!("cannot query server {id}: {why}")),
         _ => None,
     }
-}
-
-fn print_table<const N: usize>(rows: &[[String; N]], out: &mut dyn Write) -> io::Result<()> {
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths: [usize; N] = std::array::from_fn(width);
-    for row in rows {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:<width$}"));
-        writeln!(out, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
-    }
-    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use quorate_client::Error;
+use quorate_proto::escape::Escaped;
 use quorate_proto::path;
 use quorate_proto::recipes::names::ELECTION;
 use quorate_proto::recipes::{Kind, List, Participant, Recipe, Znodes, excerpt, recognize};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::cluster;
 use super::snapshot::Snapshot;
-use super::table::{cell, on_one_line, table};
+use super::table::{cell, table};
 use crate::output::format::count;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
@@ -96,7 +97,7 @@ fn value(data: &[u8]) -> (&'static str, String) {
 fn text(recipe: &Recipe) -> String {
     let mut out = format!("{} {}\n", recipe.kind.name, recipe.path);
     if let Some((label, value)) = &recipe.value {
-        out += &format!("{label}: {}\n", on_one_line(value));
+        out += &format!("{label}: {}\n", Escaped(value));
     }
     let consumers =
         (recipe.consumers.total > 0).then_some(("Waiting consumers", &recipe.consumers));

@@ -2,8 +2,10 @@
 
 use std::iter::once;
 
+use quorate_proto::programs::table::columns_up_to;
+
 /// A longer cell does not widen the other rows.
-const MAX_PADDED_WIDTH: usize = 60;
+const MAX_PADDED_WIDTH: u16 = 60;
 
 /// Formats the first `rows` of a list with `total` entries. Omits the columns that are empty.
 pub(super) fn table<const N: usize>(
@@ -13,30 +15,20 @@ pub(super) fn table<const N: usize>(
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
     let rows: Vec<_> = rows.collect();
-    let mut lines = vec![String::new(); 1 + rows.len()];
-    for at in (0..N).filter(|&at| rows.iter().any(|row| !row[at].is_empty())) {
-        let cells = once(heading[at]).chain(rows.iter().map(|row| row[at].as_str()));
-        let widths = cells.clone().map(|cell| cell.chars().count());
-        let width = widths.max().unwrap_or(0).min(MAX_PADDED_WIDTH);
-        for (line, cell) in lines.iter_mut().zip(cells) {
-            *line += &format!("  {:<width$}", on_one_line(cell));
-        }
-    }
+    let has_text = |at: &usize| rows.iter().any(|row| !row[*at].is_empty());
+    let shown: Vec<usize> = (0..N).filter(has_text).collect();
+    let heading = heading.map(str::to_owned);
+    let cells = |row: &[String; N]| Vec::from_iter(shown.iter().map(|&at| row[at].clone()));
+    let table: Vec<_> = once(&heading).chain(&rows).map(cells).collect();
+    let mut lines = columns_up_to(MAX_PADDED_WIDTH, &table);
     if total > rows.len() {
-        lines.push(format!("  and {} more (-a lists all)", total - rows.len()));
+        lines += &format!("and {} more (-a lists all)", total - rows.len());
     }
-    let lines = lines.iter().filter(|line| !line.is_empty());
-    lines.fold(format!("\n{title}\n"), |out, line| {
-        out + line.trim_end() + "\n"
-    })
+    let lines = lines.lines().filter(|line| !line.is_empty());
+    lines.fold(format!("\n{title}\n"), |out, line| out + "  " + line + "\n")
 }
 
 /// Returns the cell for an optional value.
 pub(super) fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(String::new, |value| value.to_string())
-}
-
-/// Replaces control characters, so that data cannot forge a row.
-pub(super) fn on_one_line(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
