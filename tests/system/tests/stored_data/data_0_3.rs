@@ -109,7 +109,8 @@ pub(super) async fn members(client: &Client) -> Result<(), Error> {
     // One round was completed, and both members were inside the next.
     let barrier = DoubleBarrier::new(client, "/double", 2);
     let round = async || barrier.enter().await?.leave().await;
-    tokio::try_join!(round(), round())?;
+    let (first, second) = tokio::try_join!(round(), round())?;
+    assert_eq!(first, second);
     let mut share = Partitioner::new(client, "/shards", ["a", "b"])
         .join("new")
         .await?;
