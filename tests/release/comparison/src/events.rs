@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 pub(crate) type Window = Range<f64>;
 
 /// A holder reports twice a second. A resource without a report for this long is not served.
-const MAX_REPORT_GAP: f64 = 1.0;
+pub(crate) const MAX_REPORT_GAP: f64 = 1.0;
 
 /// Returns the time on the clock of the events.
 pub(crate) fn now() -> f64 {
@@ -118,6 +118,26 @@ impl Events {
         }
         overlapping.len()
     }
+
+    /// Counts the reports of a resource whose fencing token is lower than that of the previous one.
+    pub(crate) fn stale_tokens(&self) -> usize {
+        let mut latest = BTreeMap::new();
+        let is_stale = |event: &&Event| {
+            let token: u64 = event.detail.parse().unwrap();
+            latest.insert(event.subject.clone(), token) > Some(token)
+        };
+        self.of("held").filter(is_stale).count()
+    }
+
+    /// Counts the events of a kind before which their subject had fewer than `count` events of the
+    /// kind `cause`.
+    pub(crate) fn premature(&self, kind: &str, cause: &str, count: usize) -> usize {
+        let is_premature = |event: &&Event| {
+            let precedes = |it: &&Event| it.subject == event.subject && it.time <= event.time;
+            self.of(cause).filter(precedes).count() < count
+        };
+        self.of(kind).filter(is_premature).count()
+    }
 }
 
 impl Event {
@@ -159,6 +179,20 @@ mod tests {
         assert_eq!(in_turn.overlaps(), 0);
         let overlapping = Events::parse(&[holder(1, &[1.0, 4.0]), successor]);
         assert_eq!(overlapping.overlaps(), 1);
+    }
+
+    #[test]
+    fn token_is_stale_if_it_is_lower_than_its_predecessor() {
+        let stale = |token| Events::parse(&[holder(9, &[1.0]), holder(token, &[2.0, 3.0])]);
+        assert_eq!(stale(10).stale_tokens(), 0);
+        assert_eq!(stale(8).stale_tokens(), 1);
+    }
+
+    #[test]
+    fn event_is_premature_until_all_its_causes_have_happened() {
+        let log = "@ 1 arrived 0\n@ 2 arrived 1\n@ 3 entered 0\n@ 4 arrived 0\n@ 5 entered 0\n";
+        let events = Events::parse(&[log.to_owned()]);
+        assert_eq!(events.premature("entered", "arrived", 2), 1);
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Runs two builds under the same faults, and reports where the newer one does worse.
+//! Tests two builds: each on its own under the same faults, or both in one rolling upgrade.
 //!
-//! `tests/release/compare` makes the builds and starts this program.
+//! `tests/release/compare` and `tests/release/upgrade` make the builds and start this program.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -26,6 +26,7 @@ mod scenario;
 mod stories;
 mod topologies;
 mod trials;
+mod upgrade;
 mod verdict;
 mod waits;
 
@@ -33,7 +34,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Args, Parser};
 use quorate_testkit::file_limit;
 
 use crate::admission::Admission;
@@ -43,13 +44,27 @@ use crate::programs::Program;
 use crate::rounds::Comparison;
 
 #[derive(Parser)]
-struct Options {
+enum Test {
+    /// Runs both builds under the same faults, and reports where the new one does worse.
+    Compare(Options),
+    /// Upgrades an ensemble and rolls it back, under programs of both builds.
+    Upgrade(Directories),
+}
+
+#[derive(Args)]
+struct Directories {
     /// The directory with the server and the programs of the base.
     base: PathBuf,
     /// The directory with those of the new build.
     new: PathBuf,
-    /// The directory for all rows and the logs.
+    /// The directory for the results and the logs.
     results: PathBuf,
+}
+
+#[derive(Args)]
+struct Options {
+    #[command(flatten)]
+    directories: Directories,
     /// Runs only this program.
     #[arg(long)]
     program: Option<Program>,
@@ -62,7 +77,19 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    let options = Options::parse();
+    match Test::parse() {
+        Test::Compare(options) => compare(options),
+        Test::Upgrade(Directories { base, new, results }) => {
+            // The events of an earlier run must not count.
+            fs::create_dir(&results).unwrap();
+            upgrade::run(&[Build(base), Build(new)], &results);
+            ExitCode::SUCCESS
+        }
+    }
+}
+
+fn compare(options: Options) -> ExitCode {
+    let Directories { base, new, results } = options.directories;
     let mut trials = trials::all(options.program);
     trials.retain(|trial| trial.to_string().contains(&options.trial));
     if trials.is_empty() {
@@ -71,15 +98,15 @@ fn main() -> ExitCode {
     }
 
     file_limit::raise();
-    fs::create_dir_all(&options.results).unwrap();
+    fs::create_dir_all(&results).unwrap();
     let comparison = Comparison {
-        base: Build(options.base),
-        new: Build(options.new),
+        base: Build(base),
+        new: Build(new),
         pool: Pool::new(),
         admission: Admission::default(),
-        logs: options.results.join("logs"),
+        logs: results.join("logs"),
     };
     let findings = comparison.run(&trials, options.jobs);
-    report::write_all_rows(&findings, &options.results.join("rows.tsv"));
+    report::write_all_rows(&findings, &results.join("rows.tsv"));
     report::conclude(&findings)
 }

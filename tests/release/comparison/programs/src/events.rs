@@ -8,7 +8,7 @@ use quorate_recipes::{FencingToken, HoldState};
 use tokio::time::{sleep, timeout};
 
 /// The time between two events for one held resource or one call.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the microseconds since the Unix epoch, which all processes share.
 pub(crate) fn now() -> u128 {
@@ -55,13 +55,23 @@ pub(crate) fn checked<T, E: Display>(result: Result<T, E>) -> Option<T> {
 
 /// Reports regularly that this process holds `resource`, and returns when it has lost it.
 pub(crate) async fn while_held(resource: &str, token: FencingToken, state: impl Fn() -> HoldState) {
-    loop {
-        // The time is read first, so a pause between the two steps cannot feign an overlap.
-        let time = now();
-        if state().is_lost() {
-            return report("lost", resource);
-        }
-        report_at(time, "held", format_args!("{resource} {token}"));
+    while report_holding(resource, token, &state) {
         sleep(REPORT_INTERVAL).await;
     }
+}
+
+/// Reports that this process holds `resource` or has lost it, and returns whether it holds it.
+pub(crate) fn report_holding(
+    resource: &str,
+    token: FencingToken,
+    state: impl Fn() -> HoldState,
+) -> bool {
+    // The time is read first, so a pause between the two steps cannot feign an overlap.
+    let time = now();
+    if state().is_lost() {
+        report("lost", resource);
+        return false;
+    }
+    report_at(time, "held", format_args!("{resource} {token}"));
+    true
 }

@@ -1,19 +1,22 @@
 //! Ordinary applications that print what happens to them: `programs ROLE SERVERS NAME ENDING`.
 //!
-//! The same source is compiled against both sides of a comparison, so it needs only
-//! the API of the oldest base, which is 0.4.0. On SIGUSR1, a process ends in the way that
-//! `ENDING` names.
+//! The same source is compiled against both builds, of which the oldest may be 0.4.0. Where the API
+//! has changed, a feature of this package selects the call. On SIGUSR1, a process ends in the way
+//! that `ENDING` names.
 
+mod barrier;
 mod config;
 mod election;
 mod events;
 mod lock;
 mod overload;
+mod partitioner;
 mod queue;
 mod sessions;
 mod store;
 mod visitor;
 mod worker;
+mod writer;
 
 use std::error::Error;
 use std::pin::pin;
@@ -44,6 +47,9 @@ async fn run(role: &str, servers: &str, name: &str) -> Result {
         "candidate" => Box::pin(election::stand(servers)).await,
         "producer" => Box::pin(queue::produce(servers)).await,
         "consumer" => Box::pin(queue::consume(servers)).await,
+        "barrier" => Box::pin(barrier::take_steps(servers, name)).await,
+        "partitioner" => Box::pin(partitioner::hold_share(servers, name)).await,
+        "writer" => Box::pin(writer::write(servers, name)).await,
         "publisher" => Box::pin(config::publish(servers)).await,
         "fast-watcher" => Box::pin(config::follow(servers)).await,
         "slow-watcher" => Box::pin(config::watch_slowly(servers)).await,

@@ -1,5 +1,6 @@
 //! The producer and the consumers of a queue.
 
+use std::process;
 use std::time::Duration;
 
 use quorate_recipes::Queue;
@@ -38,7 +39,11 @@ pub(crate) async fn consume(servers: &str) -> Result {
                 continue;
             };
             report("took", item.payload());
+            // The process id takes the place of a token, so two consumers of one item overlap.
+            let claim = format!("{} {}", item.payload(), process::id());
+            report("held", &claim);
             sleep(WORK).await;
+            report("held", &claim);
             if timed(item.done()).await.is_some() {
                 report("served", PATH);
             }
