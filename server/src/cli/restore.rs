@@ -53,6 +53,12 @@ pub(crate) fn run(
         }
     };
     owned?;
+    if config.ensemble.is_none() && config.file.is_some() {
+        // The data is no longer that of a member, and its new id keeps it out of that ensemble.
+        DynamicFiles::new(config)
+            .forget()
+            .map_err(io::Error::other)?;
+    }
     let file = file.display();
     let replaced = replaced.display();
     writeln!(out, "restored {file}; the old data is in {replaced}")?;

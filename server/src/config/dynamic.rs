@@ -361,7 +361,9 @@ impl DynamicFiles {
             it.origin().is_lines() && it.version < config.version && it.has_same_quorums(config)
         };
         match earlier.committed.last().filter(is_respelled) {
-            Some(replaced) if !self.is_enabled => self.store.remove(replaced.version),
+            Some(replaced) if !self.is_enabled => {
+                self.store.files().remove_committed(replaced.version)
+            }
             _ => Ok(()),
         }
     }
@@ -383,7 +385,8 @@ impl DynamicFiles {
 
     fn set_proposed(&self, config: Option<&Membership>) -> Result<(), StorageError> {
         self.store.files().set_proposed(config)?;
-        self.try_export(|export| export.files().set_proposed(config));
+        let exported = config.filter(|it| !it.has_placeholder());
+        self.try_export(|export| export.files().set_proposed(exported));
         Ok(())
     }
 

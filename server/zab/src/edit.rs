@@ -89,9 +89,10 @@ impl<'a> PendingEdit<'a> {
             ),
             PendingEdit::Lines { lines, stored } => format!(
                 "unless this server has merely missed a change of the members, put the former lines \
-                 back, restart the servers, and start {} too. Then shrink in smaller steps, each of \
-                 which keeps more than half of the voters, or use `reconfig`. Only if those voters \
-                 are gone for good, see \"Overriding the stored membership\" in the manual",
+                 back, restart the servers, and start {} too. Then change the voters in smaller \
+                 steps, each of which keeps more than half of them, or use `reconfig`. Only if those \
+                 voters are gone for good, or a single one is to remain, see \"Overriding the stored \
+                 membership\" in the manual",
                 name_voters(stored, |sid| !lines.is_voter(sid))
             ),
         }

@@ -15,8 +15,12 @@ use crate::storage::disk::{self, Disk, directory};
 /// The size limit for a dynamic configuration file.
 pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
 
+/// Ends the name of a configuration that has a placeholder. After a rollback, release 0.9 would take
+/// that for an address, so it must not find the file.
+const QUORUMS: &str = ".quorums";
+
 /// A directory in which `BASE.dynamic.VERSION` holds a committed configuration, and
-/// `BASE.dynamic.next` a proposed one.
+/// `BASE.dynamic.next` a proposed one. Either name may end with [`QUORUMS`].
 #[derive(Debug)]
 pub(super) struct Location {
     disk: Arc<dyn Disk>,
@@ -75,10 +79,12 @@ impl Location {
         let prefix = prefix.file_name().unwrap_or_default().to_string_lossy();
         let mut versions: Vec<Zxid> = entries
             .iter()
-            .filter_map(|entry| hexadecimal(entry.name.strip_prefix(&*prefix)?).ok())
+            .filter_map(|entry| entry.name.strip_prefix(&*prefix))
+            .filter_map(|name| hexadecimal(name.trim_end_matches(QUORUMS)).ok())
             .filter(|version| *version != Zxid(0))
             .collect();
         versions.sort_unstable();
+        versions.dedup();
         Ok(versions)
     }
 
@@ -90,24 +96,58 @@ impl Location {
     }
 
     pub(super) fn read_committed(&self, version: Zxid) -> Result<Option<Membership>, StorageError> {
-        let found = self.read_membership(&self.committed(version))?;
+        let found = self.read_either(&self.committed(version))?;
         Ok(found.map(|found| Membership { version, ..found }))
     }
 
     pub(super) fn write_committed(&self, config: &Membership) -> Result<(), StorageError> {
-        self.write(&self.committed(config.version), &config.members.to_string())
+        let text = config.members.to_string();
+        self.write_either(&self.committed(config.version), config, &text)
+    }
+
+    pub(super) fn remove_committed(&self, version: Zxid) -> Result<(), StorageError> {
+        self.remove_both(&self.committed(version))
     }
 
     pub(super) fn read_proposed(&self) -> Result<Option<Membership>, StorageError> {
-        self.read_membership(&self.proposed())
+        self.read_either(&self.proposed())
     }
 
     /// Replaces or removes the proposed configuration.
     pub(super) fn set_proposed(&self, config: Option<&Membership>) -> Result<(), StorageError> {
         match config {
-            Some(config) => self.write(&self.proposed(), &config.to_string()),
-            None => self.remove(&self.proposed()),
+            Some(config) => self.write_either(&self.proposed(), config, &config.to_string()),
+            None => self.remove_both(&self.proposed()),
         }
+    }
+
+    /// Reads the configuration under either of its names. A crash can leave both.
+    fn read_either(&self, path: &Path) -> Result<Option<Membership>, StorageError> {
+        let quorums = self.read_membership(&quorums_file(path))?;
+        let both = quorums.into_iter().chain(self.read_membership(path)?);
+        Ok(both.max_by_key(|it| it.version))
+    }
+
+    /// Writes `text` under the name that suits `config`, and removes the other name.
+    fn write_either(
+        &self,
+        path: &Path,
+        config: &Membership,
+        text: &str,
+    ) -> Result<(), StorageError> {
+        let quorums = quorums_file(path);
+        if config.has_placeholder() {
+            self.write(&quorums, text)?;
+            self.remove(path)
+        } else {
+            self.write(path, text)?;
+            self.remove(&quorums)
+        }
+    }
+
+    fn remove_both(&self, path: &Path) -> Result<(), StorageError> {
+        self.remove(path)?;
+        self.remove(&quorums_file(path))
     }
 
     pub(super) fn read_membership(&self, path: &Path) -> Result<Option<Membership>, StorageError> {
@@ -172,6 +212,12 @@ impl Location {
         let synced = self.disk.sync_dir(dir);
         synced.map_err(|err| StorageError::io("sync", dir, err))
     }
+}
+
+fn quorums_file(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(QUORUMS);
+    name.into()
 }
 
 pub(super) fn malformed(path: &Path, reason: String) -> StorageError {

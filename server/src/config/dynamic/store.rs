@@ -87,14 +87,9 @@ impl Store {
         for version in self.files.versions()? {
             let path = self.files.committed(version);
             tracing::info!("removing {}, which no longer applies", path.display());
-            self.files.remove(&path)?;
+            self.files.remove_committed(version)?;
         }
         Ok(())
-    }
-
-    /// Removes a committed membership that a newer one has replaced.
-    pub(super) fn remove(&self, version: Zxid) -> Result<(), StorageError> {
-        self.files.remove(&self.files.committed(version))
     }
 
     /// Records the current `server` lines, and keeps the previous ones.

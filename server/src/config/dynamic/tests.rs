@@ -383,6 +383,26 @@ fn lines_with_the_same_quorums_replace_their_predecessor() {
 }
 
 #[test]
+fn placeholder_stays_out_of_the_files_that_release_0_9_reads() {
+    let disk = MemDisk::new();
+    disk.put("conf/zoo.cfg", b"");
+    disk.put("/data/myid", b"2");
+    let parse = |text: &str| text.parse::<Membership>().unwrap();
+    let lines = parse("server.1=h1:1:2\nserver.2=0.0.0.0:1:2");
+    let config = parse("server.1=0.0.0.0:0:1\nserver.2=h2:1:2\nversion=100000000");
+    files(&disk).propose(&config).unwrap();
+    let loaded = files(&disk).load(lines.clone(), None).unwrap();
+    assert_eq!(loaded, (lines.clone(), Some(config.clone())));
+    assert!(disk.get("/data/members.dynamic.next").is_none());
+    assert_eq!(disk.names("conf"), ["zoo.cfg"]);
+
+    files(&disk).store(&config).unwrap();
+    assert_eq!(files(&disk).last_stored().unwrap(), Some(config));
+    assert_eq!(files(&disk).load(lines.clone(), None).unwrap().0, lines);
+    assert!(disk.get("/data/members.dynamic.100000000").is_none());
+}
+
+#[test]
 fn exported_proposal_of_lines_counts_only_beside_a_pointer() {
     let stale = membership(3 << 32, 1..=5);
     for (version, proposed) in [(0, None), (0x2_0000_0122, Some(stale.clone()))] {

@@ -147,8 +147,7 @@ impl PeerAddress {
         }
     }
 
-    /// Returns the placeholder for an unknown address. Every release can parse it, but no working
-    /// `server` line has it, so none takes a membership with it for its own lines.
+    /// Returns the placeholder for an unknown address. No working `server` line has these ports.
     pub(crate) fn placeholder() -> Self {
         PeerAddress::new("0.0.0.0", 0, 1)
     }

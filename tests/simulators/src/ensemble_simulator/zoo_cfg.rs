@@ -64,5 +64,5 @@ pub(super) fn read(disk: &MemDisk) -> Membership {
 /// Returns the version in the name of a committed dynamic configuration file.
 pub(super) fn version_of(name: &str) -> Option<Zxid> {
     let (_, suffix) = name.rsplit_once(".dynamic.")?;
-    numbers::hexadecimal(suffix).ok()
+    numbers::hexadecimal(suffix.trim_end_matches(".quorums")).ok()
 }

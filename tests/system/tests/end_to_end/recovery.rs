@@ -646,6 +646,18 @@ fn survivors_that_were_not_recovered_keep_a_copy_when_outvoted() {
 }
 
 #[test]
+fn restore_lets_a_former_member_start_standalone() {
+    let hosts = Hosts::running(3, "");
+    hosts.create(3, "/kept");
+    hosts.stop(&[1, 2, 3]);
+    hosts.on(&[3], "quorate-server backup - zoo.cfg > backup");
+    hosts.on(&[3], "sed -i '/^server\\.[12]/d' zoo.cfg");
+    hosts.on(&[3], "quorate-server restore backup zoo.cfg");
+    hosts.start(&[3]);
+    hosts.assert_have(&[3], "/kept");
+}
+
+#[test]
 fn doctor_reports_two_leaders_as_an_error() {
     let halves = [(); 2].map(|()| Hosts::running(1, "standaloneEnabled=false"));
     let [first, second] = halves.each_ref().map(|hosts| hosts.address(1));

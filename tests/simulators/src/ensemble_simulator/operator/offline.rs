@@ -359,7 +359,7 @@ impl Operator {
 /// Returns the membership files in the data directory, except for a proposal.
 pub(super) fn committed_files(disk: &MemDisk) -> Vec<PathBuf> {
     let mut paths = files(disk, DATA_DIR, "members.");
-    paths.retain(|path| !path.ends_with("members.dynamic.next"));
+    paths.retain(|path| !path.to_string_lossy().contains("members.dynamic.next"));
     paths
 }
 

@@ -83,7 +83,7 @@ fn remedy_for_an_impossible_edit_works_without_reconfig_enabled() {
         STATUS,
         "put the former lines back, restart the servers, and start servers 3, 4, 5 too",
     );
-    hosts.run(1, STATUS).has("shrink in smaller steps");
+    hosts.run(1, STATUS).has("in smaller steps");
     hosts.stop(&[1, 2]);
     hosts.on(&[1, 2], "mv zoo.cfg.former zoo.cfg");
     hosts.start(&hosts.ids);
