@@ -22,21 +22,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, InconsistentKeys, OtherError, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 pub use self::ecdsa::provider;
 use self::fields::Fields;
-#[doc(hidden)]
 pub use self::hosts::{hosts, verify_host};
-#[doc(hidden)]
 pub use self::rejection::describe;
-use self::rewritten::{OriginalBytesVerifier, Position, Rewritten, is_version_1, original};
-#[doc(hidden)]
+use self::rewritten::{OriginalBytesVerifier, Position, Rewritten, original};
 pub use self::trust_store::TrustStore;
 use crate::der;
 
@@ -143,38 +138,16 @@ impl Authorities {
             gravest.unwrap_or_else(|| to_rustls_error(error))
         })
     }
-
-    /// Like [`Authorities::verify`] for an X.509 v1 certificate. Returns `None` for other versions.
-    pub fn verify_version_1(
-        &self,
-        certificate: &CertificateDer<'_>,
-        shown: Shown,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Option<Result<(), rustls::Error>> {
-        is_version_1(certificate).then(|| self.verify(certificate, shown, intermediates, now))
-    }
-}
-
-/// Returns whether the certificate has no subject alternative names and its common name matches
-/// `server`. A wildcard needs a name of at least three labels.
-pub fn is_subject(certificate: &CertificateDer<'_>, server: &ServerName<'_>) -> bool {
-    let is_specific = |name: String| !name.contains('*') || name.split('.').count() >= 3;
-    Fields::of(certificate).is_some_and(|fields| fields.alternative_names().next().is_none())
-        && common_name(certificate).is_some_and(is_specific)
-        && verify_host(certificate, server).is_ok()
 }
 
 /// Returns the most specific common name. Name constraints ignore the others, so only this one may
 /// identify a host.
-#[doc(hidden)]
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     Fields::of(certificate)?.common_name()
 }
 
 /// Reads a client's files in other formats than PEM. The shell implements it, so that applications
 /// need not compile those parsers.
-#[doc(hidden)]
 pub trait StoreReader: fmt::Debug + Send + Sync + RefUnwindSafe {
     /// Returns the trusted certificates, or the reason why the file is unusable.
     fn authorities(&self, file: &Path) -> Result<Vec<CertificateDer<'static>>, String>;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::certificate::{Authorities, Shown, identity, is_subject};
+use quorate_proto::certificate::{Authorities, Shown, identity, verify_host};
 use quorate_testkit::assert_matches;
 use quorate_testkit::damage::damaged;
 use quorate_testkit::tls::{Authority, Certificate};
@@ -43,8 +43,8 @@ fn verified_at(
     others: &[CertificateDer<'_>],
 ) -> Result<(), CertificateError> {
     let verify = |shown| {
-        let verified = trusting(authority).verify_version_1(certificate, shown, others, now);
-        verified.unwrap().map_err(|error| match error {
+        let verified = trusting(authority).verify(certificate, shown, others, now);
+        verified.map_err(|error| match error {
             rustls::Error::InvalidCertificate(error) => error,
             other => panic!("{other}"),
         })
@@ -101,13 +101,8 @@ fn v1_certificate_is_rejected_after_any_modification() {
     damaged(&[certificate.to_vec()], |_, bytes| {
         let damaged = CertificateDer::from(bytes);
         let now = UnixTime::now();
-        let verified = authorities.verify_version_1(&damaged, Shown::ByServer, &[], now);
-        if *bytes != *certificate {
-            assert!(
-                verified.is_none_or(|verified| verified.is_err()),
-                "{bytes:x?}"
-            );
-        }
+        let verified = authorities.verify(&damaged, Shown::ByServer, &[], now);
+        assert_eq!(verified.is_ok(), *bytes == *certificate, "{bytes:x?}");
     });
 }
 
@@ -126,7 +121,7 @@ fn ca_certificate_is_a_valid_end_entity_only_unmodified() {
 }
 
 #[test]
-fn subject_is_used_only_without_alternative_names() {
+fn host_is_named_by_an_alternative_name_or_by_the_subject() {
     let authority = Authority::new();
     let name = |host| ServerName::try_from(host).unwrap();
     for (certificate, host, expected) in [
@@ -150,15 +145,16 @@ fn subject_is_used_only_without_alternative_names() {
             "a.zk1.example.org",
             false,
         ),
-        (authority.issue_version_1("*.org"), "example.org", false),
+        (authority.issue_version_1("*"), "zk1", false),
         (authority.issue_version_1("10.0.0.7"), "10.0.0.7", true),
         (authority.issue_version_1("10.0.0.7"), "10.0.0.8", false),
         (authority.issue_without_alternatives("zk1"), "zk1", true),
-        // This certificate has a subject alternative name, so its subject is ignored.
-        (authority.issue("zk1"), "zk1", false),
+        (authority.issue("zk1"), "zk1", true),
+        (authority.issue("zk1"), "zk2", false),
     ] {
         let certificate = der(&certificate.chain);
-        assert_eq!(is_subject(&certificate, &name(host)), expected, "{host}");
+        let verified = verify_host(&certificate, &name(host));
+        assert_eq!(verified.is_ok(), expected, "{host}");
     }
 }
 

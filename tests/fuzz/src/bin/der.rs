@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::certificate::{Shown, TrustStore, common_name, is_subject};
+use quorate_proto::certificate::{Shown, TrustStore, common_name, verify_host};
 use quorate_proto::der;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{
@@ -22,7 +22,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         return;
     };
     common_name(leaf);
-    is_subject(leaf, &"zk.a.test".try_into().unwrap());
+    let _ = verify_host(leaf, &"zk.a.test".try_into().unwrap());
     let mut store = TrustStore::new(WebPkiSupportedAlgorithms {
         all: &[&AnySignature],
         mapping: &[],

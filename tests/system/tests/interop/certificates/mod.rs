@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use quorate_proto::certificate::{is_subject, verify_host};
+use quorate_proto::certificate::verify_host;
 use quorate_system_tests::foreign;
 use quorate_testkit::program::CommandOutput;
 
@@ -150,7 +150,7 @@ fn only_the_last_common_name_identifies_a_host() {
     template.add_name("first.test");
     template.add_name("last.test");
     let certificate = template.signed_by(&template).into();
-    let is_host = |host: &str| is_subject(&certificate, &host.try_into().unwrap());
+    let is_host = |host: &str| verify_host(&certificate, &host.try_into().unwrap()).is_ok();
     assert_eq!(["first.test", "last.test"].map(is_host), [false, true]);
 }
 
