@@ -8,7 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::param::clock_ticks_per_second;
+use procfs::FromRead;
+use procfs::process::{Stat, StatM, Status};
 use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -40,8 +41,9 @@ impl Tracker {
     pub(super) fn descendants(&mut self, excluded: &[Pid]) -> io::Result<Vec<Process>> {
         let read = |entry: fs::DirEntry| {
             let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-            let (parent, group) = parent_and_group(&fs::read(entry.path().join("stat")).ok()?)?;
-            Some((parent, Process { pid, group }))
+            let stat = Stat::from_file(entry.path().join("stat")).ok()?;
+            let group = stat.pgrp;
+            Some((stat.ppid, Process { pid, group }))
         };
         let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
         for (parent, process) in fs::read_dir("/proc")?.flatten().filter_map(read) {
@@ -66,13 +68,6 @@ impl Tracker {
     }
 }
 
-/// Parses `/proc/PID/stat`. The name in its second field may contain any bytes.
-fn parent_and_group(stat: &[u8]) -> Option<(i32, i32)> {
-    let after_name = stat.rsplit(|byte| *byte == b')').next()?;
-    let mut fields = str::from_utf8(after_name).ok()?.split_whitespace().skip(1);
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
-}
-
 /// Has the kernel kill the command if the thread that spawns it dies.
 pub(super) fn kill_with_parent(command: &mut Command) {
     let request = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
@@ -90,10 +85,8 @@ pub(super) fn set_process_name(name: &CStr) -> io::Result<()> {
 
 /// Returns those of `signals` that this process does not ignore.
 pub(super) fn not_ignored(signals: &[Signal]) -> Vec<Signal> {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
-    let is_heeded = |signal: &Signal| (mask.unwrap_or(0) >> (signal.as_raw() - 1)) & 1 == 0;
+    let ignored = Status::from_file("/proc/self/status").map_or(0, |status| status.sigign);
+    let is_heeded = |signal: &Signal| (ignored >> (signal.as_raw() - 1)) & 1 == 0;
     signals.iter().copied().filter(is_heeded).collect()
 }
 
@@ -109,50 +102,42 @@ pub(super) fn uptime() -> Duration {
 
 /// Returns the usage of a process; `None` if it does not exist or there is no `/proc`.
 pub(crate) fn process_usage(pid: u32) -> Option<ProcessUsage> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    Some(ProcessUsage {
-        cpu: cpu_of(&stat)?,
-        resident: resident_of(&status)?,
+    let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+    let pages = StatM::from_file(format!("/proc/{pid}/statm")).ok()?;
+    let ticks = (stat.utime + stat.stime) as f64;
+    // A zombie has no memory.
+    (pages.size > 0).then(|| ProcessUsage {
+        cpu: Duration::from_secs_f64(ticks / procfs::ticks_per_second() as f64),
+        resident: pages.resident * procfs::page_size(),
     })
-}
-
-/// Parses the CPU time. The program's name is in parentheses and can contain anything, so fields
-/// are counted from the last parenthesis: user time is the 12th after it, system time the 13th.
-fn cpu_of(stat: &str) -> Option<Duration> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut times = fields.split_whitespace().skip(11);
-    let user: u64 = times.next()?.parse().ok()?;
-    let system: u64 = times.next()?.parse().ok()?;
-    let ticks = (user + system) as f64;
-    Some(Duration::from_secs_f64(
-        ticks / clock_ticks_per_second() as f64,
-    ))
-}
-
-fn resident_of(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
-    let kilobytes: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kilobytes * 1024)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::{ffi::OsStrExt, fs::symlink};
+    use std::process::Stdio;
+
+    use quorate_testkit::wait_until;
+
     use super::*;
 
     #[test]
-    fn process_name_cannot_forge_a_parent() {
-        let stat = b"7 (\xff) S 1 1 (x) R 5 6 7 0";
-        assert_eq!(parent_and_group(stat), Some((5, 6)));
-    }
-
-    #[test]
-    fn usage_is_parsed_from_proc() {
-        let stat = "42 (a) b) S 1 42 42 0 -1 4194560 500 0 1 0 250 50 0 0 20 0 3 0 9 1 2";
-        let ticks = clock_ticks_per_second() as f64;
-        assert_eq!(cpu_of(stat), Some(Duration::from_secs_f64(300.0 / ticks)));
-        assert_eq!(resident_of("VmPeak: 9 kB\nVmRSS:\t  12 kB\n"), Some(12288));
-        assert_eq!(cpu_of("42"), None);
-        assert_eq!(resident_of(""), None);
+    fn process_name_hides_neither_the_parent_nor_the_usage() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join(OsStr::from_bytes(b"\xff) S 1 1 (x"));
+        symlink("/bin/sh", &program).unwrap();
+        let mut shell = Command::new(program);
+        let mut child = shell.arg0("sh").stdin(Stdio::piped()).spawn().unwrap();
+        let pid = child.id();
+        let descendants = Tracker(()).descendants(&[]).unwrap();
+        let is_child = |process: &Process| process.pid == Pid::from_child(&child);
+        assert!(descendants.iter().any(is_child));
+        wait_until("it has memory", || {
+            process_usage(pid).is_some_and(|usage| usage.resident > 0)
+        });
+        child.kill().unwrap();
+        wait_until("it is a zombie", || process_usage(pid).is_none());
+        child.wait().unwrap();
     }
 }

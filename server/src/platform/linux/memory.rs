@@ -23,6 +23,8 @@ impl Memory {
 }
 
 /// Returns the size in bytes from the line of `file` that starts with `key`.
+///
+/// `procfs` rejects a whole file that lacks an unrelated field, as these files do in sandboxes.
 fn size_in(file: &str, key: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(key));

@@ -1,7 +1,6 @@
-//! Inspects processes and listening sockets through `/proc`.
+//! The command line, the directories and the open files of a process.
 
 use std::ffi::{OsStr, OsString};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,32 +12,6 @@ use crate::platform::{FileId, User};
 pub(crate) fn pids() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
-/// Returns true if process `pid` runs and is not a zombie.
-pub(crate) fn is_running(pid: u32) -> bool {
-    let fields = stat(pid);
-    let dead = matches!(fields.first().map(String::as_str), None | Some("Z" | "X"));
-    // The main thread may have exited while other threads still hold files and ports.
-    const THREADS: usize = 17;
-    let others = fields
-        .get(THREADS)
-        .is_some_and(|threads| threads != "0" && threads != "1");
-    !dead || others
-}
-
-/// Returns true if process `pid` was paused by a signal.
-pub(crate) fn is_paused(pid: u32) -> bool {
-    stat(pid).first().is_some_and(|state| state == "T")
-}
-
-/// Returns the fields of `/proc/<pid>/stat`, starting with the state. Empty if there is no such
-/// process.
-fn stat(pid: u32) -> Vec<String> {
-    let stat = fs::read_to_string(proc_path(pid, "stat")).unwrap_or_default();
-    // The fields follow the name, which is in parentheses and may itself contain some.
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    fields.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Returns the argument vector of process `pid`. Empty if it cannot be read.
@@ -63,16 +36,6 @@ pub(crate) fn environment(pid: u32) -> io::Result<Vec<String>> {
 /// of that process.
 pub(crate) fn is_java(pid: u32) -> bool {
     fs::read(proc_path(pid, "comm")).is_ok_and(|name| name == b"java\n")
-}
-
-/// Returns the resident memory of process `pid`, in bytes.
-pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(proc_path(pid, "status")).ok()?;
-    let resident = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024)
 }
 
 /// Returns the working directory of process `pid`.
@@ -120,7 +83,7 @@ pub(crate) fn may_hold_lock(pid: u32, file: FileId) -> bool {
 }
 
 /// Returns true if the link to one of the descriptors of process `pid` satisfies `matches`.
-fn has_descriptor(
+pub(super) fn has_descriptor(
     pid: u32,
     matches: impl Fn(&Path) -> io::Result<bool> + Sync,
 ) -> io::Result<bool> {
@@ -148,75 +111,6 @@ fn has_descriptor(
     }
 }
 
-/// Whether a listener on a specific address and one on the wildcard address can share a port.
-pub(crate) const BINDS_BESIDE_WILDCARD: bool = false;
-
-/// Returns the address of each listener on a TCP port, and its process if this user can see it.
-pub(crate) fn listeners(port: u16) -> Vec<(SocketAddr, Option<u32>)> {
-    let on_port = listening_sockets().filter(|(address, _)| address.port() == port);
-    let found = on_port.map(|(address, inode)| (address, pids().find(|pid| holds(*pid, inode))));
-    found.collect()
-}
-
-/// Returns the TCP addresses that process `pid` listens on.
-pub(crate) fn addresses_of(pid: u32) -> Vec<SocketAddr> {
-    let own = listening_sockets().filter(|(_, inode)| holds(pid, *inode));
-    own.map(|(address, _)| address).collect()
-}
-
-/// Returns the address and inode of each listening TCP socket.
-fn listening_sockets() -> impl Iterator<Item = (SocketAddr, u64)> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter();
-    tables.flat_map(|table| {
-        let table = fs::read_to_string(table).unwrap_or_default();
-        let found = table.lines().skip(1).filter_map(parse_listener);
-        found.collect::<Vec<_>>()
-    })
-}
-
-/// Parses the address and inode of a listening socket from a line of `/proc/net/tcp` or
-/// `/proc/net/tcp6`.
-fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
-    const LISTENING: &str = "0A";
-    // Most lines are connections, so the state is checked before the rest is split.
-    let mut fields = line.split_ascii_whitespace();
-    let local = fields.nth(1)?;
-    let state = fields.nth(1)?;
-    if state != LISTENING {
-        return None;
-    }
-    let inode = fields.nth(5)?;
-    let (address, port) = local.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    let address = SocketAddr::new(parse_address(address)?, port);
-    Some((address, inode.parse().ok()?))
-}
-
-/// The kernel prints an address as hexadecimal 32-bit words in native byte order.
-fn parse_address(hex: &str) -> Option<IpAddr> {
-    let word = |index: usize| {
-        let digits = hex.get(index * 8..index * 8 + 8)?;
-        Some(u32::from_be(u32::from_str_radix(digits, 16).ok()?))
-    };
-    match hex.len() {
-        8 => Some(IpAddr::V4(Ipv4Addr::from_bits(word(0)?))),
-        32 => {
-            let words = [word(0)?, word(1)?, word(2)?, word(3)?];
-            let bits = words
-                .into_iter()
-                .fold(0u128, |bits, word| bits << 32 | u128::from(word));
-            Some(IpAddr::V6(Ipv6Addr::from_bits(bits)))
-        }
-        _ => None,
-    }
-}
-
-/// Returns true if process `pid` has the socket with this inode open.
-fn holds(pid: u32, inode: u64) -> bool {
-    let link = PathBuf::from(format!("socket:[{inode}]"));
-    has_descriptor(pid, |it| Ok(fs::read_link(it)? == link)).unwrap_or(false)
-}
-
-fn proc_path(pid: u32, file: &str) -> PathBuf {
+pub(super) fn proc_path(pid: u32, file: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/{file}"))
 }
