@@ -8,7 +8,7 @@ use quorate_testkit::raw::{self, mortal, znode};
 
 use super::*;
 use crate::storage::log::record_body;
-use crate::tree::{Applied, changes};
+use crate::tree::{Applied, MAX_TTL, changes};
 use CreateMode::{Ephemeral, EphemeralSequential, Persistent, PersistentSequential};
 
 const SESSION: SessionId = SessionId(0x0100_0000_0000_0001);
