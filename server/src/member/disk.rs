@@ -10,7 +10,7 @@ use crate::config::DynamicFiles;
 use crate::error::ServerError;
 use crate::storage::StorageError;
 use crate::storage::epoch::EpochFile;
-use crate::storage::replica::Replica;
+use crate::storage::writer::StorageWriter;
 use crate::tree::Tree;
 use crate::zab::{Entry, Identity, Input, Link, Membership, Position};
 
@@ -124,14 +124,14 @@ pub trait Host {
 /// A member's log, epoch files, snapshots and dynamic configuration files.
 #[derive(Debug)]
 pub struct MemberDisk {
-    replica: Replica,
+    writer: StorageWriter,
     files: DynamicFiles,
 }
 
 impl MemberDisk {
     /// Creates the disk from recovered state.
-    pub fn new(replica: Replica, files: DynamicFiles) -> Self {
-        MemberDisk { replica, files }
+    pub fn new(writer: StorageWriter, files: DynamicFiles) -> Self {
+        MemberDisk { writer, files }
     }
 
     /// Executes an operation, and notifies the peer once it is durable.
@@ -143,16 +143,16 @@ impl MemberDisk {
         self.note_committed(host);
         match work {
             DiskWork::Append { entries, position } => {
-                self.replica.append(&entries)?;
-                let took = self.replica.sync()?;
+                self.writer.append(&entries)?;
+                let took = self.writer.sync()?;
                 host.tell(Input::Durable { position });
-                if host.logged(entries.len() as u64, self.replica.size(), took)? {
+                if host.logged(entries.len() as u64, self.writer.size(), took)? {
                     // Log files older than the snapshot can then be purged.
-                    self.replica.roll()?;
+                    self.writer.roll()?;
                 }
             }
             DiskWork::WriteEpoch { file, epoch } => {
-                self.replica.write_epoch(file, epoch)?;
+                self.writer.write_epoch(file, epoch)?;
                 host.tell(Input::EpochWritten { file, epoch });
             }
             DiskWork::Truncate { zxid } => {
@@ -160,10 +160,10 @@ impl MemberDisk {
                 host.tell(Input::Truncated { last_zxid });
             }
             DiskWork::WriteIdentity(identity) => {
-                self.replica.write_identity(identity)?;
+                self.writer.write_identity(identity)?;
                 host.tell(Input::IdentityWritten);
             }
-            DiskWork::SetAside { zxid } => self.replica.set_aside(zxid)?,
+            DiskWork::SetAside { zxid } => self.writer.set_aside(zxid)?,
             DiskWork::ProposeConfig(config) => self.files.propose(&config)?,
             DiskWork::StoreConfig(Some(config)) => self.files.store(&config)?,
             DiskWork::StoreConfig(None) => self.files.forget()?,
@@ -179,15 +179,15 @@ impl MemberDisk {
                 if let Some(config) = &shown {
                     self.files.await_tree(config)?;
                 }
-                let committed = self.replica.newest_committed()?;
+                let committed = self.writer.newest_committed()?;
                 let shared = diverged_after.map_or(zxid, |after| after.min(zxid));
                 if committed > shared
-                    || self.replica.has_missed_recovery(zxid)?
+                    || self.writer.has_missed_recovery(zxid)?
                     || host.is_lost_in(&tree, committed)
                 {
-                    self.replica.set_aside(zxid)?;
+                    self.writer.set_aside(zxid)?;
                 }
-                self.replica.install(&tree)?;
+                self.writer.install(&tree)?;
                 host.finish_applying();
                 host.replace_tree(*tree);
                 host.tell(Input::Installed {
@@ -208,15 +208,15 @@ impl MemberDisk {
     /// Fails on an I/O error, or if storage has stopped after an earlier one.
     pub fn note_progress(&mut self, host: &impl Host) -> Result<(), StorageError> {
         self.note_committed(host);
-        self.replica.note_progress()
+        self.writer.note_progress()
     }
 
     /// Truncates the log, and rolls the tree back if it is ahead. Returns true if it succeeded.
     fn truncate(&mut self, zxid: Zxid, host: &mut impl Host) -> Result<bool, StorageError> {
         if host.finish_applying() <= zxid {
-            return self.replica.truncate_log(zxid);
+            return self.writer.truncate_log(zxid);
         }
-        let Some(tree) = self.replica.truncate(zxid)? else {
+        let Some(tree) = self.writer.truncate(zxid)? else {
             return Ok(false);
         };
         host.replace_tree(tree);
@@ -226,10 +226,9 @@ impl MemberDisk {
     fn note_committed(&mut self, host: &impl Host) {
         // Only a standalone server writes in epoch 0, and it commits whatever it logs. The
         // watermarks do not record that if Apache ZooKeeper wrote the log.
-        let last = self.replica.last_zxid();
+        let last = self.writer.last_zxid();
         let standalone = if last.epoch() == 0 { last } else { Zxid(0) };
-        self.replica
-            .note_committed(host.committed().max(standalone));
+        self.writer.note_committed(host.committed().max(standalone));
     }
 }
 
@@ -288,13 +287,13 @@ mod tests {
                 let bytes = Entry::opening(1, zxid, None).bytes.slice(..32);
                 Entry { zxid, bytes }
             });
-            let mut replica = Replica::new(storage, Zxid(0));
-            replica.append(&entries).unwrap();
+            let mut writer = StorageWriter::new(storage, Zxid(0));
+            writer.append(&entries).unwrap();
             let files = DynamicFiles::within(disk, ServerId(1), "/data".as_ref());
             let truncated = None;
             let mut host = Applied { applied, truncated };
             let done =
-                MemberDisk::new(replica, files).execute(DiskWork::Truncate { zxid }, &mut host);
+                MemberDisk::new(writer, files).execute(DiskWork::Truncate { zxid }, &mut host);
             done.unwrap();
             assert_eq!(host.truncated, expected);
         }

@@ -11,7 +11,7 @@ use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::pipeline::replay::History;
 use crate::pipeline::{Clock, QuorumHandle, Service};
 use crate::storage::recovery::RecoveryReport;
-use crate::storage::replica::Replica;
+use crate::storage::writer::StorageWriter;
 use crate::storage::{Storage, StorageError};
 use crate::tree::Tree;
 use crate::zab::{Membership, Millis, Recovered, Settings};
@@ -77,7 +77,7 @@ impl<S: Socket> Startup<S> {
             self.history,
         );
         inspect(&mut recovered);
-        let replica = Replica::new(self.storage, report.last_zxid);
+        let writer = StorageWriter::new(self.storage, report.last_zxid);
         Ok(Started {
             driver: MemberDriver::new(
                 self.settings,
@@ -88,7 +88,7 @@ impl<S: Socket> Startup<S> {
                 self.now,
             ),
             service,
-            disk: MemberDisk::new(replica, self.files),
+            disk: MemberDisk::new(writer, self.files),
             report,
         })
     }

@@ -13,7 +13,7 @@ use crate::error::ServerError;
 use crate::pipeline::{QuorumHandle, Service};
 use crate::storage::disk::{Disk, RealDisk};
 use crate::storage::recovery::RecoveryReport;
-use crate::storage::replica::Replica;
+use crate::storage::writer::StorageWriter;
 use crate::storage::{REPLACED_DIR, Restored, SharedLock, Storage, backup, epoch};
 use crate::tree::Loader;
 use crate::zab::Input;
@@ -70,7 +70,7 @@ pub(crate) struct Logger {
     service: Arc<Service>,
     waker: Arc<LoggerWaker>,
     storage: Storage,
-    replica: Replica,
+    writer: StorageWriter,
     snapshots: Snapshots,
     _lock: Option<SharedLock>,
 }
@@ -92,7 +92,7 @@ impl Logger {
             service: Arc::clone(service),
             waker: Arc::clone(waker),
             storage: storage.clone(),
-            replica: Replica::new(storage.clone(), report.last_zxid),
+            writer: StorageWriter::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(storage, report, seed),
             _lock: storage.share_lock(),
         };
@@ -140,14 +140,14 @@ impl Logger {
         let mut txns = 0;
         for input in &proposals {
             if let Input::Propose { entries, .. } = input {
-                self.replica.append(entries)?;
+                self.writer.append(entries)?;
                 txns += entries.len() as u64;
             }
         }
         if txns > 0 {
             // A standalone server is its own quorum.
-            self.replica.note_committed(self.replica.last_zxid());
-            let took = self.replica.sync()?;
+            self.writer.note_committed(self.writer.last_zxid());
+            let took = self.writer.sync()?;
             self.service.telemetry.count_fsync(txns, took);
         }
         for input in proposals {
@@ -159,9 +159,9 @@ impl Logger {
         self.service.apply_queue.catch_up();
         if self
             .snapshots
-            .are_due(&self.service, txns, self.replica.size())
+            .are_due(&self.service, txns, self.writer.size())
         {
-            self.replica.roll()?;
+            self.writer.roll()?;
             self.snapshots.begin(&self.service)?;
         }
         Ok(())
@@ -198,7 +198,7 @@ impl Logger {
         let zxid = Zxid::new(epoch, 0);
         let tree = loaded.finish_restore(zxid);
         self.storage
-            .install_restored(&mut self.replica, &tree, false)?;
+            .install_restored(&mut self.writer, &tree, false)?;
         tracing::warn!(
             %zxid, znodes = tree.len(), replaced = %replaced.display(),
             "restored all data from a backup on admin request"
@@ -239,7 +239,7 @@ mod tests {
             service: Arc::clone(&service),
             waker,
             storage: storage.clone(),
-            replica: Replica::new(storage.clone(), report.last_zxid),
+            writer: StorageWriter::new(storage.clone(), report.last_zxid),
             snapshots: Snapshots::new(&storage, &report, 0),
             _lock: None,
         };

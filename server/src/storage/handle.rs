@@ -233,7 +233,7 @@ impl Storage {
         self.corrupt_logs.count(&self.files)
     }
 
-    /// Blocks until a [`Replica`](super::replica::Replica) has written the transaction `zxid`, so that a
+    /// Blocks until a [`StorageWriter`](super::writer::StorageWriter) has written the transaction `zxid`, so that a
     /// [cursor](Storage::log_range) finds it; a member may apply it earlier. Returns false if that
     /// does not happen within the timeout.
     pub fn wait_until_written(&self, zxid: Zxid, patience: Duration) -> bool {

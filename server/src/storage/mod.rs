@@ -24,7 +24,6 @@ pub mod mem_disk;
 mod options;
 pub mod purge;
 pub mod recovery;
-pub mod replica;
 mod restore;
 mod rewrite;
 pub mod snapshot;
@@ -34,6 +33,7 @@ pub(crate) mod space;
 mod tests;
 pub(crate) mod undo;
 mod watermarks;
+pub mod writer;
 
 pub use cases::{Case, Finding, RecoveryAction};
 pub use error::StorageError;

@@ -117,7 +117,7 @@ struct Recovery<'a> {
     used: Vec<PathBuf>,
     /// The server's watermarks. The durable one is raised only by the repair.
     watermarks: Watermarks,
-    /// Whether the snapshot has no digest, like one [installed](super::replica::Replica::install)
+    /// Whether the snapshot has no digest, like one [installed](super::writer::StorageWriter::install)
     /// from a leader.
     may_be_received: bool,
 }

@@ -8,9 +8,9 @@ use quorate_proto::Zxid;
 use super::epoch::{self, EpochFile};
 use super::files::{self, FileKind, REPLACED_DIR};
 use super::recovery::{self, Recovered};
-use super::replica::Replica;
 use super::rewrite::Rewrite;
 use super::undo::{Failed, Left, Undo};
+use super::writer::StorageWriter;
 use super::{Case, Storage, StorageError, backup};
 use crate::tree::{Loader, Tree};
 use crate::zab::{EnsembleId, Identity};
@@ -55,15 +55,15 @@ impl Storage {
         restore.run(epoch).map_err(|failed| failed.error)
     }
 
-    /// Replaces the data of `replica` with a restored `tree`, which starts an epoch. After a
+    /// Replaces the data of `writer` with a restored `tree`, which starts an epoch. After a
     /// failure, it logs which data the server has.
     pub(crate) fn install_restored(
         &self,
-        replica: &mut Replica,
+        writer: &mut StorageWriter,
         tree: &Tree,
         is_member: bool,
     ) -> Result<(), StorageError> {
-        let installed = self.install_or_revert(replica, tree, is_member);
+        let installed = self.install_or_revert(writer, tree, is_member);
         installed.map_err(|Failed { error, left }| {
             tracing::error!(%error, "restore failed. {}", state_after(left));
             error
@@ -73,7 +73,7 @@ impl Storage {
     /// Installs a restored `tree`. After a failure before the commit point, it reverts the files.
     fn install_or_revert(
         &self,
-        replica: &mut Replica,
+        writer: &mut StorageWriter,
         tree: &Tree,
         is_member: bool,
     ) -> Result<(), Failed> {
@@ -88,7 +88,7 @@ impl Storage {
             Ok(())
         };
         let mut is_prepared = false;
-        let installed = replica.install_with(tree, || {
+        let installed = writer.install_with(tree, || {
             // Before the commit, so that the new data never has the id of its original.
             super::identity::write(restored_identity(epoch), &self.files)?;
             update(EpochFile::Accepted)?;
@@ -228,8 +228,8 @@ impl<'a> Restore<'a> {
             self.old.tree.is_ok() && earlier.iter().all(|copy| copy.zxid != last_zxid);
         let replaced = self.old.set_aside(storage)?;
         let tree = self.backup.finish_restore(Zxid::new(epoch, 0));
-        let mut replica = Replica::new(storage.clone(), last_zxid);
-        if let Err(failed) = storage.install_or_revert(&mut replica, &tree, self.is_member) {
+        let mut writer = StorageWriter::new(storage.clone(), last_zxid);
+        if let Err(failed) = storage.install_or_revert(&mut writer, &tree, self.is_member) {
             // The server still has this data, and may need the space.
             if failed.left == Left::Old && is_new_snapshot {
                 let _ = disk.remove(&replaced);

@@ -10,9 +10,9 @@ use quorate_proto::Zxid;
 use super::disk::{Access, DirEntry, Disk, DiskFile};
 use super::log::Entry;
 use super::mem_disk::{MemDisk, Verb};
-use super::replica::Replica;
 use super::snapshot::StillTree;
 use super::undo::Left;
+use super::writer::StorageWriter;
 use super::*;
 use crate::test_entries::TestEntry;
 use crate::tree::{Loader, Tree};
@@ -80,27 +80,27 @@ fn snapshots_are_read_unlocked_by_purge_and_locked_by_truncation() {
 
     spy.disk.put(snapshot(0), &content);
     (1..=3).for_each(|n| spy.disk.remove(snapshot(n).as_ref()).unwrap());
-    let mut replica = Replica::new(storage, Zxid(0));
-    assert!(replica.truncate(Zxid(0)).unwrap().is_some());
+    let mut writer = StorageWriter::new(storage, Zxid(0));
+    assert!(writer.truncate(Zxid(0)).unwrap().is_some());
     let read = std::mem::take(&mut *spy.locked.lock());
     assert!(!read.is_empty() && !read.contains(&false), "{read:?}");
 }
 
 /// Returns a member with two epochs of three transactions, a log for each, and a snapshot after
 /// every second transaction. The one at (1,2) is fuzzy, and the one at (2,1) is corrupt.
-fn member() -> (MemDisk, Replica) {
+fn member() -> (MemDisk, StorageWriter) {
     let disk = MemDisk::new();
     let mut options = StorageOptions::new("/data");
     options.log.preallocation = 0;
     let storage = Storage::on(Arc::new(disk.clone()), options);
     storage.recover().unwrap();
-    let (mut replica, mut tree) = (Replica::new(storage.clone(), Zxid(0)), Tree::new());
+    let (mut writer, mut tree) = (StorageWriter::new(storage.clone(), Zxid(0)), Tree::new());
     for (epoch, counter) in [(1, 1), (1, 2), (1, 3), (2, 1), (2, 2), (2, 3)] {
         let entry = Entry::opening(1, Zxid::new(epoch, counter), None);
         entry.apply_to(&mut tree);
-        replica.append(std::slice::from_ref(&entry)).unwrap();
+        writer.append(std::slice::from_ref(&entry)).unwrap();
         if counter == 3 {
-            replica.roll().unwrap();
+            writer.roll().unwrap();
         }
         if (epoch + counter) % 2 == 1 {
             let mut source = StillTree::new(&tree);
@@ -109,7 +109,7 @@ fn member() -> (MemDisk, Replica) {
         }
     }
     assert!(disk.damage("/data/version-2/snapshot.200000001", 40, 1));
-    (disk, replica)
+    (disk, writer)
 }
 
 #[test]

@@ -87,10 +87,10 @@ fn older_logs_are_repaired_without_force_sync() {
     unsynced.log.force_sync = false;
     let mut server = Server::with(storage_with(&disk, unsynced.clone())).unwrap();
     server.commit(4).unwrap();
-    server.replica.roll().unwrap();
+    server.storage_writer.roll().unwrap();
     server.commit(4).unwrap();
     fail_fsync(&disk, 1);
-    let written = server.replica.write_epoch(EpochFile::Current, 1);
+    let written = server.storage_writer.write_epoch(EpochFile::Current, 1);
     written.unwrap_err();
     let disk = disk.kill();
     storage_with(&disk, unsynced).recover().unwrap();

@@ -9,7 +9,7 @@ use quorate_server::storage::Case;
 use quorate_server::storage::log::Entry;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
-use quorate_server::storage::replica::Replica;
+use quorate_server::storage::writer::StorageWriter;
 use quorate_server::tree::{Node, Tree};
 use serde_json::Value;
 
@@ -226,8 +226,8 @@ fn new_member_database_has_the_same_config_znode_as_apache() {
         let last_zxid = storage.recover().unwrap().report.last_zxid;
         if !create_database {
             let (zxid, bytes) = (Zxid(1), apply_next(&mut Tree::new()).into());
-            let mut replica = Replica::new(storage.clone(), last_zxid);
-            replica.append(&[Entry { zxid, bytes }]).unwrap();
+            let mut writer = StorageWriter::new(storage.clone(), last_zxid);
+            writer.append(&[Entry { zxid, bytes }]).unwrap();
         }
         let state = storage.state(Some(Zxid(0))).unwrap().unwrap();
         let config = |tree: &Tree| {

@@ -126,8 +126,11 @@ fn acl_missing_from_a_snapshot_is_restored_by_its_transaction() {
         version: 1,
     });
     let (zxid, bytes) = (Zxid(3), entry(3, txn).to_vec().into());
-    server.replica.append(&[Entry { zxid, bytes }]).unwrap();
-    server.replica.sync().unwrap();
+    server
+        .storage_writer
+        .append(&[Entry { zxid, bytes }])
+        .unwrap();
+    server.storage_writer.sync().unwrap();
     let after = recover(&disk).tree;
     assert_eq!(acl(&after), [Acl::new(Perms::READ, "ip", "::1")]);
 }

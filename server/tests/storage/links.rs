@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use quorate_proto::Zxid;
-use quorate_server::storage::replica::Replica;
 use quorate_server::storage::snapshot::StillTree;
+use quorate_server::storage::writer::StorageWriter;
 use quorate_server::storage::{Storage, StorageOptions};
 use tempfile::TempDir;
 
@@ -102,7 +102,7 @@ fn purge_removes_links_and_keeps_their_targets() {
 fn truncation_shortens_a_linked_log_and_removes_later_links() {
     let linked = Linked::new();
     let storage = linked.storage();
-    let mut replica = Replica::new(storage, Zxid(50));
-    assert!(replica.truncate(Zxid(35)).unwrap().is_some());
+    let mut writer = StorageWriter::new(storage, Zxid(50));
+    assert!(writer.truncate(Zxid(35)).unwrap().is_some());
     linked.assert_recovers(35);
 }

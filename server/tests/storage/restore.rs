@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_proto::Zxid;
 use quorate_server::storage::disk::LatchedDisk;
 use quorate_server::storage::mem_disk::MemDisk;
-use quorate_server::storage::replica::Replica;
+use quorate_server::storage::writer::StorageWriter;
 use quorate_server::storage::{Case, StorageError, backup};
 use quorate_server::tree::Tree;
 
@@ -49,8 +49,8 @@ fn restored_data_counts_as_committed() {
     for seed in 0..8 {
         let disk = disk.lose_power(seed);
         let last = start(&disk, "restored").last_zxid();
-        let replica = Replica::new(storage(&disk), last);
-        assert_eq!(replica.newest_committed().unwrap(), last, "seed {seed}");
+        let writer = StorageWriter::new(storage(&disk), last);
+        assert_eq!(writer.newest_committed().unwrap(), last, "seed {seed}");
     }
 }
 

@@ -12,10 +12,10 @@ use quorate_server::storage::disk::{Disk, LatchedDisk};
 use quorate_server::storage::log::{Entry, encode_record};
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::recovery::Recovered;
-use quorate_server::storage::replica::Replica;
 use quorate_server::storage::snapshot::{
     self, Progress, SnapshotHead, SnapshotSource, SnapshotTail, StillTree, WrittenSnapshot,
 };
+use quorate_server::storage::writer::StorageWriter;
 use quorate_server::storage::{Case, Storage, StorageError, StorageOptions, VERSION_DIR};
 use quorate_server::tree::{Loader, Tree};
 use serde_json::Value;
@@ -280,7 +280,7 @@ pub(crate) fn digest_at(zxid: i64) -> TxnDigest {
 pub(crate) struct Server {
     pub(crate) storage: Storage,
     pub(crate) tree: Tree,
-    pub(crate) replica: Replica,
+    pub(crate) storage_writer: StorageWriter,
     /// The last acknowledged transaction.
     pub(crate) acknowledged: i64,
 }
@@ -293,7 +293,7 @@ impl Server {
     pub(crate) fn with(storage: Storage) -> Result<Self, StorageError> {
         let Recovered { tree, report } = storage.recover()?;
         Ok(Server {
-            replica: Replica::new(storage.clone(), report.last_zxid),
+            storage_writer: StorageWriter::new(storage.clone(), report.last_zxid),
             storage,
             tree,
             acknowledged: report.last_zxid.0,
@@ -305,9 +305,9 @@ impl Server {
         for _ in 0..txns {
             let bytes = apply_next(&mut self.tree).into();
             let zxid = self.tree.last_zxid();
-            self.replica.append(&[Entry { zxid, bytes }])?;
+            self.storage_writer.append(&[Entry { zxid, bytes }])?;
         }
-        self.replica.sync()?;
+        self.storage_writer.sync()?;
         self.acknowledged = self.tree.last_zxid().0;
         Ok(())
     }
@@ -320,7 +320,7 @@ impl Server {
     }
 
     pub(crate) fn snapshot(&mut self) -> Result<(), StorageError> {
-        self.replica.roll()?;
+        self.storage_writer.roll()?;
         self.write_snapshot()
     }
 

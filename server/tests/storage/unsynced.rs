@@ -42,7 +42,7 @@ fn written() -> MemDisk {
         server.commit_until(snapshot, 1);
         server.write_snapshot().unwrap();
         server.commit_until(roll, 1);
-        server.replica.roll().unwrap();
+        server.storage_writer.roll().unwrap();
     }
     server.commit_until(LAST, 2);
     disk
@@ -112,7 +112,7 @@ fn power_failure_recovers_a_prefix_of_the_history() {
         for txns in 0..3 {
             snapshot_while_busy(&mut server, txns, true);
             server.commit(2).unwrap();
-            server.replica.roll().unwrap();
+            server.storage_writer.roll().unwrap();
             server.commit(1).unwrap();
         }
         let last = server.acknowledged;
@@ -129,10 +129,13 @@ fn current_epoch_is_written_only_after_its_history_is_durable() {
         let disk = MemDisk::new();
         let mut server = start(&disk).unwrap();
         server.commit(7).unwrap();
-        server.replica.roll().unwrap();
+        server.storage_writer.roll().unwrap();
         server.commit(5).unwrap();
         let begin = server.acknowledged;
-        server.replica.write_epoch(EpochFile::Current, 1).unwrap();
+        server
+            .storage_writer
+            .write_epoch(EpochFile::Current, 1)
+            .unwrap();
         server.commit(5).unwrap();
         let last = check(&disk.lose_power(seed), &format!("seed {seed}"));
         assert!(last >= begin, "seed {seed}: {last}");

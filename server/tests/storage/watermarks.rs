@@ -6,8 +6,8 @@ use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::MemDisk;
 
-use super::replica::begin;
 use super::support::{Server, path, read, recover, refusal, storage};
+use super::writer::begin;
 
 const NAME: &str = "highWatermarks";
 
@@ -19,7 +19,7 @@ fn member() -> MemDisk {
     storage(&disk).write_epoch(EpochFile::Accepted, 3).unwrap();
     let mut server = Server::start(&disk).unwrap();
     server.commit(6).unwrap();
-    server.replica.note_committed(Zxid(6));
+    server.storage_writer.note_committed(Zxid(6));
     server.commit(4).unwrap();
     disk
 }
@@ -29,9 +29,9 @@ fn member() -> MemDisk {
 fn cut_elsewhere(disk: &MemDisk, last: i64, epoch: u32) {
     let watermarks = read(disk, NAME);
     disk.remove(&path(NAME)).unwrap();
-    let mut replica = begin(&storage(disk));
-    replica.write_epoch(EpochFile::Accepted, epoch).unwrap();
-    assert!(replica.truncate(Zxid(last)).unwrap().is_some());
+    let mut writer = begin(&storage(disk));
+    writer.write_epoch(EpochFile::Accepted, epoch).unwrap();
+    assert!(writer.truncate(Zxid(last)).unwrap().is_some());
     disk.put(path(NAME), &watermarks);
 }
 
@@ -65,7 +65,10 @@ fn own_epoch_change_is_not_mistaken_for_another_program() {
     let disk = member();
     let mut server = Server::start(&disk).unwrap();
     server.commit(1).unwrap();
-    server.replica.write_epoch(EpochFile::Accepted, 4).unwrap();
+    server
+        .storage_writer
+        .write_epoch(EpochFile::Accepted, 4)
+        .unwrap();
     server.commit(1).unwrap();
     cut_elsewhere(&disk, 11, 4);
     assert_eq!(refusal(&disk), Case::EndMissing);

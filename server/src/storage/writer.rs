@@ -1,4 +1,4 @@
-//! A member's on-disk state, which executes the disk outputs of [`crate::zab`] in order.
+//! Writes a server's files: it executes the disk outputs of [`crate::zab`] in order.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -22,35 +22,35 @@ use crate::zab::Identity;
 /// Buffered records are written once they reach this size.
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
-/// A member's on-disk state: its transaction log, epoch files and snapshots. One thread owns it.
+/// The writer of a server's transaction log, epoch files and received snapshots. One thread owns it.
 ///
 /// After an error every operation fails, because the state on disk is unknown and the server must
-/// stop. A [`truncate`](Replica::truncate) that returns `None` is not an error.
+/// stop. A [`truncate`](StorageWriter::truncate) that returns `None` is not an error.
 ///
 /// # Examples
 ///
 /// ```
 /// use bytes::Bytes;
 /// use quorate_proto::Zxid;
-/// use quorate_server::storage::{Storage, StorageOptions, replica::Replica};
+/// use quorate_server::storage::{Storage, StorageOptions, writer::StorageWriter};
 /// use quorate_server::storage::log::{Entry, LogRead};
 ///
 /// let dir = tempfile::tempdir()?;
 /// let storage = Storage::new(StorageOptions::new(dir.path()));
 /// let recovered = storage.recover()?;
-/// let mut replica = Replica::new(storage.clone(), recovered.report.last_zxid);
+/// let mut writer = StorageWriter::new(storage.clone(), recovered.report.last_zxid);
 ///
 /// let zxid = Zxid::new(1, 1);
 /// let mut bytes = vec![0; 32];
 /// bytes[12..20].copy_from_slice(&zxid.0.to_be_bytes());
-/// replica.append(&[Entry { zxid, bytes: Bytes::from(bytes) }])?;
-/// replica.sync()?;
+/// writer.append(&[Entry { zxid, bytes: Bytes::from(bytes) }])?;
+/// writer.sync()?;
 ///
 /// let read = storage.log_range().read(Zxid(0), zxid, 1 << 20);
 /// assert!(matches!(read, LogRead::Entries(entries) if entries.len() == 1));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Replica {
+pub struct StorageWriter {
     storage: Storage,
     log: LogWriter,
     /// The newest transaction in the log; -1 if there is no database yet.
@@ -68,20 +68,20 @@ pub struct Replica {
 }
 
 /// Omits the buffered transactions.
-impl fmt::Debug for Replica {
+impl fmt::Debug for StorageWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica")
+        f.debug_struct("StorageWriter")
             .field("last_zxid", &self.last_zxid)
             .field("committed", &self.committed)
             .finish_non_exhaustive()
     }
 }
 
-impl Replica {
-    /// Creates the replica after a recovery that found `last_zxid` to be the newest transaction.
+impl StorageWriter {
+    /// Creates the writer after a recovery that found `last_zxid` to be the newest transaction.
     pub fn new(storage: Storage, last_zxid: Zxid) -> Self {
         storage.written.ends_with(last_zxid);
-        Replica {
+        StorageWriter {
             log: storage.log_writer(),
             watermarks: WatermarkFile::new(Arc::clone(&storage.files)),
             storage,
@@ -99,7 +99,7 @@ impl Replica {
         self.last_zxid
     }
 
-    /// Appends transactions. They are written together at the next [`sync`](Replica::sync), or
+    /// Appends transactions. They are written together at the next [`sync`](StorageWriter::sync), or
     /// earlier if the buffer fills.
     ///
     /// # Errors
@@ -269,7 +269,7 @@ impl Replica {
         })
     }
 
-    /// Like [`truncate`](Replica::truncate), but builds no tree. Returns true if it succeeded.
+    /// Like [`truncate`](StorageWriter::truncate), but builds no tree. Returns true if it succeeded.
     pub(crate) fn truncate_log(&mut self, zxid: Zxid) -> Result<bool, StorageError> {
         let prepare = |files: &Files| Ok(recovery::base_of(files, zxid)?.map(|base| (base, ())));
         Ok(self.truncate_after(zxid, prepare)?.is_some())
@@ -307,7 +307,7 @@ impl Replica {
     }
 
     /// Durably replaces the whole history with `tree`, which came from the leader. It counts as
-    /// committed only as far as [recorded](Replica::note_committed).
+    /// committed only as far as [recorded](StorageWriter::note_committed).
     ///
     /// # Errors
     ///
@@ -316,7 +316,7 @@ impl Replica {
         self.install_with(tree, || Ok(()))
     }
 
-    /// Like [`install`](Replica::install), and calls `before_commit` when only the commit remains.
+    /// Like [`install`](StorageWriter::install), and calls `before_commit` when only the commit remains.
     pub(super) fn install_with(
         &mut self,
         tree: &Tree,
@@ -351,7 +351,7 @@ impl Replica {
         self.log.roll()
     }
 
-    /// Returns the bytes of log since the last [`roll`](Replica::roll), for
+    /// Returns the bytes of log since the last [`roll`](StorageWriter::roll), for
     /// [`SnapshotTrigger`](super::SnapshotTrigger).
     pub fn size(&self) -> u64 {
         self.log.size()

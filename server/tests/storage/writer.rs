@@ -10,8 +10,8 @@ use quorate_proto::{TxnDigest, TxnEntry, Zxid};
 use quorate_server::storage::disk::Disk;
 use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
-use quorate_server::storage::replica::Replica;
 use quorate_server::storage::snapshot::{SnapshotHead, SnapshotSource, SnapshotTail, StillTree};
+use quorate_server::storage::writer::StorageWriter;
 use quorate_server::storage::{Case, Storage, StorageError};
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, LogRead};
@@ -78,31 +78,31 @@ fn three_epochs() -> History {
 }
 
 /// Starts a member, and creates a database if the disk is empty.
-pub(crate) fn begin(storage: &Storage) -> Replica {
-    Replica::new(storage.clone(), storage.recover().unwrap().report.last_zxid)
+pub(crate) fn begin(storage: &Storage) -> StorageWriter {
+    StorageWriter::new(storage.clone(), storage.recover().unwrap().report.last_zxid)
 }
 
-fn new_member() -> (MemDisk, Storage, Replica) {
+fn new_member() -> (MemDisk, Storage, StorageWriter) {
     let disk = MemDisk::new();
     let storage = storage(&disk);
-    let replica = begin(&storage);
-    (disk, storage, replica)
+    let writer = begin(&storage);
+    (disk, storage, writer)
 }
 
 /// Appends a history in batches of two; every third batch is followed by a snapshot.
-fn write(storage: &Storage, history: &History) -> Replica {
-    let mut replica = begin(storage);
+fn write(storage: &Storage, history: &History) -> StorageWriter {
+    let mut writer = begin(storage);
     for (at, batch) in history.entries.chunks(2).enumerate() {
-        replica.append(batch).unwrap();
-        replica.sync().unwrap();
+        writer.append(batch).unwrap();
+        writer.sync().unwrap();
         if at % 3 == 2 {
-            replica.roll().unwrap();
-            history.snapshot(storage, replica.last_zxid());
+            writer.roll().unwrap();
+            history.snapshot(storage, writer.last_zxid());
         } else if at % 2 == 1 {
-            replica.roll().unwrap();
+            writer.roll().unwrap();
         }
     }
-    replica
+    writer
 }
 
 /// Returns the transactions of a log read, which must not be a gap.
@@ -114,10 +114,10 @@ fn found(read: LogRead) -> Vec<Entry> {
     }
 }
 
-fn member(history: &History) -> (MemDisk, Replica) {
+fn member(history: &History) -> (MemDisk, StorageWriter) {
     let disk = MemDisk::new();
-    let replica = write(&storage(&disk), history);
-    (disk, replica)
+    let writer = write(&storage(&disk), history);
+    (disk, writer)
 }
 
 /// Recovers the disk, and checks that the result is a prefix of one of the histories.
@@ -139,11 +139,11 @@ fn recovers(disk: &MemDisk, histories: &[&History], what: &str) -> Zxid {
 fn truncation_works_after_every_transaction() {
     let history = three_epochs();
     for zxid in history.zxids() {
-        let (disk, mut replica) = member(&history);
-        let tree = replica.truncate(zxid).unwrap().unwrap();
+        let (disk, mut writer) = member(&history);
+        let tree = writer.truncate(zxid).unwrap().unwrap();
         assert_eq!(tree.last_zxid(), zxid);
         assert_eq!(tree.digest(), history.digests[&zxid]);
-        assert_eq!(replica.last_zxid(), zxid);
+        assert_eq!(writer.last_zxid(), zxid);
         for seed in 0..4 {
             let what = format!("truncated to {zxid:#x}, seed {seed}");
             assert_eq!(recovers(&disk.lose_power(seed), &[&history], &what), zxid);
@@ -153,8 +153,8 @@ fn truncation_works_after_every_transaction() {
         let next = (1..=3).map(|counter| Zxid::new(4, counter));
         let other = History::new(kept.chain(next), "a");
         let appended = &other.entries[other.entries.len() - 3..];
-        replica.append(appended).unwrap();
-        replica.sync().unwrap();
+        writer.append(appended).unwrap();
+        writer.sync().unwrap();
         let what = format!("continued from {zxid:#x}");
         assert_eq!(recovers(&disk, &[&other], &what), Zxid::new(4, 3));
     }
@@ -165,43 +165,43 @@ fn impossible_truncation_modifies_nothing() {
     let history = three_epochs();
     for (epoch, counter) in [(1, 5), (2, 0), (3, 4), (4, 1)] {
         let zxid = Zxid::new(epoch, counter);
-        let (disk, mut replica) = member(&history);
+        let (disk, mut writer) = member(&history);
         let before = files(&disk);
-        assert!(replica.truncate(zxid).unwrap().is_none());
+        assert!(writer.truncate(zxid).unwrap().is_none());
         assert_eq!(files(&disk), before, "{zxid:#x}");
-        assert_eq!(replica.last_zxid(), Zxid::new(3, 3));
+        assert_eq!(writer.last_zxid(), Zxid::new(3, 3));
     }
     // All snapshots are newer than the target.
-    let (disk, mut replica) = member(&history);
+    let (disk, mut writer) = member(&history);
     storage(&disk).purge(3).unwrap();
     let disk = disk.kill();
     for name in ["snapshot.0", "log.100000001"] {
         disk.remove(&path(name)).ok();
     }
-    let mut left = Replica::new(storage(&disk), replica.last_zxid());
+    let mut left = StorageWriter::new(storage(&disk), writer.last_zxid());
     assert!(left.truncate(Zxid::new(1, 2)).unwrap().is_none());
-    assert!(replica.truncate(Zxid::new(1, 2)).unwrap().is_some());
+    assert!(writer.truncate(Zxid::new(1, 2)).unwrap().is_some());
 }
 
 /// Runs `act` on a member with the history, crashes at each of its disk operations, and passes each
 /// resulting disk to `check`.
 fn crash_everywhere(
     history: &History,
-    act: impl Fn(&mut Replica) -> Result<(), StorageError>,
+    act: impl Fn(&mut StorageWriter) -> Result<(), StorageError>,
     check: impl Fn(&MemDisk, &str),
 ) {
-    let (disk, mut replica) = member(history);
+    let (disk, mut writer) = member(history);
     let (syncs, writes) = (disk.syncs(), disk.writes());
-    act(&mut replica).unwrap();
+    act(&mut writer).unwrap();
     assert!(disk.syncs() > syncs && disk.writes() > writes);
     for (verb, from, to) in [
         (Verb::Sync, syncs, disk.syncs()),
         (Verb::Write, writes, disk.writes()),
     ] {
         for nth in from + 1..=to {
-            let (disk, mut replica) = member(history);
+            let (disk, mut writer) = member(history);
             disk.fail(verb, nth, std::io::ErrorKind::Other);
-            let done = act(&mut replica);
+            let done = act(&mut writer);
             check(&disk.kill(), &format!("{verb:?} {nth} fails, killed"));
             for seed in 0..scaled(2, 12) {
                 let what = format!("{verb:?} {nth} fails ({done:?}), power lost, seed {seed}");
@@ -229,7 +229,7 @@ fn crash_during_a_truncation_leaves_one_history() {
         let zxid = Zxid::new(epoch, counter);
         crash_everywhere(
             &history,
-            |replica| replica.truncate(zxid).map(drop),
+            |writer| writer.truncate(zxid).map(drop),
             |disk, what| {
                 let last = recovers(disk, &[&history], what);
                 let whole = [zxid, Zxid::new(3, 3)];
@@ -249,7 +249,7 @@ fn crash_during_an_installation_leaves_one_history() {
         let tree = leaders.tree(zxid);
         crash_everywhere(
             &history,
-            |replica| replica.install(&tree),
+            |writer| writer.install(&tree),
             |disk, what| {
                 let last = recovers(disk, &[&history, &leaders], what);
                 assert!([zxid, Zxid::new(3, 3)].contains(&last), "{what}: {last:#x}");
@@ -263,25 +263,25 @@ fn rewrites_are_crash_safe_with_a_separate_log_directory() {
     let history = three_epochs();
     let leaders = History::new([Zxid(1), Zxid::new(2, 3)], "leader");
     let storage = |disk: &MemDisk| storage_with(disk, with_log_in("/log"));
-    let act = |replica: &mut Replica, install: bool| {
+    let act = |writer: &mut StorageWriter, install: bool| {
         if install {
-            replica.install(&leaders.tree(Zxid::new(2, 3)))
+            writer.install(&leaders.tree(Zxid::new(2, 3)))
         } else {
-            replica.truncate(Zxid::new(1, 3)).map(drop)
+            writer.truncate(Zxid::new(1, 3)).map(drop)
         }
     };
     for install in [false, true] {
         for nth in 1.. {
             let disk = MemDisk::new();
-            let mut replica = write(&storage(&disk), &history);
+            let mut writer = write(&storage(&disk), &history);
             disk.cut_power_at_sync(disk.syncs() + nth);
-            let done = act(&mut replica, install).is_ok();
+            let done = act(&mut writer, install).is_ok();
             for seed in 0..12 {
                 let recovered = storage(&disk.lose_power(seed)).recover().unwrap();
                 let last = recovered.report.last_zxid;
                 let found = [&history, &leaders].map(|history| history.digests.get(&last));
                 assert!(found.contains(&Some(&recovered.tree.digest())));
-                assert!(!done || last == replica.last_zxid());
+                assert!(!done || last == writer.last_zxid());
             }
             if done {
                 break;
@@ -293,17 +293,17 @@ fn rewrites_are_crash_safe_with_a_separate_log_directory() {
 #[test]
 fn installed_snapshot_replaces_all_files_and_the_log_continues() {
     let history = three_epochs();
-    let (disk, mut replica) = member(&history);
+    let (disk, mut writer) = member(&history);
     let zxid = Zxid::new(2, 3);
     let leaders = History::new(
         [Zxid(1), Zxid(2), zxid, Zxid::new(4, 1), Zxid::new(4, 2)],
         "leader",
     );
-    replica.install(&leaders.tree(zxid)).unwrap();
+    writer.install(&leaders.tree(zxid)).unwrap();
     let names = disk.names(DATA);
     assert_eq!(names, ["highWatermarks", &format!("snapshot.{zxid:x}")]);
-    replica.append(&leaders.entries[3..]).unwrap();
-    replica.write_epoch(EpochFile::Accepted, 4).unwrap();
+    writer.append(&leaders.entries[3..]).unwrap();
+    writer.write_epoch(EpochFile::Accepted, 4).unwrap();
     let disk = disk.lose_power(0);
     assert_eq!(recovers(&disk, &[&leaders], "installed"), Zxid::new(4, 2));
     // The end of epoch 2 is known only from the snapshot's name.
@@ -314,8 +314,8 @@ fn installed_snapshot_replaces_all_files_and_the_log_continues() {
         assert!(matches!(read(after), LogRead::Gap), "{after:#x}");
     }
     // The history can be truncated back to the snapshot.
-    let mut replica = Replica::new(storage, Zxid::new(4, 2));
-    assert!(replica.truncate(zxid).unwrap().is_some());
+    let mut writer = StorageWriter::new(storage, Zxid::new(4, 2));
+    assert!(writer.truncate(zxid).unwrap().is_some());
     assert_eq!(recovers(&disk, &[&leaders], "truncated"), zxid);
 }
 
@@ -324,13 +324,13 @@ fn installed_snapshot_replaces_all_files_and_the_log_continues() {
 fn epochs_survive_crashes() {
     let history = three_epochs();
     for file in [EpochFile::Accepted, EpochFile::Current] {
-        let act = |replica: &mut Replica| {
-            replica.write_epoch(EpochFile::Accepted, 3)?;
-            replica.write_epoch(EpochFile::Current, 3)?;
+        let act = |writer: &mut StorageWriter| {
+            writer.write_epoch(EpochFile::Accepted, 3)?;
+            writer.write_epoch(EpochFile::Current, 3)?;
             if file == EpochFile::Current {
-                replica.write_epoch(EpochFile::Accepted, 4)?;
+                writer.write_epoch(EpochFile::Accepted, 4)?;
             }
-            replica.write_epoch(file, 4)
+            writer.write_epoch(file, 4)
         };
         crash_everywhere(&history, act, |disk, what| {
             let last = recovers(disk, &[&history], what);
@@ -344,15 +344,15 @@ fn epochs_survive_crashes() {
 #[test]
 fn append_rejects_a_gap() {
     let history = three_epochs();
-    let (disk, mut replica) = member(&history);
+    let (disk, mut writer) = member(&history);
     let before = files(&disk);
     for (epoch, counter) in [(3, 3), (3, 5), (4, 2), (2, 6)] {
         let entry = make(&mut Tree::new(), Zxid::new(epoch, counter), "b");
-        let err = replica.append(&[entry]).unwrap_err();
+        let err = writer.append(&[entry]).unwrap_err();
         assert!(matches!(err, StorageError::OutOfOrder { .. }), "{err}");
     }
     assert_eq!(files(&disk), before);
-    replica
+    writer
         .append(&[make(&mut Tree::new(), Zxid::new(4, 1), "b")])
         .unwrap();
 }
@@ -365,10 +365,10 @@ fn first_append_creates_a_missing_database() {
     let storage = storage_with(&disk, options);
     let last_zxid = storage.recover().unwrap().report.last_zxid;
     assert_eq!(last_zxid, Zxid(-1));
-    let mut replica = Replica::new(storage, last_zxid);
+    let mut writer = StorageWriter::new(storage, last_zxid);
     let history = History::new([Zxid::new(1, 1)], "a");
-    replica.append(&history.entries).unwrap();
-    replica.sync().unwrap();
+    writer.append(&history.entries).unwrap();
+    writer.sync().unwrap();
     let last = recovers(&disk.lose_power(1), &[&history], "begun");
     assert_eq!(last, Zxid::new(1, 1));
 }
@@ -409,7 +409,7 @@ fn follow(storage: &Storage, durable: &AtomicI64, last: Zxid, limit: usize) -> O
 #[test]
 #[ignore = "slow"]
 fn log_can_be_read_while_it_is_written() {
-    let (_disk, storage, mut replica) = new_member();
+    let (_disk, storage, mut writer) = new_member();
     let durable = AtomicI64::new(0);
     let last = Zxid::new(2, 1500);
     std::thread::scope(|scope| {
@@ -421,11 +421,11 @@ fn log_can_be_read_while_it_is_written() {
             .chain((1..=1500).map(|counter| Zxid::new(2, counter)));
         let entries: Vec<_> = zxids.map(filler).collect();
         for (at, batch) in entries.chunks(7).enumerate() {
-            replica.append(batch).unwrap();
-            replica.sync().unwrap();
-            durable.store(replica.last_zxid().0, Ordering::Release);
+            writer.append(batch).unwrap();
+            writer.sync().unwrap();
+            durable.store(writer.last_zxid().0, Ordering::Release);
             if at % 50 == 49 {
-                replica.roll().unwrap();
+                writer.roll().unwrap();
             }
         }
         for reader in readers {
@@ -436,13 +436,13 @@ fn log_can_be_read_while_it_is_written() {
 
 #[test]
 fn log_purged_during_a_read_is_a_gap() {
-    let (disk, storage, mut replica) = new_member();
+    let (disk, storage, mut writer) = new_member();
     let history = History::new((1..=60).map(Zxid), "a");
     let mut range = storage.log_range();
     for (at, batch) in history.entries.chunks(10).enumerate() {
-        replica.append(batch).unwrap();
-        replica.roll().unwrap();
-        history.snapshot(&storage, replica.last_zxid());
+        writer.append(batch).unwrap();
+        writer.roll().unwrap();
+        history.snapshot(&storage, writer.last_zxid());
         if at == 0 {
             assert_eq!(found(range.read(Zxid(0), Zxid(10), 0)).len(), 1);
         }
@@ -468,16 +468,16 @@ fn crash_during_a_purge_leaves_no_hole_after_a_snapshot() {
     let purge = |cut: Option<u64>| {
         let disk = MemDisk::new();
         let storage = apart(&disk);
-        let mut replica = begin(&storage);
+        let mut writer = begin(&storage);
         let mut entries = &history.entries[..];
         for batch in &batches {
             let (now, rest) = entries.split_at(batch.len());
             entries = rest;
-            replica.append(now).unwrap();
-            replica.roll().unwrap();
+            writer.append(now).unwrap();
+            writer.roll().unwrap();
             // A snapshot at the end of the epoch would reveal the gap.
-            if replica.last_zxid() != Zxid::new(1, 5) {
-                history.snapshot(&storage, replica.last_zxid());
+            if writer.last_zxid() != Zxid::new(1, 5) {
+                history.snapshot(&storage, writer.last_zxid());
             }
         }
         let before = disk.syncs();
@@ -515,13 +515,13 @@ fn committed_transactions_that_a_leader_lacks_are_set_aside() {
     let zxids = history.zxids();
     let (cut, last) = (zxids[5], *zxids.last().unwrap());
     for committed in [cut, zxids[6]] {
-        let (disk, storage, mut replica) = new_member();
-        replica.append(&history.entries).unwrap();
-        replica.note_committed(committed);
-        replica.sync().unwrap();
+        let (disk, storage, mut writer) = new_member();
+        writer.append(&history.entries).unwrap();
+        writer.note_committed(committed);
+        writer.sync().unwrap();
         // The committed zxid survives a restart.
-        let mut replica = Replica::new(storage, last);
-        let tree = replica.truncate(cut).unwrap();
+        let mut writer = StorageWriter::new(storage, last);
+        let tree = writer.truncate(cut).unwrap();
         let kept = (committed > cut).then(|| format!("snapshot.{last:x}"));
         assert_eq!(tree.is_none(), kept.is_some());
         assert_eq!(disk.names(REPLACED), Vec::from_iter(kept));
@@ -532,12 +532,12 @@ fn committed_transactions_that_a_leader_lacks_are_set_aside() {
 fn installed_snapshot_does_not_count_as_committed() {
     let history = three_epochs();
     let known = history.zxids()[1];
-    let (_, storage, mut replica) = new_member();
-    replica.note_committed(known);
-    replica.install(&history.tree(Zxid::new(3, 3))).unwrap();
-    assert_eq!(replica.newest_committed().unwrap(), known);
+    let (_, storage, mut writer) = new_member();
+    writer.note_committed(known);
+    writer.install(&history.tree(Zxid::new(3, 3))).unwrap();
+    assert_eq!(writer.newest_committed().unwrap(), known);
     storage.recover().unwrap();
-    assert_eq!(replica.newest_committed().unwrap(), known, "after a start");
+    assert_eq!(writer.newest_committed().unwrap(), known, "after a start");
 }
 
 #[test]
@@ -547,16 +547,16 @@ fn snapshot_of_a_rewritten_history_is_not_published() {
     for install in [false, true] {
         let disk = MemDisk::new();
         let storage = storage(&disk);
-        let mut replica = write(&storage, &history);
+        let mut writer = write(&storage, &history);
         let tree = history.tree(Zxid::new(3, 3));
         let mut source = StillTree::new(&tree);
         let (head, tail) = (source.head(), source.tail());
         // The tree is so small that this is called once.
         let nodes = |out: &mut Vec<u8>| {
             if install {
-                replica.install(&installed).unwrap();
+                writer.install(&installed).unwrap();
             } else {
-                drop(replica.truncate(Zxid::new(3, 1)).unwrap().unwrap());
+                drop(writer.truncate(Zxid::new(3, 1)).unwrap().unwrap());
             }
             source.nodes(out)
         };
@@ -572,7 +572,7 @@ fn snapshot_of_a_rewritten_history_is_not_published() {
 #[test]
 fn truncation_removes_snapshots_that_include_removed_transactions() {
     let history = three_epochs();
-    let (disk, mut replica) = member(&history);
+    let (disk, mut writer) = member(&history);
     // One snapshot is named (2,4) but includes up to (3,1); the other does not record its end.
     let ahead = history.tree(Zxid::new(3, 1));
     for (zxid, end) in [
@@ -591,7 +591,7 @@ fn truncation_removes_snapshots_that_include_removed_transactions() {
         write_parts(&storage(&disk), head, |out| source.nodes(out), tail).unwrap();
     }
     let cut = Zxid::new(2, 5);
-    let tree = replica.truncate(cut).unwrap().unwrap();
+    let tree = writer.truncate(cut).unwrap().unwrap();
     assert_eq!(tree.digest(), history.digests[&cut]);
     assert_eq!(recovers(&disk, &[&history], "cut"), cut);
 }
@@ -641,8 +641,8 @@ fn apache_data_directory_can_be_read_and_truncated() {
     assert_eq!(recent, entries);
     for entry in entries.iter().step_by(23).chain(entries.last()) {
         let disk = whole.kill();
-        let mut replica = Replica::new(storage(&disk), last);
-        let tree = replica.truncate(entry.zxid).unwrap().unwrap();
+        let mut writer = StorageWriter::new(storage(&disk), last);
+        let tree = writer.truncate(entry.zxid).unwrap().unwrap();
         let logged = TxnEntry::from_slice(&entry.bytes).unwrap().digest;
         assert_eq!(Some(tree.digest()), logged.or(Some(tree.digest())));
         let recovered = recover(&disk);
@@ -709,18 +709,18 @@ fn long(tree: &mut Tree, counters: std::ops::RangeInclusive<u32>, len: usize) ->
 }
 
 /// Appends each entry in its own batch, as with a single synchronous client.
-fn append_singly(replica: &mut Replica, entries: &[Entry]) {
+fn append_singly(writer: &mut StorageWriter, entries: &[Entry]) {
     for entry in entries {
-        replica.append(std::slice::from_ref(entry)).unwrap();
-        replica.sync().unwrap();
+        writer.append(std::slice::from_ref(entry)).unwrap();
+        writer.sync().unwrap();
     }
 }
 
 #[test]
 fn index_lets_a_read_skip_earlier_records() {
-    let (disk, storage, mut replica) = new_member();
+    let (disk, storage, mut writer) = new_member();
     let entries = long(&mut Tree::new(), 1..=20, 50_000);
-    append_singly(&mut replica, &entries);
+    append_singly(&mut writer, &entries);
     // A sequential scan from the start would stop here.
     assert!(disk.damage(path("log.100000001"), 100_000, 1));
     let last = Zxid::new(1, 20);
@@ -731,15 +731,15 @@ fn index_lets_a_read_skip_earlier_records() {
 
 #[test]
 fn index_is_rebuilt_after_a_truncation() {
-    let (_disk, storage, mut replica) = new_member();
+    let (_disk, storage, mut writer) = new_member();
     let mut tree = Tree::new();
     let mut history = long(&mut tree, 1..=3, 100);
-    append_singly(&mut replica, &history);
-    replica.roll().unwrap();
-    append_singly(&mut replica, &long(&mut tree, 4..=20, 100_000));
-    let mut tree = replica.truncate(Zxid::new(1, 3)).unwrap().unwrap();
+    append_singly(&mut writer, &history);
+    writer.roll().unwrap();
+    append_singly(&mut writer, &long(&mut tree, 4..=20, 100_000));
+    let mut tree = writer.truncate(Zxid::new(1, 3)).unwrap().unwrap();
     let others = long(&mut tree, 4..=30, 70_000);
-    append_singly(&mut replica, &others);
+    append_singly(&mut writer, &others);
     history.extend(others);
     let last = Zxid::new(1, 30);
     for (at, entry) in history.iter().enumerate() {
@@ -759,13 +759,13 @@ fn corrupt_record_is_reported_and_never_skipped() {
     ] {
         let disk = MemDisk::new();
         let storage = storage(&disk);
-        let mut replica = begin(&storage);
+        let mut writer = begin(&storage);
         for epoch in history
             .entries
             .chunk_by(|a, b| a.zxid.epoch() == b.zxid.epoch())
         {
-            replica.append(epoch).unwrap();
-            replica.roll().unwrap();
+            writer.append(epoch).unwrap();
+            writer.roll().unwrap();
         }
         let read = || found(storage.log_range().read(Zxid::new(1, 1), last, 1 << 20));
         assert_eq!(read().last().unwrap().zxid, last);
