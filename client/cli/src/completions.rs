@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::command_line::parse;
 use crate::commands::dispatch;
+use crate::launch::with_shell;
 use crate::options::{Command, program};
 use crate::syntax::tokenize;
-use crate::with_shell;
 
 pub(crate) fn print_completions(shell: clap_complete::Shell) -> Result<ExitCode, Box<dyn Error>> {
     let commands =
