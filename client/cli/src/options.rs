@@ -32,7 +32,7 @@ pub(crate) struct Options {
     profile: Option<String>,
     /// Session timeout to request, in milliseconds or with a unit, as in 10s. Alias: -timeout
     /// [default: 30000]
-    #[arg(long, value_name = "MS", value_parser = duration::millis)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::millis)]
     pub(crate) timeout: Option<u32>,
     /// Allows a read-only server that is partitioned from its ensemble.
     #[arg(short, long)]

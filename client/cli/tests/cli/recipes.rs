@@ -113,7 +113,7 @@ async fn recipe_names_each_kind() {
         ("/j", "Job /j\nLast run: 1970-01-01T00:00:00Z\n"),
         ("/c", "Counter: -7\n"),
         ("/b", "closed barrier /b\n"),
-        ("/l", "\n  a b   0x"),
+        ("/l", "\n  a\\nb  0x"),
     ] {
         let out = cli.ok(&["recipe", path]).await;
         assert!(out.contains(text), "{out}");
