@@ -383,8 +383,8 @@ settings! {
     "peerType" File PEER_TYPE => peer_type: PeerType = PeerType::Participant;
     /// Runs a single server as standalone. If false, it forms an ensemble of one, which can grow.
     "standaloneEnabled" File SWITCH => standalone_enabled: bool = true;
-    /// Enables `reconfig`, and stores the members in `dataDir`, so that edited `server` lines need a
-    /// quorum of the stored voters. A writable configuration file also gets a copy.
+    /// Enables `reconfig`. The server then takes the addresses of its members from its stored
+    /// membership, and copies that to a writable configuration file.
     "reconfigEnabled" File SWITCH => reconfig_enabled: bool = false;
     /// File with the `server.N`, `group.G` and `weight.N` lines.
     "dynamicConfigFile" File OPTIONAL_PATH => dynamic_config_file: Option<PathBuf> = None;

@@ -76,20 +76,19 @@ fn restarted_server_joins_a_leader_with_the_former_lines() {
 }
 
 #[test]
-fn wildcard_lines_outlast_the_vote_of_a_removed_server() {
+fn wildcard_lines_count_the_vote_of_a_lagging_member() {
     play(READ_ONLY, |op| {
         op.deploy(THREE);
         op.stop(THREE);
+        op.edit_lines(&[1, 2], &with_observer());
         for host in [1, 2] {
-            op.edit_lines(&[host], &with_wildcard(host, &voters(&[1, 2])));
+            op.regenerate(&[host], &with_wildcard(host, &with_observer()));
         }
-        op.edit_lines(&[], &voters(&[1, 2]));
         op.start(&[1, 2]);
         op.expect_service(&[1, 2]);
         op.stop(&[1, 2]);
-        op.boot(&[3, 1]);
-        op.start(&[2]);
-        op.expect_service(&[1, 2]);
+        op.start(&[1, 3]);
+        op.expect_service(&[1, 3]);
     });
 }
 
