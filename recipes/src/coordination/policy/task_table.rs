@@ -181,7 +181,7 @@ impl TaskTable {
         };
         if let Some(before) = before.filter(|it| it.stat.czxid == stat.czxid) {
             self.note_failure(&before, &mut entry, now);
-            entry.inherit(before);
+            entry.inherit(&before);
         }
         self.insert(name, entry);
     }
@@ -317,7 +317,7 @@ impl Entry {
     }
 
     /// Carries over what an update of the task's znode does not change.
-    fn inherit(&mut self, before: Entry) {
+    fn inherit(&mut self, before: &Entry) {
         let open_epoch = |task: &Task| (task.state == TaskState::Open).then_some(task.epoch);
         if open_epoch(&before.task) == open_epoch(&self.task) {
             self.since = before.since;
