@@ -11,8 +11,8 @@ use quorate_proto::programs::text::decoded;
 /// byte. The data and the ACL can each fill a request.
 const LINE_BYTES_PER_FRAME_BYTE: u64 = 32;
 
-/// The lines of a text, without byte order marks and line endings. After the first three bytes, it
-/// never waits for input beyond the current line.
+/// The lines of a text, without byte order marks and line endings. It never waits for input beyond
+/// the current line.
 pub(crate) struct Lines {
     input: BufReader<Box<dyn Read + Send>>,
     number: u64,
@@ -47,8 +47,7 @@ impl Lines {
             let what = format!("the line exceeds the limit of {} MiB", self.limit >> 20);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
         }
-        let line = String::from_utf8(line)
-            .map_err(|_| io::Error::other("invalid text encoding; save the file as UTF-8"))?;
+        let line = String::from_utf8(line).map_err(io::Error::other)?;
         let text = line.strip_suffix('\n').unwrap_or(&line);
         let text = text.strip_suffix('\r').unwrap_or(text);
         // Concatenated files have marks on later lines too.
@@ -73,7 +72,12 @@ pub(crate) fn read_file(path: impl AsRef<Path>) -> io::Result<String> {
 /// Reads the first line of a text file, and ignores the rest.
 pub(crate) fn read_first_line(path: &Path) -> io::Result<String> {
     let line = Lines::new(File::open(path)?, DEFAULT_MAX_FRAME).read()?;
-    Ok(line.unwrap_or_default())
+    let mut line = line.unwrap_or_default();
+    // Converting a file to CRLF twice doubles the carriage return, which no password ends with.
+    if line.ends_with('\r') {
+        line.pop();
+    }
+    Ok(line)
 }
 
 /// Returns whether a line is a comment.
@@ -108,10 +112,22 @@ mod tests {
     }
 
     #[test]
-    fn invalid_utf8_is_rejected_with_its_line() {
-        for bytes in [&b"a\ncaf\xe9\n"[..], b"\xef\xbb\xbfa\n# caf\xe9"] {
+    fn malformed_text_is_rejected_with_its_line() {
+        for bytes in [
+            &b"a\ncaf\xe9\n"[..],
+            b"\xef\xbb\xbfa\n# caf\xe9",
+            b"\xff\xfe\n\0a",
+            b"\xff\xfe\n\0\0\xd8a\0",
+        ] {
             let error = read(bytes).unwrap_err();
             assert!(error.starts_with("line 2: invalid text"), "{error}");
         }
+    }
+
+    #[test]
+    fn first_line_loses_a_doubled_carriage_return_and_ignores_the_rest() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"secret\r\r\ncaf\xe9").unwrap();
+        assert_eq!(read_first_line(file.path()).unwrap(), "secret");
     }
 }
