@@ -29,10 +29,13 @@ fn statistics_count_requests() {
         "zk_watch_count\t4\n",
         "zk_global_sessions\t2\n",
         "zk_outstanding_requests\t0\n",
-        "zk_num_alive_connections\t3\n",
     ] {
         assert!(metrics.contains(line), "{line:?} is not in\n{metrics}");
     }
+    // The server may not have noticed yet that the connection of the previous word is closed.
+    wait_until("only the clients and this word are connected", || {
+        ask("mntr").contains("zk_num_alive_connections\t3\n")
+    });
     assert_eq!(ask("crst"), "Connection stats reset.\n");
     counted(&first, 0);
     assert_eq!(ask("srst"), "Server stats reset.\n");
