@@ -611,6 +611,7 @@ impl QuorumPeer {
     }
 
     fn apply_decision(&mut self, decision: Option<Decision>) -> StepResult {
+        const IS_UNUSED: &str = "another server has client data, and this one has never stored any";
         match decision {
             Some(Decision::Elected {
                 leader,
@@ -636,11 +637,10 @@ impl QuorumPeer {
             Some(Decision::Superseded) => {
                 Err(RoleEnded::because("another ensemble supersedes this one"))
             }
+            Some(Decision::StepsDown) => Err(RoleEnded::because(IS_UNUSED)),
             Some(Decision::Outranked) => {
                 // The role ends first, because that records the member's history as committed.
-                self.end_role(RoleEnded::because(
-                    "another server has client data, and this one has never stored any",
-                ));
+                self.end_role(RoleEnded::because(IS_UNUSED));
                 self.member.disown_history();
                 Ok(())
             }

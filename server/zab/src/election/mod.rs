@@ -95,6 +95,8 @@ pub enum Decision {
     /// The member's history has no client data, and a voter has another history with some. The caller
     /// must end any role, and start the election again without that history.
     Outranked,
+    /// The member leads an unused ensemble, and is behind a voter with data. It keeps its history.
+    StepsDown,
 }
 
 /// Elects a leader, and responds to other LOOKING servers.
@@ -327,7 +329,13 @@ impl Election {
         let is_outranked = match self.state {
             State::Looking(_) if self.view.outranks(notification) => return None,
             State::Looking(_) => self.view.is_outranked(from, notification),
-            State::Decided(Role::Leading, _) => self.view.must_step_down(from, notification),
+            State::Decided(Role::Leading, _) if self.view.must_step_down(from, notification) => {
+                // A leader that is behind may merely have been deposed before the first write.
+                if !self.view.is_outranked(from, notification) {
+                    return Some(Decision::StepsDown);
+                }
+                true
+            }
             _ => false,
         };
         if is_outranked {

@@ -46,8 +46,8 @@ impl View {
             && is_not_behind
     }
 
-    /// Returns whether a leader must give up its role and its history for a voter with data. The first
-    /// write of a client would shut that voter out for good.
+    /// Returns whether a leader must give up its role for a voter with data. The first write of a
+    /// client would shut that voter out for good.
     pub(super) fn must_step_down(&self, from: ServerId, vote: &Notification) -> bool {
         let own = self.candidacy;
         let has_returned = vote.state == Role::Looking

@@ -57,6 +57,32 @@ fn member_with_data_ignores_the_leader_of_an_unused_ensemble() {
 }
 
 #[test]
+fn unused_leader_keeps_a_history_that_is_behind_the_data() {
+    for (epoch, is_behind) in [(1, true), (3, false)] {
+        let mut net = Net::of(&ensemble(3, &[]), [2, 3]);
+        let unused = Candidacy {
+            client_data: ClientData::Never,
+            ..having(i64::from(epoch) << 32, epoch)
+        };
+        net.start(2, unused);
+        net.start(3, unused);
+        net.pass(5_000);
+        assert_eq!(net.leader(3), Some(3));
+        let with_data = Notification {
+            ensemble_id: OURS,
+            client_data: ClientData::Committed,
+            ..vote!(Role::Looking, leader: 1, zxid: 0x2_0000_0002, round: 3, epoch: 2)
+        };
+        net.give(3, 1, &with_data);
+        match net.decided.get(&3) {
+            Some(Decision::StepsDown) => assert!(is_behind),
+            Some(Decision::Outranked) => assert!(!is_behind),
+            other => panic!("the leader has decided {other:?}"),
+        }
+    }
+}
+
+#[test]
 fn member_with_data_leaves_only_for_a_later_restore_or_from_a_single_server() {
     let other = EnsembleId { number: 9, ..OURS };
     for (own, theirs, client_data, leaves) in [
