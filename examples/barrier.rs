@@ -49,9 +49,7 @@ async fn run(args: Args, output: &Output) -> Result<Result<String, String>, Fail
     barrier.open().await?;
     let first = spread(&mut runners, opened).await?;
 
-    let Some(closed) = barrier.close_while_held().await? else {
-        return Err("cannot close the barrier: another client has already closed it".into());
-    };
+    let closed = barrier.close_while_held().await?;
     output.log("referee closed the barrier again, for the lifetime of its session");
     let mut runners = self::runners(&servers, args.runners, output).await?;
     sleep(Duration::from_millis(500)).await;

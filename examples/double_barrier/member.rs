@@ -6,7 +6,7 @@
 
 use futures::TryStreamExt;
 use quorate_recipes::client::Error as ClientError;
-use quorate_recipes::{Client, Config, DoubleBarrier, Error, Guard, Json, Result};
+use quorate_recipes::{Client, Config, DoubleBarrier, Error, Json, Result};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -60,8 +60,7 @@ impl Job {
                 }
             };
             if finished[member] == step {
-                let part = Guard::clone(&inside).run(async |_| work(step).await);
-                part.await??;
+                inside.while_held(work(step)).await??;
                 // Save before leaving, because the others read the progress once all have left.
                 save(&progress, member, step).await?;
             }

@@ -50,7 +50,8 @@ async fn failover(
     let killed = Instant::now();
     drop(leader);
     let mut restarted = Process::start(servers, session_file)?;
-    candidacy.leading().await?;
+    // The candidacy keeps the leadership.
+    drop(candidacy.leading().await?);
     let took = killed.elapsed();
     candidacy.resign().await?;
     tokio::task::block_in_place(|| restarted.stop())?;

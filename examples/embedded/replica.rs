@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_examples::Failure;
-use quorate_recipes::{Client, CreateMode, Election, Error, Leadership, Replica, Security};
+use quorate_recipes::{Client, CreateMode, Election, Leadership, Replica, Security};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing_subscriber::filter::LevelFilter;
@@ -39,12 +39,9 @@ pub(crate) async fn run(id: u8, members: &[String], home: &Path) -> Result<(), F
 /// Works whenever this replica is the service's leader.
 async fn lead(client: &Client, home: &Path) -> Result<(), Failure> {
     let election = Election::new(client, "/leader");
-    loop {
-        match election.lead(async |it| work(it, home).await).await {
-            Err(Error::Lost { .. }) => {}
-            ended => return ended?,
-        }
-    }
+    election
+        .keep_leading(async |it| work(&it, home).await)
+        .await?
 }
 
 /// Holds a file lock until the work is cancelled. The operating system thus detects a second leader.

@@ -1,7 +1,6 @@
 //! Watched configuration (spec: recipes, section 3.15).
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_stream::stream;
@@ -13,9 +12,8 @@ use tracing::warn;
 
 use crate::error::{Error, KEEPER};
 use crate::exactly_once::ExactlyOnce;
+use crate::fencing::{Fence, ToFence};
 use crate::followed::Followed;
-use crate::guard::Guard;
-use crate::internal::grants::hold::Hold;
 use crate::internal::paths::join;
 use crate::internal::reads::node_values::{watch_node, watch_node_and_connection};
 use crate::internal::requests::{Found, Requests};
@@ -106,6 +104,10 @@ impl<T: Payload> Config<T> {
     /// keep the resource, and its reads do not depend on the guard. Call this method again to
     /// require several guards, which must all belong to the ensemble of the value.
     ///
+    /// A [worker's task](crate::coordination::ServedTask) fences the writes until it is released. The
+    /// guard of a [`SimpleLock`](crate::SimpleLock) or of a queue's item must belong to the client of
+    /// this handle, or the writes fail with [`Error::Mismatch`].
+    ///
     /// # Examples
     ///
     /// ```
@@ -123,14 +125,14 @@ impl<T: Payload> Config<T> {
     /// assert!(matches!(plan.set(&2).await, Err(Error::Lost { .. })));
     /// # Ok(()) }
     /// ```
-    pub fn fenced_by(&self, guard: &Guard) -> Self {
+    pub fn fenced_by(&self, guard: &impl ToFence) -> Self {
         let mut fenced = self.clone();
-        fenced.receipts.fence(guard);
+        fenced.receipts.add_fence(guard.to_fence());
         fenced
     }
 
-    pub(crate) fn fences(&self) -> &[Arc<Hold>] {
-        self.receipts.fences()
+    pub(crate) fn fence(&self) -> &Fence {
+        self.receipts.fence()
     }
 
     pub(crate) fn settings(&self) -> &Settings {
@@ -361,7 +363,7 @@ impl<T: Payload> Config<T> {
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
-        if self.fences().is_empty() {
+        if self.fence().len() == 0 {
             return Ok(stored::delete(client, path).await?);
         }
         let deleted = match self.receipts.write(path, |it| it.delete(path, None)).await {

@@ -8,7 +8,7 @@ use quorate_client::{Acl, Client, Error as ClientError, HandleKey, OpCode};
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::guard::Guard;
+use crate::fencing::ToFence;
 use crate::internal::runtime::batches::{Batch, Batches, Call};
 use crate::payload::excerpt;
 
@@ -120,7 +120,7 @@ impl Counter {
     }
 
     /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].
-    pub fn fenced_by(&self, guard: &Guard) -> Self {
+    pub fn fenced_by(&self, guard: &impl ToFence) -> Self {
         Counter {
             config: self.config.fenced_by(guard),
             encoding: self.encoding,
@@ -201,9 +201,10 @@ impl Counter {
 
     fn batch_key(&self) -> BatchKey {
         let settings = self.config.settings();
-        let fences = self.config.fences().iter();
+        let grants = self.config.fence().grants();
+        let fences = grants.map(|(_, node, token)| (node.to_owned(), token));
         BatchKey {
-            fences: fences.map(|hold| (hold.node.clone(), hold.token)).collect(),
+            fences: fences.collect(),
             handle: settings.client.handle_key(),
             path: settings.path.clone(),
             acl: settings.acl.clone(),

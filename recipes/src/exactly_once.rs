@@ -4,7 +4,7 @@
 //! Retrying is therefore safe: a version mismatch on the receipt proves that an earlier attempt
 //! succeeded.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,8 +17,6 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::fencing::{Fence, FencedTransaction};
-use crate::guard::Guard;
-use crate::internal::grants::hold::Hold;
 use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::Boxed;
@@ -79,7 +77,7 @@ pub struct ExactlyOnce {
     client: Client,
     receipts: Arc<Receipts>,
     /// The grants that fence [`create`](Self::create) and [`write`](Self::write).
-    fences: Vec<Arc<Hold>>,
+    fence: Fence,
 }
 
 /// A client's pool of receipts.
@@ -115,23 +113,37 @@ struct Receipt {
     version: i32,
 }
 
+impl Receipt {
+    /// Returns the write that succeeds only once.
+    fn signature(&self) -> Transaction {
+        let transaction = self.node.client().transaction();
+        transaction.set_data(self.node.path(), "", self.version)
+    }
+
+    /// Returns a check that fails after the signature, which has changed the version.
+    fn failing_check(&self) -> Transaction {
+        let transaction = self.node.client().transaction();
+        transaction.check(self.node.path(), self.version)
+    }
+}
+
 impl ExactlyOnce {
     /// Creates a handle that writes in the sessions of `client`.
     pub fn new(client: &Client) -> Self {
         ExactlyOnce {
             client: client.clone(),
             receipts: client.attachment(),
-            fences: Vec::new(),
+            fence: Fence::default(),
         }
     }
 
-    /// Makes [`create`](Self::create) and [`write`](Self::write) fail once `guard` is lost.
-    pub(crate) fn fence(&mut self, guard: &Guard) {
-        self.fences.push(Arc::clone(&guard.hold));
+    /// Makes [`create`](Self::create) and [`write`](Self::write) also depend on `fence`.
+    pub(crate) fn add_fence(&mut self, fence: Fence) {
+        self.fence.extend(fence);
     }
 
-    pub(crate) fn fences(&self) -> &[Arc<Hold>] {
-        &self.fences
+    pub(crate) fn fence(&self) -> &Fence {
+        &self.fence
     }
 
     /// Commits a client's or a [guard's](crate::Guard::transaction) transaction exactly once.
@@ -165,9 +177,18 @@ impl ExactlyOnce {
         writes: &Transaction,
         fence: &Fence,
     ) -> Result<Option<Vec<TransactionResult>>, Error> {
-        match self.execute(path, writes).await {
-            Ok(results) => Ok(results.map(|all| all.into_iter().skip(fence.len()).collect())),
-            Err(error) => Err(fence.explain(error)),
+        let refusal = OnceLock::new();
+        let admits = |writer: &Client| {
+            if let Err(error) = fence.check_reused_names(writer) {
+                refusal.get_or_init(|| error);
+            }
+            refusal.get().is_none()
+        };
+        let executed = self.execute(path, writes, &admits).await;
+        match (executed, refusal.into_inner()) {
+            (Ok(results), _) => Ok(results.map(|all| all.into_iter().skip(fence.len()).collect())),
+            (Err(ClientError::Transaction { .. }), Some(refusal)) => Err(refusal),
+            (Err(error), _) => Err(fence.explain(error)),
         }
     }
 
@@ -208,7 +229,7 @@ impl ExactlyOnce {
         path: &str,
         write: impl FnOnce(Transaction) -> Transaction,
     ) -> Result<Option<Vec<TransactionResult>>, Error> {
-        let fenced = FencedTransaction::new(self.fences.clone(), &self.client);
+        let fenced = FencedTransaction::new(self.fence.clone(), &self.client);
         let (writes, fence) = fenced.map_operations(write).split()?;
         let written = self.execute_fenced(path, &writes, &fence).await;
         written.map_err(|error| match error {
@@ -220,10 +241,14 @@ impl ExactlyOnce {
     /// Executes a transaction exactly once, and returns its results unless the reply was lost. An
     /// error has an unknown outcome if the transaction has. Fails immediately on a read-only
     /// server, with an error that names `path`.
+    ///
+    /// An attempt that `admits` refuses carries a failing check instead of the writes. It changes
+    /// nothing, but still reveals whether an earlier attempt has succeeded.
     fn execute<'a>(
         &'a self,
         path: &'a str,
         writes: &'a Transaction,
+        admits: &'a (dyn Fn(&Client) -> bool + Sync),
     ) -> Boxed<'a, Result<Option<Vec<TransactionResult>>, ClientError>> {
         Box::pin(async move {
             require_writable(&self.client, path)?;
@@ -231,13 +256,19 @@ impl ExactlyOnce {
             let _turn = self.receipts.turns.acquire().await;
             loop {
                 let mut receipt = self.take(path).await?;
-                let signature = receipt.node.client().transaction();
-                let signature = signature.set_data(receipt.node.path(), "", receipt.version);
                 // Start from this client, so that the paths in the results are relative to its chroot.
-                let transaction = self.client.this_session().transaction();
-                let transaction = transaction.and(signature).and(writes.clone());
+                let signed = self.client.this_session().transaction();
+                let signed = signed.and(receipt.signature());
                 let in_doubt = InDoubt::default();
-                let commit = || in_doubt.note(transaction.clone().commit());
+                let commit = || {
+                    let is_admitted = admits(receipt.node.client());
+                    let rest = if is_admitted {
+                        writes.clone()
+                    } else {
+                        receipt.failing_check()
+                    };
+                    in_doubt.note(signed.clone().and(rest).commit())
+                };
                 let committed = Requests::new(&self.client).retry_idempotent(commit).await;
                 return match (committed, in_doubt.0.into_inner()) {
                     (Ok(results), _) => {

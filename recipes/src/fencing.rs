@@ -1,9 +1,11 @@
 //! Fencing tokens and fenced transactions, which stop the writes of a stale holder.
 
+use std::any::Any;
 use std::fmt;
 use std::num::ParseIntError;
+use std::ops::Deref;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_client::{
     Client, CreateOptions, Data, Error as ClientError, Transaction, TransactionResult,
@@ -91,21 +93,43 @@ pub struct FencedTransaction {
     fence: Fence,
 }
 
-/// The checks at the start of a fenced transaction.
+/// The grants that a write depends on. The servers check their znodes at the start of the write's
+/// transaction. A fence does not keep its resources.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fence {
+pub struct Fence {
     holds: Vec<Arc<Hold>>,
-    /// A znode that must exist in addition to those of the guards.
-    node: Option<String>,
+    assignments: Vec<Assignment>,
+}
+
+/// The assignment of a task to a worker.
+#[derive(Debug, Clone)]
+pub(crate) struct Assignment {
+    pub(crate) client: Client,
+    pub(crate) node: String,
+    pub(crate) token: FencingToken,
+    /// Lives until the task is released. A later assignment to the same worker has the same znode.
+    pub(crate) grant: Weak<dyn Any + Send + Sync>,
+}
+
+/// A grant that can fence writes with [`Config::fenced_by`](crate::Config::fenced_by): a
+/// [`Guard`](crate::Guard), a [`ServedTask`](crate::coordination::ServedTask), or anything that
+/// dereferences to one of them.
+pub trait ToFence {
+    /// Returns the fence of this grant.
+    fn to_fence(&self) -> Fence;
+}
+
+impl<T: Deref<Target: ToFence>> ToFence for T {
+    fn to_fence(&self) -> Fence {
+        T::Target::to_fence(self)
+    }
 }
 
 impl FencedTransaction {
-    /// Creates a transaction that succeeds only if all of `holds` are still held.
-    pub(crate) fn new(holds: Vec<Arc<Hold>>, client: &Client) -> Self {
-        let inner = holds.iter().fold(client.transaction(), |fenced, hold| {
-            fenced.check_as(&hold.client, &hold.node, None)
-        });
-        let fence = Fence { holds, node: None };
+    /// Creates a transaction of `client` that starts with the checks of `fence`.
+    pub(crate) fn new(fence: Fence, client: &Client) -> Self {
+        let check = |inner: Transaction, (owner, node, _)| inner.check_as(owner, node, None);
+        let inner = fence.grants().fold(client.transaction(), check);
         FencedTransaction { inner, fence }
     }
 
@@ -114,13 +138,6 @@ impl FencedTransaction {
     pub(crate) fn split(self) -> Result<(Transaction, Fence), Error> {
         self.fence.check()?;
         Ok((self.inner, self.fence))
-    }
-
-    /// Also requires the znode at `path` to exist. Call this before adding operations.
-    pub(crate) fn fence(mut self, path: &str) -> Self {
-        self.inner = self.inner.check(path, None);
-        self.fence.node = Some(path.to_owned());
-        self
     }
 
     /// Creates a znode; see [`Client::create`](crate::Client::create).
@@ -202,17 +219,64 @@ impl From<Transaction> for FencedTransaction {
 }
 
 impl Fence {
-    pub(crate) fn len(&self) -> usize {
-        self.holds.len() + usize::from(self.node.is_some())
+    pub(crate) fn new(holds: Vec<Arc<Hold>>) -> Self {
+        let assignments = Vec::new();
+        Fence { holds, assignments }
     }
 
-    /// Fails if a guard is lost.
+    /// Also requires a task to stay assigned.
+    pub(crate) fn and_assignment(mut self, assignment: Assignment) -> Self {
+        self.assignments.push(assignment);
+        self
+    }
+
+    /// Also requires the grants of `other`.
+    pub(crate) fn extend(&mut self, other: Fence) {
+        self.holds.extend(other.holds);
+        self.assignments.extend(other.assignments);
+    }
+
+    /// Returns the client, the znode and the token of each grant, in the order of the checks.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = (&Client, &str, i64)> {
+        let holds = self.holds.iter();
+        let holds = holds.map(|it| (&it.client, it.node.as_str(), it.token));
+        let assignments = self.assignments.iter();
+        holds.chain(assignments.map(|it| (&it.client, it.node.as_str(), it.token.0)))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.holds.len() + self.assignments.len()
+    }
+
+    /// Fails if a grant has ended.
     fn check(&self) -> Result<(), Error> {
-        let lost = self.holds.iter().find_map(|hold| match hold.state() {
-            HoldState::Lost(reason) => Some(hold.lost(reason)),
-            _ => None,
-        });
-        lost.map_or(Ok(()), Err)
+        self.holds.iter().try_for_each(check_hold)?;
+        self.check_assignments()
+    }
+
+    fn check_assignments(&self) -> Result<(), Error> {
+        let is_released = |it: &&Assignment| it.grant.strong_count() == 0;
+        let released = self.assignments.iter().find(is_released);
+        released.map_or(Ok(()), |it| Err(it.lost()))
+    }
+
+    /// Fails if the checks could find a successor's znode when `writer` sends them now.
+    ///
+    /// A znode whose name the successor also uses proves a grant only within the holder's session,
+    /// where the write precedes the release and cannot outlive the session.
+    pub(crate) fn check_reused_names(&self, writer: &Client) -> Result<(), Error> {
+        let session = |client: &Client| client.session().map(|session| session.id());
+        for hold in self.holds.iter().filter(|hold| hold.has_shared_name) {
+            check_hold(hold)?;
+            if session(&hold.client) != session(writer) {
+                return Err(Error::Mismatch {
+                    path: hold.node.clone(),
+                    expected: "a grant of the client that makes the fenced write".to_owned(),
+                    found: "a grant of another session".to_owned(),
+                });
+            }
+        }
+        self.check_assignments()
     }
 
     /// Translates a transaction error for the caller: a missing fence becomes [`Error::Lost`], and
@@ -232,11 +296,24 @@ impl Fence {
                 hold.lose(LostReason::NodeDeleted);
                 hold.lost(LostReason::NodeDeleted)
             }
-            (ClientError::NoNode { .. }, None) => Error::Lost {
-                path: self.node.clone().unwrap_or_default(),
-                reason: LostReason::Reassigned,
-            },
+            (ClientError::NoNode { .. }, None) => self.assignments[index - self.holds.len()].lost(),
             (rejection, _) => rejection.into(),
         }
+    }
+}
+
+impl Assignment {
+    fn lost(&self) -> Error {
+        Error::Lost {
+            path: self.node.clone(),
+            reason: LostReason::Reassigned,
+        }
+    }
+}
+
+fn check_hold(hold: &Arc<Hold>) -> Result<(), Error> {
+    match hold.state() {
+        HoldState::Lost(reason) => Err(hold.lost(reason)),
+        _ => Ok(()),
     }
 }

@@ -184,10 +184,13 @@ mod fencing;
 mod followed;
 mod group;
 mod guard;
+mod guard_work;
 pub mod guide;
 mod id_generator;
 mod internal;
 mod job;
+mod job_output;
+mod job_run;
 mod layout;
 mod lock;
 mod multi_guard;
@@ -212,7 +215,7 @@ pub use counter::{Counter, Encoding};
 pub use election::{Candidacy, Election, Leadership};
 pub use error::{Error, LostReason, Result};
 pub use exactly_once::ExactlyOnce;
-pub use fencing::{FencedTransaction, FencingToken};
+pub use fencing::{Fence, FencedTransaction, FencingToken, ToFence};
 pub use followed::Followed;
 #[doc(no_inline)]
 pub use futures::Stream;
@@ -220,7 +223,9 @@ pub use group::{Group, GroupEvent, Membership};
 pub use guard::Guard;
 pub use id_generator::IdGenerator;
 pub use internal::grants::hold::HoldState;
-pub use job::{Job, JobRun};
+pub use job::Job;
+pub use job_output::JobOutput;
+pub use job_run::JobRun;
 pub use layout::Layout;
 pub use lock::{
     Access, Lease, LeaseTerm, Lock, MultiLock, ReentrantGuard, ReentrantLock, RwLock, Semaphore,

@@ -4,7 +4,7 @@ use quorate_client::Client;
 
 use crate::config::{Config, Versioned};
 use crate::error::Error;
-use crate::guard::Guard;
+use crate::fencing::ToFence;
 use crate::internal::runtime::backoff::Backoff;
 use crate::payload::Payload;
 
@@ -46,7 +46,7 @@ impl<T: Payload + Clone> SharedValue<T> {
 
     /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].
     /// That includes the write with which [`get`](Self::get) creates a missing value.
-    pub fn fenced_by(&self, guard: &Guard) -> Self {
+    pub fn fenced_by(&self, guard: &impl ToFence) -> Self {
         SharedValue {
             config: self.config.fenced_by(guard),
             seed: self.seed.clone(),

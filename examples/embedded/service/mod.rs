@@ -46,12 +46,9 @@ async fn work(replica: Replica) -> Result<(), Failure> {
 
 async fn lead(client: &Client) -> Result<(), Failure> {
     let election = Election::new(client, "/leader");
-    loop {
-        match election.lead(async |it| job(client, it).await).await {
-            Err(quorate_recipes::Error::Lost { .. }) => {}
-            ended => return ended?,
-        }
-    }
+    election
+        .keep_leading(async |it| job(client, &it).await)
+        .await?
 }
 
 /// Counts its own runs.

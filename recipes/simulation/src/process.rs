@@ -1,9 +1,11 @@
 //! The handle passed to the code of a simulated process.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_client::simulation::World as _;
 use quorate_client::{Client, ClientBuilder};
+use tokio::time::sleep;
 
 use crate::world::Host;
 
@@ -58,6 +60,15 @@ impl Process {
     /// from now on must succeed.
     pub fn is_over(&self) -> bool {
         self.host.is_over()
+    }
+
+    /// Waits until [`is_over`](Self::is_over) is true. Select on it to end code that never returns,
+    /// such as a leader's loop.
+    pub async fn over(&self) {
+        // Simulated time is free, and timers fire in a repeatable order.
+        while !self.is_over() {
+            sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// Adds a line to the trace, which is shown when the test fails.

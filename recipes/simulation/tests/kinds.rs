@@ -158,3 +158,14 @@ fn old_watches_replace_persistent_with_one_shot() {
     assert!(is_notified(false));
     assert!(!is_notified(true));
 }
+
+#[test]
+fn process_that_awaits_the_end_finishes() {
+    Simulation::new().check(|sim| {
+        sim.processes(1, async |process| {
+            process.over().await;
+            assert!(process.is_over());
+            Ok(())
+        });
+    });
+}

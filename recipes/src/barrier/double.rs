@@ -122,8 +122,8 @@ pub struct DoubleBarrier {
 }
 
 impl DoubleBarrier {
-    /// Creates a barrier on `path` that opens once `members` members have arrived. The path is
-    /// created if it is missing.
+    /// Creates a barrier on `path` that opens once `members` members have arrived. All members must
+    /// pass the same number. The path is created if it is missing.
     pub fn new(client: &Client, path: impl Into<String>, members: usize) -> Self {
         DoubleBarrier {
             settings: Settings::new(client, path),

@@ -109,7 +109,7 @@ impl Barrier {
     }
 
     /// Closes the barrier for the lifetime of the returned guard, so that it opens automatically if
-    /// this process crashes. Returns `None` if the barrier is already closed. A unique id is appended
+    /// this process crashes. A unique id is appended
     /// to the znode's [data](Self::data).
     ///
     /// # Examples
@@ -120,7 +120,7 @@ impl Barrier {
     /// # let server = quorate_server::Server::builder().start().await?;
     /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
     /// # let migration = quorate_recipes::Barrier::new(&client, "/barriers/migration");
-    /// let guard = migration.close_while_held().await?.ok_or("already closed")?;
+    /// let guard = migration.close_while_held().await?;
     /// assert!(guard.run(async |_| migration.is_closed().await).await??);
     /// assert!(!migration.is_closed().await?);
     /// # Ok(()) }
@@ -128,12 +128,13 @@ impl Barrier {
     ///
     /// # Errors
     ///
-    /// Same as [`close`](Self::close).
+    /// [`Error::Busy`] if the barrier is already closed. [`Error::Client`] if the client is closed
+    /// or a server rejects the request.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future leaves the barrier unchanged.
-    pub async fn close_while_held(&self) -> Result<Option<Guard>, Error> {
+    pub async fn close_while_held(&self) -> Result<Guard, Error> {
         let Settings {
             client, data, acl, ..
         } = &self.settings;

@@ -33,7 +33,8 @@ impl Cluster {
 
     /// Asks the master to move all tasks off the worker with this id, and to assign it no more until
     /// it is [undrained](Self::undrain_worker), even if it restarts. Does not wait for the moves.
-    /// The tasks stay while no other worker can accept them.
+    /// The tasks stay only while the master has no other worker to assign them to. It does not know
+    /// a handler's limit, and a task that the other workers reject stays offline.
     ///
     /// # Errors
     ///

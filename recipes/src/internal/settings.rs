@@ -5,6 +5,7 @@ use std::fmt;
 use quorate_client::{Acl, Client, OPEN_ACL};
 
 use crate::internal::requests::Requests;
+use crate::internal::runtime::env::process_name;
 use crate::internal::wait_log::WaitLog;
 use crate::internal::writes::path_creation::CreatePath;
 use crate::internal::writes::protect::NodeSpec;
@@ -43,6 +44,14 @@ impl Settings {
             layout: Layout::default(),
             data: Vec::new(),
             acl: OPEN_ACL.to_vec(),
+        }
+    }
+
+    /// Like [`new`](Self::new), for a recipe whose znodes name this process by default.
+    pub(crate) fn named(client: &Client, path: impl Into<String>) -> Self {
+        Settings {
+            data: process_name(client).into(),
+            ..Settings::new(client, path)
         }
     }
 
@@ -104,8 +113,9 @@ macro_rules! setters {
         }
     };
     (@data) => {
-        /// Sets the data of the znode that represents this process, such as its host name. Empty by
-        /// default. kazoo reads it as text.
+        /// Sets the data of the znode that represents this process, such as its address. kazoo reads
+        /// it as text. It defaults to `HOST:PID` for locks, semaphores and jobs, and is empty for
+        /// barriers and elections.
         pub fn data(mut self, data: impl Into<String>) -> Self {
             self.settings.data = data.into().into_bytes();
             self

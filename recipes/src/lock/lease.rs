@@ -2,12 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures::future::try_join;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Unit};
 use quorate_client::Client;
 use quorate_proto::recipes::names;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use tracing::instrument;
 
 use super::mutex::Lock;
@@ -31,8 +33,10 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S";
 /// A lock that is held until a fixed time, even if the holder crashes or its session ends. It suits
 /// periodic work that only one of many hosts should do.
 ///
-/// It interoperates with kazoo's `NonBlockingLease` on the same path. The clocks of all
-/// participants must agree to within about a second; a [`Lock`] does not depend on clocks.
+/// It interoperates with kazoo's `NonBlockingLease` on the same path. The expiry follows the clock of
+/// the ensemble's leader, so a host with a wrong clock cannot become a second holder. The clocks of
+/// the servers must agree to about a second, and so must those of kazoo's participants, which use
+/// their own. A [`Lock`] does not depend on clocks.
 ///
 /// # Examples
 ///
@@ -43,12 +47,13 @@ const FORMAT: &str = "%Y-%m-%dT%H:%M:%S";
 /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
 /// use std::time::Duration;
 ///
-/// use quorate_recipes::Lease;
+/// use quorate_recipes::{Error, Lease};
 ///
 /// const HOUR: Duration = Duration::from_secs(3600);
 ///
-/// assert!(Lease::new(&client, "/leases/report", "host-7").obtain(HOUR).await?);
-/// assert!(!Lease::new(&client, "/leases/report", "host-8").obtain(HOUR).await?);
+/// Lease::new(&client, "/leases/report", "host-7").obtain(HOUR).await?;
+/// let second = Lease::new(&client, "/leases/report", "host-8").obtain(HOUR).await;
+/// assert!(matches!(second, Err(Error::Busy { .. })));
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
@@ -89,21 +94,19 @@ impl Lease {
 
     setters!(acl);
 
-    /// Acquires or extends the lease for `time` from now, rounded up to whole seconds. Returns
-    /// `false` if another holder has it.
+    /// Acquires or extends the lease for `time` from now, rounded up to whole seconds.
     ///
     /// # Errors
     ///
-    /// [`Error::Payload`] or [`Error::Mismatch`] if the znode does not hold a lease; otherwise the
-    /// same as [`Lock::acquire`].
+    /// [`Error::Busy`] if another holder has the lease. [`Error::Payload`] or [`Error::Mismatch`] if
+    /// the znode does not hold a lease. Otherwise the same as [`Lock::acquire`].
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the request, which may still take effect.
     #[instrument(name = "Lease::obtain", level = "debug", skip_all, fields(path = self.path()))]
-    pub async fn obtain(&self, time: Duration) -> Result<bool, Error> {
-        self.write(|term| {
-            let now = env::now(&self.settings.client);
+    pub async fn obtain(&self, time: Duration) -> Result<(), Error> {
+        let extend = |term: Option<LeaseTerm>, now| {
             if term.is_some_and(|term| term.holder != self.holder && now < term.end) {
                 return None;
             }
@@ -111,8 +114,12 @@ impl Lease {
                 holder: self.holder.clone(),
                 end: now + time.min(MAX_TERM),
             })
-        })
-        .await
+        };
+        if self.write(extend).await? {
+            return Ok(());
+        }
+        let path = self.path().to_owned();
+        Err(Error::Busy { path })
     }
 
     /// Ends the lease immediately. Returns `false` unless this holder was the last to obtain it.
@@ -133,13 +140,13 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// Same as [`obtain`](Self::obtain).
+    /// Same as [`obtain`](Self::obtain), but never [`Error::Busy`].
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn end(&self) -> Result<bool, Error> {
-        self.write(|term| {
+        self.write(|term, _| {
             let mut term = term.filter(|term| term.holder == self.holder)?;
             // kazoo rounds down.
             term.end = SystemTime::UNIX_EPOCH;
@@ -148,11 +155,12 @@ impl Lease {
         .await
     }
 
-    /// Returns the current holder and expiry time, or `None` if the lease is free.
+    /// Returns the current holder and expiry time, or `None` if the lease is free by this host's
+    /// clock.
     ///
     /// # Errors
     ///
-    /// Same as [`obtain`](Self::obtain).
+    /// Same as [`obtain`](Self::obtain), but never [`Error::Busy`].
     pub async fn term(&self) -> Result<Option<LeaseTerm>, Error> {
         let term = self.read().await?;
         Ok(term.filter(|term| env::now(&self.settings.client) < term.end))
@@ -189,9 +197,10 @@ impl Lease {
     }
 
     /// Replaces the current term with the result of `change`, if any, while holding the lock.
+    /// `change` also gets the servers' time.
     async fn write(
         &self,
-        change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
+        change: impl Fn(Option<LeaseTerm>, SystemTime) -> Option<LeaseTerm>,
     ) -> Result<bool, Error> {
         let in_doubt = InDoubt::default();
         let written = self.retry_write(change, &in_doubt).await;
@@ -200,14 +209,14 @@ impl Lease {
 
     async fn retry_write(
         &self,
-        change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
+        change: impl Fn(Option<LeaseTerm>, SystemTime) -> Option<LeaseTerm>,
         in_doubt: &InDoubt,
     ) -> Result<bool, Error> {
         let mut backoff = Backoff::default();
         loop {
             let lock = Lock::with_settings(self.settings.clone());
-            let guard = lock.acquire().await?;
-            let written = self.write_locked(&guard, &change, in_doubt).await;
+            let (guard, queued) = lock.acquire_timed(&self.settings.wait_log("lock")).await?;
+            let written = self.write_locked(&guard, queued, &change, in_doubt).await;
             match written {
                 // The lock was lost. Either nothing was written, or the retry writes the same.
                 Err(Error::Lost { .. }) => backoff.wait().await,
@@ -219,12 +228,13 @@ impl Lease {
     async fn write_locked(
         &self,
         guard: &Guard,
-        change: impl Fn(Option<LeaseTerm>) -> Option<LeaseTerm>,
+        queued: Instant,
+        change: impl Fn(Option<LeaseTerm>, SystemTime) -> Option<LeaseTerm>,
         in_doubt: &InDoubt,
     ) -> Result<bool, Error> {
-        let found = self.read().await?;
+        let (found, now) = try_join(self.read(), guard.server_time(queued)).await?;
         let exists = found.is_some();
-        let Some(term) = change(found) else {
+        let Some(term) = change(found, now) else {
             return Ok(false);
         };
         let path = self.record();

@@ -20,9 +20,10 @@ use crate::internal::writes::cleanup::Cleanup;
 /// A queue item claimed by this consumer. It dereferences to the [`Guard`] of the claim, and
 /// dropping it returns the item to the queue.
 ///
-/// A [clone of the guard](Guard#clones), from `Guard::clone(&item)`, keeps the claim until the item
-/// is completed or moved. [Run](Guard::run) work on such a clone to cancel it if the claim is lost.
-/// The work may complete the item itself, which does not cancel it.
+/// Run work with [`while_held`](Guard::while_held) to cancel it if the claim is lost. A
+/// [clone of the guard](Guard#clones), from `item.clone()`, keeps the claim until the item is
+/// completed or moved. Work that [runs](Guard::run) on such a clone may complete the item itself,
+/// which does not cancel it.
 ///
 /// The claim's znode is named after the item, not the consumer. If an operator deletes that znode
 /// and another consumer claims the item, [transactions](Guard::transaction) and

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::pending;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, try_join};
@@ -39,6 +40,7 @@ impl<T: Payload> Items<T> {
             let lock = self.turn_lock();
             let turn = lock.acquire_quietly();
             let turn = Requests::new(self.client()).wait(turn).await?;
+            turn.hold.is_internal.store(true, Ordering::Relaxed);
             let taken = async {
                 tokio::select! {
                     biased;

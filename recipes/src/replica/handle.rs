@@ -15,8 +15,8 @@ use super::stop::Stop;
 /// All replicas get the same list of hosts. The listed ones vote, and further ones need an
 /// [address](crate::ReplicaBuilder::address); see the [guide](crate::guide#embedding-the-ensemble).
 ///
-/// Clones refer to the same replica. Dropping the last one starts a shutdown, which waits for
-/// the remaining guards as [`run`](crate::ReplicaBuilder::run) does.
+/// Clones refer to the same replica. Dropping the last one starts a shutdown, which flushes the
+/// workers and waits for the remaining guards as [`run`](crate::ReplicaBuilder::run) does.
 ///
 /// # Examples
 ///
@@ -92,7 +92,7 @@ impl Replica {
     /// Closes the session, so that other replicas take over its locks at once, and then stops the
     /// member. Without a quorum, the session is left to expire.
     ///
-    /// Like [`Client::close`], this does not wait for guards or their clones, so end all work first.
+    /// Like [`Client::close`], this gives the clones of guards their time to stop.
     /// Within [`run`](crate::ReplicaBuilder::run), it acts like the stop signal instead.
     ///
     /// # Errors

@@ -15,6 +15,6 @@ mod persistent;
 mod waiting;
 
 pub use crate::internal::requests::Requests;
-pub use crate::internal::runtime::env::now;
+pub use crate::internal::runtime::env::{now, process_name};
 pub use crate::internal::wait_log::WaitLog;
 pub use ephemeral::{Ephemeral, EphemeralBuilder, record_grant};

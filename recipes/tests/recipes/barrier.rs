@@ -60,9 +60,8 @@ async fn barrier_lets_a_connected_waiter_pass_a_brief_opening() {
 async fn barrier_opens_when_its_holder_crashes() {
     let (server, owner, client) = two_clients().await;
     let held = Barrier::new(&owner, PATH).close_while_held().await.unwrap();
-    let held = held.unwrap();
     let barrier = Barrier::new(&client, PATH);
-    assert!(barrier.close_while_held().await.unwrap().is_none());
+    assert_matches!(barrier.close_while_held().await, Err(Error::Busy { .. }));
     let waiting = spawn(async move { barrier.wait().await });
     expire(&server, owner.detach().await.unwrap()).await;
     soon("the opening", waiting).await.unwrap().unwrap();
@@ -103,7 +102,7 @@ async fn barrier_znode_has_the_configured_data_and_acl() {
 async fn barrier_close_waits_for_the_rejected_delete_of_a_guard() {
     let (_server, client) = one_client().await;
     let barrier = Barrier::new(&client, "/barriers/gate");
-    let held = barrier.close_while_held().await.unwrap().unwrap();
+    let held = barrier.close_while_held().await.unwrap();
     let without_delete = [Acl::world(Perms::READ | Perms::CREATE | Perms::ADMIN)];
     set_acl(&client, "/barriers", &without_delete).await;
     drop(held);

@@ -31,7 +31,7 @@ async fn lock_is_shared_across_chroots() {
     assert_eq!(held.path(), "/lock");
     assert!(held.node().starts_with("/lock/"), "{}", held.node());
     other.sync("/apps/billing/lock").await.unwrap();
-    assert!(whole.try_acquire().await.unwrap().is_none());
+    assert_matches!(whole.try_acquire().await, Err(Error::Busy { .. }));
     let waiting = spawn_with!(whole, whole.acquire().await);
     // Each client sees both contenders, relative to its own chroot.
     until("two contenders", async || {

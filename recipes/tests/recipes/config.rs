@@ -531,7 +531,7 @@ async fn config_tree_keeps_the_last_good_value() {
         assert_eq!(tree.values()["limit"], Json(kept));
     }
     client.create("/config/new", "?", Persistent).await.unwrap();
-    next(&mut changes).await.unwrap_err();
+    assert!(next(&mut changes).await.is_err());
     assert_matches!(tree.get("new"), Err(Error::Payload { .. }));
     client.delete("/config/new", None).await.unwrap();
     next(&mut changes).await.unwrap();

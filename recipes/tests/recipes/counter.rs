@@ -247,8 +247,11 @@ async fn shared_value_detects_recreation() {
 async fn lease_accepts_any_duration() {
     let (_server, client) = one_client().await;
     let lease = |who| Lease::new(&client, "/leases/long", who);
-    assert!(lease("one").obtain(Duration::MAX).await.unwrap());
-    assert!(!lease("other").obtain(Duration::MAX).await.unwrap());
+    lease("one").obtain(Duration::MAX).await.unwrap();
+    assert_matches!(
+        lease("other").obtain(Duration::MAX).await,
+        Err(Error::Busy { .. })
+    );
     let term = lease("other").term().await.unwrap().unwrap();
     assert_eq!(term.holder, "one");
 }
@@ -260,16 +263,16 @@ async fn lease_is_exclusive_until_it_expires() {
     let hour = Duration::from_secs(3600);
     let [one, other] = ["one", "other"].map(|name| Lease::new(&client, "/lease", name));
     assert_eq!(one.term().await.unwrap(), None);
-    assert!(one.obtain(hour).await.unwrap());
-    assert!(!other.obtain(hour).await.unwrap());
+    one.obtain(hour).await.unwrap();
+    assert_matches!(other.obtain(hour).await, Err(Error::Busy { .. }));
     assert_eq!(other.term().await.unwrap().unwrap().holder, "one");
     assert!(!other.end().await.unwrap());
     assert!(one.end().await.unwrap());
-    assert!(one.obtain(Duration::from_secs(1)).await.unwrap());
-    until("the end", async || other.obtain(hour).await.unwrap()).await;
-    assert!(!one.obtain(hour).await.unwrap());
+    one.obtain(Duration::from_secs(1)).await.unwrap();
+    until("the end", async || other.obtain(hour).await.is_ok()).await;
+    assert_matches!(one.obtain(hour).await, Err(Error::Busy { .. }));
     assert!(other.end().await.unwrap());
-    assert!(one.obtain(hour).await.unwrap());
+    one.obtain(hour).await.unwrap();
     let (data, _) = client.get_data("/lease/lease_holder").await.unwrap();
     let text = String::from_utf8(data.to_vec()).unwrap();
     assert!(
@@ -278,7 +281,7 @@ async fn lease_is_exclusive_until_it_expires() {
     );
 
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {
-        assert!(one.obtain(hour).await.unwrap(), "{fault:?}");
+        assert!(one.obtain(hour).await.is_ok(), "{fault:?}");
         assert!(one.end().await.unwrap(), "{fault:?}");
         client.delete("/lease/lease_holder", None).await.ok();
         nothing_left(&client).await;

@@ -288,7 +288,7 @@ async fn candidacy_resigns_to_its_successor() {
     );
     let leader = election(&other, "").leader().await.unwrap().unwrap();
     assert_eq!(leader.payload::<String>().unwrap(), "third");
-    soon("the next one", third.leading()).await.unwrap();
+    drop(soon("the next one", third.leading()).await.unwrap());
     // Resigning succeeds after session expiry, and after the client is closed.
     expire(&server, other.session().unwrap()).await;
     third.resign().await.unwrap();

@@ -1,8 +1,10 @@
 //! Values that are written through a guard.
 
+use futures::FutureExt;
 use quorate_proto::OpCode;
-use quorate_recipes::{Config, Counter, CreateMode, Error, Lock, SharedValue};
-use quorate_testkit::assert_matches;
+use quorate_recipes::{Config, Counter, CreateMode, Error, Lock, SharedValue, SimpleLock};
+use quorate_testkit::relay::{Fault, Traffic};
+use quorate_testkit::{assert_matches, soon};
 
 use crate::support::{
     assert_node_deleted, children, lock, one_client, relayed_and_direct, with_every_fault,
@@ -96,6 +98,33 @@ async fn fenced_addition_is_applied_once_after_a_lost_reply() {
         assert_eq!(counter.add(1).await.unwrap(), expected);
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_name_fences_only_the_writes_of_its_own_session() {
+    let (_server, _relay, client, other) = relayed_and_direct().await;
+    let guard = SimpleLock::new(&client, "/lock").acquire().await.unwrap();
+    let [own, foreign] = [&client, &other].map(|it| Config::new(it, "/value").fenced_by(&guard));
+    own.set(&1_u32).await.unwrap();
+    assert_matches!(foreign.set(&2).await, Err(Error::Mismatch { .. }));
+    assert_eq!(foreign.get().await.unwrap().unwrap().value, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_write_is_not_repeated_under_the_name_of_a_successor() {
+    let (_server, relay, client, other) = relayed_and_direct().await;
+    let guard = SimpleLock::new(&client, "/lock").acquire().await.unwrap();
+    let value = Config::new(&client, "/value").fenced_by(&guard);
+    value.set(&1_u32).await.unwrap();
+    relay.inject(Fault::LoseRequest(OpCode::Multi));
+    // The write is not polled again, and so not repeated, until the successor has the lock.
+    let mut late = Box::pin(value.set(&2));
+    assert!(late.as_mut().now_or_never().is_none());
+    soon("the fault", relay.until(Traffic::is_through_with_faults)).await;
+    guard.release().await.unwrap();
+    let _successor = SimpleLock::new(&other, "/lock").acquire().await.unwrap();
+    assert_matches!(late.await, Err(Error::Lost { .. }));
+    assert_eq!(value.get().await.unwrap().unwrap().value, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

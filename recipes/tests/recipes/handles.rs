@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_recipes::client::{Acl, Perms};
 use quorate_recipes::{
-    Config, ConfigTree, Election, Error, FencingToken, Group, Instance, Job, Json, NameService,
-    Pick, Queue,
+    Config, ConfigTree, Election, Error, FencingToken, Group, Instance, Job, Json, Lock,
+    NameService, Pick, Queue,
 };
 use quorate_testkit::{assert_matches, soon, spawn, until};
 use tokio::sync::mpsc;
@@ -171,4 +171,19 @@ fn futures_keep_their_traits(
     shareable((lock.acquire(), cluster.master("m").run()));
     tokio::spawn(cluster.master("m").run());
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holders_name_their_process_but_candidates_do_not() {
+    let (_server, client) = one_client().await;
+    let held = Lock::new(&client, "/lock").acquire().await.unwrap();
+    let (data, _) = client.get_data(held.node()).await.unwrap();
+    let name = String::from_utf8(data.to_vec()).unwrap();
+    let (host, process) = name.rsplit_once(':').unwrap();
+    assert!(!host.is_empty());
+    assert_eq!(process, std::process::id().to_string());
+
+    let election = Election::new(&client, "/election");
+    let leadership = election.campaign().await.unwrap();
+    assert_eq!(client.get_data(leadership.node()).await.unwrap().0, "");
 }

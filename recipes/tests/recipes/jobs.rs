@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::{Acl, OPEN_ACL, Perms};
-use quorate_recipes::{Client, Error, FencingToken, HoldState, Job, JobRun, LostReason};
+use quorate_recipes::{Client, Error, FencingToken, HoldState, Job, JobRun};
 use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
 use tokio::sync::mpsc;
 
@@ -208,7 +209,12 @@ async fn job_skips_the_moments_that_pass_during_the_run_of_another_host() {
             .await;
             (host, queued)
         };
-        let (host, queued) = first.run_at(moment(1), long_run).await.unwrap().unwrap();
+        let (host, queued) = first
+            .run_at(moment(1), |run| long_run(run).map(Some))
+            .await
+            .unwrap()
+            .flatten()
+            .unwrap();
         assert!(soon("the next run", started.recv()).await.unwrap() > queued + INTERVAL);
         host.abort();
         host.await.unwrap_err();
@@ -267,7 +273,7 @@ async fn job_runs_once_despite_lost_requests_and_replies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_job_releases_its_lock_despite_a_clone_of_the_run() {
+async fn cancelled_job_keeps_its_lock_until_the_run_is_dropped() {
     let (_server, one, other) = two_clients().await;
     let (runs, mut started) = mpsc::unbounded_channel();
     let first = job(&one).at_least_once();
@@ -275,11 +281,13 @@ async fn cancelled_job_releases_its_lock_despite_a_clone_of_the_run() {
         runs.send(run).unwrap();
         std::future::pending::<()>().await;
     };
-    let clone = tokio::select! {
+    let run = tokio::select! {
         result = first.run_at(moment(1), work) => panic!("{result:?}"),
         run = soon("the run", started.recv()) => run.unwrap(),
     };
-    assert_eq!(clone.state(), HoldState::Lost(LostReason::Released));
+    assert_eq!(run.state(), HoldState::Held);
+    assert_eq!(first.hosts().await.unwrap().len(), 1);
+    drop(run);
     let second = job(&other).at_least_once();
     let repeated = soon("the repetition", second.run_at(moment(1), async |_| ())).await;
     assert_eq!(repeated.unwrap(), Some(()));
@@ -309,4 +317,44 @@ async fn job_retries_its_first_moment_after_a_rejection() {
         error = job.every(YEAR, work) => panic!("{error}"),
         () = operator => assert_eq!(*runs.lock(), [first, first]),
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_run_is_repeated_only_by_a_job_that_runs_at_least_once() {
+    let (_server, client) = one_client().await;
+    // The inner error is that of a thread whose handle the work has awaited.
+    let failure: Result<Result<(), &str>, &str> = Ok(Err("the database is down"));
+    for (number, job, repeated) in [
+        (1, job(&client), None),
+        (2, job(&client).at_least_once(), Some(7)),
+    ] {
+        let failed = job.run_at(moment(number), async |_| failure).await;
+        assert_eq!(failed.unwrap(), Some(failure));
+        let again = job.run_at(moment(number), async |_| 7).await;
+        assert_eq!(again.unwrap(), repeated);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn periodic_job_repeats_a_failed_moment() {
+    const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+    let (_server, client) = one_client().await;
+    let job = job(&client).at_least_once();
+    job.run_at(moment(1), async |_| ()).await.unwrap();
+    let runs = Mutex::new(Vec::new());
+    let work = async |run: JobRun| {
+        runs.lock().push(run.moment());
+        if runs.lock().len() == 1 {
+            Err("the database is down")
+        } else {
+            Ok(())
+        }
+    };
+    let is_recorded = async || job.last_run().await.unwrap() > Some(moment(1));
+    tokio::select! {
+        error = job.every(YEAR, work) => panic!("{error}"),
+        () = until("the record", is_recorded) => {}
+    }
+    let last = job.last_run().await.unwrap().unwrap();
+    assert_eq!(*runs.lock(), [last, last]);
 }

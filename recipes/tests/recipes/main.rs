@@ -44,6 +44,7 @@ mod sequence_numbers;
 mod servers;
 mod session_end;
 mod spans;
+mod stops;
 mod stored;
 mod support;
 mod timeouts;

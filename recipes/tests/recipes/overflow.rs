@@ -5,9 +5,9 @@ use std::fs;
 
 use quorate_proto::jute::Encode;
 use quorate_recipes::CreateMode::Ephemeral;
-use quorate_recipes::{Client, Config, Lock, RwLock};
+use quorate_recipes::{Client, Config, Error, Lock, RwLock};
 use quorate_server::Server;
-use quorate_testkit::{soon, spawn_with, until};
+use quorate_testkit::{assert_matches, soon, spawn_with, until};
 use tempfile::TempDir;
 
 use crate::support::{LONG, children, connect};
@@ -92,7 +92,7 @@ async fn lock_yields_to_an_older_contender_with_an_overflowed_number() {
     let holder = format!("{PATH}/lock--2147483648");
     client.create(&holder, "", Ephemeral).await.unwrap();
     let lock = Lock::new(&client, PATH);
-    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert_matches!(lock.try_acquire().await, Err(Error::Busy { .. }));
     client.delete(&holder, None).await.unwrap();
-    assert!(lock.try_acquire().await.unwrap().is_some());
+    drop(lock.try_acquire().await.unwrap());
 }

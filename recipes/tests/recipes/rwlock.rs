@@ -59,13 +59,13 @@ async fn rwlock_is_shared_by_readers_only() {
     for layout in [Layout::Curator, Layout::Kazoo] {
         let lock = lock(&client).layout(layout);
         let readers = [lock.read().await.unwrap(), lock.read().await.unwrap()];
-        assert!(lock.try_write().await.unwrap().is_none());
+        assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
         let listed = lock.contenders().await.unwrap();
         assert!(listed.iter().all(|(access, _)| *access == Read));
         join_all(readers.map(Guard::release)).await;
         let writer = lock.write().await.unwrap();
-        assert!(lock.try_read().await.unwrap().is_none());
-        assert!(lock.try_write().await.unwrap().is_none());
+        assert_matches!(lock.try_read().await, Err(Error::Busy { .. }));
+        assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
         let listed = lock.contenders().await.unwrap();
         assert_eq!(listed[0].0, Write);
         writer.release().await.unwrap();
@@ -80,7 +80,7 @@ async fn rwlock_is_fifo() {
     let writer = spawn_with!(lock = lock(&client), lock.write().await.unwrap());
     contenders(&client, 2).await;
     // The waiting writer blocks a new reader.
-    assert!(lock(&client).try_read().await.unwrap().is_none());
+    assert_matches!(lock(&client).try_read().await, Err(Error::Busy { .. }));
     let late = spawn_with!(lock = lock(&client), lock.read().await.unwrap());
     contenders(&client, 3).await;
     reader.release().await.unwrap();
@@ -187,7 +187,7 @@ async fn rwlock_downgrade_is_atomic() {
         // The reader's znode is newer, but has the writer's sequence number.
         assert_eq!(accesses, [Read, Write]);
         assert!(!waiting.is_finished());
-        assert!(lock.try_read().await.unwrap().is_none());
+        assert_matches!(lock.try_read().await, Err(Error::Busy { .. }));
         reading.release().await.unwrap();
         let writing = soon("the next writer", waiting).await.unwrap();
         assert!(writing.fencing_token() > token);
@@ -302,5 +302,5 @@ async fn write_timeout_expires_behind_a_reader_and_leaves_the_queue() {
     contenders(&client, 2).await;
     reader.release().await.unwrap();
     let _writer = soon("the writer", writer).await.unwrap();
-    assert!(lock.try_read().await.unwrap().is_none());
+    assert_matches!(lock.try_read().await, Err(Error::Busy { .. }));
 }

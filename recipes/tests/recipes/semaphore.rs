@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::{
     LONG, OPERATIONS, PATH, children, dropped_at_every_await, expire, nothing_left,
     on_breaking_connections, one_client, queued, relayed, server, set_acl, two_clients,
-    with_every_fault,
+    unless_busy, with_every_fault,
 };
 
 fn semaphore(client: &Client, permits: usize) -> Semaphore {
@@ -30,12 +30,12 @@ async fn semaphore_enforces_its_limit() {
         let semaphore = Semaphore::new(&client, &path, 3).layout(layout).data("me");
         let one = semaphore.acquire().await.unwrap();
         let two = semaphore.acquire_many(2).await.unwrap();
-        assert!(semaphore.try_acquire().await.unwrap().is_none());
+        assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
         let holders = semaphore.holders().await.unwrap();
         assert_eq!(holders.len(), 3);
         assert!(holders.iter().all(|holder| holder.data == "me"));
         one.release().await.unwrap();
-        let again = semaphore.try_acquire().await.unwrap().unwrap();
+        let again = semaphore.try_acquire().await.unwrap();
         two.release().await.unwrap();
         assert_eq!(semaphore.holders().await.unwrap().len(), 1);
         again.release().await.unwrap();
@@ -60,7 +60,10 @@ async fn semaphore_try_acquire_succeeds_while_a_permit_is_free() {
     let semaphore = semaphore(&client, PERMITS);
     let tries = (0..PERMITS + 5).map(|_| semaphore.try_acquire());
     let tried = soon("all", join_all(tries)).await;
-    let mut taken: Vec<_> = tried.into_iter().filter_map(Result::unwrap).collect();
+    let mut taken: Vec<_> = tried
+        .into_iter()
+        .filter_map(|it| unless_busy(it).unwrap())
+        .collect();
     assert_eq!(taken.len(), PERMITS);
     // A blocked waiter does not block `try_acquire`.
     let waiting = spawn_with!(semaphore, semaphore.acquire_many(2).await.unwrap());
@@ -68,18 +71,14 @@ async fn semaphore_try_acquire_succeeds_while_a_permit_is_free() {
         !semaphore.waiters().await.unwrap().is_empty()
     })
     .await;
-    assert!(
-        soon("an answer", semaphore.try_acquire())
-            .await
-            .unwrap()
-            .is_none()
+    assert_matches!(
+        soon("an answer", semaphore.try_acquire()).await,
+        Err(Error::Busy { .. })
     );
     taken.pop().unwrap().release().await.unwrap();
-    assert!(
-        soon("an answer", semaphore.try_acquire())
-            .await
-            .unwrap()
-            .is_none()
+    assert_matches!(
+        soon("an answer", semaphore.try_acquire()).await,
+        Err(Error::Busy { .. })
     );
     taken.pop().unwrap().release().await.unwrap();
     soon("two permits", waiting)
@@ -170,7 +169,7 @@ async fn semaphore_limit_can_change() {
     .await;
     client.set_data("/permits", &count(1), None).await.unwrap();
     let one = soon("a permit", waiting).await.unwrap();
-    assert!(semaphore.try_acquire().await.unwrap().is_none());
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
     client.set_data("/permits", "several", None).await.unwrap();
     let refused = semaphore.acquire().await;
     assert_matches!(refused, Err(Error::Mismatch { .. }));

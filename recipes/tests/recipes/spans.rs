@@ -53,12 +53,8 @@ async fn spans_name_the_recipe_and_the_path() {
             .unwrap(),
     );
     Barrier::new(&client, "/barrier").wait().await.unwrap();
-    assert!(
-        Lease::new(&client, "/lease", "me")
-            .obtain(PATIENCE)
-            .await
-            .unwrap()
-    );
+    let lease = Lease::new(&client, "/lease", "me");
+    lease.obtain(PATIENCE).await.unwrap();
     let queue = Queue::<String>::new(&client, "/queue");
     assert!(queue.try_take().await.unwrap().is_none());
     let text = String::from_utf8(traced.0.lock().clone()).unwrap();

@@ -318,3 +318,11 @@ pub(crate) fn tracing() {
         .with_test_writer()
         .try_init();
 }
+
+/// Turns [`Error::Busy`] into `None`.
+pub(crate) fn unless_busy<T>(acquired: Result<T, Error>) -> Result<Option<T>, Error> {
+    match acquired {
+        Err(Error::Busy { .. }) => Ok(None),
+        acquired => acquired.map(Some),
+    }
+}

@@ -112,6 +112,7 @@ async fn short_timeout_expires_without_a_response() {
         assert_matches!(
             late,
             Err(Error::TimedOut {
+                busy: false,
                 connected: true,
                 ..
             })

@@ -107,7 +107,7 @@ async fn escaped_keys_do_not_block_each_other() {
         "https://example.org/?q=\u{1f600}",
     ] {
         let lock = Lock::new(&client, format!("/locks/{}", client::path::escape(key)));
-        guards.push(lock.try_acquire().await.unwrap().unwrap());
+        guards.push(lock.try_acquire().await.unwrap());
     }
 }
 

@@ -158,8 +158,8 @@ async fn persistent_node_retries_a_rejected_delete() {
     );
     let ended = dropped.ended();
     drop(dropped);
-    soon("the refusal", ended).await;
-    again.close().await.unwrap_err();
+    drop(soon("the refusal", ended).await);
+    assert!(again.close().await.is_err());
     let before = client.exists("/up/again").await.unwrap().unwrap();
     let again = PersistentNode::new(&client, "/up/again", "new");
     soon("the same znode", again.present()).await.unwrap();

@@ -4,10 +4,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::__private::process_name;
 use quorate_proto::duration;
 use quorate_recipes::Layout;
-
-use crate::platform;
 
 pub(crate) const HELP: &str = "\
 The lock or leadership is held until the command and all processes that it started have exited. If
@@ -64,9 +63,8 @@ impl LockArgs {
         self.wait.or(self.at_once.then_some(Duration::ZERO))
     }
 
-    pub(super) fn holder(&self) -> String {
-        let default = || format!("{}:{}", platform::host_name(), std::process::id());
-        self.name.clone().unwrap_or_else(default)
+    pub(super) fn holder(&self) -> &str {
+        self.name.as_deref().unwrap_or(process_name())
     }
 
     pub(super) fn layout(&self) -> Layout {

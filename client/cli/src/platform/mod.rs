@@ -31,7 +31,7 @@ pub(crate) use self::types::{Outcome, ProcessUsage, SIGNALLED, SupervisorArgs};
 #[cfg(windows)]
 pub(crate) use self::windows::{
     HOME, Keys, Signals, Supervised, check_available, clone_stdin, create_private,
-    die_of_interrupt, enable_escape_sequences, has_unread_input, host_name, own_cpu, process_usage,
+    die_of_interrupt, enable_escape_sequences, has_unread_input, own_cpu, process_usage,
     read_password, supervise, terminated,
 };
 #[cfg(unix)]
@@ -40,7 +40,6 @@ pub(crate) use self::{
     system::process_usage,
     terminal::{Keys, enable_escape_sequences, read_password},
     unix::{
-        HOME, check_available, clone_stdin, create_private, has_unread_input, host_name, own_cpu,
-        terminated,
+        HOME, check_available, clone_stdin, create_private, has_unread_input, own_cpu, terminated,
     },
 };

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Pid;
-use rustix::system::uname;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -43,10 +42,6 @@ pub(crate) fn clone_stdin() -> io::Result<File> {
 pub(crate) fn has_unread_input() -> bool {
     let input = io::stdin();
     !input.is_terminal() && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0)
-}
-
-pub(crate) fn host_name() -> String {
-    uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Returns the CPU time of this process.

@@ -1,6 +1,5 @@
 //! Files and the console on Windows, and the errors for the commands that it lacks.
 
-use std::env;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -46,10 +45,6 @@ pub(crate) fn has_unread_input() -> bool {
 /// Windows has no SIGTERM, so the future never completes.
 pub(crate) fn terminated() -> io::Result<impl Future<Output = ()>> {
     Ok(std::future::pending())
-}
-
-pub(crate) fn host_name() -> String {
-    env::var("COMPUTERNAME").unwrap_or_default()
 }
 
 pub(crate) fn own_cpu() -> io::Result<Duration> {

@@ -9,10 +9,10 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::guard::Guard;
+use crate::internal::grants::confirmation::{Confirmed, confirm_created, reconfirm};
 use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, is_announced, proof,
 };
-use crate::internal::grants::hold::{Confirmed, confirm_created, reconfirm};
 use crate::internal::grants::parking::Parking;
 use crate::internal::grants::queue_view::{Conflicts, QueueView};
 use crate::internal::grants::role::Role;

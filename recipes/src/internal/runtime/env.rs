@@ -1,4 +1,4 @@
-//! What simulations replace: unique ids, wall-clock time and runtimes.
+//! What simulations replace: unique ids, the name of the process, wall-clock time and runtimes.
 
 use std::time::SystemTime;
 
@@ -14,6 +14,16 @@ pub(crate) fn unique(client: &Client) -> Uuid {
     }
     let _ = client;
     Uuid::new_v4()
+}
+
+/// Returns `HOST:PID`, or nothing in a simulation, whose trace must not depend on the process.
+pub fn process_name(client: &Client) -> &'static str {
+    #[cfg(feature = "simulation")]
+    if client.world().is_some() {
+        return "";
+    }
+    let _ = client;
+    quorate_client::__private::process_name()
 }
 
 /// Returns the wall-clock time: [`SystemTime::now`], or the simulated clock if `client` runs in

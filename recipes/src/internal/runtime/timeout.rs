@@ -35,6 +35,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_client::{Client, State};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -84,13 +85,13 @@ impl<'a> Timeout<'a> {
 
     /// Runs `acquire` with overtime. That future must limit all of its waits for other clients by
     /// the [deadline](Self::deadline). A timeout of zero [tries once](Self::try_once) instead.
-    pub(crate) async fn acquire<T, F: Future<Output = Result<Option<T>, Error>>>(
+    pub(crate) async fn acquire<T, F: Future<Output = Result<T, Error>>>(
         &self,
         acquire: impl Future<Output = Result<T, Error>>,
-        try_acquire: impl FnMut() -> F,
+        mut try_acquire: impl FnMut() -> F,
     ) -> Result<T, Error> {
         if self.time.is_zero() {
-            return self.try_once(try_acquire).await;
+            return self.try_once(|| try_acquire().map(unless_busy)).await;
         }
         self.enforce(Box::pin(acquire), Some(MAX_OVERTIME)).await
     }
@@ -110,11 +111,16 @@ impl<'a> Timeout<'a> {
         Ok(acquired)
     }
 
-    /// Returns the error of a call that has timed out.
+    /// Returns the error of a call that has timed out while it waited for another client.
     pub(crate) fn error(&self) -> Error {
+        self.timed_out(true)
+    }
+
+    fn timed_out(&self, busy: bool) -> Error {
         Error::TimedOut {
             path: self.path.to_owned(),
             within: self.time,
+            busy,
             connected: self.client.state().is_connected(),
         }
     }
@@ -137,7 +143,7 @@ impl<'a> Timeout<'a> {
         tokio::select! {
             biased;
             outcome = attempt => outcome,
-            () = grace_period => Err(self.error()),
+            () = grace_period => Err(self.timed_out(progress.has_blocked())),
         }
     }
 
@@ -199,6 +205,14 @@ impl<'a> Deadline<'a> {
             value = event => Ok(value),
             timeout = self.passed() => Err(timeout.error()),
         }
+    }
+}
+
+/// Turns [`Error::Busy`] into `None`.
+fn unless_busy<T>(acquired: Result<T, Error>) -> Result<Option<T>, Error> {
+    match acquired {
+        Err(Error::Busy { .. }) => Ok(None),
+        acquired => acquired.map(Some),
     }
 }
 

@@ -385,6 +385,11 @@ impl Protected {
         self.existence = Existence::No;
     }
 
+    /// Returns whether other clients use the same name.
+    pub(crate) fn has_shared_name(&self) -> bool {
+        self.mark.is_some()
+    }
+
     /// Returns the name as it was planned, without the sequence number that a server appends.
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use quorate_proto::OpCode;
 use quorate_recipes::coordination::{Cluster, ServedTask, Task, TaskState, Worker, WorkerInfo};
-use quorate_testkit::{soon, until};
+use quorate_recipes::{Config, Error};
+use quorate_testkit::{assert_matches, soon, until};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{cluster, leading};
@@ -38,6 +39,26 @@ pub(super) async fn start(
 
 pub(super) async fn stored(cluster: &Cluster) -> Task {
     cluster.tasks().await.unwrap().remove("a").unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_fences_a_value_only_for_its_own_assignment() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    let _master = leading(cluster.master("m")).await;
+    let (_worker, mut calls) = start(&cluster, "w1", Duration::MAX).await;
+    cluster.add_task("a").await.unwrap();
+    let (task, end) = next(&mut calls).await;
+    let checkpoint = Config::new(&client, "/checkpoint");
+    let former = checkpoint.fenced_by(&task);
+    former.set(&1_u32).await.unwrap();
+
+    // The failed task returns to the same worker, and so to the same znode.
+    drop(task);
+    end.send(|| Err("failed".to_owned())).unwrap();
+    let (task, _end) = next(&mut calls).await;
+    checkpoint.fenced_by(&task).set(&2).await.unwrap();
+    assert_matches!(former.set(&3).await, Err(Error::Lost { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -147,3 +147,23 @@ async fn shutdown_reports_a_session_that_ends_before_the_flush() {
     );
     assert_matches!(outcome, Err(Error::Lost { .. }));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_reports_a_flush_that_fails() {
+    let (_server, client) = one_client().await;
+    let cluster = cluster(&client);
+    let _master = leading(cluster.master("m")).await;
+    let handler = async |task: ServedTask| {
+        task.ready();
+        task.revoked().await;
+        Err("the disk is full")
+    };
+    let info = WorkerInfo::new("w");
+    let worker = Worker::start(&cluster, &info, Duration::MAX, handler)
+        .await
+        .unwrap();
+    cluster.add_task("a").await.unwrap();
+    until("the task", async || worker.task("a").is_some()).await;
+    let outcome = soon("the shutdown", worker.shutdown(Duration::ZERO)).await;
+    assert_matches!(outcome, Err(Error::Flush { reason, .. }) if reason.contains("disk is full"));
+}

@@ -236,7 +236,7 @@ async fn calls_on_a_long_queue_receive_only_a_few_names() {
     let before = relay.traffic().response_bytes();
 
     let lock = Lock::new(&client, "/queue");
-    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert_matches!(lock.try_acquire().await, Err(Error::Busy { .. }));
     let election = Election::new(&client, "/queue").like_selector();
     assert_eq!(election.leader().await.unwrap().unwrap().node, first);
     let observed = next(&mut Box::pin(election.observe())).await;

@@ -4,15 +4,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Election, Error, Lock, MultiLock, RwLock, Semaphore};
 use quorate_testkit::{assert_matches, soon};
 
 use crate::support::{
-    LONG, OPERATIONS, children, lock, nothing_left, one_client, relayed, relayed_and_direct,
-    server, with_every_fault,
+    LONG, OPERATIONS, children, disconnect, expire, lock, nothing_left, one_client, relayed,
+    relayed_and_direct, server, unless_busy, with_every_fault,
 };
 
 /// The znode of a failed attempt would make other attempts fail, even after the release.
@@ -29,10 +29,10 @@ async fn attempt_on_a_held_lock_creates_no_znode() {
         MultiLock::new([lock.clone()]),
         Election::new(&client, "/lead"),
     );
-    assert_matches!(lock.try_acquire().await, Ok(None));
-    assert_matches!(multi.try_acquire().await, Ok(None));
-    assert_matches!(shared.try_read().await, Ok(None));
-    assert_matches!(shared.try_write().await, Ok(None));
+    assert_matches!(lock.try_acquire().await, Err(Error::Busy { .. }));
+    assert_matches!(multi.try_acquire().await, Err(Error::Busy { .. }));
+    assert_matches!(shared.try_read().await, Err(Error::Busy { .. }));
+    assert_matches!(shared.try_write().await, Err(Error::Busy { .. }));
     for error in [
         lock.acquire_timeout(Duration::ZERO).await.unwrap_err(),
         multi.acquire_timeout(Duration::ZERO).await.unwrap_err(),
@@ -51,9 +51,15 @@ async fn retried_attempts_all_succeed() {
     let server = server().await;
     let clients = join_all((0..20).map(|_| server.client(LONG))).await;
     let retries = clients.iter().map(async |client| {
-        while lock(client).try_acquire().await.unwrap().is_none() {}
+        while unless_busy(lock(client).try_acquire().await)
+            .unwrap()
+            .is_none()
+        {}
         let semaphore = Semaphore::new(client, "/semaphore", 1);
-        while semaphore.try_acquire().await.unwrap().is_none() {}
+        while unless_busy(semaphore.try_acquire().await)
+            .unwrap()
+            .is_none()
+        {}
     });
     soon("a grant for each client", join_all(retries)).await;
 }
@@ -65,7 +71,7 @@ async fn attempt_survives_lost_requests_and_replies() {
     let operations = [&OPERATIONS[..], &[OpCode::Sync]].concat();
     let happened = with_every_fault(&relay, &operations, async |_| {
         let guard = lock(&client).try_acquire().await.unwrap();
-        guard.unwrap().release().await.unwrap();
+        guard.release().await.unwrap();
         nothing_left(&client).await;
     })
     .await;
@@ -104,5 +110,20 @@ async fn semaphore_attempt_gets_a_free_permit_after_its_znode_is_deleted() {
     let mut attempt = pin!(semaphore.try_acquire());
     let node = until_queued(&client, "/semaphore/locks", &mut attempt).await;
     client.delete(&node, None).await.unwrap();
-    assert_matches!(attempt.await, Ok(Some(_)));
+    assert_matches!(attempt.await, Ok(_));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attempt_continues_in_the_next_session() {
+    let (server, relay, client) = relayed().await;
+    let session = client.session().unwrap();
+    disconnect(&relay, &client).await;
+    let (lock, semaphore) = (lock(&client), Semaphore::new(&client, "/semaphore", 1));
+    let attempts = try_join(lock.try_acquire(), semaphore.try_acquire());
+    let expiry = async {
+        expire(&server, session).await;
+        relay.heal();
+    };
+    let (guards, ()) = tokio::join!(biased; soon("the guards", attempts), expiry);
+    drop(guards.unwrap());
 }

@@ -21,7 +21,7 @@ async fn cancelled_acquire_is_invisible_to_the_next_call() {
     assert!(lock.acquire().now_or_never().is_none());
     assert_eq!(lock.contenders().await.unwrap(), []);
     assert!(lock.acquire().now_or_never().is_none());
-    assert_matches!(lock.try_acquire().await, Ok(Some(_)));
+    assert_matches!(lock.try_acquire().await, Ok(_));
 }
 
 #[tokio::test]
@@ -29,7 +29,7 @@ async fn dropped_simple_lock_is_free_for_the_next_attempt() {
     let (_server, client) = one_client().await;
     let lock = SimpleLock::new(&client, "/simple");
     drop(lock.acquire().await.unwrap());
-    assert_matches!(lock.try_acquire().await, Ok(Some(_)));
+    assert_matches!(lock.try_acquire().await, Ok(_));
 }
 
 #[tokio::test]
@@ -43,9 +43,9 @@ async fn attempt_waits_for_the_retry_of_a_lost_delete() {
     };
     let (lock, semaphore) = (lock(&client), Semaphore::new(&client, "/semaphore", 1));
     lose_delete(lock.acquire().await.unwrap()).await;
-    let _guard = lock.try_acquire().await.unwrap().unwrap();
+    let _guard = lock.try_acquire().await.unwrap();
     lose_delete(semaphore.acquire().await.unwrap()).await;
-    assert_matches!(semaphore.try_acquire().await, Ok(Some(_)));
+    assert_matches!(semaphore.try_acquire().await, Ok(_));
 }
 
 #[tokio::test]
@@ -81,6 +81,6 @@ async fn rejected_cleanup_does_not_block_an_attempt() {
     drop(guard);
     assert_matches!(
         soon("a result", lock(&client).try_acquire()).await,
-        Ok(None)
+        Err(Error::Busy { .. })
     );
 }

@@ -13,7 +13,7 @@ use tokio::sync::Barrier;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::History;
-use crate::support::{LONG, Servers, connect, lock, no_orphans};
+use crate::support::{LONG, Servers, connect, lock, no_orphans, unless_busy};
 
 const CONTENDERS: usize = 8;
 const TICK: Duration = Duration::from_millis(50);
@@ -94,7 +94,7 @@ impl Contender {
             let limit = Duration::from_millis(self.rng.u64(1..400));
             let acquired = match self.rng.u32(..4) {
                 0 => lock(client).acquire_timeout(limit).await.map(Some),
-                1 => lock(client).try_acquire().await,
+                1 => unless_busy(lock(client).try_acquire().await),
                 2 => polled(self.rng.usize(1..20), lock(client).acquire()).await,
                 _ => lock(client).acquire().await.map(Some),
             };

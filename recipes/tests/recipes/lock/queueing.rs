@@ -95,13 +95,13 @@ async fn waiter_cancellation_advances_its_successor() {
 #[tokio::test(flavor = "multi_thread")]
 async fn try_acquire_succeeds_only_on_a_free_lock() {
     let (_server, one, other) = two_clients().await;
-    let guard = lock(&one).try_acquire().await.unwrap().unwrap();
-    assert!(lock(&other).try_acquire().await.unwrap().is_none());
+    let guard = lock(&one).try_acquire().await.unwrap();
+    assert_matches!(lock(&other).try_acquire().await, Err(Error::Busy { .. }));
     // The lock is not reentrant.
-    assert!(lock(&one).try_acquire().await.unwrap().is_none());
+    assert_matches!(lock(&one).try_acquire().await, Err(Error::Busy { .. }));
     contenders(&other, 1).await;
     guard.release().await.unwrap();
-    assert!(lock(&other).try_acquire().await.unwrap().is_some());
+    drop(lock(&other).try_acquire().await.unwrap());
 }
 
 /// A wake-up must not restart the timeout.

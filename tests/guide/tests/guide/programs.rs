@@ -236,7 +236,7 @@ fn simple_lock_passes_on_after_a_stop() {
 #[test]
 fn lease_outlives_its_holder() {
     let lab = Lab::new();
-    lab.start("lease", "a").prints("sending").exits_with(0);
+    lab.start("lease", "a").prints("only this").exits_with(0);
     let client = lab.client();
     let lease = Lease::new(&client, "/leases/reminders", "b");
     let term = client.block_on(lease.term()).unwrap();

@@ -204,7 +204,7 @@ fn assert_few_listings(meter: &Meter) {
 const USES: &[(&str, Code<Client>)] = &[
     ("Lock::acquire", code!(|it| drop(Lock::new(it, PATH).acquire().await?))),
     ("Lock::acquire_timeout", code!(|it| drop(Lock::new(it, PATH).acquire_timeout(TIMEOUT).await?))),
-    ("Lock::try_acquire", code!(|it| Lock::new(it, PATH).try_acquire().await?)),
+    ("Lock::try_acquire", code!(|it| drop(Lock::new(it, PATH).try_acquire().await?))),
     ("ReentrantLock", code!(|it| drop(ReentrantLock::new(Lock::new(it, PATH)).acquire("me").await?))),
     ("MultiLock", code!(|it| drop(MultiLock::new([Lock::new(it, PATH)]).acquire().await?))),
     ("RwLock::read", code!(|it| drop(RwLock::new(it, PATH).read().await?))),
@@ -212,7 +212,7 @@ const USES: &[(&str, Code<Client>)] = &[
     ("SimpleLock", code!(|it| drop(SimpleLock::new(it, "/app/simple").acquire().await?))),
     ("Election", code!(|it| drop(Election::new(it, PATH).campaign().await?))),
     ("Semaphore::acquire", code!(|it| drop(Semaphore::new(it, PATH, 2).acquire().await?))),
-    ("Semaphore::try_acquire", code!(|it| Semaphore::new(it, PATH, 2).try_acquire().await?)),
+    ("Semaphore::try_acquire", code!(|it| drop(Semaphore::new(it, PATH, 2).try_acquire().await?))),
     ("Job", code!(|it| Job::new(it, PATH).run_at(UNIX_EPOCH, async |_| ()).await?)),
     ("Barrier", code!(|it| Barrier::new(it, "/app/barrier").close().await?)),
     ("DoubleBarrier", code!(|it| drop(DoubleBarrier::new(it, PATH, 1).enter().await?))),

@@ -80,21 +80,21 @@ const QUERIES: &[(&str, Code<Clients>)] = &[
         let guard = writer.acquire().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_acquire().await?.is_some());
+        drop(reader.try_acquire().await?);
     })),
     ("MultiLock::try_acquire", code!(|it| {
         let (writer, reader) = it.handles(|client| MultiLock::new([Lock::new(client, PATH)]));
         let guard = writer.acquire().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_acquire().await?.is_some());
+        drop(reader.try_acquire().await?);
     })),
     ("SimpleLock::try_acquire", code!(|it| {
         let (writer, reader) = it.handles(|client| SimpleLock::new(client, PATH));
         let guard = writer.acquire().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_acquire().await?.is_some());
+        drop(reader.try_acquire().await?);
     })),
     ("RwLock::contenders", code!(|it| {
         let (writer, reader) = it.handles(|client| RwLock::new(client, PATH));
@@ -106,14 +106,14 @@ const QUERIES: &[(&str, Code<Clients>)] = &[
         let guard = writer.write().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_read().await?.is_some());
+        drop(reader.try_read().await?);
     })),
     ("RwLock::try_write", code!(|it| {
         let (writer, reader) = it.handles(|client| RwLock::new(client, PATH));
         let guard = writer.read().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_write().await?.is_some());
+        drop(reader.try_write().await?);
     })),
     ("Semaphore::holders", code!(|it| {
         let (writer, reader) = it.handles(|client| Semaphore::new(client, PATH, 1));
@@ -132,7 +132,7 @@ const QUERIES: &[(&str, Code<Clients>)] = &[
         let guard = writer.acquire().await?;
         it.catch_up().await?;
         guard.release().await?;
-        assert!(reader.try_acquire().await?.is_some());
+        drop(reader.try_acquire().await?);
     })),
     ("Lease::term", code!(|it| {
         let (writer, reader) = it.handles(|client| Lease::new(client, PATH, "a"));

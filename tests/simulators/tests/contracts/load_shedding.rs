@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quorate_recipes::Semaphore;
+use quorate_recipes::{Error, Semaphore};
 use quorate_server::tree::Tree;
 use quorate_simulation::world::Host;
+use quorate_testkit::assert_matches;
 use tokio::time::Instant;
 
 use super::{PATH, Result, Server, advance, configure, connect, simulate};
@@ -26,7 +27,7 @@ fn ten_concurrent_attempts_get_ten_free_permits() {
                     handles[number % sessions].try_acquire().await
                 });
                 let guards = try_join_all(attempts).await?;
-                let granted = guards.iter().flatten().count();
+                let granted = guards.len();
                 assert_eq!(granted, PERMITS, "{sessions} sessions, {gap} ms apart");
                 Ok(())
             })
@@ -43,7 +44,7 @@ fn concurrent_attempts_get_free_permits_however_slow_the_grants_are() {
             let _first = handles[0].acquire().await?;
             configure(host, |profile| profile.latency.fsync = fsync);
             let guards = try_join_all(handles[1..].iter().map(Semaphore::try_acquire)).await?;
-            assert!(guards.iter().all(Option::is_some), "{fsync} ms per fsync");
+            assert_eq!(guards.len(), PERMITS - 1, "{fsync} ms per fsync");
             Ok(())
         })
         .unwrap();
@@ -59,7 +60,7 @@ fn attempt_does_not_wait_for_a_release_behind_a_blocked_waiter() {
             semaphore.acquire().await?.release().await?;
             let attempt = async {
                 let start = Instant::now();
-                assert!(semaphore.try_acquire().await?.is_none());
+                assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
                 Result::Ok(start.elapsed())
             };
             let first = semaphore.acquire_many(taken);
@@ -103,7 +104,10 @@ async fn serve(host: &Host, attempts: usize, gap: f64) -> Result<usize> {
     let attempts = (0..attempts).map(async |number| {
         advance((gap * number as f64) as u64).await;
         let start = Instant::now();
-        let guard = handles[number % handles.len()].try_acquire().await?;
+        let guard = match handles[number % handles.len()].try_acquire().await {
+            Err(Error::Busy { .. }) => None,
+            guard => Some(guard?),
+        };
         let took = start.elapsed();
         assert!(took <= SLOWEST, "attempt {number} took {took:?}");
         advance(20).await;

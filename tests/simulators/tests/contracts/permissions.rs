@@ -236,7 +236,9 @@ const USES: &[(&str, Code<Users>)] = &[
     })),
     ("Lease", code!(|it| {
         let [a, b] = it.handles(|client, acl| Lease::new(client, PATH, "me").acl(acl));
-        assert!(a.obtain(MINUTE).await? && a.end().await? && b.obtain(MINUTE).await?);
+        a.obtain(MINUTE).await?;
+        assert!(a.end().await?);
+        b.obtain(MINUTE).await?;
     })),
     ("Job", code!(|it| {
         let [a, b] = it.handles(|client, acl| Job::new(client, PATH).acl(acl));

@@ -124,7 +124,7 @@ impl Test {
         guard.release().await.unwrap();
         assert_eq!(self.foreigner.told().await, "held 1");
         // Theirs first.
-        assert!(self.lock().try_acquire().await.unwrap().is_none());
+        assert_matches!(self.lock().try_acquire().await, Err(Error::Busy { .. }));
         let waiting = self.acquiring();
         self.children(LOCK, 2).await;
         assert!(!waiting.is_finished());
@@ -214,13 +214,13 @@ impl Test {
         writing.release().await.unwrap();
         // Theirs first.
         assert_eq!(self.ask("read 1").await, "held 1");
-        let reading = lock.try_read().await.unwrap().unwrap();
+        let reading = lock.try_read().await.unwrap();
         reading.release().await.unwrap();
-        assert!(lock.try_write().await.unwrap().is_none());
+        assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
         assert_eq!(self.ask("unread 1").await, "released 1");
         assert_eq!(self.ask("write 1").await, "held 1");
-        assert!(lock.try_read().await.unwrap().is_none());
-        assert!(lock.try_write().await.unwrap().is_none());
+        assert_matches!(lock.try_read().await, Err(Error::Busy { .. }));
+        assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
         assert_eq!(self.ask("unwrite 1").await, "released 1");
 
         // Their writer waits behind our writer, which then downgrades.
@@ -228,7 +228,7 @@ impl Test {
         self.foreigner.tell("write 2").await;
         self.children(&path, 2).await;
         let reading = writing.downgrade().await.unwrap();
-        assert!(lock.try_read().await.unwrap().is_none());
+        assert_matches!(lock.try_read().await, Err(Error::Busy { .. }));
         assert_eq!(self.ask("tryread 1").await, "busy 1");
         reading.release().await.unwrap();
         assert_eq!(self.foreigner.told().await, "held 2");
@@ -245,7 +245,7 @@ impl Test {
         let semaphore = Semaphore::new(&self.client, at("semaphore"), 2).layout(self.layout);
         let ours = semaphore.acquire().await.unwrap();
         assert_eq!(self.ask("permit 1").await, "held 1");
-        assert!(semaphore.try_acquire().await.unwrap().is_none());
+        assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
         assert_eq!(self.ask("trypermit 2").await, "busy 2");
         assert_eq!(semaphore.holders().await.unwrap().len(), 2);
         // We wait for one of their permits, and vice versa.
@@ -450,11 +450,12 @@ impl Test {
     async fn leases(&mut self) {
         let hour = Duration::from_secs(3600);
         let lease = Lease::new(&self.client, at("lease"), "ours");
-        assert!(lease.obtain(hour).await.unwrap());
+        lease.obtain(hour).await.unwrap();
         assert_eq!(self.ask("lease 1").await, "busy 1");
         assert!(lease.end().await.unwrap());
         assert_eq!(self.ask("lease 1").await, "held 1");
-        assert!(!lease.obtain(hour).await.unwrap());
+        let obtained = lease.obtain(hour).await;
+        assert!(matches!(obtained, Err(quorate_recipes::Error::Busy { .. })));
         assert_eq!(lease.term().await.unwrap().unwrap().holder, "theirs");
     }
 

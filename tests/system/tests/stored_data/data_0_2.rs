@@ -40,7 +40,7 @@ async fn grants(client: &Client) -> Result<(), Error> {
             .await?,
     );
     let expired = Lease::new(client, "/lease", "new");
-    assert!(expired.obtain(Duration::from_secs(60)).await?);
+    expired.obtain(Duration::from_secs(60)).await?;
     Ok(())
 }
 

@@ -46,7 +46,7 @@ async fn grants(client: &Client) -> Result<(), Error> {
     drop(Election::new(client, "/election").campaign().await?);
     // Its holder can renew a lease, whatever the date on this machine.
     let lease = Lease::new(client, "/lease", "old");
-    assert!(lease.obtain(Duration::from_secs(60)).await?);
+    lease.obtain(Duration::from_secs(60)).await?;
     Ok(())
 }
 

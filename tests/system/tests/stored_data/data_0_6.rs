@@ -9,9 +9,9 @@ use std::time::UNIX_EPOCH;
 use futures::future::join_all;
 use quorate_recipes::coordination::{BackoffStage, Cause, Cluster};
 use quorate_recipes::toolkit::Ephemeral;
-use quorate_recipes::{Client, Counter, Lock, Replica, Security};
+use quorate_recipes::{Client, Counter, Error, Lock, Replica, Security};
 use quorate_testkit::network::Network;
-use quorate_testkit::{files, or_skip, soon};
+use quorate_testkit::{assert_matches, files, or_skip, soon};
 use rustix::fs::{major, minor};
 use tempfile::tempdir;
 
@@ -51,7 +51,7 @@ async fn recipes_continue_from_stored_znodes() {
 async fn client_closes_the_session_in_a_stored_session_file() {
     let (server, client) = serve(&fixture("data/version-2")).await;
     let lock = Lock::new(&client, "/recorded");
-    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert_matches!(lock.try_acquire().await, Err(Error::Busy { .. }));
 
     let directory = tempdir().unwrap();
     let file = directory.path().join("session");

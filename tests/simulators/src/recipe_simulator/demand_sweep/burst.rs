@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::super::meter::Meter;
 use super::super::script::{configure, run_script};
 use super::cost::Cost;
+use crate::recipe_simulator::scenarios::lock_requests::unless_busy;
 
 const PATH: &str = "/resource";
 const SESSIONS: usize = 3;
@@ -121,7 +122,7 @@ pub const BURSTS: &[Burst] = &[
         Lock::new(&it.client, PATH).acquire().await?
     }),
     burst!("Lock::try_acquire", |it| {
-        Lock::new(&it.client, PATH).try_acquire().await?
+        unless_busy(Lock::new(&it.client, PATH).try_acquire().await)?
     }),
     burst!("ReentrantLock::acquire", |it| {
         let lock = ReentrantLock::new(Lock::new(&it.client, PATH));
@@ -147,7 +148,7 @@ pub const BURSTS: &[Burst] = &[
     }),
     burst!("Semaphore::try_acquire", |it| {
         let semaphore = it.semaphore_in_use().await;
-        let _permit = semaphore.try_acquire().await?;
+        let _permit = unless_busy(semaphore.try_acquire().await)?;
         sleep(WORK).await;
     }),
     burst!("Semaphore::acquire_timeout of zero", |it| {
@@ -157,7 +158,10 @@ pub const BURSTS: &[Burst] = &[
     }),
     burst!("Lease::obtain", |it| {
         let lease = Lease::new(&it.client, PATH, it.index.to_string());
-        lease.obtain(MINUTE).await?
+        match lease.obtain(MINUTE).await {
+            Err(Error::Busy { .. }) => {}
+            obtained => obtained?,
+        }
     }),
     burst!("Job::run_at", |it| {
         let job = Job::new(&it.client, PATH);

@@ -72,7 +72,10 @@ pub(super) const PARTICIPANTS: &[Participant] = &[
         Election::new(client, PATH).campaign().await?
     }),
     participant!("Lease", |client, id| {
-        Lease::new(client, PATH, id).obtain(HOUR).await?
+        match Lease::new(client, PATH, id).obtain(HOUR).await {
+            Err(Error::Busy { .. }) => {}
+            obtained => obtained?,
+        }
     }),
     participant!("Job", |client, _| {
         let job = Job::new(client, PATH);

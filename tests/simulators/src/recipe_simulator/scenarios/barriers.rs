@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use super::lock_requests::unless_busy;
 use futures::TryFutureExt;
 use quorate_proto::{Txn, TxnEntry};
 use quorate_recipes::{Barrier, Client, Error};
@@ -90,11 +91,8 @@ impl Barriers {
         let barrier = Barrier::new(client, PATH);
         if fastrand::u32(..4) == 0 {
             // The cleanup of this guard must not undo the next call.
-            drop(
-                maybe_cancel(host, "close_while_held", barrier.close_while_held())
-                    .await
-                    .transpose()?,
-            );
+            let closed = maybe_cancel(host, "close_while_held", barrier.close_while_held()).await;
+            drop(closed.map(unless_busy).transpose()?);
         }
         self.check(host, "close", || barrier.close().map_ok(|()| true))
             .await?;

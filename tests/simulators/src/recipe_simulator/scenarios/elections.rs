@@ -117,7 +117,7 @@ impl Elections {
                 }
             },
             2 => {
-                let led = election.lead(async |leadership| self.govern(host, leadership).await);
+                let led = election.lead(async |leadership| self.govern(host, &leadership).await);
                 led.await?
             }
             _ => self.stand_by(host, client, &election).await,

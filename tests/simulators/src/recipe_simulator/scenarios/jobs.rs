@@ -121,10 +121,10 @@ impl Jobs {
         if host.is_over() {
             return host.waits_in("every", self.stay(host, &job)).await;
         }
-        // The work keeps a clone of each run, as a task that it has spawned would.
         let runs = RefCell::new(Vec::new());
         let work = async |run: JobRun| {
-            runs.borrow_mut().push(run.clone());
+            runs.borrow_mut()
+                .push((run.node().to_owned(), run.watch_state()));
             host.world.check(self.work(host, run).await);
         };
         let outcome = match fastrand::u32(..6) {
@@ -135,8 +135,12 @@ impl Jobs {
             }
             _ => self.run_at(host, &job, moment, work).await,
         };
-        if let Some(run) = runs.take().iter().find(|run| !run.state().is_lost()) {
-            let what = format!("{host:?} still holds {} after its call", run.node());
+        if let Some((node, _)) = runs
+            .take()
+            .iter()
+            .find(|(_, state)| !state.borrow().is_lost())
+        {
+            let what = format!("{host:?} still holds {node} after its call");
             return Ok(broken("released", what)?);
         }
         outcome

@@ -1,13 +1,13 @@
-//! The lease: with synchronized clocks, the holder has exclusive access until it expires.
+//! The lease: whatever the hosts' clocks say, the holder has exclusive access until it expires.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use quorate_client::simulation::World as _;
-use quorate_recipes::{Client, Lease};
+use quorate_recipes::{Client, Error, Lease};
 use quorate_simulation::Checked;
+use quorate_simulation::executor::lock;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
 
@@ -22,6 +22,7 @@ pub(super) const LEASE: Recipe = Recipe {
         Rc::new(Leases {
             bypass,
             slots: participants(1..=5),
+            is_skewed: fastrand::bool(),
             terms,
         })
     },
@@ -33,13 +34,25 @@ const RECORD: &str = "/lease/lease_holder";
 struct Leases {
     bypass: Bypass,
     slots: usize,
+    /// Whether the hosts' clocks are wrong, and with them the results of `term`.
+    is_skewed: bool,
     /// The guaranteed end of each holder's term, by slot.
     terms: RefCell<BTreeMap<usize, SystemTime>>,
+}
+
+/// Returns the time on the servers' clocks.
+fn true_time(host: &Host) -> SystemTime {
+    let millis = lock(&host.world.ensemble).time_of_day();
+    SystemTime::UNIX_EPOCH + Duration::from_millis(millis)
 }
 
 impl Scenario for Leases {
     fn slots(&self) -> usize {
         self.slots
+    }
+
+    fn clock_error(&self) -> i64 {
+        if self.is_skewed { 5_000 } else { 0 }
     }
 
     fn rejections(&self) -> &[Rejection] {
@@ -60,7 +73,7 @@ impl Leases {
         let end = loop {
             // From now on, the term may be shortened.
             self.terms.borrow_mut().remove(&host.process.slot);
-            let end = host.now() + time;
+            let end = true_time(host) + time;
             let obtained = maybe_cancel(host, "obtain", self.obtain(host, &lease, time)).await;
             if obtained.transpose()? == Some(true) {
                 break end;
@@ -73,7 +86,7 @@ impl Leases {
         host.note(|| format!("has it until {end:?}"));
         self.terms.borrow_mut().insert(host.process.slot, end);
         for _ in 0..fastrand::u32(1..5) {
-            if host.now() < end || self.bypass == Some("ignores-end") {
+            if true_time(host) < end || self.bypass == Some("ignores-end") {
                 self.use_it(host)?;
             }
             host.work(500).await;
@@ -82,7 +95,7 @@ impl Leases {
         let is_own = term
             .as_ref()
             .is_some_and(|term| term.holder == holder && term.end >= end);
-        if host.now() < end && !is_own && self.bypass.is_none() {
+        if true_time(host) < end && !is_own && self.bypass.is_none() && !self.is_skewed {
             broken::<()>(
                 "status",
                 format!("{host:?} has the lease, but reads {term:?}"),
@@ -104,8 +117,11 @@ impl Leases {
         if self.bypass == Some("asks-only") {
             return Ok(was_free);
         }
-        let is_obtained = lease.obtain(time).await?;
-        if !is_obtained && was_free && written() == before {
+        let is_obtained = match lease.obtain(time).await {
+            Err(Error::Busy { .. }) => false,
+            obtained => obtained.map(|()| true)?,
+        };
+        if !is_obtained && was_free && written() == before && !self.is_skewed {
             broken::<()>("status", format!("{host:?} was denied a free lease"))?;
         }
         Ok(is_obtained)
@@ -113,7 +129,7 @@ impl Leases {
 
     /// Checks that no other process holds the lease.
     fn use_it(&self, host: &Host) -> Checked {
-        let now = host.now();
+        let now = true_time(host);
         let terms = self.terms.borrow();
         let mut others = terms.iter().filter(|(slot, _)| **slot != host.process.slot);
         if let Some((slot, end)) = others.find(|(_, end)| now < **end) {

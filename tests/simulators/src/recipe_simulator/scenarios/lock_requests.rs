@@ -63,10 +63,18 @@ macro_rules! request {
     ($wait:expr, $recipe:expr, $forever:ident, $never:ident, $timeout:ident) => {
         match $wait {
             Wait::Forever => Some($recipe.$forever().await?),
-            Wait::Never => $recipe.$never().await?,
+            Wait::Never => unless_busy($recipe.$never().await)?,
             Wait::For(time) => Some($recipe.$timeout(time).await?),
         }
     };
+}
+
+/// Turns [`Error::Busy`] into `None`.
+pub(crate) fn unless_busy<T>(acquired: Result<T, Error>) -> Result<Option<T>, Error> {
+    match acquired {
+        Err(Error::Busy { .. }) => Ok(None),
+        acquired => acquired.map(Some),
+    }
 }
 
 impl Kind {

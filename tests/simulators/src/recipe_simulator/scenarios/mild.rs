@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use super::lock_requests::unless_busy;
 use fastrand::Rng;
 use quorate_recipes::{Client, Election, Error, Lock, Semaphore, SimpleLock};
 use quorate_simulation::ensemble::Millis;
@@ -140,21 +141,19 @@ impl Stalls {
 async fn try_free(host: &Host, client: &Client) -> Round {
     let path = |kind| format!("/{kind}-{}", host.process.slot);
     let (kind, guard) = match fastrand::u8(..4) {
-        0 => ("lock", Lock::new(client, path("lock")).try_acquire().await?),
+        0 => ("lock", Lock::new(client, path("lock")).try_acquire().await),
         1 => (
             "simple lock",
-            SimpleLock::new(client, path("simple"))
-                .try_acquire()
-                .await?,
+            SimpleLock::new(client, path("simple")).try_acquire().await,
         ),
         _ => (
             "semaphore",
             Semaphore::new(client, path("permits"), 1)
                 .try_acquire()
-                .await?,
+                .await,
         ),
     };
-    match guard {
+    match unless_busy(guard)? {
         Some(guard) => Ok(guard.release().await?),
         None => Ok(broken(
             "free",

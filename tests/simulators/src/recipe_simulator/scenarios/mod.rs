@@ -15,7 +15,7 @@ mod items;
 mod jobs;
 mod leases;
 mod lives;
-mod lock_requests;
+pub(crate) mod lock_requests;
 mod locks;
 mod margins;
 mod mild;

@@ -168,7 +168,7 @@ impl Runs {
 /// Calls the `run` method of any guard. `work` receives the guard of [`PATH`].
 async fn run_on<T>(held: Held, work: impl AsyncFnOnce(&Guard) -> T) -> quorate_recipes::Result<T> {
     match held {
-        Held::One(guard) => guard.run(work).await,
+        Held::One(guard) => guard.run(async |guard| work(&guard).await).await,
         Held::Several(guards) => {
             let main = guards.guards().iter().position(|it| it.path() == PATH);
             let main = main.unwrap_or_default();
@@ -176,11 +176,11 @@ async fn run_on<T>(held: Held, work: impl AsyncFnOnce(&Guard) -> T) -> quorate_r
                 .run(async |all| work(&all.guards()[main]).await)
                 .await
         }
-        Held::Writing(guard) => guard.run(async |guard| work(guard).await).await,
+        Held::Writing(guard) => guard.run(async |guard| work(&guard).await).await,
         Held::Share(_, outer, inner) => {
             drop(outer);
-            inner.run(async |guard| work(guard).await).await
+            inner.run(async |guard| work(&guard).await).await
         }
-        Held::Leading(leadership) => leadership.run(async |guard| work(guard).await).await,
+        Held::Leading(leadership) => leadership.run(async |guard| work(&guard).await).await,
     }
 }

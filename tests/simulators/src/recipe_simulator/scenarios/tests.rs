@@ -97,6 +97,7 @@ fn round_may_fail_only_with_an_error_that_a_fault_explains() {
     let timed_out = Error::TimedOut {
         path: path(),
         within: Duration::ZERO,
+        busy: true,
         connected: true,
     };
     for (error, is_over, is_accepted) in [

@@ -117,7 +117,7 @@ impl Fleet {
         let worker = Worker::start(&cluster, &info, DEADLINE, |task| handler.serve(task)).await?;
         let campaign = async {
             // The master stops only because the process has closed its client.
-            master.run().await;
+            drop(master.run().await);
             pending().await
         };
         let dying = async {

@@ -99,7 +99,7 @@ async fn children(client: &Client, path: &str) -> Vec<String> {
 async fn assert_keeps_the_lock(clone: Guard, rival: &Client) {
     soon("the loss", clone.lost()).await;
     let lock = Lock::new(rival, "/lock");
-    assert_matches!(lock.try_acquire().await, Ok(None));
+    assert_matches!(lock.try_acquire().await, Err(Error::Busy { .. }));
     drop(clone);
     drop(acquire(rival).await);
 }
@@ -129,7 +129,7 @@ async fn clone_keeps_its_lock_however_run_ends() {
         .await;
 
         let task = run.end(ending, guard);
-        soon("the waiter's end", waiter).await.unwrap().unwrap_err();
+        assert!(soon("the waiter's end", waiter).await.unwrap().is_err());
         assert_keeps_the_lock(clone, others[0].client()).await;
         drop(soon("the end", task).await);
     }
@@ -179,8 +179,9 @@ async fn ephemeral_znode_that_is_no_guard_does_not_delay_the_close() {
 
 async fn join(client: &Client, tasks: mpsc::UnboundedSender<ServedTask>) -> Worker {
     let serve = async move |task: ServedTask| {
-        drop(tasks.send(task));
-        pending::<Result<(), Error>>().await
+        drop(tasks.send(task.clone()));
+        task.revoked().await;
+        Ok::<_, Error>(())
     };
     let cluster = Cluster::new(client, "/store");
     let info = WorkerInfo::new("worker");
@@ -258,4 +259,32 @@ async fn replica_uses_the_session_file_of_its_caller() {
     let session = replica.client().session().unwrap().id();
     assert!(service.home.read("chosen").contains(&session.to_string()));
     assert!(!service.home.path("0/session").exists());
+}
+
+#[tokio::test]
+async fn stop_signal_lets_a_worker_flush() {
+    let service = Service::new(1, Security::none());
+    let run = Run::start(&service).await;
+    let cluster = Cluster::new(&run.client, "/cluster");
+    cluster.add_task("a").await.unwrap();
+    tokio::spawn(cluster.master("m").run());
+    let (on_flush, mut flushes) = mpsc::unbounded_channel();
+    let handler = move |task: ServedTask| {
+        let on_flush = on_flush.clone();
+        async move {
+            task.ready();
+            task.revoked().await;
+            task.transaction().commit().await?;
+            on_flush.send(()).unwrap();
+            Ok::<_, Error>(())
+        }
+    };
+    let info = WorkerInfo::new("w");
+    let worker = Worker::start(&cluster, &info, PATIENCE, handler)
+        .await
+        .unwrap();
+    until("the task", async || worker.task("a").is_some()).await;
+    let stopped = soon("the stop", run.end(Ending::Signal, worker)).await;
+    stopped.unwrap().unwrap();
+    assert_eq!(flushes.try_recv(), Ok(()));
 }
