@@ -104,9 +104,9 @@ impl<T: Payload> Config<T> {
     /// keep the resource, and its reads do not depend on the guard. Call this method again to
     /// require several guards, which must all belong to the ensemble of the value.
     ///
-    /// A [worker's task](crate::coordination::ServedTask) fences the writes until it is released. The
-    /// guard of a [`SimpleLock`](crate::SimpleLock) or of a queue's item must belong to the client of
-    /// this handle, or the writes fail with [`Error::Mismatch`].
+    /// A [worker's task](crate::coordination::ServedTask) fences the writes until it is released. A
+    /// task, a queue's item and the guard of a [`SimpleLock`](crate::SimpleLock) must belong to the
+    /// client of this handle, or the writes fail with [`Error::Mismatch`].
     ///
     /// # Examples
     ///

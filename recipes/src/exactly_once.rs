@@ -158,6 +158,9 @@ impl ExactlyOnce {
     /// [`client::Error::Transaction`](quorate_client::Error::Transaction) if an operation failed. A
     /// failed call may have executed the transaction only if [`Error::outcome`] is unknown.
     ///
+    /// [`Error::Mismatch`] if the transaction is fenced by another client's task, queue item or
+    /// [`SimpleLock`](crate::SimpleLock).
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the request, which may still take effect.

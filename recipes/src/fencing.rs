@@ -251,10 +251,6 @@ impl Fence {
     /// Fails if a grant has ended.
     fn check(&self) -> Result<(), Error> {
         self.holds.iter().try_for_each(check_hold)?;
-        self.check_assignments()
-    }
-
-    fn check_assignments(&self) -> Result<(), Error> {
         let is_released = |it: &&Assignment| it.grant.strong_count() == 0;
         let released = self.assignments.iter().find(is_released);
         released.map_or(Ok(()), |it| Err(it.lost()))
@@ -265,18 +261,16 @@ impl Fence {
     /// A znode whose name the successor also uses proves a grant only within the holder's session,
     /// where the write precedes the release and cannot outlive the session.
     pub(crate) fn check_reused_names(&self, writer: &Client) -> Result<(), Error> {
-        let session = |client: &Client| client.session().map(|session| session.id());
         for hold in self.holds.iter().filter(|hold| hold.has_shared_name) {
             check_hold(hold)?;
-            if session(&hold.client) != session(writer) {
-                return Err(Error::Mismatch {
-                    path: hold.node.clone(),
-                    expected: "a grant of the client that makes the fenced write".to_owned(),
-                    found: "a grant of another session".to_owned(),
-                });
-            }
+            check_session(&hold.node, &hold.client, writer)?;
         }
-        self.check_assignments()
+        if !self.assignments.is_empty() {
+            // A worker whose session has expired has lost its tasks, and is not another client.
+            self.check()?;
+        }
+        let mut assignments = self.assignments.iter();
+        assignments.try_for_each(|it| check_session(&it.node, &it.client, writer))
     }
 
     /// Translates a transaction error for the caller: a missing fence becomes [`Error::Lost`], and
@@ -316,4 +310,17 @@ fn check_hold(hold: &Arc<Hold>) -> Result<(), Error> {
         HoldState::Lost(reason) => Err(hold.lost(reason)),
         _ => Ok(()),
     }
+}
+
+/// Fails unless `writer` is in the session of `holder`, which was granted `node`.
+fn check_session(node: &str, holder: &Client, writer: &Client) -> Result<(), Error> {
+    let session = |client: &Client| client.session().map(|session| session.id());
+    if session(holder) == session(writer) {
+        return Ok(());
+    }
+    Err(Error::Mismatch {
+        path: node.to_owned(),
+        expected: "a grant of the client that makes the fenced write".to_owned(),
+        found: "a grant of another session".to_owned(),
+    })
 }

@@ -1,12 +1,16 @@
 //! The values that the work of a job can return.
 
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The output of a [`Job`](crate::Job)'s work, which says whether the run has failed.
 ///
 /// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. Every other value is a
-/// success. To return a value of another type, wrap it in `Some`, or implement this trait:
+/// success. The error must implement `Display`. To return a value of another type, wrap only that
+/// value in `Some`, as in `result.map(Some)`, or implement this trait:
 ///
 /// ```
 /// struct Report {
@@ -17,7 +21,7 @@ use std::time::{Duration, SystemTime};
 /// ```
 #[diagnostic::on_unimplemented(
     message = "the work of a job cannot return `{Self}`",
-    note = "return `()` or a `Result`; wrap another value in `Some`, or implement `JobOutput` for it"
+    note = "wrap the value in `Some`, inside its `Result` as in `result.map(Some)`, or implement `JobOutput` for it"
 )]
 pub trait JobOutput {
     /// Returns a description of the error if the run has failed. By default, it has not.
@@ -37,6 +41,14 @@ impl<T: JobOutput, E: Display> JobOutput for Result<T, E> {
 
 impl<T> JobOutput for Option<T> {}
 impl<T> JobOutput for Vec<T> {}
+impl<T: ?Sized> JobOutput for Box<T> {}
+impl<T: ?Sized> JobOutput for Arc<T> {}
+impl<T> JobOutput for BTreeSet<T> {}
+impl<T, S> JobOutput for HashSet<T, S> {}
+impl<K, V> JobOutput for BTreeMap<K, V> {}
+impl<K, V, S> JobOutput for HashMap<K, V, S> {}
+impl<A, B> JobOutput for (A, B) {}
+impl<A, B, C> JobOutput for (A, B, C) {}
 
 macro_rules! successes {
     ($($output:ty),*) => {
@@ -44,5 +56,15 @@ macro_rules! successes {
     };
 }
 
-successes!((), bool, &str, String, Duration, SystemTime, f32, f64);
+successes!(
+    (),
+    bool,
+    &str,
+    String,
+    PathBuf,
+    Duration,
+    SystemTime,
+    f32,
+    f64
+);
 successes!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_recipes::{Client, Election, Error, Guard};
+use quorate_recipes::{Client, Election, Error, Guard, Partitioner};
 use quorate_testkit::{assert_matches, soon, spawn};
 use tokio::time::timeout;
 
@@ -53,4 +53,16 @@ async fn argument_of_run_keeps_the_lock_until_the_close_has_waited_for_it() {
     let kept = lock(&client).run(async |guard| guard).await.unwrap();
     assert_matches!(lock(&other).try_acquire().await, Err(Error::Busy { .. }));
     assert_waits_for(kept, &other, client.close()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn close_waits_for_a_clone_of_a_partition() {
+    let (_server, client, other) = two_clients().await;
+    let partitioner = Partitioner::new(&client, "/shards", ["east"]);
+    let mut share = partitioner.join("one").await.unwrap();
+    while share.guards().is_empty() {
+        soon("the item", share.changed()).await.unwrap();
+    }
+    let clone = share.guards()["east"].clone();
+    assert_waits_for(clone, &other, client.close()).await;
 }

@@ -43,7 +43,7 @@ pub(super) async fn stored(cluster: &Cluster) -> Task {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn task_fences_a_value_only_for_its_own_assignment() {
-    let (_server, client) = one_client().await;
+    let (_server, client, other) = two_clients().await;
     let cluster = cluster(&client);
     let _master = leading(cluster.master("m")).await;
     let (_worker, mut calls) = start(&cluster, "w1", Duration::MAX).await;
@@ -52,6 +52,8 @@ async fn task_fences_a_value_only_for_its_own_assignment() {
     let checkpoint = Config::new(&client, "/checkpoint");
     let former = checkpoint.fenced_by(&task);
     former.set(&1_u32).await.unwrap();
+    let foreign = Config::new(&other, "/checkpoint").fenced_by(&task);
+    assert_matches!(foreign.set(&1_u32).await, Err(Error::Mismatch { .. }));
 
     // The failed task returns to the same worker, and so to the same znode.
     drop(task);

@@ -1,7 +1,6 @@
 //! Members of a partitioner that join, leave and are dropped while their items are in use.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::select;
@@ -62,12 +61,7 @@ impl Partitions {
         outcome
     }
 
-    async fn take_part(
-        &self,
-        host: &Host,
-        client: &Client,
-        users: &mut Users<'_, Arc<Guard>>,
-    ) -> Round {
+    async fn take_part(&self, host: &Host, client: &Client, users: &mut Users<'_, Guard>) -> Round {
         let (last, slot) = (host.is_over(), host.process.slot);
         let known = if slot == 0 { THINGS.len() } else { self.known };
         let partitioner = Partitioner::new(client, PATH, THINGS.into_iter().take(known));
@@ -110,7 +104,7 @@ impl Partitions {
     }
 }
 
-impl Handle for Arc<Guard> {
+impl Handle for Guard {
     fn grant(&self) -> Grant {
         Grant {
             node: self.node().to_owned(),
