@@ -33,6 +33,8 @@ pub(crate) struct HandshakeParams {
 pub(crate) struct Handshake {
     pub(crate) wire: Wire<Transport>,
     pub(crate) session: (SessionId, [u8; 16]),
+    /// Whether the session existed before.
+    pub(crate) is_resumed: bool,
     pub(crate) timeout: Duration,
     pub(crate) read_only: bool,
     /// The address of the server.
@@ -164,6 +166,7 @@ async fn handshake(
     Ok(Handshake {
         wire,
         session,
+        is_resumed: params.session.is_some(),
         timeout,
         read_only: response.read_only.unwrap_or(false),
         server: address,

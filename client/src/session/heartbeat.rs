@@ -16,6 +16,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::warn;
 
+use crate::net::dial::Handshake;
 use crate::net::reconnect::Timing;
 use crate::net::transport::Transport;
 use crate::net::wire::{Wire, write_request};
@@ -24,9 +25,21 @@ use crate::session::margin::Margins;
 use crate::session::pipeline::{Pipeline, Role};
 use crate::session::status::Status;
 
+/// Whether the leader that accepted a connection's handshake is known to have had a quorum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    /// The handshake has created the session, or a later reply has proven the quorum.
+    Proven,
+    /// The handshake has resumed the session, which a deposed leader also does.
+    Unknown,
+    /// This leader's reply to a `sync` proves nothing, so the heartbeat is an empty transaction.
+    NeedsTransaction,
+}
+
 /// The heartbeat timers of a connection.
 pub(super) struct Heartbeats {
     timing: Timing,
+    quorum: Quorum,
     pub(super) lease: SessionLease,
     /// The send times of the pings in flight, oldest first.
     pub(super) pings: VecDeque<Instant>,
@@ -53,12 +66,17 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Starts the timers after a handshake that was sent at `handshake_sent`.
-    pub(super) fn new(timeout: Duration, margins: Margins, handshake_sent: Instant) -> Self {
+    /// Starts the timers after a handshake.
+    pub(super) fn new(handshake: &Handshake, margins: Margins) -> Self {
         let now = Instant::now();
         Heartbeats {
-            timing: Timing::new(timeout),
-            lease: SessionLease::new(timeout, margins, handshake_sent, now),
+            timing: Timing::new(handshake.timeout),
+            quorum: if handshake.is_resumed {
+                Quorum::Unknown
+            } else {
+                Quorum::Proven
+            },
+            lease: SessionLease::new(handshake.timeout, margins, handshake.sent_at, now),
             pings: VecDeque::new(),
             sync_sent: None,
             sync_end: 0,
@@ -86,9 +104,15 @@ impl Heartbeats {
         self.sync_sent = None;
         self.rejected_since = None;
         self.is_late = false;
-        let is_renewed = is_renewed(reply);
-        if !leader_confirms
-            && !is_renewed
+        let now = self.last_received;
+        let is_renewed = self.quorum != Quorum::NeedsTransaction && is_renewed(reply);
+        let may_be_deposed = !leader_confirms && !is_renewed;
+        if may_be_deposed && self.quorum == Quorum::Unknown {
+            self.quorum = Quorum::NeedsTransaction;
+            return self.check_at(now);
+        }
+        self.quorum = Quorum::Proven;
+        if may_be_deposed
             && self.lease.is_timeout_unsafe()
             && !status.has_warned.swap(true, Ordering::Relaxed)
         {
@@ -97,7 +121,6 @@ impl Heartbeats {
                  two ticks (tickTime); check whether the servers' minSessionTimeout allows less"
             );
         }
-        let now = self.last_received;
         let proof = if is_renewed {
             self.lease.renewed(sent, now)
         } else {
@@ -129,7 +152,11 @@ impl Heartbeats {
     /// Sends a `sync` heartbeat if one is due and none is in flight.
     pub(super) fn sync_if_due(&mut self, pipeline: &mut Pipeline, now: Instant) {
         if self.sync_sent.is_none() && now >= self.next_sync {
-            pipeline.sync(Extensions::PATH, Role::Heartbeat);
+            if self.quorum == Quorum::NeedsTransaction {
+                pipeline.send_empty_transaction(Role::Heartbeat);
+            } else {
+                pipeline.sync(Extensions::PATH, Role::Heartbeat);
+            }
             self.sync_sent = Some(now);
             self.sync_end = pipeline.wire.end();
         }

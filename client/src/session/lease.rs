@@ -37,8 +37,8 @@
 //! * A handshake reaches it immediately: the leader creates or revalidates the session before the
 //!   follower replies. Creation needs a quorum. Revalidation does not, so a deposed leader keeps
 //!   revalidating sessions for a while after its successor has taken over. A resumed session
-//!   therefore counts as renewed only after the leader has responded to a `sync` that followed the
-//!   handshake.
+//!   therefore counts as renewed only after the leader has proven its quorum: with a `sync` if it
+//!   has the feature `CONFIRMS`, and otherwise by committing an empty transaction.
 //! * Everything else reaches it in a report. The leader sends its followers a PING every half tick,
 //!   and each replies with the sessions that were active since the last one. A `sync` passes
 //!   through the leader, but does not renew the session on Apache ZooKeeper.
@@ -68,8 +68,7 @@
 //! still responds. A Quorate leader that has lost its quorum responds to no `sync`. An Apache
 //! leader does, for up to one and a half ticks longer than its followers wait for it. A holder that
 //! is partitioned together with such a leader overruns its lease by at most that much, and only if
-//! it resumes its session there during those last ticks or if its timeout is below six ticks; the
-//! default 30 s is fifteen.
+//! its timeout is below six ticks; the default 30 s is fifteen.
 //!
 //! Apache observers that connect through a follower (`observerMasterPort`) report through that
 //! follower, which can take a whole tick. With them, a holder needs a timeout of at least four

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use quorate_client::CreateMode::Ephemeral;
 use quorate_client::{Error, Outcome, SessionId, State};
 use quorate_proto::jute::Encode;
-use quorate_proto::{ErrorCode, OpCode, ReplyHeader, SetWatches};
+use quorate_proto::{ErrorCode, MultiHeader, OpCode, ReplyHeader, SetWatches};
 use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::{assert_matches, becomes, soon};
 use tokio::time::{Instant, sleep};
@@ -306,6 +306,7 @@ async fn resumed_session_keeps_the_shortest_timeout_that_it_was_granted() {
         peer.welcome(seconds(granted)).await;
         let hold = client.hold_session();
         peer.answer(OpCode::Sync, &"/").await;
+        peer.answer(OpCode::Multi, &MultiHeader::END).await;
         soon("the confirmation", hold.confirmed()).await.unwrap();
         assert_eq!(client.session().unwrap().timeout(), seconds(kept));
         assert!(client.session_deadline().unwrap() <= Instant::now() + seconds(kept));

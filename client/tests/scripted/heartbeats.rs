@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::{Client, Error};
 use quorate_proto::jute::Encode;
 use quorate_proto::{
-    ErrorCode, EventType, Extensions, GetDataResponse, OpCode, ReplyHeader, Stat, xid,
+    ErrorCode, EventType, Extensions, GetDataResponse, MultiHeader, OpCode, ReplyHeader, Stat, xid,
 };
 use quorate_testkit::raw::{Nothing, framed};
 use quorate_testkit::{assert_matches, soon};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, advance, sleep};
 
 use super::network::client_builder;
 use super::server::{
-    Peer, Request, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
+    LONG, Peer, Request, SESSION, Server, connect_with, connected, connected_to_one_of_two, stat,
 };
 use super::watches::round_trip;
 
@@ -116,8 +116,40 @@ async fn hold_is_confirmed_by_the_leader() {
     let sync = next.expect(OpCode::Sync).await;
     assert_eq!(client.session_deadline(), known);
     next.ok(&sync, &"/").await;
+
+    // A deposed leader of Apache ZooKeeper responds to a sync, but cannot commit a transaction.
+    let transaction = next.expect(OpCode::Multi).await;
+    assert_eq!(client.session_deadline(), known);
+    next.ok(&transaction, &MultiHeader::END).await;
     soon("the confirmation", hold.confirmed()).await.unwrap();
     assert!(client.session_deadline() > known);
+    next.expect(OpCode::Sync).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumed_hold_needs_no_transaction_if_the_leader_reports_a_renewal() {
+    let (server, client, peer) = connected().await;
+    let _hold = client.hold_session();
+    drop(peer);
+    let mut peer = server.serve(LONG).await;
+    for _ in 0..2 {
+        let sync = peer.expect(OpCode::Sync).await;
+        report_renewal(&mut peer, &sync, true).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_transaction_does_not_confirm_a_resumed_session() {
+    let (server, client, peer) = connected().await;
+    let _hold = client.hold_session();
+    let known = client.session_deadline();
+    sleep(Duration::from_secs(1)).await;
+    drop(peer);
+    let mut peer = server.serve(LONG).await;
+    peer.answer(OpCode::Sync, &"/").await;
+    peer.deny(OpCode::Multi, ErrorCode::THROTTLED_OP).await;
+    peer.expect(OpCode::Multi).await;
+    assert_eq!(client.session_deadline(), known);
 }
 
 /// Responds to heartbeats until `end`, and returns the least time that was left of the deadline.

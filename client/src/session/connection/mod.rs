@@ -88,8 +88,8 @@ impl Connection {
         in_doubt: InDoubtWrites,
     ) -> Self {
         Connection {
+            heartbeats: Heartbeats::new(&handshake, margins),
             pipeline: Pipeline::new(handshake.wire, next_xid),
-            heartbeats: Heartbeats::new(handshake.timeout, margins, handshake.sent_at),
             watch_checks: WatchChecks::new(handshake.timeout),
             in_doubt,
             auths: VecDeque::new(),

@@ -226,6 +226,34 @@ fn replaced_apache_leader_serves_no_linearizable_read() {
     replaced_unawares(Seat::voters(3, Apache::from_env));
 }
 
+/// An Apache leader still resumes sessions and responds to syncs after it has lost its followers.
+#[test]
+fn apache_leader_without_followers_extends_no_deadline_of_a_resumed_session() {
+    let mut cluster = Cluster::start(Seat::voters(3, Apache::from_env), Cluster::settings());
+    let leader = cluster.leader();
+    let runtime = Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let relay = Relay::to(cluster.address(leader));
+    let client = Client::builder().session_timeout(LONG);
+    let client = runtime.block_on(client.connect(relay.address())).unwrap();
+    let hold = client.hold_session();
+    runtime.block_on(hold.confirmed()).unwrap();
+    let timeout = client.session().unwrap().timeout();
+    let followers = others(&cluster, &[leader]);
+    followers.iter().for_each(|id| cluster.pause(*id));
+
+    let abandoned = tokio::time::Instant::now();
+    let transactions = relay.traffic().requests(OpCode::Multi);
+    relay.interrupt();
+    runtime.block_on(relay.until(|traffic| traffic.requests(OpCode::Multi) > transactions));
+    assert!(client.session_deadline().unwrap() <= abandoned + timeout);
+
+    followers.iter().for_each(|id| cluster.resume(*id));
+    eventually("the commit extends the deadline", || {
+        (client.session_deadline()? > abandoned + timeout).then_some(())
+    });
+}
+
 #[test]
 fn migration_and_rollback_work_as_documented() {
     let mut seats = Seat::voters(3, Apache::from_env);
