@@ -50,10 +50,10 @@ impl SessionManager {
         // The session ids of a standalone server contain the server id 1.
         let id_prefix = ensemble.map_or(ServerId(1), |ensemble| ensemble.my_id);
         let started = clock.time_of_day().cast_unsigned();
-        let ids = if config.embedding == Some(Embedding::Replica) {
-            SessionIds::for_replica(id_prefix, started)
-        } else {
-            SessionIds::new(id_prefix, started)
+        let ids = match config.embedding {
+            Some(Embedding::Replica) if config.demands_login() => SessionIds::secret(id_prefix),
+            Some(Embedding::Replica) => SessionIds::for_replica(id_prefix, started),
+            _ => SessionIds::new(id_prefix, started),
         };
         SessionManager {
             table: Sessions::new(me, ids, millis(config.tick_time)),

@@ -6,13 +6,20 @@ use quorate_proto::SessionId;
 
 use crate::membership::ServerId;
 
-/// Generates session ids: the server id in the top byte, the start time in the middle, and a
-/// counter in the low bits.
+/// Generates session ids, whose top byte is the server id.
 #[derive(Debug)]
-pub struct SessionIds {
-    next: AtomicI64,
-    /// The difference between consecutive ids.
-    step: i64,
+pub struct SessionIds(Source);
+
+#[derive(Debug)]
+enum Source {
+    /// The start time is in the middle, and a counter in the low bits.
+    Counter {
+        next: AtomicI64,
+        /// The difference between consecutive ids.
+        step: i64,
+    },
+    /// The other bits are random.
+    Random(ServerId),
 }
 
 impl SessionIds {
@@ -32,6 +39,12 @@ impl SessionIds {
         Self::starting_at(first_id(server_id, millis) | second_byte, 1 << 8)
     }
 
+    /// Creates a generator whose ids cannot be guessed. A client resumes a session before it logs
+    /// in, and the password follows from the id, so only a secret id keeps strangers out.
+    pub(crate) fn secret(server_id: ServerId) -> Self {
+        SessionIds(Source::Random(server_id))
+    }
+
     fn starting_at(first: i64, step: i64) -> Self {
         // As an `ephemeralOwner`, this value marks a container.
         let first = if first == i64::MIN {
@@ -39,15 +52,20 @@ impl SessionIds {
         } else {
             first
         };
-        SessionIds {
-            next: AtomicI64::new(first),
-            step,
-        }
+        let next = AtomicI64::new(first);
+        SessionIds(Source::Counter { next, step })
     }
 
     /// Returns a new, unique session id.
     pub fn next(&self) -> SessionId {
-        SessionId(self.next.fetch_add(self.step, Ordering::Relaxed))
+        SessionId(match &self.0 {
+            Source::Counter { next, step } => next.fetch_add(*step, Ordering::Relaxed),
+            Source::Random(server_id) => {
+                let random = getrandom::u64().expect("the system provides random numbers");
+                // The last bit excludes 0, which requests a session, and the owner of containers.
+                (server_id.0 << 56) | (random >> 8).cast_signed() | 1
+            }
+        })
     }
 }
 

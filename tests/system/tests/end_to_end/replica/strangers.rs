@@ -1,6 +1,7 @@
 //! What a replica reveals to a connection without credentials.
 
 use quorate_server::ask_with_tls;
+use quorate_testkit::raw::RawClient;
 
 use super::*;
 
@@ -48,5 +49,19 @@ async fn secured_replica_shows_paths_and_sessions_only_to_certificates() {
             let cons = ask_with_tls(&operator, address.parse().unwrap(), "cons");
             assert!(cons.await.unwrap().contains(&session));
         }
+    }
+}
+
+/// Whoever knows the id of a session can resume it, before any login.
+#[tokio::test]
+async fn stranger_cannot_derive_other_session_ids_from_its_own() {
+    let service = Service::new(1, Security::password("secret"));
+    let replica = service.start(0).await;
+    let address = service.client_address(0).parse().unwrap();
+    let strangers = [(); 2].map(|()| RawClient::connect(address, 10_000).session().id);
+    let owner = replica.client().session().unwrap().id().0;
+    for (one, other) in [(owner, strangers[0]), (strangers[0], strangers[1])] {
+        assert_eq!(one >> 56, other >> 56, "both name the server");
+        assert!(one.abs_diff(other) > 1 << 28, "{one:#x} and {other:#x}");
     }
 }
