@@ -5,19 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
-use quorate_proto::{SessionId, Zxid};
+use quorate_proto::{Id, SessionId, Zxid};
 
 use super::connections::{Packets, all_connections, operation};
 use super::exposition;
 use super::four_letter_words::{self, TRACE_MASK};
 use super::json::{Json, object};
+use super::visibility::abridged;
 use crate::blocking::assert_may_block;
 use crate::config::{Scope, Setting};
 use crate::membership::{HostPort, Member, Members, PeerAddress, PeerType};
 use crate::pipeline::monitoring::metrics::Number;
 use crate::pipeline::{Connection, Flag, Mode, Service, millis};
 
-type Handler = fn(&Service, Option<&str>) -> Result<Json, String>;
+/// The input of a command.
+#[derive(Default)]
+pub(crate) struct Request<'a> {
+    /// The URL's query string.
+    pub(crate) query: Option<&'a str>,
+    /// The caller's identities, which decide how much of each path it sees.
+    pub(crate) ids: &'a [Id<'static>],
+}
+
+type Handler = fn(&Service, &Request<'_>) -> Result<Json, String>;
 
 /// Each command's names, primary name first, and its handler. `snapshot`, `restore`,
 /// `shed_connections` and `close_session` are handled by the HTTP server, because they are slow and
@@ -84,13 +94,13 @@ pub(crate) fn find(name: &str) -> Option<(&'static str, Handler)> {
     Some((names[0], *answer))
 }
 
-/// Executes a command and returns its response. `query` is the URL's query string. This blocks.
-pub(crate) fn answer(service: &Service, name: &str, query: Option<&str>) -> Json {
+/// Executes a command and returns its response. This blocks.
+pub(crate) fn answer(service: &Service, name: &str, request: &Request<'_>) -> Json {
     assert_may_block();
     let Some((name, answer)) = find(name) else {
         return finish(name, Err(format!("Unknown command: {name}")));
     };
-    let answer = || answer(service, query);
+    let answer = || answer(service, request);
     let result = if ALWAYS_AVAILABLE.contains(&name) {
         answer()
     } else {
@@ -120,15 +130,15 @@ pub(crate) fn parameters(query: Option<&str>, name: &str) -> impl Iterator<Item 
     pairs.filter_map(move |(key, value)| (key == name).then(|| value.into_owned()))
 }
 
-fn no_op(_: &Service, _: Option<&str>) -> Result<Json, String> {
+fn no_op(_: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(object! {})
 }
 
-fn requires_auth(_: &Service, _: Option<&str>) -> Result<Json, String> {
+fn requires_auth(_: &Service, _: &Request<'_>) -> Result<Json, String> {
     Err(NO_CREDENTIAL.to_owned())
 }
 
-fn configuration(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn configuration(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let config = &service.config;
     let timeouts = config.session_timeouts();
     let address = service.ports.plain_address();
@@ -145,17 +155,17 @@ fn configuration(service: &Service, _: Option<&str>) -> Result<Json, String> {
     })
 }
 
-fn reset_connections(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn reset_connections(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     four_letter_words::reset_connections(service, &mut String::new());
     Ok(object! {})
 }
 
-fn reset_server(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn reset_server(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     service.telemetry.stats.reset();
     Ok(object! {})
 }
 
-fn connections(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn connections(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(connection_lists(service, false))
 }
 
@@ -199,12 +209,12 @@ fn describe(connection: &Connection, brief: bool) -> Json {
     })
 }
 
-fn dirs(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn dirs(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let usage = service.replay.disk_usage();
     Ok(object! { "datadir_size": usage.data_size, "logdir_size": usage.log_size })
 }
 
-fn dump(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn dump(service: &Service, request: &Request<'_>) -> Result<Json, String> {
     let expiring = if service.status.decides_expiry() {
         service.sessions.table.global().by_bucket()
     } else {
@@ -212,33 +222,34 @@ fn dump(service: &Service, _: Option<&str>) -> Result<Json, String> {
     };
     let ids = |ids: Vec<SessionId>| Json::list(ids.into_iter().map(|id| id.0));
     let expiring = expiring.into_iter().map(|(end, due)| (end, ids(due)));
+    let shown = |path| abridged(service, request.ids, path);
     let owned = four_letter_words::ephemerals(service).into_iter();
+    let owned = owned.map(|(owner, paths)| (owner.0, Json::list(paths.into_iter().map(shown))));
     Ok(object! {
         "expiry_time_to_session_ids": Json::object(expiring),
-        "session_id_to_ephemeral_paths":
-            Json::object(owned.map(|(owner, paths)| (owner.0, Json::list(paths)))),
+        "session_id_to_ephemeral_paths": Json::object(owned),
     })
 }
 
-fn environment(_: &Service, _: Option<&str>) -> Result<Json, String> {
+fn environment(_: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(Json::object(four_letter_words::environment()))
 }
 
-fn trace_mask(_: &Service, _: Option<&str>) -> Result<Json, String> {
+fn trace_mask(_: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(object! { "tracemask": TRACE_MASK.load(Relaxed) })
 }
 
-fn set_trace_mask(service: &Service, query: Option<&str>) -> Result<Json, String> {
-    let mask =
-        parameter(query, "traceMask").ok_or("setTraceMask requires long traceMask argument")?;
+fn set_trace_mask(service: &Service, request: &Request<'_>) -> Result<Json, String> {
+    let mask = parameter(request.query, "traceMask")
+        .ok_or("setTraceMask requires long traceMask argument")?;
     let mask = mask
         .parse()
         .map_err(|_| format!("traceMask is not a number: {mask}"))?;
     TRACE_MASK.store(mask, Relaxed);
-    trace_mask(service, None)
+    trace_mask(service, request)
 }
 
-fn hash(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn hash(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let digests = service.database.digests();
     let digests = digests.iter().map(|(zxid, digest)| {
         object! {
@@ -251,7 +262,7 @@ fn hash(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 /// Returns the settings of a standalone server, without secrets.
-fn initial_configuration(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn initial_configuration(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let changed = Setting::all().iter().filter_map(|setting| {
         let value = setting.text_in(&service.config);
         (value != setting.default_text()).then(|| format!("{}={value}\n", setting.key))
@@ -261,11 +272,11 @@ fn initial_configuration(service: &Service, _: Option<&str>) -> Result<Json, Str
     Ok(object! { "initial_configuration": text })
 }
 
-fn is_read_only(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn is_read_only(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(object! { "read_only": service.is_read_only() })
 }
 
-fn last_snapshot(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn last_snapshot(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let last = service.replay.disk_usage().last_snapshot;
     let time = last.and_then(|(_, time)| time.duration_since(UNIX_EPOCH).ok());
     Ok(object! {
@@ -274,7 +285,7 @@ fn last_snapshot(service: &Service, _: Option<&str>) -> Result<Json, String> {
     })
 }
 
-fn leader(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn leader(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let roster = service.roster().ok_or("server is not initialized")?;
     let leader = service.quorum.leader();
     let members = roster.committed().members;
@@ -287,11 +298,11 @@ fn leader(service: &Service, _: Option<&str>) -> Result<Json, String> {
     })
 }
 
-fn load(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    Ok(super::load::report(service))
+fn load(service: &Service, request: &Request<'_>) -> Result<Json, String> {
+    Ok(super::load::report(service, request.ids))
 }
 
-fn monitor(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn monitor(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     Ok(Json::object(metrics(service)))
 }
 
@@ -307,7 +318,7 @@ fn metrics(service: &Service) -> Vec<(String, Json)> {
     states.chain(numbers).collect()
 }
 
-fn observers(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn observers(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let learners = service.quorum.learners();
     let observers = learners.iter().filter(|learner| learner.observer);
     let described = observers.clone().map(|observer| {
@@ -320,11 +331,11 @@ fn observers(service: &Service, _: Option<&str>) -> Result<Json, String> {
     Ok(object! { "synced_observers": observers.count(), "observers": Json::list(described) })
 }
 
-fn stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    Ok(server_stats(service, None)?.and(connection_lists(service, true)))
+fn stats(service: &Service, request: &Request<'_>) -> Result<Json, String> {
+    Ok(server_stats(service, request)?.and(connection_lists(service, true)))
 }
 
-fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn server_stats(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let metrics = metrics(service);
     // Some metrics are not always present. A size of -1 means that there is no sample yet.
     let metric = |name: &str, absent: i64| {
@@ -372,7 +383,7 @@ fn server_stats(service: &Service, _: Option<&str>) -> Result<Json, String> {
 }
 
 /// Returns all settings under their JVM system property names, without secrets.
-fn system_properties(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn system_properties(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let properties = Setting::all().iter().filter_map(|setting| {
         let name = match setting.scope {
             Scope::File => return None,
@@ -384,7 +395,7 @@ fn system_properties(service: &Service, _: Option<&str>) -> Result<Json, String>
     Ok(Json::object(properties.collect::<BTreeMap<_, _>>()))
 }
 
-fn voting_view(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn voting_view(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let members = service.roster().map(|roster| roster.committed().members);
     let voters = members.iter().flat_map(Members::voters);
     let view = voters.map(|(sid, voter)| {
@@ -409,7 +420,7 @@ fn addresses(member: &Member, port: fn(&PeerAddress) -> u16) -> impl Iterator<It
     addresses.map(move |at| HostPort::new(&at.host, port(at)).to_string())
 }
 
-fn watch_summary(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn watch_summary(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let counts = service.watches.lock().counts();
     Ok(object! {
         "num_connections": counts.watchers,
@@ -418,16 +429,24 @@ fn watch_summary(service: &Service, _: Option<&str>) -> Result<Json, String> {
     })
 }
 
-fn watches(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    let watches = four_letter_words::watches(service).into_iter();
+fn watches(service: &Service, request: &Request<'_>) -> Result<Json, String> {
+    let watches = visible_watches(service, request);
     let by_session = grouped(watches.map(|(path, session)| (session.0, path)));
     Ok(object! { "session_id_to_watched_paths": by_session })
 }
 
-fn watches_by_path(service: &Service, _: Option<&str>) -> Result<Json, String> {
-    let watches = four_letter_words::watches(service).into_iter();
+fn watches_by_path(service: &Service, request: &Request<'_>) -> Result<Json, String> {
+    let watches = visible_watches(service, request);
     let by_path = grouped(watches.map(|(path, session)| (path, session.0)));
     Ok(object! { "path_to_session_ids": by_path })
+}
+
+fn visible_watches(
+    service: &Service,
+    request: &Request<'_>,
+) -> impl Iterator<Item = (String, SessionId)> {
+    let watches = four_letter_words::watches(service).into_iter();
+    watches.map(|(path, session)| (abridged(service, request.ids, path), session))
 }
 
 fn grouped<K: Ord + ToString, V: Ord + Into<Json>>(pairs: impl Iterator<Item = (K, V)>) -> Json {
@@ -435,7 +454,7 @@ fn grouped<K: Ord + ToString, V: Ord + Into<Json>>(pairs: impl Iterator<Item = (
     Json::object(groups.map(|(key, values)| (key, Json::list(BTreeSet::from_iter(values)))))
 }
 
-fn zabstate(service: &Service, _: Option<&str>) -> Result<Json, String> {
+fn zabstate(service: &Service, _: &Request<'_>) -> Result<Json, String> {
     let roster = service.roster().filter(|_| service.status.is_serving());
     let members = roster.map(|roster| (roster.me(), roster.committed().members));
     let me = members

@@ -9,12 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use hashbrown::HashMap;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use quorate_proto::{OpCode, SessionId};
+use quorate_proto::{Id, OpCode, SessionId};
 
 use super::connections::{Packets, all_connections, operation};
 use super::exposition;
 use super::gauges::COUNTED_TWICE;
+use super::load;
 use super::session_watches;
+use super::visibility::has_required_login;
 use crate::blocking::assert_may_block;
 use crate::config::{Embedding, PeerType};
 use crate::escape::Escaped;
@@ -36,8 +38,8 @@ pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently s
 
 type Handler = fn(&Service, &mut String);
 
-/// The four-letter words and their handlers.
-static WORDS: [(&str, Handler); 19] = [
+/// The words of Apache ZooKeeper and their handlers.
+static WORDS: [(&str, Handler); 18] = [
     ("conf", conf),
     ("cons", cons),
     ("crst", reset_connections),
@@ -47,7 +49,6 @@ static WORDS: [(&str, Handler); 19] = [
     ("gtmk", trace_mask),
     ("hash", hash),
     ("isro", isro),
-    ("load", load),
     ("mntr", mntr),
     ("ruok", ruok),
     ("srst", reset_server),
@@ -76,7 +77,7 @@ pub fn is_known(name: &str) -> bool {
 
 fn names() -> impl Iterator<Item = &'static str> {
     let plain = WORDS.iter().map(|(name, _)| *name);
-    plain.chain([session_watches::WORD])
+    plain.chain([load::WORD, session_watches::WORD])
 }
 
 /// Splits a connection's input into a word and the rest, if it starts with one.
@@ -105,17 +106,18 @@ pub(crate) fn read(service: &Service, input: &[u8], ended: bool) -> Option<Word>
     Some(Word::Complete)
 }
 
-/// Executes the word that [`read`] has recognized, and returns its response. `has_login` is false
-/// if the connection lacks a login that the server requires of clients. This blocks.
-pub(crate) fn execute(service: &Service, input: &[u8], has_login: bool) -> Option<String> {
+/// Executes the word that [`read`] has recognized, and returns its response. `ids` are the
+/// identities of the connection. This blocks.
+pub(crate) fn execute(service: &Service, input: &[u8], ids: &[Id<'static>]) -> Option<String> {
     assert_may_block();
     let (name, argument) = split(input)?;
     // An operator chooses the whitelist of every other server, but that of a replica is fixed.
-    let is_stranger = !has_login && service.config.embedding == Some(Embedding::Replica);
+    let is_stranger = service.config.embedding == Some(Embedding::Replica)
+        && !has_required_login(&service.config, ids);
     if is_stranger && service.config.answers(name) {
         return answer_stranger(name, argument, service);
     }
-    answer(name, argument, service)
+    answer(name, argument, service, ids)
 }
 
 /// Like [`answer`], but reveals no znode path, identity or session id.
@@ -127,7 +129,7 @@ fn answer_stranger(name: &str, argument: &[u8], service: &Service) -> Option<Str
              client certificate.\n"
         ));
     }
-    let text = answer(name, argument, service)?;
+    let text = answer(name, argument, service, &[])?;
     // The name of a quota's metric contains a top-level znode.
     let is_public = |line: &&str| !line.contains("_per_namespace\t");
     Some(text.split_inclusive('\n').filter(is_public).collect())
@@ -137,14 +139,24 @@ fn answer_stranger(name: &str, argument: &[u8], service: &Service) -> Option<Str
 const SET_TRACE_MASK: &str = "stmk";
 
 /// Executes a word and returns its response. `argument` is the input that follows the word.
-pub(crate) fn answer(name: &str, argument: &[u8], service: &Service) -> Option<String> {
+pub(crate) fn answer(
+    name: &str,
+    argument: &[u8],
+    service: &Service,
+    ids: &[Id<'static>],
+) -> Option<String> {
     if !service.config.answers(name) {
         return Some(format!(
             "{name} is not executed because it is not in the whitelist.\n"
         ));
     }
     if name == session_watches::WORD {
-        return Some(session_watches::answer(service, argument));
+        return Some(session_watches::answer(service, ids, argument));
+    }
+    if name == load::WORD {
+        return Some(while_serving(name, service, || {
+            format!("{}\n", load::report(service, ids))
+        }));
     }
     let (_, write) = WORDS.iter().find(|(word, _)| *word == name)?;
     if name == SET_TRACE_MASK {
@@ -159,8 +171,12 @@ pub(crate) fn answer(name: &str, argument: &[u8], service: &Service) -> Option<S
     if ALWAYS_AVAILABLE.contains(&name) {
         return Some(answer());
     }
+    Some(while_serving(name, service, answer))
+}
+
+fn while_serving(name: &str, service: &Service, answer: impl FnOnce() -> String) -> String {
     let text = service.status.while_serving(answer);
-    Some(text.unwrap_or_else(|| not_serving(name, service)))
+    text.unwrap_or_else(|| not_serving(name, service))
 }
 
 /// Returns the response of a server that is not serving, with the reasons.
@@ -192,10 +208,6 @@ macro_rules! emit {
 
 fn ruok(_: &Service, out: &mut String) {
     out.push_str("imok");
-}
-
-fn load(service: &Service, out: &mut String) {
-    emit!(out, "{}\n", super::load::report(service));
 }
 
 fn isro(service: &Service, out: &mut String) {

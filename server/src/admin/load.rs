@@ -3,18 +3,26 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_proto::Id;
+
 use super::connections::{all_connections, operation};
 use super::json::{Json, object};
+use super::visibility::abridged;
 use crate::pipeline::{Connection, Service};
 
-/// Returns the traffic of each connection, the hot paths and the last slow requests.
-pub(crate) fn report(service: &Service) -> Json {
+/// The name of the word.
+pub(crate) const WORD: &str = "load";
+
+/// Returns the traffic of each connection, the hot paths and the last slow requests, for a caller
+/// with these identities.
+pub(crate) fn report(service: &Service, ids: &[Id<'static>]) -> Json {
+    let shown = |path| abridged(service, ids, path);
     let load = &service.telemetry.load;
     let hot_paths = load.hot_paths(service.now()).into_iter();
     let rounded = |rate: f64| (rate * 10.0).round() / 10.0;
     let hot_paths = hot_paths.map(|(path, rate)| {
         object! {
-            "path": path,
+            "path": shown(path),
             "reads_per_second": rounded(rate.reads),
             "writes_per_second": rounded(rate.writes),
             "bytes_per_second": rate.bytes.round(),
@@ -25,7 +33,7 @@ pub(crate) fn report(service: &Service) -> Json {
             "time": request.time,
             "millis": request.millis,
             "operation": operation(request.op.number()),
-            "path": request.path.as_deref(),
+            "path": request.path.map(|path| shown(path.into())),
             "client": request.address.to_string(),
             "session": request.session.to_string(),
         }

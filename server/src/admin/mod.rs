@@ -24,7 +24,10 @@ pub(crate) mod process;
 pub(crate) mod recipes;
 pub(crate) mod session_watches;
 pub mod srvr;
+mod visibility;
 
 #[cfg(feature = "http")]
-pub(crate) use access::{has_full_access, has_required_login, identify};
+pub(crate) use access::{has_full_access, identify, identify_without_credential};
 pub use four_letter_words::is_known as is_four_letter_word;
+#[cfg(feature = "http")]
+pub(crate) use visibility::has_required_login;

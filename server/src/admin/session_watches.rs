@@ -3,8 +3,9 @@
 
 use std::fmt::Write;
 
-use quorate_proto::{SessionId, WatcherType};
+use quorate_proto::{Id, SessionId, WatcherType};
 
+use super::visibility::abridged;
 use crate::escape::Escaped;
 use crate::pipeline::Service;
 
@@ -25,16 +26,17 @@ pub(super) fn is_complete(argument: &[u8]) -> bool {
 }
 
 /// Returns the response to the word with this argument.
-pub(super) fn answer(service: &Service, argument: &[u8]) -> String {
+pub(super) fn answer(service: &Service, ids: &[Id<'static>], argument: &[u8]) -> String {
     let text = str::from_utf8(argument).unwrap_or_default();
     match SessionId::parse(text.trim()) {
-        Some(session) => list(service, session),
+        Some(session) => list(service, ids, session),
         None => format!("{WORD} requires a session id, as in: {WORD} 0x1000a7bb10c0003\n"),
     }
 }
 
-/// Lists the watches that a session has on this server, sorted by path.
-pub(crate) fn list(service: &Service, session: SessionId) -> String {
+/// Lists the watches that a session has on this server, sorted by path, for a caller with these
+/// identities.
+pub(crate) fn list(service: &Service, ids: &[Id<'static>], session: SessionId) -> String {
     let mut connections = service.connections.all();
     connections.retain(|connection| connection.session_id() == Some(session));
     let table = service.watches.lock();
@@ -48,8 +50,11 @@ pub(crate) fn list(service: &Service, session: SessionId) -> String {
         watches.truncate(MAX_LISTED);
     }
     watches.sort_unstable();
+    let cut = |path: &str| path[..path.floor_char_boundary(MAX_PATH_BYTES)].to_owned();
+    let watches = Vec::from_iter(watches.into_iter().map(|(path, kind)| (cut(path), kind)));
+    drop(table);
     for (path, kind) in watches {
-        let path = &path[..path.floor_char_boundary(MAX_PATH_BYTES)];
+        let path = abridged(service, ids, path);
         // The path of a watch is not validated. Writing to a `String` cannot fail.
         let _ = writeln!(out, "{kind}\t{}", Escaped(path));
     }

@@ -1,6 +1,7 @@
 //! The AdminServer and the metrics port, over real sockets (spec: operations, section 3).
 
 mod console;
+mod private_paths;
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};

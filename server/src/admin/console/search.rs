@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 use quorate_proto::{Id, path};
 
 use super::page::PAGE_ROWS;
-use crate::admin::access::may_read;
 use crate::admin::json::{Json, object};
 use crate::admin::natural::{self, Natural};
+use crate::admin::visibility::may_read;
 use crate::pipeline::Service;
 
 /// The maximum number of znodes scanned per request, and per acquisition of the tree lock. The

@@ -8,6 +8,7 @@ use crate::admin::json::{Json, object};
 use crate::admin::natural::Natural;
 use crate::admin::recipes::Holdings;
 use crate::admin::session_watches;
+use crate::admin::visibility::first_hidden_name;
 use crate::pipeline::Service;
 use crate::tree::{Node, Tree};
 
@@ -38,8 +39,8 @@ pub(crate) fn page(
     }
 }
 
-/// Returns a session with a page of its ephemeral znodes after `after`, sorted by path. Returns
-/// `None` if the session does not exist.
+/// Returns a session with a page of its visible ephemeral znodes after `after`, sorted by path.
+/// Returns `None` if the session does not exist.
 pub(crate) fn details(
     service: &Service,
     ids: &[Id<'static>],
@@ -54,7 +55,8 @@ pub(crate) fn details(
     }
     let paths = tree.ephemerals(id).map(Node::path).map(Natural);
     let later = paths.filter(|path| after.is_none_or(|after| *path > Natural(after)));
-    let page = first(later, PAGE_ROWS + 1);
+    let visible = later.filter(|path| first_hidden_name(service, &tree, ids, path.0).is_none());
+    let page = first(visible, PAGE_ROWS + 1);
     let has_more = page.len() > PAGE_ROWS;
     let details = describe(&tree, clients, id).and(object! {
         "paths": Json::list(page.into_iter().take(PAGE_ROWS).map(|path| path.0)),

@@ -10,6 +10,7 @@ use super::budget::Budget;
 use super::readable::{Readable, is_internal};
 use crate::admin::json::{Json, object};
 use crate::admin::natural::Natural;
+use crate::admin::visibility::first_hidden_name;
 use crate::pipeline::Service;
 
 /// The maximum number of ephemeral znodes examined, and of roles listed, per session.
@@ -80,7 +81,8 @@ impl<'a> Holdings<'a> {
     /// the recipe is too large to record them all.
     fn examine(&mut self, parent: &str) -> bool {
         let znodes = Readable::lock(self.service, self.ids);
-        if is_internal(parent) || znodes.node(parent).is_none() {
+        let is_hidden = first_hidden_name(self.service, &znodes.tree, self.ids, parent).is_some();
+        if is_hidden || is_internal(parent) || znodes.node(parent).is_none() {
             return true;
         }
         let refusals = self.budget.refusals();

@@ -4,7 +4,7 @@ use parking_lot::RwLockReadGuard;
 use quorate_proto::recipes::{Znode, Znodes};
 use quorate_proto::{Id, path};
 
-use crate::admin::access::may_read;
+use crate::admin::visibility::may_read;
 use crate::pipeline::Service;
 use crate::tree::{Node, Owner, Tree};
 

@@ -43,7 +43,7 @@ impl ConnectionDriver {
     }
 
     /// Returns true if the client has logged in as the server requires, or does not have to.
-    pub(crate) fn has_required_login(&self) -> bool {
+    pub(super) fn has_required_login(&self) -> bool {
         let config = &self.service.config;
         let is_login = |id: &Id<'_>| config.accepts_login_by(&id.scheme);
         !config.demands_login() || self.connection.ids().iter().any(is_login)

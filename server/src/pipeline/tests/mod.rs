@@ -333,7 +333,8 @@ fn mntr_reports_latencies() {
     let _client = ensemble.creator(0, "/n");
     ensemble.settle();
     for (server, updates, elections, syncs) in [(0, "2", "1", Some("0")), (1, "0", "0", None)] {
-        let metrics = four_letter_words::answer("mntr", &[], &ensemble.services[server]).unwrap();
+        let metrics =
+            four_letter_words::answer("mntr", &[], &ensemble.services[server], &[]).unwrap();
         let metric = |key: &str| {
             let mut lines = metrics.lines().filter_map(|line| line.split_once('\t'));
             lines.find(|(name, _)| *name == key).map(|(_, value)| value)

@@ -122,7 +122,8 @@ fn voting_view_shows_a_missing_client_address_as_empty() {
         config.ensemble = Some(config::Ensemble::new(config.server_id(), members));
     });
     ensemble.elect(0);
-    let view = crate::admin::commands::answer(&ensemble.services[0], "voting_view", None);
+    let view =
+        crate::admin::commands::answer(&ensemble.services[0], "voting_view", &Default::default());
     let view: serde_json::Value = serde_json::from_str(&view.to_string()).unwrap();
     let addresses = ["1", "2"].map(|sid| &view["current_config"][sid]["client_address"]);
     assert_eq!(addresses, ["0.0.0.0:3", ""]);

@@ -218,8 +218,8 @@ impl Handler {
     /// Executes a four-letter word on the blocking pool, because many words read files.
     async fn execute_word(&mut self, word: Vec<u8>) {
         let service = Arc::clone(&self.service);
-        let has_login = self.driver.has_required_login();
-        let execute = move || four_letter_words::execute(&service, &word, has_login);
+        let ids = self.driver.connection().ids();
+        let execute = move || four_letter_words::execute(&service, &word, &ids);
         let response = spawn_blocking(execute).await;
         self.driver.finish_word(response.ok().flatten());
     }

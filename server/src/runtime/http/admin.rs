@@ -22,7 +22,7 @@ use super::shedding;
 use super::snapshots::Snapshots;
 use super::znode_writes;
 use crate::admin::commands::{self, COMMANDS};
-use crate::admin::{has_full_access, has_required_login, identify};
+use crate::admin::{has_full_access, has_required_login, identify, identify_without_credential};
 use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
 use crate::runtime::standalone::LoggerWaker;
@@ -70,7 +70,7 @@ impl Admin {
                 "restore" => self.restore(&head, body, caller).await,
                 "shed_connections" => self.shed(&head, body, caller).await,
                 "close_session" => self.close_session(&head, caller).await,
-                _ => self.ask(&head, name).await,
+                _ => self.ask(&head, name, caller).await,
             },
             None => self.visit(&head, body, caller).await,
         };
@@ -164,7 +164,7 @@ impl Admin {
     }
 
     /// Handles a command that requires no authentication.
-    async fn ask(&self, head: &Parts, name: String) -> Answer {
+    async fn ask(&self, head: &Parts, name: String, caller: &Caller) -> Answer {
         allow(head, &Method::GET)?;
         if name.is_empty() {
             let index = page(StatusCode::OK, "text/html; charset=utf-8", self.index());
@@ -173,8 +173,23 @@ impl Admin {
         }
         let service = Arc::clone(&self.service);
         let query = head.uri.query().map(str::to_owned);
-        let answer = move || commands::answer(&service, &name, query.as_deref());
+        let ids = self.identities(head, caller);
+        let answer = move || {
+            let query = query.as_deref();
+            commands::answer(&service, &name, &commands::Request { query, ids: &ids })
+        };
         Ok(json(StatusCode::OK, &run_blocking(answer).await?))
+    }
+
+    /// Returns the caller's identities. An invalid credential adds none, and is no error, because a
+    /// proxy may forward the header of its own login.
+    fn identities(&self, head: &Parts, caller: &Caller) -> Arc<[Id<'static>]> {
+        let (config, address) = (&self.service.config, caller.address);
+        let subject = || caller.subject.clone();
+        head.headers
+            .get(AUTHORIZATION)
+            .and_then(|credential| identify(config, address, subject(), credential.as_bytes()))
+            .unwrap_or_else(|| identify_without_credential(config, address, subject()))
     }
 
     /// Returns a page with a link for each command.

@@ -107,7 +107,7 @@ impl Work<'_> {
                 Some(self.inspect(move |at| console::health(at, others)).await?)
             }
             "clusters" => Some(self.inspect(move |at| recipes::clusters(at, &ids)).await?),
-            "load" => Some(self.loads().await?),
+            "load" => Some(self.loads(ids).await?),
             "znode" => {
                 let znode = move |at: &Service| console::znode(at, &ids, &path, after.as_deref());
                 self.inspect(znode).await?
@@ -152,9 +152,10 @@ impl Work<'_> {
     }
 
     /// Returns the load report of each member as text, which the browser parses.
-    async fn loads(&mut self) -> Result<Json, Response<Body>> {
-        let mut reports = members::query_all(self.service, "load").await;
-        let own = self.inspect(|at| load::report(at).to_string()).await?;
+    async fn loads(&mut self, ids: Arc<[Id<'static>]>) -> Result<Json, Response<Body>> {
+        let mut reports = members::query_all(self.service, load::WORD).await;
+        let own = self.inspect(move |at| load::report(at, &ids).to_string());
+        let own = own.await?;
         reports.push((self.service.config.server_id(), Ok(own)));
         Ok(Json::list(reports.into_iter().map(
             |(sid, report)| match report {
@@ -196,7 +197,8 @@ impl Work<'_> {
         let clients = self.clients().await?;
         let watches = match clients.get(id).map(|client| client.server) {
             Some(server) if server == self.service.config.server_id() => {
-                let own = self.inspect(move |at| session_watches::list(at, id));
+                let ids = Arc::clone(&ids);
+                let own = self.inspect(move |at| session_watches::list(at, &ids, id));
                 Some(Ok(own.await?))
             }
             Some(server) => {

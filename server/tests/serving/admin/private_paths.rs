@@ -1,0 +1,108 @@
+//! How much of a path the diagnostics show to each caller.
+
+use std::net::SocketAddr;
+
+use quorate_proto::{CreateMode, OpCode, SetAclRequest};
+use quorate_server::config::{Config, FourLetterWords};
+use quorate_testkit::process::word;
+use quorate_testkit::raw::{RawClient, watched};
+use serde_json::json;
+
+use super::{OK, OPERATOR, ask, connect, create_ephemeral, server_with_admin};
+use crate::serving::mine;
+
+const OWNER: &str = "Authorization: digest owner:a\r\n";
+const COMMANDS: [&str; 4] = ["dump", "load", "watches", "watches_by_path"];
+
+fn with_words(config: &mut Config) {
+    config.four_letter_words = FourLetterWords::from_list("load,wchl");
+}
+
+/// Makes a session own, watch and load an open znode two levels below the private `/closed`.
+fn use_private_tree(clients: SocketAddr) -> RawClient {
+    let mut owner = connect(clients);
+    assert_eq!(owner.authenticate("digest", b"owner:a"), OK);
+    assert_eq!(owner.ask(OpCode::Create, &mine("/closed")), OK);
+    assert_eq!(owner.create("/closed/secret", b"", 0), OK);
+    let (path, flags) = ("/closed/secret/name", CreateMode::Ephemeral.number());
+    assert_eq!(owner.create(path, &[7; 100_000], flags), OK);
+    for _ in 0..3 {
+        assert_eq!(owner.ask(OpCode::GetData, &watched(path)), OK);
+    }
+    owner.call(OpCode::Exists, &watched("/closed/secret-and-missing/name"));
+    owner.sync();
+    owner
+}
+
+fn command(admin: SocketAddr, name: &str, headers: &str) -> String {
+    let answer = ask(admin, "GET", &format!("/commands/{name}"), headers, b"");
+    answer.is(200).text().to_owned()
+}
+
+#[test]
+fn commands_show_private_names_only_to_callers_that_may_list_them() {
+    let (_server, clients, admin) = server_with_admin(|_| {});
+    let _owner = use_private_tree(clients);
+    let other = "Authorization: digest other:b\r\n";
+    let proxy = "Authorization: Basic YTpi\r\n";
+    for name in COMMANDS {
+        for headers in ["", other, proxy] {
+            let shown = command(admin, name, headers);
+            assert!(shown.contains("/closed/..."), "{shown}");
+            assert!(!shown.contains("secret"), "{shown}");
+        }
+        for headers in [OWNER, OPERATOR] {
+            let shown = command(admin, name, headers);
+            assert!(shown.contains("/closed/secret/name"), "{shown}");
+        }
+    }
+}
+
+#[test]
+fn words_hide_private_names_and_keep_open_ones() {
+    let (_server, clients, _) = server_with_admin(with_words);
+    let mut owner = use_private_tree(clients);
+    for path in ["/", "/closed", "/missing/name"] {
+        owner.call(OpCode::Exists, &watched(path));
+    }
+    let watches = word(clients, &format!("wchl {:#x}\n", owner.session().id)).unwrap();
+    let paths = Vec::from_iter(watches.lines().filter_map(|it| it.strip_prefix("data\t")));
+    let hidden = "/closed/...";
+    assert_eq!(paths, ["/", "/closed", hidden, hidden, "/missing/name"]);
+    let load = word(clients, "load").unwrap();
+    assert!(load.contains(hidden) && !load.contains("secret"), "{load}");
+}
+
+#[test]
+fn caller_without_the_required_login_sees_no_name() {
+    let (_server, clients, admin) = server_with_admin(|config| {
+        config.enforce_auth_enabled = true;
+        config.enforce_auth_schemes = vec!["digest".into()];
+    });
+    let mut owner = connect(clients);
+    assert_eq!(owner.authenticate("digest", b"owner:a"), OK);
+    create_ephemeral(&mut owner, "/open");
+    assert!(command(admin, "dump", "").contains("\"/...\""));
+    assert!(command(admin, "dump", OWNER).contains("\"/open\""));
+}
+
+#[test]
+fn console_lists_only_the_ephemerals_that_its_user_may_list() {
+    let (_server, clients, admin) = server_with_admin(|config| config.admin_console_enabled = true);
+    let mut owner = use_private_tree(clients);
+    create_ephemeral(&mut owner, "/open");
+    // This user may use the console, but is not the superuser.
+    let mut user = connect(clients);
+    assert_eq!(user.authenticate("digest", b"user:b"), OK);
+    let (path, acl, version) = ("/", mine("/").acl, -1);
+    let root = SetAclRequest { path, acl, version };
+    assert_eq!(user.ask(OpCode::SetAcl, &root), OK);
+
+    let page = format!("/console/data/session?id={:#x}", owner.session().id);
+    let show = |headers| ask(admin, "GET", &page, headers, b"");
+    let shown = show("Authorization: digest user:b\r\n");
+    assert_eq!(shown.json()["paths"], json!(["/open"]));
+    assert!(!shown.text().contains("secret"), "{}", shown.text());
+    let all = json!(["/closed/secret/name", "/open"]);
+    assert_eq!(show(OPERATOR).json()["paths"], all);
+}
