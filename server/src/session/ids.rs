@@ -62,8 +62,8 @@ impl SessionIds {
             Source::Counter { next, step } => next.fetch_add(*step, Ordering::Relaxed),
             Source::Random(server_id) => {
                 let random = getrandom::u64().expect("the system provides random numbers");
-                // The last bit excludes 0, which requests a session, and the owner of containers.
-                (server_id.0 << 56) | (random >> 8).cast_signed() | 1
+                // Bit 55 excludes 0, and the owners that mark containers and TTL znodes.
+                (server_id.0 << 56) | (1 << 55) | (random >> 9).cast_signed()
             }
         })
     }
@@ -78,6 +78,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::tree::Owner;
 
     #[test]
     fn replicas_that_start_together_share_no_session_id() {
@@ -87,6 +88,15 @@ mod tests {
             for _ in 0..300 {
                 assert!(seen.insert(ids.next()), "server {server}");
             }
+        }
+    }
+
+    #[test]
+    fn secret_ids_are_never_stored_as_another_kind_of_owner() {
+        let ids = SessionIds::secret(ServerId(0xff));
+        // Without bit 55, one in 65,536 would mark a TTL znode.
+        for id in std::iter::repeat_with(|| ids.next()).take(500_000) {
+            assert_eq!(Owner::from_stored(id.0), Owner::Session(id));
         }
     }
 
