@@ -16,7 +16,10 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     // Scripts compute numbers such as `.5` and `1e-05`, which are not valid in front of other units.
     match text.strip_suffix('s').unwrap_or(text).parse() {
         Ok(number) => Duration::try_from_secs_f64(number)
-            .map_err(|_| format!("duration {text} is negative or too long")),
+            .ok()
+            // As in `parse`. The sum of a longer duration and the current time can overflow.
+            .filter(|duration| *duration <= Duration::from_millis(u64::MAX))
+            .ok_or_else(|| format!("duration {text} is negative or too long")),
         Err(_) => parse(text, 1000),
     }
 }
@@ -89,7 +92,7 @@ mod tests {
     fn negative_ambiguous_and_oversized_durations_are_rejected() {
         let long = "99999999999999999999999";
         for text in [
-            "", "s", "-1", "-1s", "1s ago", "1,000ms", "0.5ms", "1mo", "2M", "inf", long,
+            "", "s", "-1", "-1s", "1s ago", "1,000ms", "0.5ms", "1mo", "2M", "inf", "1e19", long,
         ] {
             for parse in [millis, seconds, hours] {
                 assert!(parse(text).is_err(), "{text}");
