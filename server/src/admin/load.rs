@@ -18,11 +18,11 @@ pub(crate) const WORD: &str = "load";
 pub(crate) fn report(service: &Service, ids: &[Id<'static>]) -> Json {
     let shown = |path| abridged(service, ids, path);
     let load = &service.telemetry.load;
-    let hot_paths = load.hot_paths(service.now()).into_iter();
+    let hot_paths = load.hot_paths(service.now(), shown).into_iter();
     let rounded = |rate: f64| (rate * 10.0).round() / 10.0;
     let hot_paths = hot_paths.map(|(path, rate)| {
         object! {
-            "path": shown(path),
+            "path": path,
             "reads_per_second": rounded(rate.reads),
             "writes_per_second": rounded(rate.writes),
             "bytes_per_second": rate.bytes.round(),

@@ -28,8 +28,8 @@ pub(super) fn abridged(service: &Service, ids: &[Id<'static>], mut path: String)
     path
 }
 
-/// Returns the offset of the first name in `path` whose parent these identities may not list. The
-/// znode need not exist.
+/// Returns the offset of the first name in `path` whose parent these identities may not list. A missing
+/// parent counts as private, because its children stay in the statistics after its deletion.
 pub(super) fn first_hidden_name(
     service: &Service,
     tree: &Tree,
@@ -37,9 +37,18 @@ pub(super) fn first_hidden_name(
     path: &str,
 ) -> Option<usize> {
     let has_login = has_required_login(&service.config, ids);
+    if has_login && (service.config.skip_acl || ids.iter().any(|id| id.scheme == "super")) {
+        return None;
+    }
+    let may_list = |parent| {
+        has_login
+            && tree
+                .get(parent)
+                .is_some_and(|node| may_read(service, tree, node, ids))
+    };
     let slashes = path.trim_end_matches('/').match_indices('/');
     slashes
-        .map_while(|(slash, _)| Some((slash, tree.get(&path[..slash.max(1)])?)))
-        .find(|(_, parent)| !has_login || !may_read(service, tree, parent, ids))
-        .map(|(slash, _)| slash + 1)
+        .map(|(slash, _)| slash)
+        .find(|&slash| !may_list(&path[..slash.max(1)]))
+        .map(|slash| slash + 1)
 }

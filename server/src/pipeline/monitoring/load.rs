@@ -190,17 +190,24 @@ impl Load {
         windows.add(truncate_path(path), traffic, represented);
     }
 
-    /// Returns the paths with the most load and their traffic per second, heaviest first.
-    pub(crate) fn hot_paths(&self, now: u64) -> Vec<(String, Traffic)> {
+    /// Returns the paths with the most load and their traffic per second, heaviest first. Paths that
+    /// have the same `label` count as one.
+    pub(crate) fn hot_paths(
+        &self,
+        now: u64,
+        label: impl Fn(String) -> String,
+    ) -> Vec<(String, Traffic)> {
         let covered = now.min(WINDOW_MILLIS + now % WINDOW_MILLIS).max(1000);
         let mut rates: HashMap<String, Traffic> = HashMap::new();
         let mut windows = self.paths.lock();
         windows.advance(now);
-        for (path, traffic) in windows.previous.iter().chain(&windows.current) {
-            let rate = rates.entry_ref(&**path).or_default();
-            rate.add(*traffic, 1000.0 / covered as f64);
-        }
+        let samples = windows.previous.iter().chain(&windows.current);
+        let samples = Vec::from_iter(samples.map(|(path, traffic)| (path.to_string(), *traffic)));
         drop(windows);
+        for (path, traffic) in samples {
+            let rate = rates.entry(label(path)).or_default();
+            rate.add(traffic, 1000.0 / covered as f64);
+        }
         let mut rates: Vec<_> = rates.into_iter().collect();
         rates.sort_by_key(|(_, rate)| Reverse(rate.cost()));
         rates.truncate(HOT_PATHS);
@@ -270,6 +277,8 @@ fn truncate_path(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::identity;
+
     use quorate_proto::jute::Encode;
     use quorate_proto::{MultiOp, MultiRequest};
     use quorate_testkit::raw::{read, znode};
@@ -298,14 +307,17 @@ mod tests {
             }
         }
         assert!(load.paths.lock().current.len() <= MAX_PATHS);
-        let hot = load.hot_paths(WINDOW_MILLIS);
+        let hot = load.hot_paths(WINDOW_MILLIS, identity);
         let paths: Vec<&str> = hot.iter().map(|(path, _)| path.as_str()).collect();
         assert_eq!(paths[..3], ["/large", "/small", "/locks"]);
         let is_near = |estimate: f64, rate: f64| (estimate / rate - 1.0).abs() < 0.15;
         assert!(is_near(hot[0].1.bytes, 5e7), "{hot:?}");
         assert!(is_near(hot[1].1.reads, 10_000.0), "{hot:?}");
         assert!(is_near(hot[2].1.writes, 5000.0), "{hot:?}");
-        assert_eq!(load.hot_paths(2 * WINDOW_MILLIS), []);
+        let total = load.hot_paths(WINDOW_MILLIS, |_| "/...".to_owned());
+        assert_eq!(total.len(), 1);
+        assert!(total[0].1.reads > hot[1].1.reads, "{total:?}");
+        assert_eq!(load.hot_paths(2 * WINDOW_MILLIS, identity), []);
     }
 
     #[test]

@@ -29,7 +29,7 @@ fn use_private_tree(clients: SocketAddr) -> RawClient {
     for _ in 0..3 {
         assert_eq!(owner.ask(OpCode::GetData, &watched(path)), OK);
     }
-    owner.call(OpCode::Exists, &watched("/closed/secret-and-missing/name"));
+    owner.call(OpCode::Exists, &watched("/closed/secret-and-missing"));
     owner.sync();
     owner
 }
@@ -62,15 +62,31 @@ fn commands_show_private_names_only_to_callers_that_may_list_them() {
 fn words_hide_private_names_and_keep_open_ones() {
     let (_server, clients, _) = server_with_admin(with_words);
     let mut owner = use_private_tree(clients);
-    for path in ["/", "/closed", "/missing/name"] {
+    for path in ["/", "/closed", "/missing"] {
         owner.call(OpCode::Exists, &watched(path));
     }
     let watches = word(clients, &format!("wchl {:#x}\n", owner.session().id)).unwrap();
     let paths = Vec::from_iter(watches.lines().filter_map(|it| it.strip_prefix("data\t")));
     let hidden = "/closed/...";
-    assert_eq!(paths, ["/", "/closed", hidden, hidden, "/missing/name"]);
+    assert_eq!(paths, ["/", "/closed", hidden, hidden, "/missing"]);
     let load = word(clients, "load").unwrap();
     assert!(load.contains(hidden) && !load.contains("secret"), "{load}");
+}
+
+#[test]
+fn names_stay_hidden_after_their_tree_is_deleted() {
+    let (_server, clients, admin) = server_with_admin(|_| {});
+    let _owner = use_private_tree(clients);
+    let mut deleter = connect(clients);
+    assert_eq!(deleter.authenticate("digest", b"owner:a"), OK);
+    for path in ["/closed/secret/name", "/closed/secret", "/closed"] {
+        assert_eq!(deleter.delete(path), OK);
+    }
+    for name in ["load", "watches"] {
+        let shown = command(admin, name, "");
+        assert!(!shown.contains("secret"), "{shown}");
+        assert!(command(admin, name, OPERATOR).contains("/closed/secret"));
+    }
 }
 
 #[test]

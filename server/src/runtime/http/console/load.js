@@ -70,8 +70,11 @@ const section = (title, note, columns, rows) => [
   rows.length > MAX_ROWS ? quiet(`and ${number(rows.length - MAX_ROWS)} more`) : '',
 ];
 
-/** @param {any} row */
-const pathLink = ({ path }) => path ? link('tree', path, path) : '';
+/**
+ * A path whose private names are hidden leads to its visible part.
+ * @param {any} row
+ */
+const pathLink = ({ path }) => path ? link('tree', path.replace(/\/\.{3}$/, '') || '/', path) : '';
 
 export async function load() {
   const all = await reports();

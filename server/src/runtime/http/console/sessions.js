@@ -132,6 +132,7 @@ export async function session({ id = '', after }) {
       make('section', {},
         make('h3', {}, `Ephemeral znodes: ${number(shown.ephemerals)}`),
         shown.paths.length ? table('Ephemeral znodes', [['Path', (path) => link('tree', path, path)]], shown.paths) : '',
+        after || shown.more || shown.paths.length === shown.ephemerals ? '' : quiet('ACLs hide the paths that are not listed.'),
         pager('session', { id, after }, shown.more && shown.paths.at(-1))),
       make('section', {}, watches(shown))),
   ];
