@@ -28,8 +28,7 @@ pub(super) fn abridged(service: &Service, ids: &[Id<'static>], mut path: String)
     path
 }
 
-/// Returns the offset of the first name in `path` whose parent these identities may not list. A missing
-/// parent counts as private, because its children stay in the statistics after its deletion.
+/// Returns the offset of the first name in `path` whose parent these identities may not list.
 pub(super) fn first_hidden_name(
     service: &Service,
     tree: &Tree,
@@ -40,15 +39,16 @@ pub(super) fn first_hidden_name(
     if has_login && (service.config.skip_acl || ids.iter().any(|id| id.scheme == "super")) {
         return None;
     }
-    let may_list = |parent| {
-        has_login
-            && tree
-                .get(parent)
-                .is_some_and(|node| may_read(service, tree, node, ids))
-    };
-    let slashes = path.trim_end_matches('/').match_indices('/');
-    slashes
-        .map(|(slash, _)| slash)
-        .find(|&slash| !may_list(&path[..slash.max(1)]))
-        .map(|slash| slash + 1)
+    for (slash, _) in path.trim_end_matches('/').match_indices('/') {
+        let may_list = match tree.get(&path[..slash.max(1)]) {
+            Some(parent) => has_login && may_read(service, tree, parent, ids),
+            None if has_login && !tree.has_had_private_znodes() => return None,
+            // The statistics and the watches of a private znode outlive it.
+            None => false,
+        };
+        if !may_list {
+            return Some(slash + 1);
+        }
+    }
+    None
 }

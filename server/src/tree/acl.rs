@@ -160,6 +160,8 @@ pub(crate) struct AclTable {
     ids: HashMap<Box<[u8]>, AclId>,
     last: u32,
     added: u64,
+    /// Whether any of the ACLs that were ever added denies `world` the read permission.
+    has_added_private: bool,
     scratch: Vec<u8>,
     /// The estimated memory usage of `lists` and `ids`, in bytes.
     memory: u64,
@@ -174,6 +176,7 @@ impl AclTable {
             lists: HashMap::new(),
             last: 0,
             added: 0,
+            has_added_private: false,
             scratch: Vec::new(),
             memory: 0,
         }
@@ -207,6 +210,7 @@ impl AclTable {
         let mut list = AclList::new(acl, &self.scratch);
         list.serial = self.added;
         self.added += 1;
+        self.has_added_private |= !list.permits(Perms::READ, &[]);
         self.memory += list.memory();
         self.ids.insert(list.encoded.clone(), id);
         self.lists.insert(id, list);
@@ -271,6 +275,10 @@ impl AclTable {
     /// Returns how many ACLs have ever been added.
     pub(crate) fn added(&self) -> u64 {
         self.added
+    }
+
+    pub(crate) fn has_added_private(&self) -> bool {
+        self.has_added_private
     }
 
     /// Returns whether the ACL was added after [`added`](Self::added) returned `added`.

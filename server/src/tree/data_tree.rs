@@ -224,6 +224,11 @@ impl Tree {
         self.acl_list(node.acl)
     }
 
+    /// Returns whether, since this tree was loaded, any znode was unreadable for `world`.
+    pub(crate) fn has_had_private_znodes(&self) -> bool {
+        self.acls.has_added_private()
+    }
+
     pub(crate) fn acl_list(&self, id: AclId) -> &AclList {
         // Falling back to another ACL could grant unintended access. An ACL lives as long as a
         // znode references it, and loading substitutes those that a snapshot references but lacks.

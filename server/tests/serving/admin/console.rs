@@ -51,7 +51,7 @@ fn console_shows_ephemerals_and_watches_of_a_session_on_another_member() {
     create_ephemeral(&mut client, "/e");
     client.call(OpCode::GetData, &watched("/e"));
     client.call(OpCode::GetChildren, &watched("/e"));
-    client.call(OpCode::Exists, &watched("/x\ndata\tforged"));
+    client.call(OpCode::Exists, &watched("/x\ndata\t/forged"));
     let kind = AddWatchMode::PersistentRecursive.number();
     let recursive = WatchRequest { path: "/", kind };
     assert_eq!(client.ask(OpCode::AddWatch, &recursive), OK);
@@ -70,7 +70,7 @@ fn console_shows_ephemerals_and_watches_of_a_session_on_another_member() {
         { "kind": "recursive", "path": "/" },
         { "kind": "children", "path": "/e" },
         { "kind": "data", "path": "/e" },
-        { "kind": "data", "path": "/x\\ndata\\tforged" },
+        { "kind": "data", "path": "/x\\ndata\\t/forged" },
     ]);
     assert_eq!(
         session["watches"],

@@ -90,6 +90,14 @@ fn names_stay_hidden_after_their_tree_is_deleted() {
 }
 
 #[test]
+fn open_tree_shows_names_below_a_missing_znode() {
+    let (_server, clients, admin) = server_with_admin(|_| {});
+    let mut client = connect(clients);
+    client.call(OpCode::Exists, &watched("/missing/name"));
+    assert!(command(admin, "watches", "").contains("/missing/name"));
+}
+
+#[test]
 fn caller_without_the_required_login_sees_no_name() {
     let (_server, clients, admin) = server_with_admin(|config| {
         config.enforce_auth_enabled = true;

@@ -71,10 +71,13 @@ const section = (title, note, columns, rows) => [
 ];
 
 /**
- * A path whose private names are hidden leads to its visible part.
+ * Links to the znode of a row, unless the server has hidden its name.
  * @param {any} row
  */
-const pathLink = ({ path }) => path ? link('tree', path.replace(/\/\.{3}$/, '') || '/', path) : '';
+export function pathLink({ path }) {
+  if (!path) return '';
+  return path.endsWith('/...') ? make('code', {}, visible(path)) : link('tree', path, path);
+}
 
 export async function load() {
   const all = await reports();

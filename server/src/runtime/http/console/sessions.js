@@ -4,7 +4,7 @@ import {
   button, bytes, duration, link, make, number, numbers, operation, pager, quiet, sessionLink, table, time,
   unavailable, url, visible,
 } from './elements.js';
-import { identities, reports } from './load.js';
+import { identities, pathLink, reports } from './load.js';
 import { openPanel } from './panel.js';
 import { ask, askIfExists, closeSession } from './server.js';
 
@@ -83,7 +83,7 @@ function watches({ watches: found, server }) {
   return [
     make('h3', {}, `Watches: ${number(found.total)}`),
     found.total ? table('Watches', [
-      ['Path', (row) => link('tree', row.path, row.path)],
+      ['Path', pathLink],
       ['Kind', (row) => row.kind],
     ], found.watches) : '',
     found.watches.length < found.total ? quiet(`Only the first ${number(found.watches.length)} are listed.`) : '',
