@@ -22,7 +22,8 @@ pub(super) fn may_read(service: &Service, tree: &Tree, node: &Node, ids: &[Id<'s
 /// Returns `path` with `...` in place of the names that these identities may not list. This locks
 /// the tree, so the caller must not hold the lock of the watches.
 pub(super) fn abridged(service: &Service, ids: &[Id<'static>], mut path: String) -> String {
-    if let Some(start) = first_hidden_name(service, &service.tree(), ids, &path) {
+    let hidden = first_hidden_name(service, &service.tree(), ids, &path);
+    if let Some(start) = hidden {
         path.replace_range(start.., "...");
     }
     path

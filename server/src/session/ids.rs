@@ -61,6 +61,10 @@ impl SessionIds {
         SessionId(match &self.0 {
             Source::Counter { next, step } => next.fetch_add(*step, Ordering::Relaxed),
             Source::Random(server_id) => {
+                #[expect(
+                    clippy::expect_used,
+                    reason = "no secured server can work without them"
+                )]
                 let random = getrandom::u64().expect("the system provides random numbers");
                 // Bit 55 excludes 0, and the owners that mark containers and TTL znodes.
                 (server_id.0 << 56) | (1 << 55) | (random >> 9).cast_signed()
