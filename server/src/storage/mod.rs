@@ -24,6 +24,7 @@ pub mod mem_disk;
 mod options;
 pub mod purge;
 pub mod recovery;
+mod renamed;
 mod restore;
 mod rewrite;
 pub mod snapshot;

@@ -17,6 +17,7 @@ mod golden;
 mod links;
 mod log_dir;
 mod membership;
+mod renamed;
 mod restore;
 mod stream;
 mod support;

@@ -147,11 +147,15 @@ impl SnapshotTail {
         self.digest.filter(|(_, it)| it.version == DIGEST_VERSION)
     }
 
+    /// Returns the last transaction whose effects the snapshot may include, if it records one.
+    pub(in crate::storage) fn end(&self) -> Option<Zxid> {
+        self.last_zxid.or(self.digest.map(|(zxid, _)| zxid))
+    }
+
     /// Returns true if the snapshot named `zxid` may include effects of transactions after `limit`.
     /// One that does not record its last transaction may, unless it is the initial snapshot.
     pub(in crate::storage) fn may_be_ahead(&self, zxid: Zxid, limit: Zxid) -> bool {
-        let end = self.last_zxid.or(self.digest.map(|(zxid, _)| zxid));
-        match end {
+        match self.end() {
             Some(end) => end > limit,
             None => zxid != Zxid(0),
         }

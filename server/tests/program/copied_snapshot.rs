@@ -1,0 +1,51 @@
+//! A backup that a tool has restored by storing it as `snapshot.0`.
+
+use quorate_proto::Stat;
+use quorate_proto::jute::Decode;
+use quorate_testkit::raw::read;
+
+use super::*;
+
+fn stat(client: &mut RawClient, path: &str) -> Stat {
+    let (_, body) = client.call(OpCode::Exists, &read(path));
+    Stat::from_slice(&body).unwrap()
+}
+
+/// Replaces the data of a running server with its own backup, named `snapshot.0`.
+fn restore_by_copy(site: &Site) {
+    site.run("stop").ends_with(0);
+    let backups = tempfile::tempdir().unwrap();
+    site.run(&format!("backup {}", backups.path().display()))
+        .ends_with(0);
+    let backup = fs::read_dir(&backups).unwrap().next().unwrap().unwrap();
+    let data = site.data_dir().join("version-2");
+    fs::remove_dir_all(&data).unwrap();
+    fs::create_dir(&data).unwrap();
+    fs::copy(backup.path(), data.join("snapshot.0")).unwrap();
+    site.run("start").ends_with(0);
+}
+
+#[test]
+fn znodes_of_a_copied_snapshot_take_writes_and_survive_the_next_backup() {
+    let site = Site::running();
+    let mut client = site.connect();
+    for path in ["/a", "/a/kept", "/a/deleted"] {
+        assert_eq!(client.create(path, b"old", 0), ErrorCode::OK);
+    }
+    let token = stat(&mut client, "/a/deleted").czxid;
+    restore_by_copy(&site);
+
+    let mut client = site.connect();
+    assert_eq!(client.set("/a", b"new"), ErrorCode::OK);
+    assert_eq!(client.delete("/a/deleted"), ErrorCode::OK);
+    assert_eq!(client.create("/a/added", b"new", 0), ErrorCode::OK);
+    assert!(stat(&mut client, "/a/added").czxid > token);
+    site.run("restart").ends_with(0);
+    restore_by_copy(&site);
+
+    let mut client = site.connect();
+    for (path, data) in [("/a", b"new"), ("/a/kept", b"old"), ("/a/added", b"new")] {
+        assert_eq!(client.get(path), (ErrorCode::OK, data.to_vec()), "{path}");
+    }
+    assert!(!client.exists("/a/deleted"));
+}
