@@ -12,7 +12,7 @@ use crate::{
     storage::{DataLock, Restore, Restored, Storage, backup, state_after_restore},
 };
 
-use crate::cli::args::Options;
+use crate::cli::args::{Options, RestoreEpoch};
 use crate::cli::pid_file::{self, Holder};
 use crate::cli::{owner, server_files, status};
 use crate::config::{DataFacts, DynamicFiles};
@@ -23,14 +23,15 @@ pub(crate) fn run(
     config: &Config,
     options: &Options,
     file: &Path,
-    epoch: u32,
+    epoch: RestoreEpoch,
     force: bool,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
     let storage = Storage::new(config.storage_options());
     let prepared = stopped(config, options).and_then(|locked| {
         let restore = prepare(config, &storage, file, force)?;
-        let epoch = choose_epoch(&restore, epoch)?;
+        require_same_backup(&restore, file, epoch)?;
+        let epoch = choose_epoch(&restore, epoch.number)?;
         Ok((locked, restore, epoch))
     });
     let (_locked, restore, epoch) = match prepared {
@@ -41,6 +42,7 @@ pub(crate) fn run(
         }
     };
     owner::create_data_dirs(config);
+    let digest = restore.digest();
     let restored = restore.run(epoch);
     // A failed restore may have written files too.
     let owned = owner::restore_ownership(config, options);
@@ -67,7 +69,8 @@ pub(crate) fn run(
     if config.ensemble.is_some() || (config.file.is_none() && has_epoch) {
         writeln!(
             out,
-            "restore the same file on all other members with --epoch {}, before any of them starts",
+            "restore the same file on all other members with --epoch {}:{digest:x}, before any of \
+             them starts",
             zxid.epoch()
         )?;
     }
@@ -98,6 +101,21 @@ fn prepare<'a>(
 /// lacks the settings that its application makes in code.
 fn is_log_dir_known(config: &Config) -> bool {
     config.data_log_dir.is_some() || config.file.is_some() && !config.is_from_embedded_file()
+}
+
+/// Rejects another backup than the first member's. All members take the data of their first leader, so
+/// one stale file could decide the data of all.
+fn require_same_backup(restore: &Restore<'_>, file: &Path, epoch: RestoreEpoch) -> io::Result<()> {
+    let actual = restore.digest();
+    match epoch.digest {
+        Some(expected) if expected != actual => Err(io::Error::other(format!(
+            "{} is not the backup that the first server has restored: its digest is {actual:x}, \
+             instead of {expected:x}. Copy that server's file to this host. If that file was the \
+             wrong one, start again with the first server",
+            file.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the epoch of the restored data. `requested` is 0 without `--epoch`.

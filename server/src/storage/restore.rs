@@ -188,8 +188,7 @@ impl<'a> Restore<'a> {
         let files = &storage.files;
         let old = OldData::read(storage)?;
         let accepted = epoch::read(&files.disk, &files.dirs.data, EpochFile::Accepted)?;
-        // A znode from a later epoch than its snapshot would count as created after it, and be
-        // omitted.
+        // Zxids are fencing tokens, so the new ones must exceed those in the backup.
         let newest = old.last_zxid.max(backup.newest()).max(Zxid(0));
         Ok(Restore {
             storage,
@@ -198,6 +197,12 @@ impl<'a> Restore<'a> {
             is_member: member,
             known_epoch: newest.epoch().max(accepted.unwrap_or(0)),
         })
+    }
+
+    /// Returns the digest of the backup's znodes.
+    #[cfg(feature = "program")]
+    pub(crate) fn digest(&self) -> u64 {
+        self.backup.digest().digest
     }
 
     /// Returns true if the restored data can start `epoch`.

@@ -8,6 +8,7 @@
 mod arenas;
 mod backup_stream;
 mod check;
+mod copied_snapshot;
 mod exclusion;
 mod listeners;
 mod logging;
@@ -700,7 +701,7 @@ fn explicit_epoch_of_a_restore_is_used_or_rejected() {
     for _ in 0..2 {
         site.run("restore --epoch 700 backup")
             .ends_with(0)
-            .has("--epoch 700,");
+            .has("--epoch 700:");
     }
     site.run("restore --epoch 699 backup")
         .ends_with(1)
@@ -711,6 +712,34 @@ fn explicit_epoch_of_a_restore_is_used_or_rejected() {
     site.run("restore --epoch 700 backup")
         .ends_with(1)
         .has("must be greater than 701");
+}
+
+#[test]
+fn restore_rejects_another_backup_than_the_first_server_has_restored() {
+    let [quorum, election] = [(); 2].map(|()| free_port());
+    let lines = format!("standaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}\n");
+    let [first, second] = [(); 2].map(|()| Site::member(1, &lines));
+    first.copy_fixture("standalone-plain");
+    let stale = second.path("stale");
+    fs::copy(first.path("data/version-2/snapshot.0"), stale).unwrap();
+    first.run("backup backups").ends_with(0);
+    let mut backups = fs::read_dir(first.path("backups")).unwrap();
+    let backup = backups.next().unwrap().unwrap().path();
+    for site in [&first, &second] {
+        fs::copy(&backup, site.path("backup")).unwrap();
+    }
+    let restored = first.run("restore backup");
+    let (_, rest) = restored.ends_with(0).out.split_once("--epoch ").unwrap();
+    let (epoch, _) = rest.split_once(',').unwrap();
+    second
+        .run(&format!("restore --epoch {epoch} stale"))
+        .ends_with(1)
+        .has("nothing was changed: stale is not the backup that the first server has restored");
+    second
+        .run(&format!("restore --epoch {epoch} backup"))
+        .ends_with(0)
+        .has(epoch);
+    second.run("restore --epoch 7:xyz backup").ends_with(2);
 }
 
 #[test]

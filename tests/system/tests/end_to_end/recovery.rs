@@ -137,7 +137,7 @@ impl Hosts {
         self.on(&[1, 2], "cp ../server-3/backup backup");
         let first = self.run(1, procedure.block(1));
         let (_, rest) = first.ends_with(0).out.split_once("--epoch ").unwrap();
-        procedure.substitute("499231", rest.split(',').next().unwrap());
+        procedure.substitute("499231:2d6a1c03f5", rest.split(',').next().unwrap());
         self.on(&[2, 3], procedure.block(2));
         self.on(&self.ids, procedure.block(3));
     }
@@ -289,7 +289,7 @@ fn restoring_host_by_host(procedure: &mut Procedure) {
     hosts.on(&hosts.ids, procedure.block(0));
     let first = hosts.run(1, procedure.block(1));
     let (_, rest) = first.ends_with(0).out.split_once("--epoch ").unwrap();
-    procedure.substitute("499231", rest.split(',').next().unwrap());
+    procedure.substitute("499231:2d6a1c03f5", rest.split(',').next().unwrap());
     hosts.on(&[2, 3], procedure.block(2));
     hosts.on(&hosts.ids, procedure.block(3));
     hosts.confirm(&hosts.ids, procedure.block(4), "Mode: ");

@@ -406,7 +406,9 @@ fn backup_is_restored_host_by_host() {
     let printed = site.follow(&steps[..2], places);
     let (_, rest) = printed.split_once("--epoch ").unwrap();
     let (epoch, _) = rest.split_once(',').unwrap();
-    let remaining = steps[2..].iter().map(|it| it.replace("499231", epoch));
+    let remaining = steps[2..]
+        .iter()
+        .map(|it| it.replace("499231:2d6a1c03f5", epoch));
     site.follow(&Vec::from_iter(remaining), places);
     site.assert_have(&SERVERS, "/before");
     let since = site.run(WORKSTATION, "quorate-cli stat /since");
