@@ -80,9 +80,10 @@ impl WatchChecks {
     /// Handles the reply to a check. A missing permission does not show a change, so the watch
     /// stays until a later round can read the stat.
     pub(super) fn checked(&mut self, path: Box<str>, reply: &Frame, registry: &mut Registry) {
+        let zxid = reply.header.zxid;
         match (reply.header.err, Stat::from_slice(&reply.body)) {
-            (ErrorCode::OK, Ok(stat)) => registry.miss_outdated(&path, Some(&stat)),
-            (ErrorCode::NO_NODE, _) => registry.miss_outdated(&path, None),
+            (ErrorCode::OK, Ok(stat)) => registry.miss_outdated(&path, Some(&stat), zxid),
+            (ErrorCode::NO_NODE, _) => registry.miss_outdated(&path, None, zxid),
             _ => drop(self.failed.insert(path)),
         }
     }

@@ -1,5 +1,6 @@
 //! Watches: the handles that applications hold, and the registry that delivers events to them.
 
+pub(crate) mod baseline;
 pub(crate) mod cursor;
 pub(crate) mod event;
 pub(crate) mod handles;

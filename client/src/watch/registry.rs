@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_proto::{ChangesRequest, EventType, SetWatches2, Stat, WatcherType, path};
 
 use crate::error::Error;
+use crate::watch::baseline::Baseline;
 use crate::watch::cursor::{Event, WatchCursor};
 use crate::watch::event::{EventKind, WatchKind};
 use crate::watch::mailbox::{Lifetime, Mailbox, OnDrop};
@@ -51,8 +52,7 @@ struct Slot {
 struct Watcher {
     mailbox: Arc<Mailbox>,
     absent: bool,
-    /// The zxid of the reply that set the watch.
-    set_at: i64,
+    baseline: Baseline,
 }
 
 /// A server-side watch that is no longer needed.
@@ -127,26 +127,26 @@ impl Registry {
         fire(&mut self.children, path, EventKind::Missed, None);
     }
 
-    /// Fires the one-shot watches on `path` with `Missed` if `stat` shows a change since they were
-    /// set. An event precedes every reply that reflects it, so the server has withheld theirs.
-    pub(crate) fn miss_outdated(&mut self, path: &str, stat: Option<&Stat>) {
-        let (mzxid, pzxid) = stat.map(|stat| (stat.mzxid, stat.pzxid)).unzip();
-        for (table, changed) in [(&mut self.data, mzxid), (&mut self.children, pzxid)] {
+    /// Fires the one-shot watches on `path` with `Missed` if `stat`, from a reply with this `zxid`,
+    /// shows a change since they were set. An event precedes every reply that reflects it, so the
+    /// server has withheld theirs.
+    pub(crate) fn miss_outdated(&mut self, path: &str, stat: Option<&Stat>, zxid: i64) {
+        for table in [&mut self.data, &mut self.children] {
             let mut watchers = table.get(path).into_iter().flat_map(|slot| &slot.watchers);
-            if watchers.any(|w| changed.map_or(!w.absent, |zxid| zxid > w.set_at)) {
+            if watchers.any(|w| w.baseline.is_outdated(stat, zxid)) {
                 fire(table, path, EventKind::Missed, None);
             }
         }
     }
 
-    /// Records the reply to a request announced by [`expect`](Self::expect). `set_at` is its
-    /// zxid, if the server has set the watch.
+    /// Records the reply to a request announced by [`expect`](Self::expect). `baseline` is what
+    /// it shows of the znode, if the server has set the watch.
     #[must_use]
     pub(crate) fn settle(
         &mut self,
         kind: WatchKind,
         mailbox: &Arc<Mailbox>,
-        set_at: Option<i64>,
+        baseline: Option<Baseline>,
     ) -> Option<Removal> {
         // An event for a watch that was set just now is not a duplicate of an earlier one.
         self.implied = None;
@@ -156,13 +156,13 @@ impl Registry {
         slot.pending = slot.pending.saturating_sub(1);
         let is_unserved = slot.unserved > 0;
         slot.unserved -= usize::from(is_unserved);
-        if let Some(set_at) = set_at {
+        if let Some(baseline) = baseline {
             slot.on_server = true;
             if !mailbox.is_abandoned() {
                 slot.watchers.push(Watcher {
                     mailbox: Arc::clone(mailbox),
                     absent: matches!(kind, WatchKind::Data { absent: true }),
-                    set_at,
+                    baseline,
                 });
             }
         }
@@ -259,7 +259,7 @@ impl Registry {
         slot.watchers.retain_mut(|watcher| {
             let stays = watcher.mailbox.lifetime == Lifetime::WhileValuesArrive;
             if stays {
-                watcher.set_at = watcher.set_at.max(stat.mzxid);
+                watcher.baseline = Baseline::of_data(&stat);
                 watcher.mailbox.set_value(data.clone(), stat);
             } else {
                 watcher.mailbox.deliver(EventKind::DataChanged, path, zxid);
@@ -571,6 +571,9 @@ mod tests {
     use crate::watch::handles::OneshotWatch;
     use crate::watch::mailbox::Subscription;
 
+    /// The outcome of a request that has set its watch.
+    const SET: Option<Baseline> = Some(Baseline::Unknown);
+
     #[test]
     fn set_watches_requests_are_bounded_and_complete() {
         let mut registry = Registry::default();
@@ -582,7 +585,7 @@ mod tests {
                 let watch =
                     Subscription::new(&path, Chroot::default(), on_drop.clone(), Lifetime::Client);
                 registry.expect(kind, &path);
-                assert_eq!(registry.settle(kind, watch.mailbox(), Some(1)), None);
+                assert_eq!(registry.settle(kind, watch.mailbox(), SET), None);
                 held.push(watch);
             }
         }
@@ -623,7 +626,7 @@ mod tests {
                 let watch =
                     Subscription::new("/a", Chroot::default(), on_drop.clone(), Lifetime::Client);
                 registry.expect(kind, "/a");
-                assert_eq!(registry.settle(kind, watch.mailbox(), Some(1)), None);
+                assert_eq!(registry.settle(kind, watch.mailbox(), SET), None);
                 watch
             });
         registry.disconnected(5);
@@ -836,7 +839,9 @@ mod tests {
         fn client_reads(&mut self) {
             match self.to_client.pop_front() {
                 Some(ToClient::Reply(kind, mailbox, succeeded)) => {
-                    let removal = self.registry.settle(kind, &mailbox, succeeded.then_some(1));
+                    let removal = self
+                        .registry
+                        .settle(kind, &mailbox, SET.filter(|_| succeeded));
                     self.to_server.extend(removal.map(ToServer::Remove));
                     if !succeeded {
                         self.held

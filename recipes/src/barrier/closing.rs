@@ -37,7 +37,7 @@ pub(super) async fn close(
     );
     let (Some((roster, _)), true, survey) = reads.await? else {
         // The round is closed already, unless an operator has deleted part of its records.
-        delete_created(znodes.client(), &znodes.round, round.opened).await?;
+        delete_created(znodes.client(), &znodes.round, round.czxid).await?;
         return Ok(());
     };
     let mut roster = Roster::decode(&round.directory, &roster)?;
@@ -118,7 +118,7 @@ impl Survey {
             && finished.eq(roster.names())
             && self.records.iter().all(is_own)
             && !self.entries.iter().any(|name| name.starts_with(JOINED))
-            && self.ready.is_some_and(|ready| ready.czxid == round.opened)
+            && self.ready.is_some_and(|ready| ready.czxid == round.czxid)
     }
 }
 

@@ -1,7 +1,7 @@
 //! An update of a cache: the znodes that were read but are not visible yet, whether they show one
 //! point in time, and the order in which they changed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use quorate_client::{EventKind, WatchedEvent, path};
 
@@ -16,6 +16,9 @@ pub(super) type Staged = BTreeMap<String, Option<CachedNode>>;
 /// since the last of these reads was sent. An event precedes every reply that reflects it, so the
 /// two cover all changes that the reads could see. `atomic` are the paths of that last read, if it
 /// was a single request.
+///
+/// A znode reflects an unread event only if its `mzxid` is the zxid of that event or of a later one
+/// for its path. A higher `mzxid` alone proves nothing, because it may come from a restored backup.
 pub(super) fn is_snapshot(
     staged: &Staged,
     read: &[WatchedEvent],
@@ -29,10 +32,14 @@ pub(super) fn is_snapshot(
     let written = staged.values().flatten().map(|node| node.stat.mzxid);
     let newest = written.chain(read.iter().filter_map(|event| event.zxid));
     let newest = newest.max();
+    let writes: HashSet<_> = unread.iter().map(|it| (&it.path, it.zxid)).collect();
+    let is_reflected = |event: &WatchedEvent, mzxid: i64| {
+        event.zxid.is_some_and(|zxid| zxid <= mzxid) && writes.contains(&(&event.path, Some(mzxid)))
+    };
     unread.iter().all(|event| match staged.get(&event.path) {
         // A missing znode has no zxid that shows when it was deleted.
         Some(None) => false,
-        Some(Some(node)) if event.zxid.is_some_and(|zxid| zxid <= node.stat.mzxid) => true,
+        Some(Some(node)) if is_reflected(event, node.stat.mzxid) => true,
         _ => event.zxid > newest,
     })
 }
@@ -118,4 +125,50 @@ fn newest_before(written: &BTreeMap<&str, Rank>, count: usize) -> Vec<i64> {
         newest[at] = newest[at].max(newest[at - 1]);
     }
     newest
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::{Client, CreateMode, Stat};
+
+    use super::*;
+
+    /// Returns an event from a server, because only the client can construct one.
+    async fn any_event() -> WatchedEvent {
+        let server = quorate_server::Server::builder().start().await.unwrap();
+        let client = Client::connect(&server.connect_string()).await.unwrap();
+        let (_, watch) = client.exists_watched("/a").await.unwrap();
+        client
+            .create("/a", "", CreateMode::Persistent)
+            .await
+            .unwrap();
+        watch.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn restored_mzxid_reflects_no_event() {
+        let template = any_event().await;
+        // The events of `/a` precede that of `/b`, whose write was read.
+        let unread = [("/a", 7), ("/a", 8), ("/b", 9)].map(|(path, zxid)| {
+            let mut event = template.clone();
+            (event.kind, event.path, event.zxid) =
+                (EventKind::DataChanged, path.into(), Some(zxid));
+            event
+        });
+        for (mzxid, is_consistent) in [(8, true), (7, false), (6, false), (5 << 32, false)] {
+            let staged = Staged::from([("/a", mzxid), ("/b", 9)].map(|(path, mzxid)| {
+                let stat = Stat {
+                    mzxid,
+                    ..Stat::default()
+                };
+                let data = bytes::Bytes::new();
+                (path.to_owned(), Some(CachedNode { data, stat }))
+            }));
+            assert_eq!(
+                is_snapshot(&staged, &[], &unread, None),
+                is_consistent,
+                "{mzxid}"
+            );
+        }
+    }
 }

@@ -134,13 +134,7 @@ impl Connection {
                 ..
             } => {
                 if let Some(watch) = watch {
-                    register_watch(
-                        &mut self.pipeline,
-                        operation,
-                        &frame.header,
-                        &watch,
-                        registry,
-                    );
+                    register_watch(&mut self.pipeline, operation, &frame, &watch, registry);
                 }
                 let took = self
                     .heartbeats

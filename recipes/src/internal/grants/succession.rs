@@ -7,6 +7,7 @@ use quorate_client::OneshotWatch;
 use crate::contender::Contender;
 use crate::error::Error;
 use crate::internal::grants::wait_queue::WaitQueue;
+use crate::internal::reads::restored::in_history;
 use crate::internal::requests::Requests;
 use crate::layout::abridgement;
 
@@ -55,7 +56,7 @@ impl Succession {
                 };
                 match Requests::new(client).data_watched(path).await? {
                     // A later znode has reused the name.
-                    Some((_, stat, _)) if stat.czxid > self.listed => break,
+                    Some((_, stat, _)) if in_history(client, stat.czxid) > self.listed => break,
                     Some((data, stat, watch)) => {
                         let contender = Contender::new(path.clone(), data, &stat);
                         let mzxid = stat.mzxid;

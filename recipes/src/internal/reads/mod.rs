@@ -5,6 +5,7 @@ pub(crate) mod child_names;
 pub(crate) mod node_values;
 pub(crate) mod node_watch;
 pub(crate) mod optional;
+pub(crate) mod restored;
 pub(crate) mod shared_listing;
 
 pub(crate) mod watched_read;
