@@ -399,6 +399,50 @@ async fn doctor_does_not_report_members_with_private_names_as_down() {
     assert!(!ran.out.contains("unreachable"), "{ran:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_an_open_config_acl_with_the_command_that_repairs_it() {
+    const CONFIG: &str = "/zookeeper/config";
+    let data = tempfile::tempdir().unwrap();
+    // Without ACL checks, the test needs no superuser to change the default ACL.
+    let start = |skip_acl| {
+        Cli::start_with({
+            let data = data.path().to_owned();
+            move |config| (config.data_dir, config.skip_acl) = (data, skip_acl)
+        })
+    };
+    let advice = async |cli: &Cli| {
+        let server = format!("{}/app", cli.server.client_addr().unwrap());
+        let ran = run(&["--server", &server, "doctor"], "").await;
+        assert!(ran.out.contains(" about "), "{ran:?}");
+        let mut lines = ran.out.lines().skip_while(|line| !line.contains(CONFIG));
+        assert!(lines.next()?.starts_with("ERROR"), "{ran:?}");
+        assert_eq!(ran.code, Some(1));
+        lines.next().map(str::to_owned)
+    };
+
+    let cli = start(true).await;
+    cli.ok(&["create", "/app"]).await;
+    for (acl, needs_superuser) in [
+        ("world:anyone:r,ip:10.0.0.1:cdrwa", None),
+        ("world:anyone:rw", Some(true)),
+        ("world:anyone:ra", Some(false)),
+    ] {
+        cli.ok(&["setAcl", CONFIG, acl]).await;
+        let names_superuser = advice(&cli).await.map(|it| it.contains("superuser"));
+        assert_eq!(names_superuser, needs_superuser, "{acl}");
+    }
+    cli.ok(&["setAcl", CONFIG, "world:anyone:cdrwa"]).await;
+    cli.stop().await;
+
+    let cli = start(false).await;
+    let printed = advice(&cli).await.unwrap();
+    let command = printed.split('`').nth(1).unwrap();
+    let ran = run(&Vec::from_iter(command.split(' ').skip(1)), "").await;
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    assert_eq!(advice(&cli).await, None);
+    cli.stop().await;
+}
+
 /// Responds to four-letter words like a server without a leader.
 fn serve_conf(listener: std::net::TcpListener, conf: String) {
     std::thread::spawn(move || {

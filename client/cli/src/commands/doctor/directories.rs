@@ -1,14 +1,9 @@
 //! Finds znodes with more children than clients can list.
 
-use std::time::Duration;
-
 use futures::{StreamExt, stream};
 use quorate_client::{Client, path};
-use tokio::time::timeout;
 
 use super::findings::{Findings, Severity};
-use super::inspect::Inspection;
-use crate::shell::Shell;
 
 /// The largest reply that Java clients accept by default (`jute.maxbuffer`).
 const JAVA_REPLY_BYTES: usize = 0xf_ffff;
@@ -18,22 +13,9 @@ const MAX_LISTED: i32 = 100_000;
 const MAX_VISITS: usize = 2000;
 const MAX_SIBLINGS: usize = 100;
 const IN_FLIGHT: usize = 16;
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Searches the upper levels of the tree, as far as this session may read them.
-pub(super) async fn oversized(shell: &Shell, seen: &[Inspection], findings: &mut Findings) {
-    let Some(server) = seen.iter().find(|one| one.sample().is_some()) else {
-        return;
-    };
-    // Other checks report why a server rejects sessions.
-    let Ok(client) = shell.probe_builder().connect(server.name()).await else {
-        return;
-    };
-    let _ = timeout(TIMEOUT, search(&client, findings)).await;
-    let _ = timeout(TIMEOUT, client.close()).await;
-}
-
-async fn search(client: &Client, findings: &mut Findings) {
+pub(super) async fn oversized(client: &Client, findings: &mut Findings) {
     let mut level = vec!["/".to_owned()];
     let mut visits_left = MAX_VISITS;
     while !level.is_empty() {

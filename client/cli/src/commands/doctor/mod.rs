@@ -1,5 +1,6 @@
 //! `doctor`: probes an ensemble from a client's position, and reports problems with their remedies.
 
+mod config_acl;
 mod consistency;
 mod directories;
 mod findings;
@@ -9,9 +10,11 @@ mod kerberos;
 mod quorum;
 mod weights;
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use quorate_client::EnsembleMember;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::commands::members::{self, Known};
 use crate::connect::probe::Prober;
@@ -19,7 +22,7 @@ use crate::connect::sample::Sample;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
 use findings::{Findings, report};
-use inspect::{PAUSE, inspect, leader_metric};
+use inspect::{Inspection, PAUSE, inspect, leader_metric};
 use weights::Groups;
 
 pub(super) async fn doctor(shell: &mut Shell) -> Result<CommandOutput, Failure> {
@@ -78,7 +81,25 @@ pub(super) async fn doctor(shell: &mut Shell) -> Result<CommandOutput, Failure> 
     ] {
         check(&seen, &mut findings);
     }
-    directories::oversized(shell, &seen, &mut findings).await;
+    check_znodes(shell, &seen, &mut findings).await;
     kerberos::logins(shell, &seen, &mut findings).await;
     report(&seen, findings)
+}
+
+/// Runs the checks that read znodes, in one session without a chroot.
+async fn check_znodes(shell: &Shell, seen: &[Inspection], findings: &mut Findings) {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let Some(server) = seen.iter().find(|one| one.sample().is_some()) else {
+        return;
+    };
+    // Other checks report why a server rejects sessions.
+    let Ok(client) = shell.probe_builder().connect(server.name()).await else {
+        return;
+    };
+    let checks = async {
+        config_acl::check(&client, server.name(), findings).await;
+        directories::oversized(&client, findings).await;
+    };
+    let _ = timeout(TIMEOUT, checks).await;
+    let _ = timeout(TIMEOUT, client.close()).await;
 }
