@@ -12,6 +12,7 @@ mod clients;
 mod comparison;
 mod contention;
 mod differential;
+mod histories;
 mod import;
 mod kerberos;
 mod mixed;

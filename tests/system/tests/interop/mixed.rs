@@ -106,7 +106,7 @@ fn apache_minority_works_in_quorate_ensemble() {
 
 /// Returns the commands on the manual's migration page, for the migration and the rollback without
 /// systemd.
-fn commands() -> [Vec<String>; 2] {
+pub(crate) fn commands() -> [Vec<String>; 2] {
     let page = manual::page("migration");
     let blocks = page.split("```sh,no_run\n").skip(1);
     let blocks: Vec<Vec<String>> = blocks
@@ -119,8 +119,8 @@ fn commands() -> [Vec<String>; 2] {
 
 /// Runs operator commands against an ensemble. Processes that they leave running are killed on
 /// drop.
-struct Operator {
-    cluster: Cluster,
+pub(crate) struct Operator {
+    pub(crate) cluster: Cluster,
 }
 
 impl Operator {
@@ -159,8 +159,8 @@ impl Operator {
         }
     }
 
-    /// Runs the commands on each server in turn, the leader last.
-    fn carry_out_everywhere(&mut self, commands: &[String], load: &Load) {
+    /// Runs the commands on each server in turn, the leader last. Calls `await_writes` after each.
+    pub(crate) fn carry_out_everywhere(&mut self, commands: &[String], await_writes: impl Fn()) {
         let all = self.cluster.ids();
         let leader = self.cluster.settle_among(&all);
         let mut order = all.clone();
@@ -170,7 +170,7 @@ impl Operator {
                 self.execute(id, command);
             }
             self.cluster.settle_among(&all);
-            load.progress(PROGRESS);
+            await_writes();
         }
     }
 }
@@ -276,7 +276,7 @@ fn migrate_and_roll_back(mut cluster: Cluster) {
     let mut operator = Operator { cluster };
     for commands in commands() {
         let load = Load::start_on_any(&operator.cluster.addresses(), SESSIONS);
-        operator.carry_out_everywhere(&commands, &load);
+        operator.carry_out_everywhere(&commands, || load.progress(PROGRESS));
         load.finish();
         compare_among(&operator.cluster, &all);
     }
