@@ -230,6 +230,10 @@ fn trace_mask(_: &Service, out: &mut String) {
 fn srvr(service: &Service, out: &mut String) {
     head(service, out);
     numbers(service, out);
+    // This is the only word that the default whitelist permits.
+    if let Some(warning) = service.quorum.lines_warning() {
+        emit!(out, "Warning: {warning}\n");
+    }
 }
 
 fn stat(service: &Service, out: &mut String) {

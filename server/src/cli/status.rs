@@ -126,7 +126,12 @@ fn mode_at_port(config: &Config, out: &mut dyn Write) -> io::Result<io::Result<S
     let other = io::ErrorKind::Other;
     let (kind, why) = match target.query(&[address(target.bound, port)]) {
         Ok(response) => match srvr::mode(&response) {
-            Some(mode) => return Ok(Ok(mode.to_owned())),
+            Some(mode) => {
+                if let Some(warning) = srvr::field(&response, "Warning:") {
+                    writeln!(out, "Warning: {warning}")?;
+                }
+                return Ok(Ok(mode.to_owned()));
+            }
             None if srvr::is_refusal(&response) => {
                 return Ok(Err(io::Error::other(explain_refusal(response.trim()))));
             }

@@ -35,6 +35,16 @@ fn standalone(member: &Config) -> Config {
     config
 }
 
+fn remove_stored_membership(config: &Config) {
+    for entry in fs::read_dir(&config.data_dir).unwrap() {
+        let entry = entry.unwrap();
+        let name = entry.file_name();
+        if name.to_string_lossy().starts_with("members.dynamic.") {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+}
+
 fn address_once_serving(server: &Server) -> SocketAddr {
     RUNTIME.block_on(server.serving(PATIENCE)).unwrap();
     server.client_addr().unwrap()
@@ -89,6 +99,36 @@ fn data_of_a_member_starts_standalone_only_without_its_stored_membership() {
 }
 
 #[test]
+fn standalone_writes_of_a_former_member_stay_until_the_operator_chooses() {
+    let members = members();
+    write_and_stop(&members);
+    remove_stored_membership(&members[0]);
+    let (alone, address) = start(&standalone(&members[0]));
+    assert_eq!(connect(address).create("/alone", b"", 0), OK);
+    stop([alone]);
+
+    let others = [1, 2].map(|at| start(&members[at]).0);
+    let address = address_once_serving(&others[0]);
+    assert_eq!(connect(address).create("/other", b"", 0), OK);
+    let (first, address) = start(&members[0]);
+    wait_until("the server stays out", || {
+        word(address, "srvr").is_ok_and(|it| it.contains("To keep this server's data"))
+    });
+
+    stop(others);
+    let others = [1, 2].map(|at| {
+        remove_stored_membership(&members[at]);
+        fs::remove_dir_all(members[at].snapshot_dir()).unwrap();
+        start(&members[at]).0
+    });
+    for server in others.iter().chain([&first]) {
+        let mut client = connect(address_once_serving(server));
+        client.sync();
+        assert!(client.exists("/alone") && !client.exists("/other"));
+    }
+}
+
+#[test]
 fn emptied_members_wait_for_the_member_with_data() {
     let members = members();
     write_and_stop(&members);
@@ -113,8 +153,10 @@ fn member_that_waits_for_its_data_does_not_start_standalone() {
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("Put the server lines back"), "{error}");
 
-    // An operator who removes both the lines and the data wants a new standalone server.
     fs::remove_dir_all(config.snapshot_dir()).unwrap();
+    assert!(RUNTIME.block_on(Server::start(config.clone())).is_err());
+
+    remove_stored_membership(&config);
     let (_server, address) = start(&config);
     assert_eq!(connect(address).create("/new", b"", 0), OK);
 }

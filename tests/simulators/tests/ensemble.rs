@@ -68,7 +68,7 @@ fn membership_changes_show_no_violation() {
 
 #[test]
 fn any_lines_show_no_violation() {
-    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(8) {
+    for seed in 0..env_number("QUORATE_SIMULATION_SEEDS").unwrap_or(10) {
         assert_eq!(
             operator::run_edits(seed, None, false).violation,
             None,
@@ -101,6 +101,13 @@ fn candidate_learns_a_missed_reconfig_from_a_vote() {
 #[test]
 fn lines_of_a_pending_reconfig_are_not_those_of_a_copy() {
     let outcome = operator::run_edits(1_799_154_342_775, None, false);
+    assert_eq!(outcome.violation, None);
+}
+
+/// A server with `0.0.0.0` in its edited lines crashes during its own `reconfig`.
+#[test]
+fn wildcard_server_accepts_its_own_pending_reconfig() {
+    let outcome = operator::run_edits(7_100_004_730, None, false);
     assert_eq!(outcome.violation, None);
 }
 

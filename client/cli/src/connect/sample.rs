@@ -125,6 +125,7 @@ fn from_srvr(text: &str) -> BTreeMap<String, String> {
             "Zxid" => &["zxid"],
             "Mode" => &["server_state"],
             "Node count" => &["znode_count"],
+            "Warning" => &["warning"],
             _ => continue,
         };
         let values = value.splitn(names.len(), '/');

@@ -287,6 +287,9 @@ async fn doctor_requests_the_tls_ports() {
 async fn write_alone(version_2: &str) {
     let data = Path::new(version_2).parent().unwrap();
     std::fs::remove_file(data.join("members.dynamic.id")).unwrap();
+    // That release also leaves the ensemble id unchanged.
+    let id_file = Path::new(version_2).join("ensembleId");
+    let id = std::fs::read(&id_file).unwrap();
     let mut config = Config::temporary().unwrap();
     config.data_dir = data.to_owned();
     // With digests in the log, the next leader would detect the divergence and send snapshots.
@@ -295,6 +298,7 @@ async fn write_alone(version_2: &str) {
     let address = alone.client_addr().unwrap().to_string();
     create(&address, &["/b", "/c", "/d", "/e", "/f", "/g", "/h"]).await;
     alone.shutdown().await.unwrap();
+    std::fs::write(id_file, id).unwrap();
 }
 
 async fn create(servers: &str, znodes: &[&str]) {

@@ -43,6 +43,11 @@ pub trait QuorumHandle: Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Returns a warning if the `server` lines differ from the stored voters. Called with no lock held.
+    fn lines_warning(&self) -> Option<String> {
+        None
+    }
+
     /// Describes the unreachable voters, if the others are not a quorum. Called with no lock held.
     fn missing_quorum(&self) -> Option<String> {
         None

@@ -137,8 +137,10 @@ fn describe(sid: ServerId, from: IpAddr, theirs: Side, own: Side) -> Option<Stri
     Some(format!(
         "ignoring server {sid} at {from}, which belongs to another ensemble: its {}. This server's \
          {}. If that address is wrong, correct the list of members or the name service. Otherwise \
-         the side that serves may be the wrong one: before you remove any data, see \"Server of \
-         another ensemble\" in the manual",
+         the side that serves may be the wrong one, as after a member has run standalone. To keep the \
+         other side's data, empty this server's dataDir. To keep this server's data, stop all servers \
+         of the other side, and empty theirs. Before you remove any data, see \"Server of another \
+         ensemble\" in the manual",
         theirs.contents, own.contents
     ))
 }

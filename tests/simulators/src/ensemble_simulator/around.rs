@@ -223,6 +223,7 @@ impl Around {
                 notification.features = Features::default();
                 notification.ensemble_id = EnsembleId::NONE;
                 notification.client_data = ClientData::Unknown;
+                notification.stored_voters.clear();
             }
             Input::Received { link, packet } => {
                 let link = self.handle.links.get(*link);

@@ -11,6 +11,7 @@ use super::around::WireSocket;
 use super::checker::{Name, demand};
 use super::member::TREE_BYTES;
 use super::network::{BUSY_MICROS, Load, MAX_SHORT_BYTES, WireEnd, WireId};
+use super::operator::EditBug;
 use super::plan::{MILLI, SECOND, Severity};
 use super::process::{Call, NEVER};
 use super::world::{Event, World};
@@ -460,9 +461,12 @@ impl World {
         let (pair, lane) = self.net.vote_lane(from, to);
         pair.lanes[lane].disarm();
         if !cut
-            && let Some(notification) = pair.lanes[lane].pop(now)
+            && let Some(mut notification) = pair.lanes[lane].pop(now)
             && self.members[to].is_up()
         {
+            if self.members[to].edit_bug == Some(EditBug::IgnoresStoredVoters) {
+                notification.stored_voters.clear();
+            }
             let from = self.net.id(from);
             let vote = Input::Notified { from, notification };
             self.using(to, |member, around| member.handle(around, vote))?;

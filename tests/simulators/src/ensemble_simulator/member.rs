@@ -446,7 +446,7 @@ impl Member {
             match self.edit_bug {
                 Some(EditBug::SkipsStoredQuorum) => recovered.stored = None,
                 Some(EditBug::ForgetsThatItWasAMember) => recovered.was_member = false,
-                Some(EditBug::StartsStandalone) | None => {}
+                _ => {}
             }
         })?;
         Ok(Found {

@@ -76,6 +76,90 @@ fn restarted_server_joins_a_leader_with_the_former_lines() {
 }
 
 #[test]
+fn rolling_replacement_by_a_new_id_keeps_a_leader() {
+    let members = [1, 2, 4];
+    for order in [[1, 2], [2, 1]] {
+        play(STATIC, |op| {
+            op.deploy(THREE);
+            op.stop(&[3]);
+            op.edit_lines(&[4], &voters(&members));
+            op.start(&[4]);
+            for host in order {
+                op.write(4);
+                op.regenerate(&[host], &voters(&members));
+                op.pass(3 * SECOND);
+                op.start(&[host]);
+                op.write(host);
+            }
+            op.expect_service(&members);
+        });
+    }
+}
+
+#[test]
+fn new_voter_leads_if_only_it_has_the_newest_history() {
+    let members = [1, 2, 4];
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.stop(&[3]);
+        op.edit_lines(&[4], &voters(&members));
+        op.start(&[4]);
+        op.write(4);
+        op.start(&[3]);
+        op.write(3);
+        op.stop(&[1]);
+        op.write(4);
+        op.stop(&[2, 3]);
+        op.remove_data(2);
+        op.initialize(2);
+        op.regenerate(&[1, 2], &voters(&members));
+        op.start(&[1]);
+        op.pass(3 * SECOND);
+        op.start(&[2]);
+        op.expect_service(&members);
+    });
+}
+
+#[test]
+fn emptied_member_waits_for_a_stored_voter_that_it_does_not_list() {
+    let members = [1, 2, 4];
+    for edited in [&members[..], &[2, 4]] {
+        play(STATIC, |op| {
+            op.deploy(THREE);
+            op.stop(&[1]);
+            op.write(3);
+            op.stop(THREE);
+            op.remove_data(2);
+            op.regenerate(edited, &voters(&members));
+            op.start(&members);
+            op.expect_no_loss();
+            op.stop(&members);
+            op.regenerate(THREE, &voters(THREE));
+            op.start(THREE);
+            op.expect_service(THREE);
+        });
+    }
+}
+
+#[test]
+fn standalone_writes_outlast_the_former_members() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.stop(THREE);
+        op.override_as_standalone(1);
+        op.write_to_rival(1);
+        op.reset_members(&[1], &voters(THREE));
+        for _ in 0..2 {
+            op.stop(&[2, 3]);
+            op.start(&[2, 3]);
+            op.write(2);
+        }
+        op.start(&[1]);
+        op.expect_rival_writes_on(1);
+    });
+}
+
+#[test]
 fn wildcard_lines_count_the_vote_of_a_lagging_member() {
     play(READ_ONLY, |op| {
         op.deploy(THREE);

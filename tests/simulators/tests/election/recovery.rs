@@ -167,15 +167,19 @@ fn lost_member_does_not_stop_an_empty_survivor() {
 
 #[test]
 fn wiped_survivor_does_not_erase_the_lost_members() {
-    play(RECONFIG, |op| {
-        op.deploy(THREE);
-        op.stop(THREE);
-        op.recover(&[3]);
-        op.remove_data(3);
-        op.boot(&[1]);
-        op.start(&[3]);
-        op.expect_last_copy(1);
-    });
+    // With ids, the rule `keep-data` protects server 1 too.
+    for without_id in [&[], THREE] {
+        play(RECONFIG, |op| {
+            op.deploy(THREE);
+            op.stop(THREE);
+            op.remove_ensemble_id(without_id);
+            op.recover(&[3]);
+            op.remove_data(3);
+            op.boot(&[1]);
+            op.start(&[3]);
+            op.expect_last_copy(1);
+        });
+    }
 }
 
 #[test]

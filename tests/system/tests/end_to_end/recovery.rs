@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use quorate_proto::ErrorCode;
 use quorate_testkit::{files, manual, wait_until};
 
-use edits::editing_a_stopped_ensemble;
+use edits::{adding_an_observer, editing_a_stopped_ensemble, replacing_a_server};
 use hosts::Hosts;
 use membership::{adding_a_server, moving_an_ensemble, server_of_another_ensemble};
 
@@ -57,6 +57,8 @@ procedures! {
     "backup", "Restoring host by host" => restoring_host_by_host,
     "membership", "Editing a stopped ensemble" => editing_a_stopped_ensemble,
     "membership", "Adding a server without reconfig" => adding_a_server,
+    "membership", "Replacing a server without reconfig" => replacing_a_server,
+    "membership", "Adding an observer" => adding_an_observer,
     "membership", "Growing a standalone server" => growing_a_standalone_server,
     "membership", "Overriding the stored membership" => moving_an_ensemble,
 }
@@ -640,6 +642,11 @@ fn survivors_that_were_not_recovered_keep_a_copy_when_outvoted() {
     hosts.on(&[3], "mv original zoo.cfg");
     hosts.start(&[1, 2]);
     hosts.create(1, "/stale");
+    hosts.start(&[3]);
+    hosts.await_output(3, "quorate-server status zoo.cfg", "another ensemble");
+    // Data that has run standalone on Apache ZooKeeper has no id of its own.
+    hosts.stop(&[3]);
+    hosts.on(&[3], "rm /var/lib/quorate/version-2/ensembleId");
     hosts.start(&[3]);
     hosts.assert_have(&[3], "/stale");
     hosts.assert_copy_has(3, "/survivor");

@@ -78,6 +78,8 @@ fn procedures_for_new_hosts_enable_the_service() {
         ("membership.md", "Under the same address"),
         ("membership.md", "Editing a stopped ensemble"),
         ("membership.md", "Adding a server without reconfig"),
+        ("membership.md", "Replacing a server without reconfig"),
+        ("membership.md", "Adding an observer"),
         ("membership.md", "Growing a standalone server"),
         ("membership.md", "Overriding the stored membership"),
         ("recovery.md", "Readmitting lost servers with reconfig"),

@@ -171,6 +171,20 @@ pub(super) fn foreign_servers(seen: &[Inspection], findings: &mut Findings) {
     }
 }
 
+/// Reports the servers whose `server` lines differ from their stored voters.
+pub(super) fn server_lines(seen: &[Inspection], findings: &mut Findings) {
+    for one in seen {
+        if let Some(warning) = one.sample().and_then(|it| it.text("warning")) {
+            findings.add(
+                Severity::Warning,
+                format!("{}: {warning}", one.name()),
+                "This is expected only during a rolling edit. See \"Changing the members\" in the \
+                 manual.",
+            );
+        }
+    }
+}
+
 /// Returns the zxid for which the most servers reported a digest, preferring the newest.
 fn common_transaction(seen: &[Inspection]) -> Option<i64> {
     let mut reported: BTreeMap<i64, usize> = BTreeMap::new();

@@ -68,6 +68,7 @@ pub(super) async fn doctor(shell: &mut Shell) -> Result<CommandOutput, Failure> 
         quorum::lag,
         consistency::replaced_data,
         consistency::foreign_servers,
+        consistency::server_lines,
         consistency::clocks,
         consistency::versions,
         consistency::settings,

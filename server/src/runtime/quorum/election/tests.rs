@@ -154,6 +154,7 @@ fn vote(round: i64) -> Notification {
         client_data: crate::zab::ClientData::Unknown,
         tree: None,
         committed_version: Zxid(0),
+        stored_voters: Vec::new(),
     }
 }
 

@@ -5,9 +5,13 @@
 //! lines are wrong, but only one leader may commit, and it must have every acknowledged write. In the
 //! end, all servers get the newest stored members, and must serve again.
 //!
+//! Some runs instead make one [rolling] edit, during which the servers must not wait.
+//!
 //! Half of the runs start with the default settings. In half of the runs, servers list themselves as
 //! `0.0.0.0`. The search leaves out only what the specification exempts: it removes no stored
 //! membership, and never lets servers with new disks be a quorum of their lines.
+
+mod rolling;
 
 use clap::ValueEnum;
 use quorate_server::zab::Membership;
@@ -32,17 +36,25 @@ pub enum Mistake {
     NoLines,
     /// `version-2` is removed on most servers, which then start before the others.
     RemovedData,
+    /// One server loses `version-2` while some hosts get new lines.
+    EmptiedDuringEdit,
+    /// The ensemble shrinks to one standalone server, and grows again with its former volumes.
+    KeptVolumes,
 }
 
 impl Mistake {
     /// All mistakes.
-    pub const ALL: [Mistake; 5] = [
+    pub const ALL: [Mistake; 7] = [
         Mistake::HalfDoneRollingEdit,
         Mistake::OwnLineOnly,
         Mistake::SomeHostsOnly,
         Mistake::NoLines,
         Mistake::RemovedData,
+        Mistake::EmptiedDuringEdit,
+        Mistake::KeptVolumes,
     ];
+    /// The mistakes that leave every copy of the data in its ensemble, so that they may be repeated.
+    const REPEATABLE: &[Mistake] = Mistake::ALL.split_at(4).0;
 
     /// Returns the only mistake in a seed's run, or `None` if the run mixes all kinds of steps.
     pub fn of_seed(seed: u64) -> Option<Mistake> {
@@ -54,6 +66,8 @@ impl Mistake {
         match self {
             Mistake::NoLines => EditBug::StartsStandalone,
             Mistake::RemovedData => EditBug::ForgetsThatItWasAMember,
+            Mistake::EmptiedDuringEdit => EditBug::IgnoresStoredVoters,
+            Mistake::KeptVolumes => EditBug::KeepsItsIdStandalone,
             _ => EditBug::SkipsStoredQuorum,
         }
     }
@@ -68,6 +82,10 @@ pub enum EditBug {
     StartsStandalone,
     /// A member without its data helps to found a new ensemble.
     ForgetsThatItWasAMember,
+    /// A member ignores the stored voters in the votes that it receives.
+    IgnoresStoredVoters,
+    /// The data of a member keeps its ensemble id when it starts standalone.
+    KeepsItsIdStandalone,
 }
 
 /// The state of one run.
@@ -81,7 +99,7 @@ struct Search<'a> {
     wildcard_hosts: Vec<usize>,
 }
 
-pub(super) fn follow_random_edits(op: &mut Operator, only: Option<Mistake>) {
+pub(super) fn follow_random_edits(op: &mut Operator, seed: u64) {
     let all = Vec::from_iter(1..=HOSTS);
     let count = [0, 0, 0, HOSTS / 2, HOSTS, HOSTS][op.world.rng.usize(..6)];
     let mut search = Search {
@@ -90,8 +108,11 @@ pub(super) fn follow_random_edits(op: &mut Operator, only: Option<Mistake>) {
         templates: Default::default(),
         hosts: Vec::new(),
     };
+    if rolling::is_run_of(seed) {
+        return search.edit_while_serving();
+    }
     search.found();
-    if let Some(mistake) = only {
+    if let Some(mistake) = Mistake::of_seed(seed) {
         search.make(mistake);
     } else {
         for _ in 0..search.op.world.rng.u8(2..=10) {
@@ -105,6 +126,10 @@ impl Search<'_> {
     /// Starts a new ensemble, whose members have all stored their membership.
     fn found(&mut self) {
         let size = [1, 3, 3, 3, 4, 5, 5, 6][self.op.world.rng.usize(..8)];
+        self.found_with(size);
+    }
+
+    fn found_with(&mut self, size: usize) {
         let members = self.op.draw(&Vec::from_iter(1..=HOSTS), size);
         for &host in &members {
             self.configure(host, &voters(&members));
@@ -117,9 +142,8 @@ impl Search<'_> {
     fn take_any_step(&mut self) {
         match self.op.world.rng.u8(..16) {
             0..3 => {
-                // The last mistake can remove every copy of a write that a lagging server has missed.
-                let mistake = Mistake::ALL[self.op.world.rng.usize(..Mistake::ALL.len() - 1)];
-                self.make(mistake);
+                let choice = self.op.world.rng.usize(..Mistake::REPEATABLE.len());
+                self.make(Mistake::REPEATABLE[choice]);
             }
             3..6 => self.edit_stopped_ensemble(),
             6..8 => self.restart_with_any_lines(),
@@ -162,6 +186,10 @@ impl Search<'_> {
             }
             Mistake::NoLines => self.start_one_standalone(),
             Mistake::RemovedData => self.remove_most_data(),
+            // An ensemble of one has no other copy, and no other volumes.
+            Mistake::EmptiedDuringEdit | Mistake::KeptVolumes if self.hosts.len() == 1 => {}
+            Mistake::EmptiedDuringEdit => self.empty_one_and_edit(),
+            Mistake::KeptVolumes => self.shrink_to_one_and_grow(),
         }
         self.restart_all();
     }
@@ -189,6 +217,41 @@ impl Search<'_> {
             self.start_in_any_order(&emptied);
             self.probe_later();
         }
+    }
+
+    /// Empties one server, and gives new lines to any subset of the hosts.
+    fn empty_one_and_edit(&mut self) {
+        self.let_some_lag();
+        self.crash_all();
+        let emptied = self.op.draw(&self.hosts, 1)[0];
+        self.op.remove_data(emptied);
+        let lines = self.draw_lines();
+        let mut hosts = listed_in(&lines);
+        if self.one_in(2) {
+            hosts = self.draw_some(&hosts);
+        }
+        self.configure_all(&hosts, &lines);
+    }
+
+    /// Writes to one server alone, and restarts it beside its former members, which have a leader.
+    fn shrink_to_one_and_grow(&mut self) {
+        let host = self.op.draw(&self.hosts, 1)[0];
+        let lines = self.newest_stored();
+        self.crash_all();
+        self.op.override_as_standalone(host);
+        self.op.write_to_rival(host);
+        self.op.reset_members(&[host], &lines);
+        self.configure(host, &lines);
+        // A standalone server starts no epoch, unlike the ensemble of one that stands for it.
+        let others = without(&self.hosts, &[host]);
+        for _ in 0..2 {
+            self.op.stop(&others);
+            self.op.start(&others);
+            self.op.expect_leader();
+        }
+        self.start(host);
+        self.op.expect_rival_writes_on(host);
+        self.op.replace_disks(&[host]);
     }
 
     /// Gives all servers the same new lines, and usually leaves the omitted ones stopped.
@@ -342,8 +405,25 @@ impl Search<'_> {
                 self.restart_all_with(&edit, is_enabled);
             }
         }
+        if !self.op.finds_leader()
+            && let Some(edit) = self.proposed_edit()
+        {
+            self.give_empty_voters(&edit);
+        }
         self.op.expect_leader();
         self.op.expect_no_loss();
+    }
+
+    /// Restarts the empty voters of an edit with its lines, as the manual says for an abstaining
+    /// member. They found no ensemble, because a server with data is running.
+    fn give_empty_voters(&mut self, edit: &Membership) {
+        for host in listed_in(edit) {
+            if !self.has_data(host) {
+                let lines = self.as_seen_by(host, edit);
+                self.op.regenerate(&[host], &lines);
+                self.op.start(&[host]);
+            }
+        }
     }
 
     fn restart_all_with(&mut self, members: &Membership, is_enabled: bool) {

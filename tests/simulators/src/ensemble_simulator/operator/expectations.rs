@@ -62,6 +62,18 @@ impl Operator {
         );
     }
 
+    /// Requires that the writes to a rival stay on a host's disk, until the operator chooses a side.
+    #[track_caller]
+    pub fn expect_rival_writes_on(&mut self, host: usize) {
+        self.pass(OBSERVATION);
+        let tree = self.stored_tree(host);
+        assert!(
+            self.site.discarded.iter().all(|it| tree.get(it).is_some()),
+            "lost write: {host} had the only copy: {}",
+            self.describe()
+        );
+    }
+
     /// Requires that these hosts serve without an interruption.
     #[track_caller]
     pub fn expect_no_outage(&mut self, hosts: &[usize]) {

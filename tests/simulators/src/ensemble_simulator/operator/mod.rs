@@ -86,7 +86,7 @@ pub fn run_edits(seed: u64, bug: Option<EditBug>, traced: bool) -> Outcome {
             member.may_reject_lines = true;
             member.edit_bug = bug;
         }
-        edits::follow_random_edits(operator, Mistake::of_seed(seed));
+        edits::follow_random_edits(operator, seed);
     })
 }
 

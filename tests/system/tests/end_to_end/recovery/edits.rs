@@ -1,5 +1,7 @@
 //! Edited `server` lines take effect only with a quorum of the stored voters.
 
+use quorate_testkit::wait_until;
+
 use super::removed::READ_ONLY;
 use super::{Hosts, Procedure};
 
@@ -44,6 +46,68 @@ pub(super) fn editing_a_stopped_ensemble(procedure: &mut Procedure) {
     hosts.create(1, "/after");
 }
 
+/// Returns a serving ensemble of the first three among `count` hosts. Each has all lines in `zoo.cfg.all`.
+fn three_of(count: u16) -> Hosts {
+    let hosts = Hosts::new(count, "reconfigEnabled=false");
+    hosts.on(&hosts.ids, "sed -i.all '/^server.[45]/d' zoo.cfg");
+    hosts.start(&[1, 2, 3]);
+    hosts.create(1, "/before");
+    hosts.assert_have(&[1, 2, 3], "/before");
+    hosts
+}
+
+pub(super) fn replacing_a_server(procedure: &mut Procedure) {
+    let hosts = three_of(4);
+    hosts.stop(&[3]);
+    hosts.on(&[1, 2, 4], "sed /^server.3/d zoo.cfg.all > zoo.cfg");
+    hosts.on(&[4], procedure.block(0));
+    // Unlike systemd, `quorate-server restart` refuses to interrupt the service.
+    procedure.substitute("restart quorate", "stop quorate; systemctl start quorate");
+    hosts.on(&[2, 1], procedure.block(1));
+    hosts.stop(&[1]);
+    hosts.assert_have(&[2, 4], "/before");
+}
+
+pub(super) fn adding_an_observer(procedure: &mut Procedure) {
+    let hosts = three_of(4);
+    hosts.on(
+        &hosts.ids,
+        "sed '/^server.4/s/;/:observer;/' zoo.cfg.all > zoo.cfg",
+    );
+    hosts.on(&[4], procedure.block(0));
+    hosts.confirm(&[4], STATUS, "Mode: observer");
+    hosts.assert_have(&[4], "/before");
+}
+
+#[test]
+fn lines_of_one_host_cause_a_warning_on_the_others() {
+    let hosts = three_of(5);
+    hosts.stop(&[1, 2, 3]);
+    hosts.on(&[3], "cp zoo.cfg.all zoo.cfg");
+    // Server 3 wins a tie, but may have missed the last transaction.
+    wait_until("server 3 leads", || {
+        hosts.start(&[3, 1, 2]);
+        hosts.assert_have(&[1, 2, 3], "/before");
+        let leads = hosts.run(3, STATUS).out.contains("Mode: leader");
+        if !leads {
+            hosts.stop(&[3, 1, 2]);
+        }
+        leads
+    });
+    let warning = "(voters 1, 2, 3) differ from the stored membership (voters 1, 2, 3, 4, 5). This \
+                   server needs a quorum of both, so it tolerates no failure";
+    hosts.await_output(1, STATUS, warning);
+    hosts.await_output(1, "quorate-cli doctor", warning);
+
+    hosts.stop(&[3]);
+    hosts.await_output(1, STATUS, "remove their dataDir/members.dynamic.*");
+    hosts.stop(&[1, 2]);
+    hosts.on(&[1, 2], "rm /var/lib/quorate/members.dynamic.*");
+    hosts.start(&[1, 2]);
+    hosts.assert_have(&[1, 2], "/before");
+    assert!(!hosts.run(1, STATUS).out.contains("Warning"));
+}
+
 #[test]
 fn lines_without_reconfig_enabled_wait_for_the_stored_voters() {
     let hosts = stopped_with_two_lagging(READ_ONLY);
@@ -81,7 +145,7 @@ fn remedy_for_an_impossible_edit_works_without_reconfig_enabled() {
     hosts.await_output(
         1,
         STATUS,
-        "put the former lines back, restart the servers, and start servers 3, 4, 5 too",
+        "list the stored voters in the lines, restart the servers, and start servers 3, 4, 5 too",
     );
     hosts.run(1, STATUS).has("in smaller steps");
     hosts.stop(&[1, 2]);
