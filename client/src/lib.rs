@@ -94,8 +94,9 @@
 //! [`states`](Client::states) stream ends.
 //!
 //! When `main` returns, the runtime's shutdown closes all sessions, which deletes their ephemeral
-//! znodes immediately even without a call to [`close`](Client::close). They remain until the
-//! session expires if no server is reachable, or if the process ends without that shutdown: by a
+//! znodes immediately even without a call to [`close`](Client::close). It waits up to a second for
+//! the requests in flight. The znodes remain until the session expires if those take longer, if no
+//! server is reachable, or if the process ends without that shutdown: by a
 //! crash, an unhandled signal or [`std::process::exit`].
 //! [`detach`](Client::detach) leaves a session open so that it can be resumed.
 //!

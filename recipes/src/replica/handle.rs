@@ -93,7 +93,7 @@ impl Replica {
     /// Closes the session, so that other replicas take over its locks at once, and then stops the
     /// member. Without a quorum, the session is left to expire.
     ///
-    /// Like [`Client::close`], this gives the clones of guards their time to stop, and cancels the
+    /// Like [`Client::close`], this gives the guards their time to stop, and cancels the
     /// handlers of workers, so call [`Worker::shutdown`](crate::coordination::Worker::shutdown)
     /// first. Within [`run`](crate::ReplicaBuilder::run), it acts like the stop signal instead.
     ///

@@ -216,9 +216,11 @@ async fn candidacy_campaigns_again_after_its_znode_is_deleted() {
     .await;
     assert!(candidacy.is_leader());
     // Closing the client ends the candidacy with an error.
-    client.close().await.unwrap();
+    let closed = client.close();
     soon("loss", again.lost()).await;
     assert!(!candidacy.is_leader());
+    drop(again);
+    closed.await.unwrap();
     let ended = soon("the end", async {
         loop {
             if let Err(error) = candidacy.leading().await {
@@ -281,14 +283,14 @@ async fn candidacy_resigns_to_its_successor() {
     let mut third = election(&other, "third").stand();
     contenders(&client, 2).await;
     first.resign().await.unwrap();
-    // A remaining clone of the leadership does not prolong it.
     assert_eq!(
         soon("its end", leadership.lost()).await,
         LostReason::Released
     );
+    drop(leadership);
+    drop(soon("the next one", third.leading()).await.unwrap());
     let leader = election(&other, "").leader().await.unwrap().unwrap();
     assert_eq!(leader.payload::<String>().unwrap(), "third");
-    drop(soon("the next one", third.leading()).await.unwrap());
     // Resigning succeeds after session expiry, and after the client is closed.
     expire(&server, other.session().unwrap()).await;
     third.resign().await.unwrap();
@@ -301,10 +303,13 @@ async fn candidacy_resigns_to_its_successor() {
 async fn candidacy_resignation_is_awaited_by_every_clone() {
     let (_server, relay, client, other) = relayed_and_direct().await;
     let mut candidacy = election(&client, "me").stand();
-    let leadership = soon("leadership", candidacy.leading()).await.unwrap();
+    let lost = soon("leadership", candidacy.leading())
+        .await
+        .unwrap()
+        .lost();
     relay.freeze();
     let first = spawn(candidacy.clone().resign());
-    soon("the resignation", leadership.lost()).await;
+    soon("the resignation", lost).await;
     let mut second = pin!(candidacy.resign());
     assert!((&mut second).now_or_never().is_none());
     relay.heal();

@@ -21,6 +21,7 @@ async fn candidacy_lasts_until_a_clone_resigns_or_all_are_dropped() {
     let leadership = soon("a term", clone.leading()).await.unwrap();
     clone.clone().resign().await.unwrap();
     assert!(leadership.state().is_lost() && clone.leading().await.is_err());
+    drop(leadership);
     soon("a repetition", clone.resign()).await.unwrap();
 
     let mut clone = election.stand().clone();

@@ -92,7 +92,7 @@ async fn queue_item_keeps_its_position_when_released() {
         !queue(&client).waiters().await.unwrap().is_empty()
     })
     .await;
-    expire(&server, dying.detach().await.unwrap()).await;
+    expire(&server, dying.session().unwrap()).await;
     let last = soon("the item of the dead", waiting).await.unwrap();
     assert_eq!(last.payload(), "a");
     assert_matches!(again.done().await, Err(Error::Lost { .. }));

@@ -233,7 +233,7 @@ async fn semaphore_survives_lost_requests_and_replies() {
 async fn semaphore_reclaims_permits_of_expired_sessions() {
     let (server, dying, client) = two_clients().await;
     let permits = semaphore(&dying, 2).acquire_many(2).await.unwrap();
-    expire(&server, dying.detach().await.unwrap()).await;
+    expire(&server, dying.session().unwrap()).await;
     let again = soon("the permits", semaphore(&client, 2).acquire_many(2)).await;
     again.unwrap().release().await.unwrap();
     drop(permits);

@@ -84,7 +84,7 @@ async fn dropped_worker_without_clones_leaves_before_the_next_call() {
     let (_server, client) = one_client().await;
     let _master = leading(cluster(&client).master("m")).await;
     let (worker, clone) = serving(&client).await;
-    let _guard = worker.guard();
+    let _lost = worker.lost();
     let _ended = clone.ended();
     drop(clone);
     drop(worker);
@@ -108,12 +108,15 @@ async fn dropped_worker_receives_no_task_while_a_clone_keeps_its_znode() {
 }
 
 #[tokio::test]
-async fn leave_does_not_wait_for_clones() {
+async fn task_keeps_the_znode_of_a_worker_that_has_left() {
     let (_server, client) = one_client().await;
     let _master = leading(cluster(&client).master("m")).await;
-    let (worker, _clone) = serving(&client).await;
+    let (worker, clone) = serving(&client).await;
     worker.leave();
-    assert_eq!(workers(&client).await, 0);
+    assert!(clone.state().is_lost());
+    assert_eq!(workers(&client).await, 1);
+    drop(clone);
+    departure(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -164,6 +164,7 @@ async fn handler_is_cancelled_when_the_membership_ends() {
     let (task, mut end) = next(&mut calls).await;
     task.ready();
     until("the owner", async || owners.get("a").is_some()).await;
+    drop(task);
     worker.clone().leave();
     soon("the cancellation", end.closed()).await;
     until("no owner", async || owners.get("a").is_none()).await;

@@ -32,6 +32,7 @@ mod short_timeouts;
 mod slow;
 mod stale_writes;
 mod steps;
+mod stops;
 #[cfg(test)]
 mod tests;
 mod unpolled;
@@ -76,6 +77,7 @@ pub const RECIPES: &[Recipe] = &[
     locks::SEMAPHORE,
     locks::ELECTION,
     runs::GUARD_RUN,
+    stops::STOP,
     elections::LEADERSHIP,
     handovers::HAND_OVER,
     handovers::RW_HAND_OVER,
