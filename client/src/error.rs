@@ -154,6 +154,20 @@ pub enum Error {
         path: String,
     },
 
+    /// The server rejected the ACL that a new znode inherits from its ancestor, because it does not
+    /// offer the scheme of an entry. Nothing was created.
+    #[error(
+        "{path:?}: a new znode would inherit {entries:?} from this znode's ACL, but the server does \
+         not accept that scheme; enable it on the servers, remove the entry with `setAcl`, or set \
+         the client's `default_acl` or the `.acl` of the recipe that gets the new znode"
+    )]
+    InheritedAcl {
+        /// The ancestor.
+        path: String,
+        /// Its entries whose scheme is not built in, as `scheme:id`, separated by commas.
+        entries: String,
+    },
+
     /// The request would exceed a hard quota, or the server's `memoryLimit`.
     #[error("{path:?}: quota exceeded: a hard quota, or the server's memoryLimit")]
     QuotaExceeded {
@@ -430,7 +444,7 @@ impl Error {
             Error::NotEmpty { .. } => ErrorCode::NOT_EMPTY,
             Error::NoAuth { .. } | Error::HiddenAcl { .. } => ErrorCode::NO_AUTH,
             Error::NoChildrenForEphemerals { .. } => ErrorCode::NO_CHILDREN_FOR_EPHEMERALS,
-            Error::InvalidAcl { .. } => ErrorCode::INVALID_ACL,
+            Error::InvalidAcl { .. } | Error::InheritedAcl { .. } => ErrorCode::INVALID_ACL,
             Error::QuotaExceeded { .. } => ErrorCode::QUOTA_EXCEEDED,
             Error::ReadOnly { .. } => ErrorCode::NOT_READ_ONLY,
             Error::Server { code, .. } => *code,

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 /// The output of a [`Job`](crate::Job)'s work, which says whether the run has failed.
 ///
-/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. Every other value is a
+/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. A tuple or `Vec`, as from
+/// `join!`, has failed if any of its elements has. Every other value is a
 /// success. The error must implement `Display`. To return a value of another type, wrap only that
 /// value in `Some`, as in `result.map(Some)`, or implement this trait:
 ///
@@ -39,16 +40,33 @@ impl<T: JobOutput, E: Display> JobOutput for Result<T, E> {
     }
 }
 
+impl<T: JobOutput> JobOutput for Vec<T> {
+    fn failure(&self) -> Option<String> {
+        self.iter().find_map(T::failure)
+    }
+}
+
+macro_rules! tuple {
+    ($($element:ident $index:tt),*) => {
+        impl<$($element: JobOutput),*> JobOutput for ($($element,)*) {
+            fn failure(&self) -> Option<String> {
+                None$(.or_else(|| self.$index.failure()))*
+            }
+        }
+    };
+}
+
+tuple!(A 0, B 1);
+tuple!(A 0, B 1, C 2);
+tuple!(A 0, B 1, C 2, D 3);
+
 impl<T> JobOutput for Option<T> {}
-impl<T> JobOutput for Vec<T> {}
 impl<T: ?Sized> JobOutput for Box<T> {}
 impl<T: ?Sized> JobOutput for Arc<T> {}
 impl<T> JobOutput for BTreeSet<T> {}
 impl<T, S> JobOutput for HashSet<T, S> {}
 impl<K, V> JobOutput for BTreeMap<K, V> {}
 impl<K, V, S> JobOutput for HashMap<K, V, S> {}
-impl<A, B> JobOutput for (A, B) {}
-impl<A, B, C> JobOutput for (A, B, C) {}
 
 macro_rules! successes {
     ($($output:ty),*) => {

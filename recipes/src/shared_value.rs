@@ -1,6 +1,6 @@
 //! Shared values (spec: recipes, section 3.12).
 
-use quorate_client::Client;
+use quorate_client::{Acl, Client};
 
 use crate::config::{Config, Versioned};
 use crate::error::Error;
@@ -42,6 +42,12 @@ impl<T: Payload + Clone> SharedValue<T> {
             config: Config::new(client, path),
             seed,
         }
+    }
+
+    /// Sets the ACL of the znodes that are created; see [`Config::acl`].
+    pub fn acl(mut self, acl: impl Into<Vec<Acl<'static>>>) -> Self {
+        self.config = self.config.acl(acl);
+        self
     }
 
     /// Returns a handle whose writes succeed only while `guard` is held; see [`Config::fenced_by`].

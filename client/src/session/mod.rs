@@ -16,6 +16,7 @@ pub(crate) mod identities;
 mod in_doubt;
 mod lease;
 mod margin;
+pub(crate) mod optional_entries;
 mod parked;
 mod pipeline;
 mod queue;

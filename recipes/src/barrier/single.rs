@@ -162,6 +162,8 @@ impl Barrier {
     ///
     /// # Errors
     ///
+    /// [`Error::Busy`] if a [guard](Self::close_while_held) has closed the barrier. To open it
+    /// regardless, which ends that guard, run `quorate-cli delete PATH`.
     /// [`Error::Client`] if the session ends or a server rejects the request.
     ///
     /// # Cancel safety
@@ -170,7 +172,14 @@ impl Barrier {
     pub async fn open(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
         after_cleanups(client, path).await;
-        // A receipt makes the delete safe to retry without a synced read before it.
+        match self.settings.requests().synced_stat(path).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(stat)) if stat.ephemeral_owner != 0 => return Err(Error::busy(path)),
+            // Deleting the znode needs no permission to read it.
+            Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        // A receipt makes the delete safe to retry without another read before it.
         if self.receipts.has_idle_receipt() {
             match self.receipts.write(path, |it| it.delete(path, None)).await {
                 Ok(_) | Err(Error::Client(ClientError::NoNode { .. })) => return Ok(()),

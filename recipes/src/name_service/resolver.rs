@@ -50,8 +50,8 @@ impl<P: InstancePayload> Resolver<P> {
         self.updated_pool().instances().map(copy).collect()
     }
 
-    /// Selects an instance that is enabled and has not failed recently, or returns `None` if there
-    /// is none.
+    /// Selects an enabled instance, or returns `None` if there is none. It selects one that has
+    /// [failed](Self::failed) recently only if all have.
     ///
     /// This is cheap enough to call for each request. It does no I/O, and takes constant time
     /// apart from decoding the instances that have changed since the last call.
@@ -59,10 +59,10 @@ impl<P: InstancePayload> Resolver<P> {
         self.updated_pool().pick(Instant::now())
     }
 
-    /// Reports a failure of an instance. One that fails twice within 30 seconds is not picked for
-    /// 30 seconds.
+    /// Reports a failure of an instance. One that fails twice within 30 seconds is avoided for
+    /// 30 seconds, or until it registers again.
     pub fn failed(&self, id: &str) {
-        self.pool.lock().record_failure(id, Instant::now());
+        self.updated_pool().record_failure(id, Instant::now());
     }
 
     fn updated_pool(&self) -> MutexGuard<'_, Pool<P>> {

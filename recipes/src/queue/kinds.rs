@@ -61,7 +61,10 @@ use crate::payload::Payload;
 /// appended unless set with [`claims_at`](Queue::claims_at). Curator consumers must be given that
 /// path (`QueueBuilder.lockPath`); otherwise they ignore claims, and items are processed twice.
 /// They do not watch claims, so they notice a released item only when another is put or completed.
-/// Each payload of Curator's `putMulti` is delivered as an item of its own, in order.
+///
+/// Each payload of Curator's `putMulti` is delivered like an item of its own, and a lone consumer
+/// receives them in order. A consumer splits such a batch into items, which costs a small multiple of
+/// its size. If it may not create them, it logs the cause, and skips the batch for a minute.
 ///
 /// With [`Layout::Kazoo`], the queue interoperates with kazoo's `LockingQueue`.
 ///

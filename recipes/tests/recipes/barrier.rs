@@ -63,7 +63,7 @@ async fn barrier_opens_when_its_holder_crashes() {
     let barrier = Barrier::new(&client, PATH);
     assert_matches!(barrier.close_while_held().await, Err(Error::Busy { .. }));
     let waiting = spawn(async move { barrier.wait().await });
-    expire(&server, owner.detach().await.unwrap()).await;
+    expire(&server, owner.session().unwrap()).await;
     soon("the opening", waiting).await.unwrap().unwrap();
     drop(held);
 }
@@ -205,7 +205,7 @@ async fn barrier_close_is_not_repeated_after_a_lost_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn barrier_open_with_a_receipt_needs_no_read_and_is_not_repeated() {
+async fn barrier_open_with_a_receipt_reads_once_and_is_not_repeated() {
     let (_server, relay, client, operator) = relayed_and_direct().await;
     let (barrier, other) = (Barrier::new(&client, PATH), Barrier::new(&operator, PATH));
     barrier.close().await.unwrap();
@@ -216,7 +216,7 @@ async fn barrier_open_with_a_receipt_needs_no_read_and_is_not_repeated() {
     other.close().await.unwrap();
     soon("its end", opening).await.unwrap().unwrap();
     assert!(!relay.withdraw_faults());
-    assert_eq!(relay.traffic().requests(OpCode::Exists), reads);
+    assert_eq!(relay.traffic().requests(OpCode::Exists), reads + 1);
     assert!(other.is_closed().await.unwrap());
 }
 
@@ -230,4 +230,14 @@ async fn barrier_close_fails_while_a_guard_could_open_it() {
     soon("an open barrier", barrier.wait()).await.unwrap();
     barrier.close().await.unwrap();
     assert!(barrier.is_closed().await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_leaves_a_barrier_to_its_guard() {
+    let (_server, client, other) = two_clients().await;
+    let guard = Barrier::new(&client, PATH).close_while_held().await;
+    let barrier = Barrier::new(&other, PATH);
+    assert_matches!(barrier.open().await, Err(Error::Busy { .. }));
+    guard.unwrap().release().await.unwrap();
+    barrier.open().await.unwrap();
 }

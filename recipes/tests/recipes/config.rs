@@ -589,15 +589,12 @@ async fn config_update_keeps_unknown_fields_or_fails() {
     let config = Config::<Json<Old>>::new(&client, KEY);
     let raise = config.update(|old| old.map(|Json(old)| Json(Old { limit: 2, ..old })));
     raise.await.unwrap();
-    let clear = config.update(|old| {
-        old.map(|Json(old)| {
-            Json(Old {
-                hosts: Vec::new(),
-                ..old
-            })
-        })
+    let edit = config.update(|old| {
+        let mut old = old?;
+        "b".clone_into(&mut old.hosts[0].name);
+        Some(old)
     });
-    assert_matches!(clear.await, Err(Error::Payload { .. }));
+    assert_matches!(edit.await, Err(Error::Payload { .. }));
     let expected = r#"{"limit":2,"hosts":[{"name":"a","zone":2}],"tls":true}"#;
     assert_eq!(client.get_data(KEY).await.unwrap().0, expected);
 }

@@ -100,5 +100,8 @@ async fn exit_ends_although_the_server_does_not_respond() {
     let relay = soon("the exit", spawn_blocking(main)).await.unwrap();
     assert_eq!(children(&admin, PATH).await.len(), 1);
     relay.heal();
-    until("the close", async || children(&admin, PATH).await.is_empty()).await;
+    until("the close", async || {
+        children(&admin, PATH).await.is_empty()
+    })
+    .await;
 }

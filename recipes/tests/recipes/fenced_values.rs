@@ -2,7 +2,9 @@
 
 use futures::FutureExt;
 use quorate_proto::OpCode;
-use quorate_recipes::{Config, Counter, CreateMode, Error, Lock, SharedValue, SimpleLock};
+use quorate_recipes::{
+    Config, Counter, CreateMode, Error, Lock, MultiLock, SharedValue, SimpleLock,
+};
 use quorate_testkit::relay::{Fault, Traffic};
 use quorate_testkit::{assert_matches, soon};
 
@@ -142,4 +144,16 @@ async fn fenced_delete_removes_a_pinned_value_but_no_other_child() {
         config.delete().await.unwrap();
     }
     assert!(client.exists("/value").await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_is_fenced_by_every_lock_of_a_multi_guard() {
+    let (_server, client) = one_client().await;
+    let locks = ["/a", "/b"].map(|path| Lock::new(&client, path));
+    let guard = MultiLock::new(locks).acquire().await;
+    let guard = guard.unwrap();
+    let value = Config::<u32>::new(&client, "/value").fenced_by(&guard);
+    value.set(&1).await.unwrap();
+    client.delete(guard.guards()[1].node(), None).await.unwrap();
+    assert_matches!(value.set(&2).await, Err(Error::Lost { .. }));
 }

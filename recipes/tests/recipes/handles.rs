@@ -59,15 +59,14 @@ async fn config_tree_changes_outlive_the_tree() {
 async fn resolver_clones_share_failures() {
     let (_server, client) = one_client().await;
     let names = NameService::new(&client, "/services");
-    names
-        .publish(&Instance::named("web").id("a"))
-        .await
-        .unwrap();
-    let web = names.resolver::<()>("web", Pick::Random).await.unwrap();
-    assert!(web.pick().is_some());
+    for id in ["a", "b"] {
+        let instance = Instance::named("web").id(id);
+        names.publish(&instance).await.unwrap();
+    }
+    let web = names.resolver::<()>("web", Pick::RoundRobin).await.unwrap();
     web.clone().failed("a");
     web.clone().failed("a");
-    assert!(web.pick().is_none());
+    assert!((0..2).all(|_| web.pick().unwrap().id == "b"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -358,3 +358,38 @@ async fn periodic_job_repeats_a_failed_moment() {
     let last = job.last_run().await.unwrap().unwrap();
     assert_eq!(*runs.lock(), [last, last]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_has_failed_if_any_part_of_its_output_has() {
+    let (_server, client) = one_client().await;
+    let job = job(&client).at_least_once();
+    let (done, failed) = (Ok(()), Err("failed"));
+    job.run_at(moment(1), async |_| (done, failed))
+        .await
+        .unwrap();
+    let nested = async |_| vec![(done, done), (done, failed)];
+    job.run_at(moment(1), nested).await.unwrap();
+    assert_eq!(job.last_run().await.unwrap(), None);
+    job.run_at(moment(1), async |_| vec![done; 2])
+        .await
+        .unwrap();
+    assert_eq!(job.last_run().await.unwrap(), Some(moment(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_keeps_its_schedule_after_a_panic() {
+    let (_server, client) = one_client().await;
+    for job in [job(&client), job(&client).at_least_once()] {
+        let runs = AtomicUsize::new(0);
+        // The first run panics before its future exists, and the second in it.
+        let work = |_| {
+            let run = runs.fetch_add(1, Ordering::Relaxed);
+            assert!(run > 0, "on purpose");
+            async move { assert!(run > 1, "on purpose") }
+        };
+        tokio::select! {
+            error = job.every(Duration::from_millis(50), work) => panic!("{error}"),
+            () = until("a third run", async || runs.load(Ordering::Relaxed) > 2) => {}
+        }
+    }
+}

@@ -209,7 +209,9 @@ async fn set_acl(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failur
         match change {
             Ok(stat) => stats.push(stat),
             // An invalid ACL is invalid for every znode.
-            Err(error @ Error::InvalidAcl { .. }) => return Err(error.into()),
+            Err(error @ (Error::InvalidAcl { .. } | Error::InheritedAcl { .. })) => {
+                return Err(error.into());
+            }
             Err(error) if !args.has("-R") => return Err(error.into()),
             // It was deleted since it was listed.
             Err(Error::NoNode { .. }) => {}

@@ -1,6 +1,5 @@
 //! Runs the application's handler for a task, and reports how it ended.
 
-use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -14,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::served_task::ServedTask;
 use crate::internal::runtime::env::spawn_on;
+use crate::internal::runtime::panics::describe;
 
 /// How a worker passes its tasks to the application.
 #[derive(Debug, Clone, Default)]
@@ -68,7 +68,7 @@ impl Handler {
         });
         let caught = AssertUnwindSafe(guarded)
             .catch_unwind()
-            .map(|result| result.unwrap_or_else(|panic| Err(describe(&*panic))));
+            .map(|result| result.unwrap_or_else(|panic| Err(describe("the handler", &*panic))));
         spawn_on(&client, self.runtime.as_ref(), async move {
             tokio::select! {
                 biased;
@@ -86,10 +86,4 @@ impl fmt::Debug for Handler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handler").finish_non_exhaustive()
     }
-}
-
-fn describe(panic: &(dyn Any + Send)) -> String {
-    let formatted = panic.downcast_ref::<String>().map(String::as_str);
-    let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("the handler panicked: {}", message.unwrap_or("no message"))
 }

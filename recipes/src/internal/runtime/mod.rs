@@ -6,6 +6,7 @@ pub(crate) mod batches;
 pub(crate) mod env;
 pub(crate) mod exit;
 pub(crate) mod future_set;
+pub(crate) mod panics;
 pub(crate) mod progress;
 pub(crate) mod timeout;
 

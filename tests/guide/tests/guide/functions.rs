@@ -32,6 +32,7 @@ runs!("comparison", wait_for_a_lock_for_two_seconds_at_most, wait);
 runs!("comparison", join_a_group_and_list_it, join);
 runs!("comparison", count, count);
 runs!("comparison", follow_a_value, follow);
+runs!("tasks", changing_the_type_of_a_value, remove_retired_field);
 runs!("workers", routing_requests, async |client| route(
     &Cluster::new(client, "/store")
 )

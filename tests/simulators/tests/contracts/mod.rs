@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod abandoned_calls;
+mod batches;
 mod cache_lag;
 mod current_state;
+mod leases;
 mod load_shedding;
 mod long_waits;
 mod overtime;

@@ -73,10 +73,10 @@ impl Leases {
         let end = loop {
             // From now on, the term may be shortened.
             self.terms.borrow_mut().remove(&host.process.slot);
-            let end = true_time(host) + time;
+            let begun = true_time(host);
             let obtained = maybe_cancel(host, "obtain", self.obtain(host, &lease, time)).await;
             if obtained.transpose()? == Some(true) {
-                break end;
+                break begun.max(true_time(host) - Duration::from_secs(1)) + time;
             }
             if !last {
                 return Ok(());

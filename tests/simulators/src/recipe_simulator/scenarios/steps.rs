@@ -1,7 +1,9 @@
 //! A job that loops over one double barrier: no process starts a step before all have arrived at it,
-//! however they end their steps, and even if they restart while they wait.
+//! however they end their steps, and even if they restart while they wait. A call that a round has counted
+//! ends by itself, with an admission or an error.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,6 +30,7 @@ pub(super) const STEPS: Recipe = Recipe {
             paces: Vec::from_iter((0..slots).map(|_| [20, 200, 3_000][fastrand::usize(..3)])),
             arrived: RefCell::new(vec![0; slots]),
             entered: RefCell::new(vec![0; slots]),
+            repeated: RefCell::default(),
             through: Through::default(),
         })
     },
@@ -46,6 +49,8 @@ struct Steps {
     /// survive its crashes.
     arrived: RefCell<Vec<u64>>,
     entered: RefCell<Vec<u64>>,
+    /// The steps for which a process has called `enter` more than once.
+    repeated: RefCell<BTreeSet<u64>>,
     through: Through,
 }
 
@@ -84,6 +89,9 @@ impl Steps {
     async fn step(&self, host: &Host, client: &Client) -> Round {
         let slot = host.process.slot;
         let step = self.latest().max(self.entered.borrow()[slot] + 1);
+        if self.arrived.borrow()[slot] == step {
+            self.repeated.borrow_mut().insert(step);
+        }
         self.arrived.borrow_mut()[slot] = step;
         let mut barrier = DoubleBarrier::new(client, PATH, self.slots()).layout(self.layout);
         if self.bypass != Some("anonymous") {
@@ -123,7 +131,10 @@ impl Steps {
     async fn missed(&self, step: u64) {
         loop {
             sleep(LOOK).await;
-            if self.latest() > step || self.through.get() > 0 {
+            // A round has counted this very call, unless a process has called for the step before.
+            let is_counted = self.entered.borrow().iter().any(|it| *it >= step)
+                && !self.repeated.borrow().contains(&step);
+            if !is_counted && (self.latest() > step || self.through.get() > 0) {
                 return;
             }
         }
