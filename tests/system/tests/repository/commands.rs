@@ -54,7 +54,12 @@ fn local_examples_neither_use_nor_change_the_selected_ensemble() {
 /// The reader may be in the directory with the files of a real ensemble.
 #[test]
 fn local_examples_of_the_manual_enter_their_own_directory() {
+    let mut has_entered = false;
     for (page, block) in examples(&root().join("docs/manual")) {
+        // The quick start is one shell session, so only its first block enters the directory.
+        if page.ends_with("quick-start.md") && std::mem::replace(&mut has_entered, true) {
+            continue;
+        }
         let uses_files = block.contains("quorate-") || block.contains(" > ");
         if uses_files && !block.starts_with("quorate-server settings ") {
             let first = block.lines().next().unwrap();
