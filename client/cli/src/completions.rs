@@ -53,7 +53,7 @@ pub(crate) fn print_paths(line: &str) -> Result<ExitCode, Box<dyn Error>> {
     let mut options = parse(words.map(OsString::from))?;
     let is_znode = match &options.command {
         Some(Command::Shell(_)) => true,
-        Some(Command::Lock(args) | Command::Elect(args)) => args.has_no_command(),
+        Some(Command::Lock { args, .. } | Command::Elect(args)) => args.has_no_command(),
         // For example, the value of an option.
         _ => false,
     };

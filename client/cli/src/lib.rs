@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use crate::command_line::parse;
 use crate::completions::{print_completions, print_paths};
 use crate::launch::with_shell;
-use crate::lock::Contest;
+use crate::lock::Resource;
 use crate::logging::log;
 use crate::options::{Command, Options, program};
 use crate::output::console::note;
@@ -55,11 +55,11 @@ pub fn main() -> ExitCode {
         Some(Command::Man { dir }) => clap_mangen::generate_to(program(), dir)
             .map(|()| ExitCode::SUCCESS)
             .map_err(|error| format!("{}: {error}", dir.display()).into()),
-        Some(Command::Lock(args)) => with_shell(&options, |shell, runtime| {
-            Ok(runtime.block_on(lock::run(shell, "lock", args, Contest::lock))?)
+        Some(Command::Lock { recipe, args }) => with_shell(&options, |shell, runtime| {
+            Ok(runtime.block_on(lock::run(shell, args, recipe.resource()))?)
         }),
         Some(Command::Elect(args)) => with_shell(&options, |shell, runtime| {
-            Ok(runtime.block_on(lock::run(shell, "elect", args, Contest::election))?)
+            Ok(runtime.block_on(lock::run(shell, args, Resource::Leadership))?)
         }),
         Some(Command::Reap(args)) => with_shell(&options, |shell, runtime| {
             let limit = shell.settings.connect_timeout;

@@ -15,7 +15,7 @@ pub(crate) fn log(command: Option<&Command>) {
     let is_interactive = command.is_none() && io::stdin().is_terminal();
     let writer = match command {
         // A blocked log must not stall the session that holds a lock.
-        Some(Command::Lock(_) | Command::Elect(_)) => BoxMakeWriter::new(|| BackgroundLog),
+        Some(Command::Lock { .. } | Command::Elect(_)) => BoxMakeWriter::new(|| BackgroundLog),
         _ => BoxMakeWriter::new(io::stderr),
     };
     let filter = match EnvFilter::try_from_default_env() {

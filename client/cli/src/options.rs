@@ -9,7 +9,7 @@ use crate::bench;
 use crate::commands::dispatch;
 use crate::connect::profile::Profile;
 use crate::connect::secure::SecureArgs;
-use crate::lock::{self, LockArgs};
+use crate::lock::{self, LockArgs, RecipeArgs};
 use crate::output::console::OutputFormat;
 use crate::platform::SupervisorArgs;
 use crate::reap::{self, ReapArgs};
@@ -76,9 +76,14 @@ impl Options {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Bench(bench::BenchArgs),
-    /// Runs a command while holding a lock.
+    /// Runs a command while holding a lock, or a permit of a semaphore.
     #[command(after_help = lock::HELP)]
-    Lock(LockArgs),
+    Lock {
+        #[command(flatten)]
+        recipe: RecipeArgs,
+        #[command(flatten)]
+        args: LockArgs,
+    },
     /// Runs a command while holding leadership in an election.
     #[command(after_help = lock::HELP)]
     Elect(LockArgs),
@@ -129,8 +134,8 @@ Examples:
 
 Exit codes: 0 success, 1 the command failed or is invalid, 127 unknown command.
 A script stops at its first failure, unless a command of zkCli.sh only finds a znode missing or
-already present. It exits with the code of the last command that it has run. `lock` and `elect` have
-additional codes.
+already present. After a failed write, it also stops before it deletes another znode. It exits with
+the code of the last command that it has run. `lock` and `elect` have additional codes.
 ";
 
 /// Returns the command-line definition, with help text that lists the shell commands.

@@ -77,16 +77,20 @@ impl Kind {
     pub const CLUSTER: Kind = Kind::new("Cluster", "Active master", "Standby masters");
     pub(super) const DOUBLE_BARRIER: Kind =
         Kind::new("Double barrier", "Entered", "Waiting to enter");
-    pub(super) const ELECTION: Kind = Kind::new("Election", "Leader", "Candidates");
+    /// An election. Those of kazoo and of Curator's `LeaderSelector` look like locks.
+    pub const ELECTION: Kind = Kind::new("Election", "Leader", "Candidates");
     pub(super) const GROUP: Kind = Kind::new("Group", "Members", "");
     pub(super) const JOB: Kind = Kind::new("Job", "Running on", "Waiting");
     pub(super) const LEASE: Kind = Kind::new("Lease", "Being updated by", "Waiting");
-    pub(super) const LOCK: Kind = Kind::new("Lock", "Held by", "Waiting");
+    /// An exclusive lock.
+    pub const LOCK: Kind = Kind::new("Lock", "Held by", "Waiting");
     pub(super) const PARTITIONER: Kind =
         Kind::new("Partitioner", "Held items", "Items without a holder");
     pub(super) const QUEUE: Kind = Kind::new("Queue", "", "Items");
-    pub(super) const RW_LOCK: Kind = Kind::new("Read/write lock", "Held by", "Waiting");
-    pub(super) const SEMAPHORE: Kind = Kind::new("Semaphore", "Permits in use", "Waiting");
+    /// A read/write lock. One of kazoo's looks like a lock while it has only writers.
+    pub const RW_LOCK: Kind = Kind::new("Read/write lock", "Held by", "Waiting");
+    /// A semaphore.
+    pub const SEMAPHORE: Kind = Kind::new("Semaphore", "Permits in use", "Waiting");
     pub(super) const SERVICE: Kind = Kind::new("Service", "Instances", "");
 
     /// Creates a kind.

@@ -81,6 +81,18 @@ pub fn worker_id(name: &str) -> &str {
     name.rsplit_once(',').map_or(name, |(id, _)| id)
 }
 
+/// Returns whether the name of a contender or permit is in kazoo's layout. It then starts with a
+/// UUID without dashes.
+pub fn is_kazoo(name: &str) -> bool {
+    name.get(..32)
+        .is_some_and(|id| id.chars().all(|c| c.is_ascii_hexdigit()))
+}
+
+/// Returns the sequence number in the name of a contender or of Curator's permit.
+pub fn sequence(name: &str) -> Option<i32> {
+    Numbered::parse(name).map(|it| it.number)
+}
+
 /// The width to which servers pad sequence numbers.
 const DIGITS: usize = 10;
 

@@ -11,7 +11,7 @@ mod ensemble;
 mod local;
 mod members;
 mod quotas;
-mod recipes;
+pub(crate) mod recipes;
 mod session;
 mod subtree;
 mod top;

@@ -1,6 +1,7 @@
 //! The arguments of `lock` and `elect`.
 
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,7 +15,8 @@ the servers stop confirming the session, or if quorate-cli is killed or stopped,
 and then SIGKILL before another client can acquire it. Signals are forwarded to the command. Its
 environment has
   QUORATE_FENCING_TOKEN  a number that increases with each holder. Pass it to the resource that the
-                         command writes to, which should reject a token lower than the last one
+                         command writes to, which should reject a token lower than the last one.
+                         That suits only exclusive holders: those of --read and --permits overlap
   QUORATE_PATH           PATH
 
 The exit code is the command's, 128 plus the signal number if a signal killed it, or
@@ -26,6 +28,43 @@ The exit code is the command's, 128 plus the signal number if a signal killed it
 
 Without a command, prints the fencing token and holds until Ctrl-C. Not available on Windows.";
 
+/// The options that choose the recipe of `lock`. Without one, it uses the exclusive lock.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct RecipeArgs {
+    /// Takes a read/write lock for reading, together with other readers
+    #[arg(long)]
+    read: bool,
+    /// Takes a read/write lock for writing, alone
+    #[arg(long)]
+    write: bool,
+    /// Takes one permit of a semaphore that has N. All of its clients must use the same number
+    #[arg(long, value_name = "N")]
+    permits: Option<NonZeroUsize>,
+}
+
+impl RecipeArgs {
+    pub(crate) fn resource(&self) -> Resource {
+        match self.permits {
+            Some(permits) => Resource::Permit(permits.get()),
+            None if self.read => Resource::Read,
+            None if self.write => Resource::Write,
+            None => Resource::Lock,
+        }
+    }
+}
+
+/// What a command holds while it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resource {
+    Lock,
+    Leadership,
+    Read,
+    Write,
+    /// One of this many permits.
+    Permit(usize),
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
     /// The path of the lock or election, such as /locks/report
@@ -34,7 +73,7 @@ pub(crate) struct LockArgs {
     /// connect unless --waitforconnection is given
     #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
     wait: Option<Duration>,
-    /// Gives up immediately if there is another holder
+    /// Gives up immediately instead of waiting for another holder
     #[arg(long = "try", conflicts_with = "wait")]
     at_once: bool,
     /// The holder's name as other clients see it [default: HOST:PID]

@@ -1,7 +1,8 @@
-//! `lock` and `elect`: run a command while this process holds a lock or leadership.
+//! `lock` and `elect`: run a command while this process holds a lock, a permit or leadership.
 
 mod args;
 mod contest;
+mod occupant;
 
 use std::io::{self, Write};
 
@@ -9,9 +10,8 @@ use quorate_client::Client;
 use quorate_recipes::Error;
 use tokio::time::Instant;
 
-pub(crate) use self::args::{HELP, LockArgs};
-pub(crate) use self::contest::Contest;
-use self::contest::{Attempt, Held, RESPONSE_TIME};
+pub(crate) use self::args::{HELP, LockArgs, RecipeArgs, Resource};
+use self::contest::{Attempt, Contest, Held, RESPONSE_TIME};
 use crate::output::console::note_in_background;
 use crate::output::result::{Failure, SUCCESS};
 use crate::platform::{self, Outcome, SIGNALLED, Signals, Supervised};
@@ -26,14 +26,16 @@ const NOT_FOUND: u8 = 127;
 /// Death by SIGINT.
 const INTERRUPTED: u8 = SIGNALLED + 2;
 
-/// Runs the command in `args` while holding the lock or leadership that `contest` creates. `name` is
-/// `lock` or `elect`. Sets the shell's exit code.
+/// Runs the command in `args` while holding `resource`. Sets the shell's exit code.
 pub(crate) async fn run(
     shell: &mut Shell,
-    name: &str,
     args: &LockArgs,
-    contest: impl FnOnce(&Client, &LockArgs) -> Contest,
+    resource: Resource,
 ) -> Result<(), io::Error> {
+    let name = match resource {
+        Resource::Leadership => "elect",
+        _ => "lock",
+    };
     if let Err(error) = platform::check_available(name) {
         shell.exit_code = fail(FAILED, error.to_string()).await;
         return Ok(());
@@ -51,7 +53,7 @@ pub(crate) async fn run(
     let attempt = tokio::select! {
         biased;
         received = signals.next() => Err(received),
-        attempt = acquire(shell, args, contest) => Ok(attempt),
+        attempt = acquire(shell, args, resource) => Ok(attempt),
     };
     let (code, is_ctrl_c) = match attempt {
         Ok(Ok((Attempt::Won(held), client))) => {
@@ -89,7 +91,7 @@ pub(crate) async fn run(
 async fn acquire(
     shell: &mut Shell,
     args: &LockArgs,
-    contest: impl FnOnce(&Client, &LockArgs) -> Contest,
+    resource: Resource,
 ) -> Result<(Attempt, Client), Failure> {
     if shell.settings.connects_first {
         shell.client().await?;
@@ -101,8 +103,12 @@ async fn acquire(
     }
     let client = shell.client().await?;
     let left = limit.map(|limit| limit.saturating_sub(started.elapsed()));
-    let contest = contest(&client, args);
-    let attempt = contest.enter(&client, &args.path, left).await?;
+    let contest = Contest {
+        client: &client,
+        args,
+        resource,
+    };
+    let attempt = contest.enter(left).await?;
     Ok((attempt, client))
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn end(child: tokio::process::Child) -> Ran {
 }
 
 /// Runs a command that has a time limit, again if a busy server did not respond within it.
-async fn run_limited(cli: &Cli, args: &[&str]) -> Ran {
+pub(super) async fn run_limited(cli: &Cli, args: &[&str]) -> Ran {
     let begun = Instant::now();
     loop {
         let ran = cli.run(args).await;
@@ -50,7 +50,7 @@ async fn run_limited(cli: &Cli, args: &[&str]) -> Ran {
 }
 
 /// Waits until the znode has `number` children, and returns them.
-async fn children(client: &Client, path: &str, number: usize) -> Vec<String> {
+pub(super) async fn children(client: &Client, path: &str, number: usize) -> Vec<String> {
     let begun = Instant::now();
     loop {
         match client.get_children(path).await {
@@ -409,7 +409,7 @@ async fn lock_time_limit_admits_a_free_lock_and_includes_connecting() {
     }
     cli.ok(&["create", "/app/config"]).await;
     let error = cli.fails(125, &["lock", "/app", "true"]).await;
-    assert!(error.contains("such as /app/lock"), "{error}");
+    assert!(error.contains("no other purpose"), "{error}");
     // It accepts connections and never responds. The session timeout exceeds the deadline.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let server = silent.local_addr().unwrap().to_string();
@@ -441,7 +441,7 @@ async fn lock_on_a_path_with_other_children_suggests_a_path_of_its_own() {
     let cli = Cli::start().await;
     cli.ok(&["create", "-p", "/billing/invoices"]).await;
     let error = cli.fails(125, &["lock", "/billing", "--", "true"]).await;
-    for phrase in ["invoices", "such as /billing/lock"] {
+    for phrase in ["invoices", "no other purpose"] {
         assert!(error.contains(phrase), "{error}");
     }
     assert_eq!(cli.ok(&["ls", "/billing"]).await, "[invoices]\n");

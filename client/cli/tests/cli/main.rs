@@ -11,6 +11,7 @@ mod ensemble;
 mod input;
 mod large;
 mod lock;
+mod lock_recipes;
 mod recipes;
 mod scripts;
 mod terminal;

@@ -2,7 +2,7 @@
 
 mod cluster;
 mod show;
-mod snapshot;
+pub(crate) mod snapshot;
 mod table;
 
 use super::command::Command;

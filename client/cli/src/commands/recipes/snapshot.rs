@@ -13,12 +13,14 @@ pub(super) const IN_FLIGHT: usize = 64;
 
 /// The znodes that have been read. Any other appears to be missing, and is read in the next round.
 #[derive(Default)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     children: HashMap<String, Vec<String>>,
     znodes: HashMap<String, Result<(Vec<u8>, Stat), Error>>,
     wanted: RefCell<Vec<Request>>,
     /// The paths that the session may not read.
     pub(super) denied: BTreeSet<String>,
+    /// The session whose ephemeral znodes appear to be missing.
+    ignored: Option<SessionId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -33,8 +35,16 @@ enum Response {
 }
 
 impl Snapshot {
+    /// Returns a snapshot that lacks the ephemeral znodes of a client.
+    pub(crate) fn without_ephemerals_of(client: &Client) -> Self {
+        Snapshot {
+            ignored: client.session().map(|session| session.id()),
+            ..Snapshot::default()
+        }
+    }
+
     /// Repeats `inspect` until it has all the znodes that it needs, and returns its result.
-    pub(super) async fn evaluate<T>(
+    pub(crate) async fn evaluate<T>(
         &mut self,
         client: &Client,
         inspect: impl Fn(&Self) -> T,
@@ -91,6 +101,7 @@ impl Znodes for Snapshot {
 
     fn get(&self, path: &str) -> Option<Znode<'_>> {
         match self.znodes.get(path) {
+            Some(Ok((_, stat))) if self.ignored == Some(SessionId(stat.ephemeral_owner)) => None,
             Some(Ok((data, stat))) => Some(Znode {
                 data,
                 session: (stat.ephemeral_owner != 0).then_some(SessionId(stat.ephemeral_owner)),
