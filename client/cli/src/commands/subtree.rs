@@ -130,6 +130,7 @@ async fn deleteall(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
     }
     let root = args.word(0);
     let client = shell.client().await?;
+    shell.unwritten.check_deletion(&client, root).await?;
     let progress = Progress::start();
     let mut found = list_to_change(&client, root, args, &progress).await?;
     // The root and the servers' own znodes are kept.

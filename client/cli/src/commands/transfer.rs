@@ -89,11 +89,13 @@ async fn export(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         Some(file) => export.write_file(file).await,
         None => export.write(Output).await.map(|()| None),
     };
-    let substitute = written.map_err(|failure| match (failure, file) {
-        (Failure::Output(error), Some(file)) => {
-            Failure::Refused(format!("cannot write {file}: {error}"))
+    // Unlike a listing, an export is useless if its reader stops early.
+    let substitute = written.map_err(|failure| match failure {
+        Failure::Output(error) => {
+            let target = file.map_or("standard output", String::as_str);
+            Failure::Refused(format!("cannot write {target}: {error}"))
         }
-        (failure, _) => failure,
+        failure => failure,
     })?;
     let substitute = substitute.map(|file| file.display().to_string());
     let Export {
@@ -217,7 +219,10 @@ fn unread(subtree: Subtree) -> Vec<Failure> {
 async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let existing = existing(args)?;
     let name = args.word(0);
-    let mut file = open_validated(name, shell.settings.max_frame).map_err(Failure::Refused)?;
+    // All steps share one line, because erasing it waits for the terminal.
+    let progress = Progress::start();
+    let file = open_validated(name, shell.settings.max_frame, &progress);
+    let mut file = file.map_err(Failure::Refused)?;
     let client = shell.client().await?;
     let chroot = client.chroot();
     let to = match args.words.get(1) {
@@ -239,7 +244,7 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         existing,
         dry_run: args.has(DRY_RUN.name),
         is_undo: false,
-        progress: Rc::new(Progress::start()),
+        progress: Rc::new(progress),
     };
     let done = if args.has(REPLACE.name) {
         replace(&target, &mut file).await?
@@ -264,16 +269,16 @@ async fn import(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
 }
 
 /// Opens an export. Validates a file as a whole first, so that a corrupt one changes nothing.
-fn open_validated(name: &str, max_frame: usize) -> Result<ExportFile, String> {
+fn open_validated(name: &str, max_frame: usize, progress: &Progress) -> Result<ExportFile, String> {
     let mut file = ExportFile::open(name, max_frame)?;
     if !file.is_repeatable {
         return Ok(file);
     }
-    let progress = Progress::start();
     progress.begin("Validating the export", None);
     while file.next()?.is_some() {
         progress.add(1);
     }
+    progress.end();
     ExportFile::open(name, max_frame)
 }
 

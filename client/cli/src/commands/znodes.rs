@@ -5,8 +5,8 @@ use std::io::{self, Read, Seek};
 use std::time::Duration;
 
 use futures::future::try_join;
-use quorate_client::__private::{Subtree, list_subtree};
-use quorate_client::{Client, CreateMode, CreateOptions, Data, Error, OPEN_ACL};
+use quorate_client::__private::{Subtree, is_present, list_subtree};
+use quorate_client::{Acl, Client, CreateMode, CreateOptions, Created, Data, Error, OPEN_ACL};
 use quorate_proto::WatcherType;
 use quorate_proto::frame::DEFAULT_MAX_FRAME;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::output::format;
 use crate::output::result::{CommandOutput, Failure, RAISE_MAX_FRAME};
 use crate::shell::Shell;
 use crate::syntax::args::{Args, ArgsError, Flag, option, switch};
-use crate::transfer::parents::make_parents;
+use crate::transfer::parents::{acl_of_parents, make_parents};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -74,7 +74,7 @@ pub(super) const COMMANDS: &[Command] = &[
             ),
             switch(
                 "-p",
-                "creates missing parents, with null data; after a login, they inherit their ACL",
+                "creates missing parents, with null data; after a login, all new znodes inherit their ACL",
             ),
             FILE,
         ],
@@ -339,11 +339,9 @@ async fn create(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
         (_, false, false) => CreateMode::Persistent,
     };
     let (data, acl) = data_and_rest(shell, args)?;
-    let acl = match acl {
-        Some(text) => format::parse_acl(text).map_err(ArgsError::Invalid)?,
-        None => OPEN_ACL.to_vec(),
-    };
-    let mut options = CreateOptions::new(mode).acl(&acl);
+    let acl = acl.map(|text| format::parse_acl(text)).transpose();
+    let acl = acl.map_err(ArgsError::Invalid)?;
+    let mut options = CreateOptions::new(mode);
     if let Some(ttl) = args.duration("-t")? {
         options = options.ttl(ttl);
     }
@@ -351,15 +349,46 @@ async fn create(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
     let length = data.as_ref().map_or(0, Vec::len);
     let data = Data::from(data.as_deref());
     let client = shell.client().await?;
-    let mut created = client.create(path, data, options).await;
-    if args.has("-p") && matches!(created, Err(Error::NoNode { .. })) {
-        make_parents(&client, path).await?;
-        created = client.create(path, data, options).await;
+    let mut created = if args.has("-p") {
+        create_with_parents(&client, path, data, options, acl.as_deref()).await
+    } else {
+        let options = options.acl(acl.as_deref().unwrap_or(OPEN_ACL));
+        client.create(path, data, options).await
+    };
+    // The server checks the permission before it looks for the znode.
+    if matches!(created, Err(Error::NoAuth { .. } | Error::HiddenAcl { .. }))
+        && !mode.is_sequential()
+        && is_present(&client, path).await?
+    {
+        created = Err(Error::NodeExists { path: path.into() });
     }
+    shell.unwritten.record(path, &created);
     let created = created.inspect_err(|error| note_size(shell, length, error))?;
     let note = format!("Created {}", created.path);
     let json = json!({ "path": created.path, "stat": format::stat_json(&created.stat) });
     Ok(CommandOutput::quiet(json).with_note(&note))
+}
+
+/// Creates a znode and its missing parents. Without an `acl`, it is protected like them.
+async fn create_with_parents(
+    client: &Client,
+    path: &str,
+    data: Data<'_>,
+    options: CreateOptions<'_>,
+    acl: Option<&[Acl<'static>]>,
+) -> Result<Created, Error> {
+    let acl = match acl {
+        Some(acl) => acl,
+        None => &acl_of_parents(client, path).await?,
+    };
+    let options = options.acl(acl);
+    match client.create(path, data, options).await {
+        Err(Error::NoNode { .. }) => {
+            make_parents(client, path).await?;
+            client.create(path, data, options).await
+        }
+        created => created,
+    }
 }
 
 async fn set(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
@@ -377,6 +406,7 @@ async fn set(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     }
     let client = shell.client().await?;
     let written = client.set_data(path, &data, version).await;
+    shell.unwritten.record(path, &written);
     let stat = written.inspect_err(|error| note_size(shell, data.len(), error))?;
     let text = if args.has("-s") {
         format::stat(&stat)
@@ -391,6 +421,7 @@ async fn delete(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure
     let path = args.word(0);
     let version = version(args, args.words.get(1))?;
     let client = shell.client().await?;
+    shell.unwritten.check_deletion(&client, path).await?;
     client.delete(path, version).await?;
     Ok(CommandOutput::quiet(json!({ "path": path })))
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::console;
+use crate::platform::is_in_background;
 
 /// How long a command runs before it shows its progress.
 const DELAY: Duration = Duration::from_secs(1);
@@ -19,99 +20,119 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The progress of a command. Dropping it erases the line. The default value is never shown.
 #[derive(Default)]
 pub(crate) struct Progress {
-    line: Arc<Mutex<Line>>,
+    shared: Arc<Shared>,
     /// Dropping this ends the thread that draws.
     _running: Option<Sender<()>>,
 }
 
+/// The locks are separate, so that a stopped terminal blocks only the thread that draws.
 #[derive(Default)]
-struct Line {
+struct Shared {
     /// What the command is doing; `None` if there is nothing to show.
-    step: Option<&'static str>,
+    step: Mutex<Option<Step>>,
+    line: Mutex<Line>,
+}
+
+#[derive(Clone, Copy)]
+struct Step {
+    name: &'static str,
     done: u64,
     total: Option<u64>,
+}
+
+#[derive(Default)]
+struct Line {
     /// The number of characters on the terminal.
     width: usize,
 }
 
 impl Progress {
-    /// Starts the clock. The progress is shown only if standard error is a terminal.
+    /// Starts the clock. The progress is shown only if standard error is a terminal, and only while
+    /// the process is in the foreground.
     pub(crate) fn start() -> Self {
         if !io::stderr().is_terminal() {
             return Progress::default();
         }
-        let line = Arc::<Mutex<Line>>::default();
+        let shared = Arc::<Shared>::default();
         let (running, ended) = channel();
-        let (shared, start) = (Arc::clone(&line), Instant::now());
+        let (shown, start) = (Arc::clone(&shared), Instant::now());
         // A task would stand still while the command reads or writes a file.
         let draw = move || {
             let mut pause = DELAY;
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                shared.lock().draw(start.elapsed());
+                let mut line = shown.line.lock();
+                let step = *shown.step.lock();
+                line.show(&step.map_or_else(String::new, |step| step.text(start.elapsed())));
                 pause = INTERVAL;
             }
         };
         Progress {
-            line,
+            shared,
             _running: thread::Builder::new().spawn(draw).ok().map(|_| running),
         }
     }
 
     /// Begins a step, such as "Deleting znodes", with the amount of its work if that is known.
     /// A step without work is not shown.
-    pub(crate) fn begin(&self, step: &'static str, total: Option<u64>) {
-        if total == Some(0) {
-            return;
+    pub(crate) fn begin(&self, name: &'static str, total: Option<u64>) {
+        if total != Some(0) {
+            *self.shared.step.lock() = Some(Step {
+                name,
+                done: 0,
+                total,
+            });
         }
-        let mut line = self.line.lock();
-        (line.step, line.done, line.total) = (Some(step), 0, total);
     }
 
     /// Counts finished work of the current step.
     pub(crate) fn add(&self, amount: u64) {
-        self.line.lock().done += amount;
+        if let Some(step) = &mut *self.shared.step.lock() {
+            step.done += amount;
+        }
+    }
+
+    /// Ends the current step.
+    pub(crate) fn end(&self) {
+        *self.shared.step.lock() = None;
     }
 
     /// Prints a line to standard error, above the progress.
     pub(crate) fn note(&self, message: impl Display) {
-        let mut line = self.line.lock();
-        line.erase();
+        let mut line = self.shared.line.lock();
+        line.show("");
         console::note(message);
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        let mut line = self.line.lock();
-        line.step = None;
-        line.erase();
+        self.end();
+        self.shared.line.lock().show("");
     }
 }
 
-impl Line {
-    fn draw(&mut self, elapsed: Duration) {
-        let Some(step) = self.step else { return };
+impl Step {
+    fn text(self, elapsed: Duration) -> String {
         let amount = match (self.done, self.total) {
             (done, Some(total)) => format!(": {done} of {total}"),
             (0, None) => String::new(),
             (done, None) => format!(": {done}"),
         };
-        let text = format!("{step}{amount} ({} s)", elapsed.as_secs());
-        self.width = self.width.max(text.len());
-        self.replace_with(&text);
+        format!("{}{amount} ({} s)", self.name, elapsed.as_secs())
     }
+}
 
-    fn erase(&mut self) {
-        if self.width > 0 {
-            self.replace_with("");
+impl Line {
+    /// Replaces the line with `text`. Uses no escape sequences, so that it works on every terminal.
+    fn show(&mut self, text: &str) {
+        let width = self.width.max(text.len());
+        // In the background, the line belongs to another program.
+        if width == 0 || is_in_background() {
             self.width = 0;
+            return;
         }
-    }
-
-    /// Uses no escape sequences, so that it works on every terminal.
-    fn replace_with(&self, text: &str) {
-        let line = format!("\r{text:0$}\r", self.width);
         // There is nowhere to report an error.
-        let _ = io::stderr().write_all(line.as_bytes());
+        let _ = io::stderr().write_all(format!("\r{text:width$}\r").as_bytes());
+        self.width = text.len();
     }
 }

@@ -31,14 +31,14 @@ pub(crate) use self::types::{Outcome, ProcessUsage, SIGNALLED, SupervisorArgs};
 #[cfg(windows)]
 pub(crate) use self::windows::{
     HOME, Keys, Signals, Supervised, check_available, clone_stdin, create_private,
-    die_of_interrupt, enable_escape_sequences, has_unread_input, own_cpu, process_usage,
-    read_password, supervise, terminated,
+    die_of_interrupt, enable_escape_sequences, has_unread_input, is_in_background, own_cpu,
+    process_usage, read_password, supervise, terminated,
 };
 #[cfg(unix)]
 pub(crate) use self::{
     supervision::{Signals, Supervised, die_of_interrupt, supervise},
     system::process_usage,
-    terminal::{Keys, enable_escape_sequences, read_password},
+    terminal::{Keys, enable_escape_sequences, is_in_background, read_password},
     unix::{
         HOME, check_available, clone_stdin, create_private, has_unread_input, own_cpu, terminated,
     },

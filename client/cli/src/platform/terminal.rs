@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use rustix::process::getpgrp;
 use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr,
 };
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -13,6 +14,11 @@ use tokio::time::Instant;
 /// Returns whether terminals interpret escape sequences, which needs no setup here.
 pub(crate) fn enable_escape_sequences() -> bool {
     true
+}
+
+/// Returns whether standard error is the controlling terminal, and another job is in the foreground.
+pub(crate) fn is_in_background() -> bool {
+    tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
 /// Reads a password without echo. Returns `None` if there is no terminal.

@@ -27,6 +27,11 @@ fn unavailable(command: &str) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, reason)
 }
 
+/// Returns false, because Windows has no job control.
+pub(crate) fn is_in_background() -> bool {
+    false
+}
+
 /// Creates a new file. It inherits the ACL of its directory, as documented for `CreateFileW`.
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::create_new(path)

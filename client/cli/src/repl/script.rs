@@ -16,6 +16,7 @@ use crate::syntax::tokenize;
 /// Runs the commands from standard input, until they end or a failure stops them.
 pub(crate) fn run_stdin(shell: &mut Shell, runtime: &Runtime, stop_at: StopAt) -> io::Result<()> {
     shell.reads_commands = true;
+    shell.unwritten = stop_at.unwritten();
     let mut lines = Lines::new(io::stdin(), shell.settings.max_frame);
     let mut is_output_closed = false;
     while !shell.quit {

@@ -5,6 +5,7 @@ use quorate_client::Error;
 
 use crate::commands::dispatch::ZKCLI_COMMANDS;
 use crate::output::result::Failure;
+use crate::shell::unwritten::Unwritten;
 
 /// The options that choose a [`StopAt`].
 #[derive(Debug, Args)]
@@ -42,6 +43,14 @@ pub(crate) enum StopAt {
 pub(super) const REMEDY: &str = "--keep-going continues after failures";
 
 impl StopAt {
+    /// Returns the record of failed writes with which a script or a paste starts.
+    pub(super) fn unwritten(self) -> Unwritten {
+        match self {
+            StopAt::Nothing => Unwritten::default(),
+            _ => Unwritten::enforced(),
+        }
+    }
+
     pub(super) fn stops(self, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Success => false,

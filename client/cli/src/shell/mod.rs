@@ -1,6 +1,7 @@
 //! The shell's state: its session, watches, working directory and history.
 
 pub(crate) mod cwd;
+pub(crate) mod unwritten;
 pub(crate) mod watches;
 
 use std::io;
@@ -16,6 +17,7 @@ use crate::connect::wait::Settings;
 use crate::output::console::Console;
 use crate::output::result::{Failure, SUCCESS};
 use crate::shell::cwd::Cwd;
+use crate::shell::unwritten::Unwritten;
 use crate::shell::watches::Watches;
 use crate::syntax::args::Args;
 
@@ -63,6 +65,7 @@ pub(crate) struct Shell {
     pub(crate) watches: Watches,
     pub(crate) link: SharedClient,
     pub(crate) cwd: Cwd,
+    pub(crate) unwritten: Unwritten,
     /// The schemes and credentials that were added to the session.
     pub(crate) credentials: Vec<(String, String)>,
     /// The previous lines, numbered from 0.
@@ -85,6 +88,7 @@ impl Shell {
             console,
             link: SharedClient::default(),
             cwd: Cwd::default(),
+            unwritten: Unwritten::default(),
             credentials: Vec::new(),
             history: Vec::new(),
             closed: false,

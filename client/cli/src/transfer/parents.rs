@@ -1,6 +1,6 @@
 //! Creates the missing parents of a znode.
 
-use quorate_client::__private::{ensure_path, inherited_acl};
+use quorate_client::__private::{AclList, ensure_path, inherited_acl};
 use quorate_client::{Client, Data, Error, path};
 
 use super::destination::full_path;
@@ -17,4 +17,10 @@ pub(crate) async fn make_parents(client: &Client, path: &str) -> Result<u64, Err
             ensure_path(&client, parent, Data::NULL, 0, &acl).await
         }
     }
+}
+
+/// Returns the ACL that [`make_parents`] would give to a znode at `path`.
+pub(crate) async fn acl_of_parents(client: &Client, path: &str) -> Result<AclList, Error> {
+    path::validate_sequential(path)?;
+    inherited_acl(&client.at_root(), &full_path(client.chroot(), path)).await
 }

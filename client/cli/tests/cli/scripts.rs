@@ -67,6 +67,101 @@ async fn zkcli_script_continues_past_missing_and_existing_znodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn script_deletes_nothing_else_until_its_failed_write_is_repeated() {
+    let cli = Cli::start().await;
+    for (options, before, is_deleted) in [
+        (&[][..], "create /none/a x", false),
+        (&[], "set /new x", false),
+        (&[], "set /new x\ncreate /other x", false),
+        (&[], "set /new x\nset /newer x\ncreate /new x", false),
+        (&[], "set /new x\ncreate /new x", true),
+        (&[], "set /new x\ncd /\ncreate new x", true),
+        (&[], "create /new/a x\ncreate -p /new/a x", true),
+        (&[], "get /new\ndelete /new\ndeleteall /new", true),
+        (&["--keep-going"], "set /new x", true),
+    ] {
+        for deletion in ["delete", "deleteall"] {
+            let reset = "deleteall /new\ndeleteall /other\ncreate /old value\n";
+            cli.run_with_input(&[], reset).await;
+            let script = format!("{before}\n{deletion} /old\nget /old\n");
+            let ran = cli.run_with_input(options, &script).await;
+            assert_eq!(
+                ran.err.contains("was not deleted"),
+                !is_deleted,
+                "{script}: {ran:?}"
+            );
+            assert_eq!(ran.out, "", "{script}");
+            let remains = cli.run(&["get", "/old"]).await.code == Some(0);
+            assert_eq!(remains, !is_deleted, "{script}");
+        }
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_create_stops_a_script_only_if_the_znode_is_missing() {
+    let cli = Cli::start().await;
+    let setup = "addauth digest app:secret\ncreate /app x auth::cdrwa\ncreate -p /app/a/b x\n";
+    cli.run_with_input(&[], setup).await;
+    for login in ["", "addauth digest other:secret\n"] {
+        for (line, code) in [
+            ("create /app/a", 0),
+            ("create -p /app/a/b", 0),
+            ("create -s /app/a", 1),
+            ("create /app/c", 1),
+            ("create -p /app/c/d", 1),
+        ] {
+            let ran = cli
+                .run_with_input(&[], &format!("{login}{line}\nls /\n"))
+                .await;
+            assert_eq!(ran.code, Some(code), "{login}{line}: {ran:?}");
+        }
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_create_with_parents_inherits_an_acl() {
+    let cli = Cli::start().await;
+    let script = "addauth digest app:secret\ncreate /app x auth::cdrwa\ncreate -p /app/a/b x\n\
+                  create -p /app/c x\ncreate -p -s /app/d/ x\ncreate /app/plain x\n\
+                  create -p /app/e/open x world:anyone:r\ncreate -p /public/a x\n";
+    assert_eq!(cli.run_with_input(&[], script).await.code, Some(0));
+    for (path, is_open) in [
+        ("/app/a/b", false),
+        ("/app/c", false),
+        ("/app/d/0000000000", false),
+        ("/app/plain", true),
+        ("/app/e/open", true),
+        ("/public/a", true),
+    ] {
+        let ran = cli.run(&["get", path]).await;
+        let is_denied = ran.err.contains("Insufficient permission");
+        assert_eq!(
+            (ran.out == "x\n", is_denied),
+            (is_open, !is_open),
+            "{path}: {ran:?}"
+        );
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_output_fails_an_export_but_not_a_listing() {
+    let cli = Cli::start().await;
+    cli.ok(&["create", "/app", "x"]).await;
+    for (name, code) in [("export", 1), ("ls", 0)] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = command(PROGRAM);
+        command.args(["-server", &cli.server.connect_string(), name, "/app"]);
+        let status = timeout(DEADLINE, command.stdout(writer).status()).await;
+        assert_eq!(status.unwrap().unwrap().code(), Some(code), "{name}");
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn empty_variable_in_a_relative_path_is_an_error() {
     let cli = Cli::start().await;
     cli.ok(&["create", "-p", "/app/tenants/cache"]).await;
@@ -165,17 +260,28 @@ async fn lock_names_its_holder_without_reading_the_waiters() {
         let number = text.lines().find_map(|it| it.strip_prefix("Received: "));
         number.unwrap().parse().unwrap()
     };
-    for (command, marker) in [("lock", "lock"), ("elect", "latch")] {
-        let path = format!("/{command}");
-        cli.ok(&["create", &path]).await;
+    for (command, path, parent, marker) in [
+        ("lock", "/lock", "/lock", "lock-"),
+        ("elect", "/elect", "/elect", "latch-"),
+        ("lock --read", "/read", "/read", "__WRIT__"),
+        ("lock --write", "/write", "/write", "__READ__"),
+        (
+            "lock --permits 201",
+            "/permits",
+            "/permits/leases",
+            "lease-",
+        ),
+    ] {
+        cli.ok(&["create", "-p", parent]).await;
         for at in 0..=WAITERS {
-            let name = format!("{path}/_c_00000000-0000-0000-0000-{at:012}-{marker}-");
+            let name = format!("{parent}/_c_00000000-0000-0000-0000-{at:012}-{marker}");
             let data = format!("host-{at}");
             let created = client.create(&name, &data, CreateMode::EphemeralSequential);
             created.await.unwrap();
         }
         let before = received().await;
-        let error = cli.fails(124, &[command, "--try", &path, "true"]).await;
+        let words = Vec::from_iter(command.split(' ').chain(["--try", path, "true"]));
+        let error = cli.fails(124, &words).await;
         assert!(error.contains("host-0"), "{error}");
         let requests = received().await - before;
         assert!(requests < WAITERS / 4, "{command}: {requests} requests");

@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{ioctl_tiocsctty, setsid};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::{Action, tcflow};
 use tempfile::TempDir;
 
 use super::*;
@@ -19,7 +20,7 @@ struct Terminal {
     keyboard: File,
     /// Once every descriptor of this end is closed, a read of the other end can fail before it has
     /// returned the script's last output.
-    _slave: OwnedFd,
+    slave: OwnedFd,
     output: Receiver<Vec<u8>>,
     /// The output after the last match.
     unread: String,
@@ -77,7 +78,7 @@ impl Terminal {
         Terminal {
             child,
             keyboard,
-            _slave: slave,
+            slave,
             output,
             unread: String::new(),
             home,
@@ -269,5 +270,46 @@ async fn slow_subtree_commands_show_their_progress() {
         terminal.shows(&format!(") {number}] "));
     }
     drop(terminal);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_terminal_does_not_stop_a_command_that_shows_progress() {
+    let cli = Cli::start().await;
+    cli.ok(&["create", "-p", "/a/b"]).await;
+    let client = cli.client().await;
+    let relay = quorate_testkit::relay::Relay::to(cli.server.client_addr().unwrap());
+    let script = format!("exec quorate-cli --server {}", relay.address());
+    let mut terminal = Terminal::start(&cli, &script);
+    terminal.shows("(CONNECTED) 0] ");
+    relay.freeze();
+    terminal.press("deleteall /a\r");
+    terminal.shows("Listing znodes (");
+    tcflow(&terminal.slave, Action::OOff).unwrap();
+    // The next update of the line blocks, which no other process can observe.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let (_, deleted) = client.exists_watched("/a/b").await.unwrap();
+    relay.heal();
+    timeout(DEADLINE, deleted).await.unwrap().unwrap();
+    tcflow(&terminal.slave, Action::OOn).unwrap();
+    terminal.shows(") 1] ");
+    drop(terminal);
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_in_the_background_shows_no_progress() {
+    let cli = Cli::start().await;
+    cli.ok(&["create", "/a"]).await;
+    // Both jobs wait for their pipes: the export for a reader, and the import for its second line.
+    let script = "set -m; mkfifo unread; quorate-cli export /a file; \
+                  quorate-cli export /a unread & trap 'kill -9 %1' EXIT; \
+                  (head -n 1 file; read -r) | quorate-cli import /dev/stdin /b";
+    let mut terminal = Terminal::start(&cli, script);
+    let before = terminal.shows("(3 s)");
+    assert!(before.contains("Writing znodes"), "{before}");
+    assert!(!before.contains("Exporting"), "{before}");
+    terminal.press("\r");
+    terminal.child.wait().unwrap();
     cli.stop().await;
 }
