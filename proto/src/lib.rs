@@ -41,6 +41,8 @@ pub mod frame;
 #[doc(hidden)]
 pub mod host_name;
 #[doc(hidden)]
+pub mod inheritance;
+#[doc(hidden)]
 pub mod java;
 pub mod jute;
 #[cfg(feature = "key-stores")]
