@@ -133,12 +133,21 @@ pub(crate) fn authorize_peer(peer: &Peer, hosts: &[String], pattern: &str) -> Re
     {
         expected.extend(["@", realm]);
     }
-    if *name == expected {
+    if is_same_service(name, &expected) {
         return Ok(());
     }
     Err(format!(
         "the principal {name:?} is not {expected}; see quorum.auth.kerberos.peerPrincipal"
     ))
+}
+
+/// Returns whether two principals are equal, apart from the case of their hosts.
+fn is_same_service(one: &str, other: &str) -> bool {
+    let parts = |text| {
+        let Principal { name, host, realm } = Principal::parse(text)?;
+        Some((name, host?.to_ascii_lowercase(), realm))
+    };
+    parts(one).is_some_and(|one| Some(one) == parts(other))
 }
 
 #[cfg(test)]
@@ -182,6 +191,10 @@ mod tests {
         let hosts = ["ZK1".to_owned()];
         for (principal, pattern, is_admitted) in [
             ("zk/zk1@HOME", "zk/_HOST", true),
+            ("zk/ZK1@HOME", "zk/_HOST", true),
+            ("zk/zk1@HOME", "zk/Zk1", true),
+            ("ZK/zk1@HOME", "zk/_HOST", false),
+            ("zk/zk1@home", "zk/_HOST", false),
             ("zk/zk1@AWAY", "zk/_HOST", false),
             ("zk/zk1@AWAY", "zk/_HOST@AWAY", true),
             ("HTTP/zk1@HOME", "zk/_HOST", false),
