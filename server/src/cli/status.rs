@@ -193,6 +193,14 @@ pub(crate) fn refusal(config: &Config) -> Option<String> {
     refusal_in(&srvr_response(config)?)
 }
 
+/// Returns whether the server is running without a leader, possibly in read-only mode.
+pub(crate) fn is_leaderless(config: &Config) -> bool {
+    let lacks_leader = |response: String| {
+        srvr::is_refusal(&response) || srvr::mode(&response) == Some("read-only")
+    };
+    config.ensemble.is_some() && srvr_response(config).is_some_and(lacks_leader)
+}
+
 /// Returns the response of the server at this client address if it is not serving.
 pub(crate) fn refusal_at(address: SocketAddr) -> Option<String> {
     refusal_in(&srvr_response_at(address)?)

@@ -7,6 +7,7 @@
 
 mod arenas;
 mod backup_stream;
+mod backups;
 mod check;
 mod copied_snapshot;
 mod exclusion;

@@ -205,7 +205,7 @@ impl Admin {
     async fn snapshot(&self, head: &Parts, caller: &Caller) -> Answer {
         allow(head, &Method::GET)?;
         let enabled = self.service.config.admin_snapshot_enabled;
-        require(enabled, "snapshot", "admin.snapshot.enabled")?;
+        self.require(enabled, "snapshot", "admin.snapshot.enabled", caller)?;
         self.authorize("snapshot", head, caller)?;
         self.snapshots.take(head.uri.query()).await
     }
@@ -213,7 +213,7 @@ impl Admin {
     async fn restore(&self, head: &Parts, body: Incoming, caller: &Caller) -> Answer {
         allow(head, &Method::POST)?;
         let enabled = self.service.config.admin_restore_enabled;
-        require(enabled, "restore", "admin.restore.enabled")?;
+        self.require(enabled, "restore", "admin.restore.enabled", caller)?;
         self.authorize("restore", head, caller)?;
         self.snapshots.restore(body).await
     }
@@ -230,6 +230,27 @@ impl Admin {
         close_session::close(&self.service, head, caller).await
     }
 
+    /// Rejects a command that is disabled by a setting.
+    fn require(
+        &self,
+        enabled: bool,
+        command: &str,
+        key: &str,
+        caller: &Caller,
+    ) -> Result<(), Response<Body>> {
+        if enabled {
+            return Ok(());
+        }
+        let why = format!(
+            "{command} is disabled; to enable it, restrict the ACL of / and set {key}=true"
+        );
+        // A script without `curl --fail` stores the response as its backup, and reports success.
+        if self.service.limits.may_warn() {
+            tracing::warn!(address = %caller.address, "admin request rejected: {why}");
+        }
+        Err(refusal(command, StatusCode::SERVICE_UNAVAILABLE, &why))
+    }
+
     /// Authenticates the caller and returns its identities. The caller needs all permissions,
     /// granted by something other than `world:anyone`. The console acts as a client, so it also
     /// needs the login that clients need.
@@ -241,6 +262,10 @@ impl Admin {
     ) -> Result<Arc<[Id<'static>]>, Response<Body>> {
         let refuse = |status, why: &str| refusal(command, status, why);
         let Some(credential) = head.headers.get(AUTHORIZATION) else {
+            if command != CONSOLE && self.service.limits.may_warn() {
+                let address = caller.address;
+                tracing::warn!(%address, command, "admin request denied: it has no credential");
+            }
             return Err(refuse(StatusCode::UNAUTHORIZED, commands::NO_CREDENTIAL));
         };
         let config = &self.service.config;
@@ -319,16 +344,6 @@ fn allow(head: &Parts, method: &Method) -> Result<(), Response<Body>> {
     };
     let refusal = text(StatusCode::METHOD_NOT_ALLOWED, what);
     Err(with_header(refusal, ALLOW, allowed))
-}
-
-/// Rejects a command that is disabled by a setting.
-fn require(enabled: bool, command: &str, key: &str) -> Result<(), Response<Body>> {
-    if enabled {
-        return Ok(());
-    }
-    let why =
-        format!("{command} is disabled; to enable it, restrict the ACL of / and set {key}=true");
-    Err(refusal(command, StatusCode::SERVICE_UNAVAILABLE, &why))
 }
 
 /// Escapes text for HTML.

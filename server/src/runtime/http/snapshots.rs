@@ -155,6 +155,12 @@ impl Snapshots {
         if self.service.status.is_serving() {
             return Ok(());
         }
+        if self.service.limits.may_warn() {
+            tracing::warn!(
+                command,
+                "admin request rejected: the server is not serving requests"
+            );
+        }
         let status = StatusCode::SERVICE_UNAVAILABLE;
         Err(refusal(command, status, NOT_SERVING))
     }
