@@ -460,6 +460,13 @@ impl Extensions {
     /// then stays set for one more event. A client subscribes by appending this number to a
     /// `getData` or `exists` of the watched znode.
     pub const NEXT_VALUE: i32 = 64;
+
+    /// The server reports its load at [`LOAD_PATH`](Self::LOAD_PATH).
+    pub const LOAD: i32 = 256;
+
+    /// The path at which `getData` returns the JSON of the four-letter word `load`, with the paths
+    /// that the connection may list. It is not a real znode.
+    pub const LOAD_PATH: &str = "/zookeeper/quorate/load";
 }
 
 /// The server's reply to a [`ConnectRequest`]. It has no header.

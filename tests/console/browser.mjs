@@ -11,14 +11,14 @@ import { Client, PATIENCE, startEnsemble } from './ensemble.mjs';
 /** @type {typeof import('playwright-core')} */
 const { chromium } = createRequire(import.meta.url)('playwright-core');
 
-const { QUORATE_PROGRAM = 'target/debug/quorate-server', QUORATE_SCREENSHOTS, QUORATE_ASSETS } = process.env;
+export const { QUORATE_PROGRAM = 'target/debug/quorate-server', QUORATE_SCREENSHOTS, QUORATE_ASSETS } = process.env;
 export const [EPHEMERAL, EPHEMERAL_SEQUENTIAL] = [1, 3];
 
 export const servers = await startEnsemble(QUORATE_PROGRAM);
 export const [{ url }] = servers;
 // The console runs on the first server, so what `local` has written is visible in it at once.
 export const [local, remote] = await Promise.all(servers.slice(0, 2).map((server) => Client.connect(server.client)));
-const browser = await chromium.launch({
+export const browser = await chromium.launch({
   executablePath: execSync('command -v chromium', { encoding: 'utf8' }).trim(),
   args: ['--disable-gpu', '--disable-quic'],
 });
@@ -84,8 +84,8 @@ export const amend = (what, change) => page.route(`**/console/data/${what}*`, as
 });
 
 /** @param {string} password */
-export async function logIn(password) {
-  await page.getByLabel('User').fill('user1');
+export async function logIn(password, user = 'user1') {
+  await page.getByLabel('User').fill(user);
   await page.getByLabel('Password').fill(password);
   await press('Log in');
 }

@@ -11,3 +11,6 @@ import './overview.mjs';
 import './editor.mjs';
 import './pages.mjs';
 import './freshness.mjs';
+// These start ensembles of their own.
+import './numbers.mjs';
+import './access.mjs';

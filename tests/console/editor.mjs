@@ -176,6 +176,8 @@ check('draft survives a rejected credential, and is saved from another page', as
   await page.route('**/console/data/status*', (route) => route.fulfill({ status: 403 }), { times: 1 });
   await page.getByText('Access denied').waitFor();
   assert.equal(await area.isVisible(), false);
+  await logIn('wrong');
+  await page.getByText('Access denied').waitFor();
   await logIn('12345');
   await save();
   assert.equal((await local.get('/config/draft')).data, 'mine');
@@ -236,4 +238,39 @@ check('new znode is protected like its parent, and an invalid name is explained'
   await inOutline('/private/key').waitFor();
   await see('192.0.2.1');
   await assert.rejects(local.get('/private/key'), /-102/);
+});
+
+check('editor keeps a blank line that is typed between CR and LF', async () => {
+  await local.create('/config/endings', 'a\nb\rc');
+  await edit('/config/endings');
+  await typeAt(4, 'Enter');
+  await save();
+  assert.equal((await local.get('/config/endings')).data, 'a\nb\r\rc');
+});
+
+check('form returns the focus, and Escape closes it unless that is declined', async () => {
+  const opener = page.locator('button:focus', { hasText: 'Edit data' });
+  await opener.waitFor();
+  await press('Edit data');
+  await area.press('Escape');
+  await form.waitFor({ state: 'detached' });
+  await opener.press('Enter');
+  await area.fill('mine');
+  await decline(() => area.press('Escape'));
+  assert.equal(await area.inputValue(), 'mine');
+  await press('Cancel');
+});
+
+check('znode says why it cannot be edited or deleted', async () => {
+  for (const [path, text] of [
+    ['/config/counter', 'Binary data cannot be edited'], ['/config', 'delete its children first'],
+    ['/zookeeper/quota', 'A built-in znode cannot be deleted'],
+  ]) {
+    await open(path);
+    await see(text);
+  }
+  assert.equal(await page.getByRole('button', { name: 'Delete' }).count(), 0);
+  assert.doesNotMatch(await page.locator('dl.numbers').innerText(), /Created|Modified/);
+  await open('/config/unset');
+  await see('Data: null');
 });

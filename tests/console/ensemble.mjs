@@ -6,6 +6,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 /** The timeout of every wait, in milliseconds. */
@@ -23,15 +24,24 @@ async function freePorts(count) {
 }
 
 /**
+ * Sends a four-letter word, and returns the response; empty if the server is unreachable.
+ * @param {number} port
+ * @param {string} name
+ */
+export const word = (port, name) => text(connect(port, '127.0.0.1').end(name)).catch(() => '');
+
+/**
  * Starts three servers whose superuser is `user1:12345`, and waits until they are ready.
  * @param {string} program
+ * @param {string[]} settings further lines of their configuration
  */
-export async function startEnsemble(program) {
+export async function startEnsemble(program, settings = []) {
   const root = mkdtempSync(join(tmpdir(), 'quorate-console-'));
   const ports = await freePorts(12);
+  const scheme = settings.includes('admin.forceHttps=true') ? 'https' : 'http';
   const servers = [1, 2, 3].map((id) => {
     const [quorum, election, client, admin] = ports.splice(0, 4);
-    return { id, client, url: `http://127.0.0.1:${admin}`, admin, line: `127.0.0.1:${quorum}:${election};127.0.0.1:${client}` };
+    return { id, client, url: `${scheme}://127.0.0.1:${admin}`, admin, line: `127.0.0.1:${quorum}:${election};127.0.0.1:${client}` };
   });
   const processes = servers.map(({ id, admin }) => {
     const data = join(root, String(id));
@@ -41,7 +51,7 @@ export async function startEnsemble(program) {
       `dataDir=${data}`, 'tickTime=2000', 'initLimit=30', 'syncLimit=30', 'leaderSilenceLimit=0', 'forceSync=no',
       `maxSessionTimeout=${SESSION_TIMEOUT}`, '4lw.commands.whitelist=*', `admin.serverPort=${admin}`,
       'admin.console.enabled=true', 'DigestAuthenticationProvider.superDigest=user1:+owfoSBn/am19roBPzR1/MfCblE=',
-      ...servers.map((server) => `server.${server.id}=${server.line}`),
+      ...servers.map((server) => `server.${server.id}=${server.line}`), ...settings,
     ].join('\n'));
     return spawn(program, ['start-foreground', join(data, 'zoo.cfg')],
       { stdio: ['ignore', 'inherit', 'inherit'], env: { RUST_LOG: 'error' } });
@@ -52,8 +62,8 @@ export async function startEnsemble(program) {
   });
   processes.forEach((child) => child.unref());
   const deadline = Date.now() + PATIENCE;
-  for (const { id, url } of servers) {
-    while (!await fetch(`${url}/health/ready`).then((response) => response.ok, () => false)) {
+  for (const { id, client } of servers) {
+    while (!(await word(client, 'srvr')).includes('Mode:')) {
       if (Date.now() > deadline) throw new Error(`server ${id} did not become ready`);
       await sleep(50);
     }
@@ -80,7 +90,7 @@ function encode(...fields) {
 }
 
 const OPEN_ACL = [1, 31, 'world', 'anyone'];
-const [CREATE, DELETE, GET_DATA, SET_DATA, GET_CHILDREN, SYNC, MULTI, AUTH] = [1, 2, 4, 5, 8, 9, 14, 100];
+const [CREATE, DELETE, GET_DATA, SET_DATA, SET_ACL, GET_CHILDREN, SYNC, MULTI, AUTH] = [1, 2, 4, 5, 7, 8, 9, 14, 100];
 const [EVENT_XID, AUTH_XID] = [-1, -4];
 
 /** A session. It sends one request at a time, and ignores watch events. */
@@ -164,6 +174,14 @@ export class Client {
    */
   set(path, data) {
     return this.#call(SET_DATA, path, data, -1);
+  }
+
+  /**
+   * @param {string} path
+   * @param {Field[]} acl the number of entries, and their fields
+   */
+  setAcl(path, acl) {
+    return this.#call(SET_ACL, path, ...acl, -1);
   }
 
   /**

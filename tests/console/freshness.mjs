@@ -31,6 +31,16 @@ check('page is updated around selected text and a focused field', async () => {
   assert.equal(await field.inputValue(), '/tux');
 });
 
+check('recipes of a deleted path disappear', async () => {
+  await local.createAll(['/gone']);
+  await local.create('/gone/_c_1-lock-', 'holder', EPHEMERAL_SEQUENTIAL);
+  await page.goto(`${url}/console#/recipes?path=/gone`);
+  await card('Lock /gone').waitFor();
+  for (const path of ['/gone/_c_1-lock-0000000000', '/gone']) await local.delete(path);
+  await see('The znode does not exist.');
+  assert.equal(await page.locator('.cards > li').count(), 0);
+});
+
 check('task filter keeps its text when the cluster changes', async () => {
   await page.goto(`${url}/console#/recipes?path=/store`);
   const field = page.getByRole('searchbox', { name: 'Task filter' });

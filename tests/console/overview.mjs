@@ -35,7 +35,7 @@ check('problems include a leader that does not respond to this server', async ()
 check('members that cannot be asked have no number of connections', async () => {
   await amend('members', (members) => {
     Object.assign(members[0], { connections: null });
-    Object.assign(members[1], { connections: '7' });
+    Object.assign(members[1], { connections: 7 });
   });
   await page.reload();
   const cells = page.getByRole('table', { name: 'Members' }).locator('td[data-label=Connections]');

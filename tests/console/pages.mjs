@@ -1,7 +1,7 @@
 // What the pages show of the tree, recipes, sessions and load.
 
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
+import { EventEmitter, once } from 'node:events';
 import { createServer } from 'node:http';
 import { basename } from 'node:path';
 
@@ -34,13 +34,13 @@ check('tree filter finds znodes that are not listed', async () => {
   await see(`The first 100 of ${CHILDREN.toLocaleString('en')} matches`);
   await filter.fill('');
   await inOutline('/zookeeper').waitFor();
-  await filter.fill('JOB-00123');
+  await filter.fill('JOB-00123 ');
   await see('10 matches');
   await inOutline(jobs[1234]).click();
   await page.getByRole('heading', { name: basename(jobs[1234]) }).waitFor();
   await page.reload();
   await see('10 matches');
-  assert.equal(await filter.inputValue(), 'JOB-00123');
+  assert.equal(await filter.inputValue(), 'JOB-00123 ');
 });
 
 check('names keep their spaces', async () => {
@@ -51,6 +51,28 @@ check('names keep their spaces', async () => {
   assert.deepEqual(await names.allInnerTexts(), ['" "', 'a  b']);
   await names.first().click();
   await inOutline('/spaces/ ').and(page.locator('[aria-current]')).waitFor();
+});
+
+check('invisible name has a link, and a very long one an explanation', async () => {
+  await local.createAll(['/odd', '/odd/\u200b', `/odd/${'名'.repeat(8000)}`]);
+  await open('/odd');
+  const names = page.getByRole('table', { name: 'Children' }).getByRole('link');
+  assert.equal(await names.first().innerText(), '\\u{200b}');
+  await names.last().dispatchEvent('click');
+  await see('The path is too long for the console.');
+  await inOutline('/spaces').waitFor();
+});
+
+check('page says that it is loading another znode', async () => {
+  const gate = new EventEmitter();
+  const released = once(gate, 'open');
+  await page.route('**/console/data/znode*', (route) => released.then(() => route.continue()));
+  await inOutline('/spaces').click();
+  await page.getByText('Loading…').waitFor();
+  gate.emit('open');
+  await page.getByText('Loading…').waitFor({ state: 'hidden' });
+  await page.getByRole('heading', { name: 'spaces' }).waitFor();
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
 });
 
 check('skip link stays on the page', async () => {

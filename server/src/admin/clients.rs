@@ -97,6 +97,12 @@ impl Clients {
     }
 }
 
+/// Returns the number of connections with a session in a response to `cons`.
+pub(crate) fn count(listing: &str) -> usize {
+    let has_session = |line: &&str| line.contains(",sid=");
+    listing.lines().filter(has_session).count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

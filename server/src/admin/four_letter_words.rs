@@ -16,7 +16,7 @@ use super::exposition;
 use super::gauges::COUNTED_TWICE;
 use super::load;
 use super::session_watches;
-use super::visibility::has_required_login;
+use super::visibility::{has_required_login, with_note};
 use crate::blocking::assert_may_block;
 use crate::config::{Embedding, PeerType};
 use crate::escape::Escaped;
@@ -155,7 +155,7 @@ pub(crate) fn answer(
     }
     if name == load::WORD {
         return Some(while_serving(name, service, || {
-            format!("{}\n", load::report(service, ids))
+            format!("{}\n", with_note(load::report(service, ids)))
         }));
     }
     let (_, write) = WORDS.iter().find(|(word, _)| *word == name)?;

@@ -33,7 +33,6 @@ impl Json {
     }
 
     /// Returns an object with the fields of this one, and then those of `more`.
-    #[cfg(feature = "http")]
     pub(crate) fn and(self, more: Json) -> Self {
         let fields = [self, more].into_iter().flat_map(|json| match json {
             Json::Object(fields) => fields,

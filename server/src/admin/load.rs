@@ -8,10 +8,8 @@ use quorate_proto::Id;
 use super::connections::{all_connections, operation};
 use super::json::{Json, object};
 use super::visibility::abridged;
+pub(crate) use crate::pipeline::monitoring::load::WORD;
 use crate::pipeline::{Connection, Service};
-
-/// The name of the word.
-pub(crate) const WORD: &str = "load";
 
 /// Returns the traffic of each connection, the hot paths and the last slow requests, for a caller
 /// with these identities.
@@ -54,6 +52,7 @@ pub(crate) fn report(service: &Service, ids: &[Id<'static>]) -> Json {
         "short_connections": Json::list(short_connections),
         "hot_paths": Json::list(hot_paths),
         "slow_requests": Json::list(slow_requests),
+        "console": service.telemetry.stats.console_url.get().map(String::as_str),
     }
 }
 

@@ -30,4 +30,4 @@ mod visibility;
 pub(crate) use access::{has_full_access, identify, identify_without_credential};
 pub use four_letter_words::is_known as is_four_letter_word;
 #[cfg(feature = "http")]
-pub(crate) use visibility::has_required_login;
+pub(crate) use visibility::{has_required_login, may_inspect, with_note};

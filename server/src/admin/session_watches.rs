@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use quorate_proto::{Id, SessionId, WatcherType};
 
-use super::visibility::abridged;
+use super::visibility::{NOTE, abridged, is_abridged};
 use crate::escape::Escaped;
 use crate::pipeline::Service;
 
@@ -53,10 +53,15 @@ pub(crate) fn list(service: &Service, ids: &[Id<'static>], session: SessionId) -
     let cut = |path: &str| path[..path.floor_char_boundary(MAX_PATH_BYTES)].to_owned();
     let watches = Vec::from_iter(watches.into_iter().map(|(path, kind)| (cut(path), kind)));
     drop(table);
+    let mut needs_note = false;
     for (path, kind) in watches {
         let path = abridged(service, ids, path);
+        needs_note |= is_abridged(&path);
         // The path of a watch is not validated. Writing to a `String` cannot fail.
         let _ = writeln!(out, "{kind}\t{}", Escaped(path));
+    }
+    if needs_note {
+        let _ = writeln!(out, "Note: {NOTE}");
     }
     out
 }

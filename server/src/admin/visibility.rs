@@ -3,9 +3,14 @@
 
 use quorate_proto::{Id, Perms};
 
+use super::json::{Json, object};
 use crate::config::Config;
 use crate::pipeline::Service;
 use crate::tree::{Node, Tree};
+
+/// Explains the abridged paths of a response.
+pub(super) const NOTE: &str = "/... replaces the names that the caller may not list; to see them, \
+    use quorate-cli top with a login, or send the AdminServer a credential that may list them";
 
 /// Returns whether these identities include the login that the client port requires, if any. The
 /// superuser needs none, because HTTP has no SASL login.
@@ -17,6 +22,41 @@ pub(crate) fn has_required_login(config: &Config, ids: &[Id<'static>]) -> bool {
 /// Returns whether these identities may read a znode's data and list its children.
 pub(super) fn may_read(service: &Service, tree: &Tree, node: &Node, ids: &[Id<'static>]) -> bool {
     service.config.skip_acl || tree.acl(node).permits(Perms::READ, ids)
+}
+
+/// Returns whether these identities may read a znode's ACL and stat, as `getAcl` returns them.
+#[cfg(feature = "http")]
+pub(crate) fn may_inspect(
+    service: &Service,
+    tree: &Tree,
+    node: &Node,
+    ids: &[Id<'static>],
+) -> bool {
+    service.config.skip_acl || tree.acl(node).permits(Perms::READ | Perms::ADMIN, ids)
+}
+
+/// Returns whether a path is the result of [`abridged`].
+pub(super) fn is_abridged(path: &str) -> bool {
+    path.ends_with("/...")
+}
+
+/// Adds the field `note` to a response that has an abridged path.
+pub(crate) fn with_note(response: Json) -> Json {
+    if has_abridged_path(&response) {
+        return response.and(object! { "note": NOTE });
+    }
+    response
+}
+
+fn has_abridged_path(json: &Json) -> bool {
+    match json {
+        Json::Text(text) => is_abridged(text),
+        Json::List(items) => items.iter().any(has_abridged_path),
+        Json::Object(fields) => fields
+            .iter()
+            .any(|(key, value)| is_abridged(key) || has_abridged_path(value)),
+        _ => false,
+    }
 }
 
 /// Returns `path` with `...` in place of the names that these identities may not list. This locks

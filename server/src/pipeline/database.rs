@@ -85,7 +85,7 @@ impl Database {
 
     /// Returns the start of the last [epoch](Self::start_epoch), which may exceed the tree's last
     /// zxid.
-    pub(super) fn base_zxid(&self) -> Zxid {
+    pub(crate) fn base_zxid(&self) -> Zxid {
         Zxid(self.base_zxid.load(Relaxed))
     }
 

@@ -8,7 +8,7 @@ use crate::admin::json::{Json, object};
 use crate::admin::natural::Natural;
 use crate::admin::recipes::Holdings;
 use crate::admin::session_watches;
-use crate::admin::visibility::first_hidden_name;
+use crate::admin::visibility::{first_hidden_name, may_inspect};
 use crate::pipeline::Service;
 use crate::tree::{Node, Tree};
 
@@ -53,7 +53,10 @@ pub(crate) fn details(
     if tree.session_timeout(id).is_none() && clients.get(id).is_none() {
         return None;
     }
-    let paths = tree.ephemerals(id).map(Node::path).map(Natural);
+    // The owner of a znode is part of its stat.
+    let owned = tree.ephemerals(id);
+    let owned = owned.filter(|node| may_inspect(service, &tree, node, ids));
+    let paths = owned.map(Node::path).map(Natural);
     let later = paths.filter(|path| after.is_none_or(|after| *path > Natural(after)));
     let visible = later.filter(|path| first_hidden_name(service, &tree, ids, path.0).is_none());
     let page = first(visible, PAGE_ROWS + 1);

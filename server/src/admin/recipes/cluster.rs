@@ -50,7 +50,9 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filte
         }
         *states.entry(state).or_default() += 1;
         let is_match = if filter == UNSERVED {
-            let age = now.saturating_sub(meta.mtime.unsigned_abs());
+            let age = meta
+                .mtime
+                .map_or(0, |at| now.saturating_sub(at.unsigned_abs()));
             is_unserved(&task, state, age)
         } else {
             let worker = task.worker.as_deref().map(worker_id);
@@ -107,7 +109,8 @@ fn is_unserved(task: &TaskRecord<String>, state: &str, age_millis: u64) -> bool 
 
 /// The metadata of a task's or worker's znode.
 struct Meta {
-    mtime: i64,
+    /// `None` if the znode is unreadable.
+    mtime: Option<i64>,
     session: Option<SessionId>,
 }
 
@@ -202,7 +205,7 @@ impl Cluster<'_> {
             let records = names.iter().filter_map(|name| {
                 let path = path::join(&parent, name);
                 let Znode { data, session, .. } = znodes.get(&path)?;
-                let mtime = znodes.tree.get(&path)?.persisted().mtime;
+                let mtime = znodes.node(&path).map(|node| node.persisted().mtime);
                 Some((
                     name,
                     data[..data.len().min(MAX_RECORD_BYTES)].to_vec(),

@@ -54,9 +54,12 @@ impl Znodes for Readable<'_> {
 
     fn get(&self, path: &str) -> Option<Znode<'_>> {
         let node = self.tree.get(path)?;
-        let data = node.data().filter(|_| self.is_readable(node));
+        if !self.is_readable(node) {
+            // An unreadable contender still has its place in the line.
+            return Some(Znode::default());
+        }
         Some(Znode {
-            data: data.unwrap_or_default(),
+            data: node.data().unwrap_or_default(),
             session: match node.owner() {
                 Owner::Session(session) => Some(session),
                 _ => None,

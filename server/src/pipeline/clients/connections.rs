@@ -135,6 +135,12 @@ impl Connections {
         }
     }
 
+    /// Returns the number of connections that have a session, which excludes four-letter words.
+    #[cfg(feature = "http")]
+    pub(crate) fn client_count(&self) -> usize {
+        self.open.lock().by_session.len()
+    }
+
     /// Returns whether the session has a connection on this server.
     pub(crate) fn has_session(&self, session: SessionId) -> bool {
         self.open.lock().by_session.contains_key(&session)

@@ -1,12 +1,10 @@
 //! The authentication requests of a connection.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{AuthPacket, ErrorCode, Id, OpCode, ReplyHeader, SaslToken, frame};
 
 use super::close_reason::CloseReason;
-use super::state::{ConnectionDriver, UnverifiedToken};
+use super::state::{ConnectionDriver, Offloaded};
 use crate::pipeline::clients::auth::{self, KerberosStep, Rejection, SaslReply};
 
 impl ConnectionDriver {
@@ -34,7 +32,7 @@ impl ConnectionDriver {
             };
             if self.sasl.is_kerberos(config, token) {
                 let token = token.to_vec();
-                self.unverified = Some(Box::new(UnverifiedToken { xid, token }));
+                self.offloaded = Some(Box::new(Offloaded::KerberosToken { xid, token }));
                 return;
             }
             self.sasl.take(config, connection, token)
@@ -62,7 +60,10 @@ impl ConnectionDriver {
     /// Takes the Kerberos token that awaits verification, if any. The caller must then call
     /// [`finish_kerberos_step`](Self::finish_kerberos_step).
     pub(crate) fn take_kerberos_token(&mut self) -> Option<Vec<u8>> {
-        Some(std::mem::take(&mut self.unverified.as_mut()?.token))
+        match self.offloaded.as_deref_mut()? {
+            Offloaded::KerberosToken { token, .. } => Some(std::mem::take(token)),
+            Offloaded::LoadReport { .. } => None,
+        }
     }
 
     /// Responds to the Kerberos token, and resumes taking requests.
@@ -70,7 +71,7 @@ impl ConnectionDriver {
         &mut self,
         outcome: Result<KerberosStep, quorate_kerberos::Error>,
     ) {
-        let Some(unverified) = self.unverified.take() else {
+        let Some(Offloaded::KerberosToken { xid, .. }) = self.offloaded.take().map(|it| *it) else {
             return;
         };
         let (step, error) = match outcome {
@@ -86,7 +87,7 @@ impl ConnectionDriver {
             let address = connection.address();
             tracing::warn!(%address, "Kerberos login failed, continuing unauthenticated: {error}");
         }
-        self.reply_to_login(OpCode::Sasl, unverified.xid, reply, error);
+        self.reply_to_login(OpCode::Sasl, xid, reply, error);
     }
 
     /// Sends the reply, and closes the connection if it is an error.
@@ -111,12 +112,7 @@ impl ConnectionDriver {
             // Other clients ignore the bytes after the token.
             out.extend(kerberos.iter().flat_map(|error| error.cause.report()));
         });
-        for counter in [
-            &self.connection.stats.sent,
-            &self.service.telemetry.stats.sent,
-        ] {
-            counter.fetch_add(1, Relaxed);
-        }
+        self.count_reply();
         if err != ErrorCode::OK {
             if let Some(audit) = &self.service.audit {
                 audit.failed_login(self.service.now(), &self.connection);

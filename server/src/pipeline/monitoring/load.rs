@@ -11,6 +11,9 @@ use quorate_proto::{MultiHeader, OpCode, SessionId, path};
 
 use crate::pipeline::Connection;
 
+/// The four-letter word that reports the load.
+pub(crate) const WORD: &str = "load";
+
 /// The cost of a request beyond its payload, as the number of bytes that cost as much to send.
 const REQUEST_COST: u64 = 1 << 10;
 /// One request is sampled per this much cost on average, so at least one in 64.

@@ -3,7 +3,7 @@
 pub(super) mod audit;
 pub(crate) mod disk_usage;
 pub(super) mod hosts;
-pub(super) mod load;
+pub(crate) mod load;
 pub(crate) mod metrics;
 pub(super) mod stats;
 pub(super) mod telemetry;

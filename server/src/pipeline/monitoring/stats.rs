@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -310,6 +310,8 @@ pub(crate) struct Stats {
     pub(crate) tls_handshakes: AtomicI64,
     /// Configured metrics ports that could not be bound.
     pub(crate) unbound_metrics_ports: AtomicU64,
+    /// The address of this member's console, if the other members can link to it.
+    pub(crate) console_url: OnceLock<String>,
     /// The expiry times of this server's certificates, keyed by the prefix of their settings.
     certificate_ends: Arc<Mutex<BTreeMap<&'static str, SystemTime>>>,
 }

@@ -22,7 +22,9 @@ use super::shedding;
 use super::snapshots::Snapshots;
 use super::znode_writes;
 use crate::admin::commands::{self, COMMANDS};
-use crate::admin::{has_full_access, has_required_login, identify, identify_without_credential};
+use crate::admin::{
+    has_full_access, has_required_login, identify, identify_without_credential, with_note,
+};
 use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
 use crate::runtime::standalone::LoggerWaker;
@@ -176,7 +178,8 @@ impl Admin {
         let ids = self.identities(head, caller);
         let answer = move || {
             let query = query.as_deref();
-            commands::answer(&service, &name, &commands::Request { query, ids: &ids })
+            let request = commands::Request { query, ids: &ids };
+            with_note(commands::answer(&service, &name, &request))
         };
         Ok(json(StatusCode::OK, &run_blocking(answer).await?))
     }

@@ -65,7 +65,7 @@ pub(super) async fn answer(
         spent: Duration::ZERO,
     };
     let found = match head.uri.path().strip_prefix("/console/data/") {
-        Some("status") => Some(console::status(service, is_current(service).await)),
+        Some("status") => Some(console::status(service, &ids, is_current(service).await)),
         Some("members") => Some(members::ask(service).await),
         Some("history") => Some(history.json()),
         Some(what) => work.find(what, head, ids).await?,
@@ -156,10 +156,11 @@ impl Work<'_> {
         let mut reports = members::query_all(self.service, load::WORD).await;
         let own = self.inspect(move |at| load::report(at, &ids).to_string());
         let own = own.await?;
-        reports.push((self.service.config.server_id(), Ok(own)));
+        let me = self.service.config.server_id();
+        reports.push((me, Ok(own)));
         Ok(Json::list(reports.into_iter().map(
             |(sid, report)| match report {
-                Ok(report) => object! { "id": sid.0, "report": report },
+                Ok(report) => object! { "id": sid.0, "me": sid == me, "report": report },
                 Err(why) => object! { "id": sid.0, "why": why },
             },
         )))

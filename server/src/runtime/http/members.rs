@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::admin::json::{Json, object};
-use crate::admin::srvr;
+use crate::admin::{clients, srvr};
 use crate::membership::{Member, ServerId};
 use crate::pipeline::Service;
 use crate::runtime::quorum::resolver;
@@ -19,6 +19,8 @@ use crate::runtime::word_client::WordQuery;
 /// The timeout for `srvr`, and for words whose response grows with the load.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Among more connections a probe does not matter, and listing them would be expensive.
+const MAX_LISTED_CONNECTIONS: usize = 1000;
 /// The size limit for a response.
 const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
@@ -108,15 +110,29 @@ async fn describe(peer: &Peer) -> Json {
             version.split('-').next().unwrap_or_default()
         ),
     });
+    let connections = client_count(peer, &response).await;
     object! {
         "id": sid.0,
         "runs": true,
         "mode": srvr::mode(&response).or_else(|| srvr::is_refusal(&response).then_some("looking")),
         "version": version,
         "zxid": field("Zxid:"),
-        "connections": field("Connections:"),
+        "connections": connections,
         "latency": field("Latency min/avg/max:"),
     }
+}
+
+/// Returns the number of a member's clients. Its response to `srvr` also counts that query, and any
+/// other four-letter word in progress. Only `cons` tells those from clients.
+async fn client_count(peer: &Peer, response: &str) -> Option<usize> {
+    let all: usize = srvr::field(response, "Connections:")?.parse().ok()?;
+    let others = all.saturating_sub(1);
+    if (1..=MAX_LISTED_CONNECTIONS).contains(&others)
+        && let Ok(listing) = query(peer, "cons").await
+    {
+        return Some(clients::count(&listing));
+    }
+    Some(others)
 }
 
 /// Returns a member's `srvr` response; empty if it is running but has no plaintext client port.

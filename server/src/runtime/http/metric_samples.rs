@@ -44,7 +44,7 @@ impl History {
                 received: stats.received.load(Relaxed),
                 answered: stats.latency.count(),
                 latency: stats.latency.total(),
-                connections: service.connections.len(),
+                connections: service.connections.client_count(),
             });
         }
     }

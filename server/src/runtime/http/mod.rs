@@ -8,6 +8,8 @@ mod body;
 mod close_session;
 #[cfg(feature = "http")]
 mod console;
+#[cfg(feature = "http")]
+mod console_url;
 #[cfg(not(feature = "http"))]
 mod disabled;
 #[cfg(feature = "http")]

@@ -6,6 +6,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
+use quorate_proto::inheritance::for_children;
 use quorate_proto::jute::Encode;
 use quorate_proto::{
     Acl, CreateMode, CreateRequest, ErrorCode, Id, OpCode, Perms, SetDataRequest, VersionRequest,
@@ -16,9 +17,10 @@ use tokio::time::timeout;
 use super::body::{Answer, Body, json, text};
 use super::request::{Caller, parameter};
 use crate::admin::json::object;
+use crate::admin::may_inspect;
 use crate::pipeline::Service;
 use crate::pipeline::write::admin_requests;
-use crate::tree::{CONFIG_PATH, Tree};
+use crate::tree::{CONFIG_PATH, Node, is_built_in};
 
 /// The size of the xid and the operation code, which precede the request of a client.
 const HEADER_BYTES: usize = 8;
@@ -36,6 +38,9 @@ pub(super) async fn change(
     if path == CONFIG_PATH {
         return Err(invalid("only reconfig may change this znode"));
     }
+    if head.method == Method::DELETE && is_built_in(&path) {
+        return Err(invalid("a built-in znode cannot be deleted"));
+    }
     let time_limit = service.config.admin_idle_timeout;
     let size_limit = service.config.jute_max_buffer;
     let too_large = || invalid(&format!("the request exceeds jute.maxbuffer={size_limit}"));
@@ -50,7 +55,7 @@ pub(super) async fn change(
         let why = "this server cannot reach a quorum; nothing was changed\n";
         return Err(text(StatusCode::SERVICE_UNAVAILABLE, why));
     }
-    let (op, request) = encode(&service.tree(), head, &path, &data)?;
+    let (op, request) = encode(service, ids, head, &path, &data)?;
     // Otherwise no client could write the same value, for example to restore it.
     if HEADER_BYTES + request.len() > size_limit {
         return Err(too_large());
@@ -66,24 +71,33 @@ fn invalid(why: &str) -> Response<Body> {
 
 /// Returns the request that a client would send for this change.
 fn encode(
-    tree: &Tree,
+    service: &Service,
+    ids: &[Id<'static>],
     head: &Parts,
     path: &str,
     data: &[u8],
 ) -> Result<(OpCode, Vec<u8>), Response<Body>> {
+    let tree = service.tree();
+    let inspect = |path: &str| match tree.get(path) {
+        Some(node) if may_inspect(service, &tree, node, ids) => Ok(node),
+        Some(_) => Err(ErrorCode::NO_AUTH),
+        None => Err(ErrorCode::NO_NODE),
+    };
     let data = Some(data);
     if head.method == Method::POST {
+        let parent = inspect(path::parent(path).unwrap_or(path));
+        let parent = parent.map(|parent| tree.acl(parent).entries());
         let request = CreateRequest {
             path,
             data,
-            acl: Some(new_acl(tree, head, path)?),
+            acl: Some(new_acl(head, parent)?),
             flags: CreateMode::Persistent.number(),
         };
         return Ok((OpCode::Create, request.to_vec()));
     }
     let version = parameter(head, "version").and_then(|version| version.parse().ok());
     let version = version.ok_or_else(|| invalid("missing or invalid parameter: version"))?;
-    check_czxid(tree, head, path)?;
+    check_czxid(head, inspect(path))?;
     if head.method == Method::DELETE {
         return Ok((OpCode::Delete, VersionRequest { path, version }.to_vec()));
     }
@@ -95,14 +109,20 @@ fn encode(
     Ok((OpCode::SetData, request.to_vec()))
 }
 
-/// Returns the ACL of a new znode. By default it is that of its parent.
-fn new_acl(tree: &Tree, head: &Parts, path: &str) -> Result<Vec<Acl<'static>>, Response<Body>> {
+/// Returns the ACL of a new znode. By default it derives from that of its parent, as in the recipes.
+fn new_acl(
+    head: &Parts,
+    parent: Result<&[Acl<'static>], ErrorCode>,
+) -> Result<Vec<Acl<'static>>, Response<Body>> {
     match parameter(head, "acl").as_deref() {
-        None | Some("parent") => {
-            let parent = tree.get(path::parent(path).unwrap_or(path));
-            let parent = parent.ok_or_else(|| rejection(ErrorCode::NO_NODE, OpCode::Create))?;
-            Ok(tree.acl(parent).entries().to_vec())
-        }
+        None | Some("parent") => match parent.map(for_children) {
+            Ok(acl) if !acl.is_empty() => Ok(acl),
+            Ok(_) | Err(ErrorCode::NO_AUTH) => Err(text(
+                StatusCode::FORBIDDEN,
+                "the ACL of the parent is hidden, or admits no reader; choose another ACL\n",
+            )),
+            Err(code) => Err(rejection(code, OpCode::Create)),
+        },
         Some("own") => Ok(vec![Acl::new(Perms::ALL, "auth", "")]),
         Some("open") => Ok(vec![Acl::world(Perms::ALL)]),
         Some(_) => Err(invalid("invalid parameter acl: use parent, own or open")),
@@ -111,15 +131,14 @@ fn new_acl(tree: &Tree, head: &Parts, path: &str) -> Result<Vec<Acl<'static>>, R
 
 /// Rejects a change of a znode that was re-created, which its version does not reveal. The protocol
 /// has no such condition, so the check precedes the write, and is not atomic with it.
-fn check_czxid(tree: &Tree, head: &Parts, path: &str) -> Result<(), Response<Body>> {
+fn check_czxid(head: &Parts, node: Result<&Node, ErrorCode>) -> Result<(), Response<Body>> {
     let Some(expected) = parameter(head, "czxid") else {
         return Ok(());
     };
     let digits = expected.strip_prefix("0x");
     let expected = digits.and_then(|digits| i64::from_str_radix(digits, 16).ok());
     let expected = expected.ok_or_else(|| invalid("invalid parameter: czxid"))?;
-    let node = tree.get(path);
-    let node = node.ok_or_else(|| rejection(ErrorCode::NO_NODE, OpCode::SetData))?;
+    let node = node.map_err(|code| rejection(code, OpCode::SetData))?;
     if node.persisted().czxid == Zxid(expected) {
         return Ok(());
     }

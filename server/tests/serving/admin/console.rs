@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use quorate_proto::{Acl, AddWatchMode, ErrorCode, OpCode, Perms, SetAclRequest, WatchRequest};
+use quorate_proto::{
+    Acl, AddWatchMode, CreateMode, ErrorCode, OpCode, Perms, SetAclRequest, WatchRequest,
+};
 use quorate_server::Ensemble;
 use quorate_server::config::{Config, FourLetterWords, Secret};
 use quorate_testkit::eventually;
@@ -380,4 +382,70 @@ fn console_lists_the_first_watched_empty_znodes_below_a_path() {
     let page = show(admin, "recipes?path=/many");
     assert_eq!(column(&page["watched"]["znodes"], "path").len(), 50);
     assert_eq!(page["watched"]["complete"], false);
+}
+
+/// Lets `bob` use the console, and returns his view of a route.
+fn admit_bob(clients: SocketAddr, admin: SocketAddr) -> impl Fn(&str, &str) -> Answer {
+    let mut bob = connect(clients);
+    assert_eq!(bob.authenticate("digest", b"bob:b"), OK);
+    let (path, acl, version) = ("/", mine("/").acl, -1);
+    let root = SetAclRequest { path, acl, version };
+    assert_eq!(bob.ask(OpCode::SetAcl, &root), OK);
+    move |method, what| {
+        let route = format!("/console/data/{what}");
+        ask(
+            admin,
+            method,
+            &route,
+            "Authorization: digest bob:b\r\n",
+            b"",
+        )
+    }
+}
+
+#[test]
+fn console_shows_no_stat_of_an_unreadable_znode() {
+    let (_server, clients, admin) = server_with_admin(with_console);
+    let mut owner = connect(clients);
+    assert_eq!(owner.authenticate("digest", b"owner:a"), OK);
+    assert_eq!(owner.create("/lock", b"", 0), OK);
+    let path = "/lock/_c_1-lock-0000000000";
+    let mut contender = mine(path);
+    contender.flags = CreateMode::Ephemeral.number();
+    assert_eq!(owner.ask(OpCode::Create, &contender), OK);
+    let bob = admit_bob(clients, admin);
+    let shown = |what: &str| bob("GET", what).is(200).json();
+
+    let hidden = json!({
+        "path": path, "built_in": false, "readable": false, "total": null, "children": [],
+        "more": false,
+    });
+    assert_eq!(shown(&format!("znode?path={path}")), hidden);
+    let row = shown("branch?path=/lock")["children"][0].take();
+    for field in ["children", "bytes", "ephemeral"] {
+        assert_eq!(row.get(field), Some(&Value::Null), "{row}");
+    }
+    let session = format!("{:#x}", owner.session().id);
+    assert_eq!(shown(&format!("session?id={session}"))["paths"], json!([]));
+    assert!(show(admin, "recipes").to_string().contains(&session));
+    assert!(!shown("recipes").to_string().contains(&session));
+    // A conflict would reveal the czxid, and an inherited ACL that of the parent.
+    bob("DELETE", &format!("znode?path={path}&version=0&czxid=0x1")).is(403);
+    bob("POST", &format!("znode?path={path}/a"))
+        .is(403)
+        .has("is hidden");
+}
+
+#[test]
+fn console_gives_a_new_znode_the_acl_that_the_recipes_would() {
+    let (_server, clients, admin) = server_with_admin(with_console);
+    let mut client = connect(clients);
+    let mut parent = mine("/drop");
+    parent.acl = Some(vec![Acl::new(Perms::CREATE, "ip", "127.0.0.1")]);
+    assert_eq!(client.ask(OpCode::Create, &parent), OK);
+    change(admin, "POST", "path=/drop/a", b"").is(200);
+    let acl = show(admin, "znode?path=/drop/a")["acl"].take();
+    assert_eq!(acl, json!(["ip:127.0.0.1:cdrw"]));
+    let quota = change(admin, "DELETE", "path=/zookeeper/quota&version=0", b"");
+    quota.is(400).has("built-in");
 }

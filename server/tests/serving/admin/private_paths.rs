@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use quorate_proto::{CreateMode, OpCode, SetAclRequest};
+use quorate_proto::jute::{Decode, Reader};
+use quorate_proto::{CreateMode, ErrorCode, Extensions, OpCode, ReplyHeader, SetAclRequest};
 use quorate_server::config::{Config, FourLetterWords};
 use quorate_testkit::process::word;
-use quorate_testkit::raw::{RawClient, watched};
+use quorate_testkit::raw::{RawClient, read, request, watched, znode};
 use quorate_testkit::wait_until;
 use serde_json::json;
 
@@ -53,11 +54,13 @@ fn commands_show_private_names_only_to_callers_that_may_list_them() {
             let shown = command(admin, name, headers);
             assert!(shown.contains("/closed/..."), "{shown}");
             assert!(!shown.contains("secret"), "{shown}");
+            assert!(shown.contains("may not list"), "{shown}");
         }
         for headers in [OWNER, OPERATOR] {
             let shown = command(admin, name, headers);
             assert!(shown.contains("/closed/secret/name"), "{shown}");
         }
+        assert!(!command(admin, name, OPERATOR).contains("may not list"));
     }
 }
 
@@ -74,6 +77,50 @@ fn words_hide_private_names_and_keep_open_ones() {
     assert_eq!(paths, ["/", "/closed", hidden, hidden, "/missing"]);
     let load = word(clients, "load").unwrap();
     assert!(load.contains(hidden) && !load.contains("secret"), "{load}");
+    assert!(load.contains("may not list") && watches.contains("may not list"));
+}
+
+/// Returns whether the server offers its load to a session.
+fn offers_load(client: &mut RawClient) -> bool {
+    let (_, data) = client.get(Extensions::PATH);
+    Extensions::from_slice(&data).unwrap().features & Extensions::LOAD != 0
+}
+
+#[test]
+fn session_gets_the_load_with_the_paths_that_it_may_list() {
+    let (_server, clients, _) = server_with_admin(with_words);
+    let mut owner = use_private_tree(clients);
+    assert!(offers_load(&mut owner));
+    let load = |client: &mut RawClient| String::from_utf8(client.get(Extensions::LOAD_PATH).1);
+    assert!(load(&mut owner).unwrap().contains("/closed/secret/name"));
+    let shown = load(&mut connect(clients)).unwrap();
+    assert!(shown.contains("/closed/..."), "{shown}");
+    assert!(!shown.contains("secret"), "{shown}");
+}
+
+#[test]
+fn load_keeps_its_place_among_the_replies_of_a_session() {
+    let (_server, clients, _) = server_with_admin(with_words);
+    let mut client = connect(clients);
+    let load = |xid| request(xid, OpCode::GetData, &read(Extensions::LOAD_PATH));
+    let create = request(2, OpCode::Create, &znode("/a", b"", 0));
+    let get = request(5, OpCode::GetData, &read("/a"));
+    let requests = [load(1), create, load(3), load(4), get];
+    client.send(&requests.concat()).unwrap();
+    for xid in 1..=5 {
+        let reply = client.read_frame().unwrap().unwrap();
+        let header: ReplyHeader = Reader::new(&reply).read().unwrap();
+        assert_eq!((header.xid, header.err), (xid, OK));
+    }
+}
+
+#[test]
+fn session_gets_no_load_unless_the_whitelist_has_it() {
+    let (_server, clients, _) =
+        server_with_admin(|config| config.four_letter_words = FourLetterWords::from_list("srvr"));
+    let mut client = connect(clients);
+    assert!(!offers_load(&mut client));
+    assert_eq!(client.get(Extensions::LOAD_PATH).0, ErrorCode::NO_NODE);
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 import { element, finder, make } from './elements.js';
 import { isInDoubt, noteFailure, noteStatus, noteView, resetFreshness } from './freshness.js';
-import { closePanel, mayDiscard } from './panel.js';
+import { closePanel, mayDiscard, resumePanel, suspendPanel } from './panel.js';
 import { patchChildren } from './patch.js';
-import { ask, isKnown, logIn, serverWork } from './server.js';
+import { ask, identity, isKnown, logIn, serverWork } from './server.js';
 import { resetOutline } from './tree.js';
 import { views } from './views.js';
 
@@ -61,6 +61,7 @@ const pollView = periodic(() => {
 }, show, (message) => {
   const [view, { path }] = place();
   if (shown !== location.hash) show([path ? finder(view, path, 'Path') : ''], null);
+  setLoading(false);
   noteFailure('view', message);
 });
 
@@ -74,6 +75,7 @@ async function askStatus() {
 // The status has its own schedule, so that a slow view cannot delay the news of an outage.
 const pollStatus = periodic(askStatus, (status, requestedAt) => {
   element('summary').textContent = status.id ? `server ${status.id}` : '';
+  resumePanel(identity(status.certificate));
   noteStatus(status, requestedAt);
 }, (message) => noteFailure('status', message));
 
@@ -89,9 +91,19 @@ function poll() {
 function show(content, requestedAt) {
   const [view] = place();
   patchChildren(main, [make('div', { 'data-key': view }, content)]);
+  setLoading(false);
   noteView(requestedAt);
   if (shown !== location.hash) arrive(view);
   shown = location.hash;
+}
+
+/**
+ * Marks the content as that of the previous address.
+ * @param {boolean} isLoading
+ */
+function setLoading(isLoading) {
+  main.setAttribute('aria-busy', String(isLoading));
+  element('loading').hidden = !isLoading;
 }
 
 /**
@@ -99,7 +111,7 @@ function show(content, requestedAt) {
  * @param {string} view
  */
 function arrive(view) {
-  nav.hidden = element('leave').hidden = element('panel').hidden = false;
+  nav.hidden = element('leave').hidden = false;
   reveal();
   main.querySelector('.target')?.scrollIntoView({ block: 'center' });
   for (const link of /** @type {HTMLCollectionOf<HTMLAnchorElement>} */ (nav.children)) {
@@ -129,18 +141,20 @@ function enter(proof) {
 }
 
 /**
- * Shows the login form. An open form is only hidden, so that a rejected credential does not lose a draft.
+ * Shows the login form. An open form is suspended, so that a rejected credential does not lose a draft.
  * @param {string} reason
  */
 function leave(reason) {
   logIn(null);
   // This discards the responses that are still in flight.
   poll();
+  suspendPanel();
+  setLoading(false);
   resetOutline();
   resetFreshness(reason);
   shown = null;
   main.replaceChildren();
-  nav.hidden = element('leave').hidden = element('panel').hidden = true;
+  nav.hidden = element('leave').hidden = true;
   element('summary').textContent = '';
   login.hidden = false;
   input('password').value = '';
@@ -165,6 +179,7 @@ element('skip').addEventListener('click', (event) => {
 addEventListener('hashchange', () => {
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
+  setLoading(isKnown());
   pollView();
 });
 addEventListener('refresh', pollView);

@@ -69,6 +69,7 @@ function edit(node) {
   const compare = async (error) => {
     const current = await ask('znode', { path });
     if (isText(current) && current.data === draft.text) return;
+    if (!current.stat) throw error;
     const hasChanged = current.stat.mzxid !== base.stat.mzxid || current.stat.version !== base.stat.version;
     if (hasChanged) conflict.replaceChildren(...otherValue(current));
     if (isText(current)) base = current;
@@ -95,7 +96,7 @@ function create(below) {
   const { draft, field } = dataField('');
   const name = /** @type {HTMLInputElement} */ (
     make('input', { id: 'name', required: true, autocapitalize: 'none', spellcheck: 'false' }));
-  const choices = Object.entries({ parent: 'same as the parent', own: 'creator only', open: 'anyone' });
+  const choices = Object.entries({ parent: 'protected like the parent', own: 'creator only', open: 'anyone' });
   const acl = /** @type {HTMLSelectElement} */ (
     make('select', { id: 'acl' }, choices.map(([value, text]) => make('option', { value }, text))));
   openPanel({
@@ -126,6 +127,16 @@ function remove(node) {
 }
 
 /**
+ * Returns why a znode cannot be deleted here, or null if it can.
+ * @param {any} node
+ */
+function deleteObstacle(node) {
+  if (node.built_in) return 'A built-in znode cannot be deleted.';
+  if (!node.stat) return 'The ACL hides the version of this znode, so it cannot be deleted here.';
+  return node.total ? 'To delete this znode, delete its children first, or use "deleteall" in quorate-cli.' : null;
+}
+
+/**
  * Creates the buttons that modify a znode.
  * @param {any} node
  * @param {string} below the path prefix of its children
@@ -134,8 +145,10 @@ export function editor(node, below) {
   if (node.path === CONFIG) return quiet('The servers maintain this znode. To change the members, use "reconfig" in quorate-cli.');
   /** @type {(text: string, action: () => void) => HTMLElement} */
   const offer = (text, action) => button(text, action, { 'data-key': text });
-  return make('p', { class: 'buttons', 'data-key': node.path },
+  const obstacle = deleteObstacle(node);
+  const buttons = make('p', { class: 'buttons', 'data-key': node.path },
     isText(node) ? offer('Edit data', () => edit(node)) : '',
-    node.stat.owner ? '' : offer('Create child', () => create(below)),
-    node.path !== '/' && !node.total ? offer('Delete', () => remove(node)) : '');
+    node.stat?.owner ? '' : offer('Create child', () => create(below)),
+    obstacle ? '' : offer('Delete', () => remove(node)));
+  return [buttons, obstacle && quiet(obstacle)];
 }

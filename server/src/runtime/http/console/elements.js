@@ -75,9 +75,10 @@ export function duration(millis) {
 
 /**
  * Formats an age in whole minutes, so that the text does not change on every refresh.
- * @param {number} since
+ * @param {number | null} since
  */
 export function age(since) {
+  if (since === null) return '';
   const minutes = Math.floor((Date.now() - since) / 60000);
   return minutes < 1 ? 'less than a minute' : duration(minutes * 60000);
 }
@@ -92,12 +93,19 @@ const OPERATIONS = new Map(Object.entries({
 /** @param {string | null} name */
 export const operation = (name) => OPERATIONS.get(name ?? 'NA') ?? name;
 
+/** Characters that are invisible, or that reorder the text around them. */
+const INVISIBLE = /[\p{Cc}\p{Default_Ignorable_Code_Point}]/gu;
+/** The invisible characters that shape the letters or emoji next to them. */
+const SHAPING = /[\p{Join_Control}\p{Variation_Selector}]/u;
+
 /**
- * Escapes control characters, which are invisible or reorder the text around them.
+ * Escapes the invisible characters of a text.
  * @param {string} text
  */
-export const visible = (text) =>
-  text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (char) => `\\u{${char.charCodeAt(0).toString(16)}}`);
+export function visible(text) {
+  const hasGlyphs = text.replace(INVISIBLE, '').trim() !== '';
+  return text.replace(INVISIBLE, (char) => hasGlyphs && SHAPING.test(char) ? char : `\\u{${char.codePointAt(0)?.toString(16)}}`);
+}
 
 /** @param {string} text */
 export const quiet = (text) => make('p', { class: 'quiet' }, text);

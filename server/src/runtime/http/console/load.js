@@ -5,6 +5,8 @@ import {
 } from './elements.js';
 import { ask } from './server.js';
 
+/** @typedef {Map<number, {isOwn: boolean, address: unknown}>} Consoles the console of each member that has reported */
+
 /** The maximum number of rows in a table. */
 const MAX_ROWS = 25;
 
@@ -19,9 +21,12 @@ export async function reports() {
     slow_requests: /** @type {any[]} */ ([]),
   };
   const missing = [];
-  for (const { id, report, why } of await ask('load')) {
+  /** @type {Consoles} */
+  const consoles = new Map();
+  for (const { id, me, report, why } of await ask('load')) {
     try {
       const parsed = JSON.parse(report);
+      consoles.set(id, { isOwn: me, address: parsed.console });
       for (const [name, rows] of Object.entries(merged)) {
         for (const row of parsed[name]) rows.push({ ...row, server: id });
       }
@@ -29,7 +34,7 @@ export async function reports() {
       missing.push({ id, why: why ?? 'its response is invalid' });
     }
   }
-  return { ...merged, missing };
+  return { ...merged, missing, consoles };
 }
 
 /** @param {any} connection */
@@ -70,19 +75,49 @@ const section = (title, note, columns, rows) => [
   rows.length > MAX_ROWS ? quiet(`and ${number(rows.length - MAX_ROWS)} more`) : '',
 ];
 
+/** @param {any} row */
+const isAbridged = ({ path }) => Boolean(path?.endsWith('/...'));
+
+/**
+ * Links to this page in the console of another member, if that has reported a web address.
+ * @param {number} id
+ * @param {unknown} address
+ */
+function consoleLink(id, address) {
+  const text = `the console of server ${id}`;
+  const isValid = typeof address === 'string' && /^https?:\/\/[\w.:[\]-]+\/console$/.test(address);
+  return isValid ? make('a', { href: address + location.hash, rel: 'noreferrer' }, text) : text;
+}
+
+/**
+ * Explains the abridged paths of each server, and how to see them.
+ * @param {{server: number, path: string | null}[]} rows
+ * @param {Consoles} consoles
+ */
+export function abridgedNotes(rows, consoles) {
+  const servers = [...new Set(rows.filter(isAbridged).map((row) => row.server))].sort((a, b) => a - b);
+  return make('div', { class: 'warning' }, servers.map((id) => {
+    const { isOwn, address } = consoles.get(id) ?? {};
+    return isOwn ? make('p', {}, '"/..." replaces names that you may not list. The superuser sees them.')
+      : make('p', {}, `"/..." replaces private names on server ${id}, because the console never forwards your login. Log in to `,
+        consoleLink(id, address), ' to see them.');
+  }));
+}
+
 /**
  * Links to the znode of a row, unless the server has hidden its name.
  * @param {any} row
  */
 export function pathLink({ path }) {
   if (!path) return '';
-  return path.endsWith('/...') ? make('code', {}, visible(path)) : link('tree', path, path);
+  return isAbridged({ path }) ? make('code', {}, visible(path)) : link('tree', path, path);
 }
 
 export async function load() {
   const all = await reports();
   return [
     unavailable('statistics', all.missing),
+    abridgedNotes([...all.hot_paths, ...all.slow_requests], all.consoles),
     section('Clients', 'Sorted by current traffic. Received and sent are totals, as seen by the server.', [
       ['Session', (row) => sessionLink(row.session)],
       ['Client', (row) => row.client],

@@ -1,7 +1,7 @@
 // The recipes view: a card for each lock, election, queue, cluster and so on.
 
 import { age, finder, lineForm, link, make, number, quiet, sessionLink, table, time, url, visible } from './elements.js';
-import { ask } from './server.js';
+import { askIfExists } from './server.js';
 
 /** The recipes whose znode names are meaningful to people. */
 const NAMED = ['Group', 'Partitioner', 'Queue', 'Service'];
@@ -19,11 +19,12 @@ export const isPenalized = (worker) => Boolean(worker.backoff) || worker.state =
 
 /** @param {import('./elements.js').Parameters} parameters */
 export async function recipes({ path, tasks: filter = '' }) {
-  const found = await ask('recipes', { path, tasks: filter });
+  const found = await askIfExists('recipes', { path, tasks: filter });
+  const head = [make('h2', {}, 'Recipes'), finder('recipes', path, 'Under path')];
+  if (!found) return [head, make('p', { class: 'problem' }, 'The znode does not exist.')];
   const cards = found.recipes.map((/** @type {any} */ recipe) => card(recipe, filter));
   return [
-    make('h2', {}, 'Recipes'),
-    finder('recipes', path, 'Under path'),
+    head,
     cards.length ? make('ul', { class: 'cards' }, cards)
       : quiet('No locks, elections, groups, queues or clusters were found under this path.'),
     found.complete ? '' : quiet('The scan was truncated. Enter a more specific path.'),

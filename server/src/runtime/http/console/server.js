@@ -3,6 +3,12 @@
 /** The timeouts in milliseconds. The status is cheap, and the server waits at most 2 s for its leader. */
 const [STATUS_TIMEOUT, TIMEOUT] = [5000, 20_000];
 
+/** The server accepts 16 KiB for the address and the headers of a request. */
+const MAX_QUERY_BYTES = 12 * 1024;
+
+/** A request cannot be sent, because its path or filter does not fit into an address. */
+export class TooLong extends Error {}
+
 let credential = sessionStorage.getItem('credential');
 let work = 0;
 
@@ -11,6 +17,12 @@ export const serverWork = () => work;
 
 /** Returns whether a user is logged in. */
 export const isKnown = () => credential !== null;
+
+/**
+ * Returns a text that differs between users. A name would not do, because each password gives it another identity.
+ * @param {string | null} certificate the subject that the server has seen
+ */
+export const identity = (certificate) => JSON.stringify([credential, certificate]);
 
 /** @param {string | null} proof such as `digest USER:PASSWORD` */
 export function logIn(proof) {
@@ -29,6 +41,7 @@ async function send(what, parameters, options) {
   for (const [name, value] of Object.entries(parameters)) {
     if (value) query.set(name, value);
   }
+  if (String(query).length > MAX_QUERY_BYTES) throw new TooLong('The path is too long for the console. Use quorate-cli for this znode.');
   // Header values are bytes, so encode the credential as UTF-8.
   const proof = String.fromCharCode(...new TextEncoder().encode(credential ?? ''));
   const signal = AbortSignal.timeout(what === 'status' ? STATUS_TIMEOUT : TIMEOUT);

@@ -4,7 +4,7 @@ import {
   button, bytes, duration, link, make, number, numbers, operation, pager, quiet, sessionLink, table, time,
   unavailable, url, visible,
 } from './elements.js';
-import { identities, pathLink, reports } from './load.js';
+import { abridgedNotes, identities, pathLink, reports } from './load.js';
 import { openPanel } from './panel.js';
 import { ask, askIfExists, closeSession } from './server.js';
 
@@ -76,15 +76,19 @@ export async function sessions({ after }) {
   ];
 }
 
-/** @param {any} shown */
-function watches({ watches: found, server }) {
+/**
+ * @param {any} shown
+ * @param {import('./load.js').Consoles} consoles
+ */
+function watches({ watches: found, server }, consoles) {
   if (!found) return [make('h3', {}, 'Watches'), quiet('Watches belong to a connection, and none was found.')];
   if (found.why) return [make('h3', {}, 'Watches'), unavailable('watches', [{ id: server, why: found.why }])];
   return [
     make('h3', {}, `Watches: ${number(found.total)}`),
+    abridgedNotes(found.watches.map((/** @type {any} */ { path }) => ({ server, path })), consoles),
     found.total ? table('Watches', [
       ['Path', pathLink],
-      ['Kind', (row) => row.kind],
+      ['Kind', (row) => make('span', { class: 'word' }, row.kind)],
     ], found.watches) : '',
     found.watches.length < found.total ? quiet(`Only the first ${number(found.watches.length)} are listed.`) : '',
   ];
@@ -107,7 +111,7 @@ function close({ id, ephemerals }) {
 
 /** @param {Parameters} parameters */
 export async function session({ id = '', after }) {
-  const [shown, { connections }] = await Promise.all([askIfExists('session', { id, after }), reports()]);
+  const [shown, { connections, consoles }] = await Promise.all([askIfExists('session', { id, after }), reports()]);
   const title = make('h2', {}, 'Session ', make('code', {}, id));
   if (!shown) return [title, make('p', { class: 'problem' }, 'The session does not exist: it was closed or has expired.')];
   const traffic = connections.find((row) => row.session === shown.id && row.client === shown.client);
@@ -134,6 +138,6 @@ export async function session({ id = '', after }) {
         shown.paths.length ? table('Ephemeral znodes', [['Path', (path) => link('tree', path, path)]], shown.paths) : '',
         after || shown.more || shown.paths.length === shown.ephemerals ? '' : quiet('ACLs hide the paths that are not listed.'),
         pager('session', { id, after }, shown.more && shown.paths.at(-1))),
-      make('section', {}, watches(shown))),
+      make('section', {}, watches(shown, consoles))),
   ];
 }

@@ -89,6 +89,13 @@ export class Draft {
 
   /** The text to store. */
   get text() {
-    return this.isChanged ? this.value.split('\n').map((line, at) => line + (this.endings[at] ?? '')).join('') : this.stored;
+    if (!this.isChanged) return this.stored;
+    let previous = '';
+    return this.value.split('\n').map((line, at) => {
+      const ending = this.endings[at] ?? '';
+      // CR, an empty line and LF would be read as one line ending.
+      previous = previous === '\r' && !line && ending === '\n' ? '\r' : ending;
+      return line + previous;
+    }).join('');
   }
 }

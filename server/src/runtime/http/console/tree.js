@@ -4,7 +4,7 @@ import { editor } from './editor.js';
 import {
   button, bytes, finder, link, make, number, numbers, pager, quiet, refresh, sessionLink, table, time,
 } from './elements.js';
-import { ask, askIfExists } from './server.js';
+import { ask, askIfExists, TooLong } from './server.js';
 import { indented, isJson } from './text.js';
 
 /** @typedef {import('./elements.js').Child} Child */
@@ -14,6 +14,8 @@ const [STEP, MAX_SHOWN] = [100, 1000];
 /** The number of levels that the outline opens for a selected znode. Each costs a request. */
 const MAX_REVEALED_DEPTH = 20;
 const FILTER_DELAY_MILLIS = 250;
+/** A longer filter might not fit into a request. */
+const MAX_FILTER_LENGTH = 1000;
 
 /** The state of the outline, which outlives each rendering. */
 const outline = {
@@ -63,11 +65,11 @@ function nodeLink(path, text) {
 /**
  * Renders a znode and, if it is expanded, its children.
  * @param {string} path
- * @param {{name: string, children: number, ephemeral?: boolean, pinned?: boolean}} row
+ * @param {{name: string, children: number | null, ephemeral?: boolean, pinned?: boolean}} row its ACL may hide the numbers
  * @returns {Promise<HTMLElement>}
  */
 async function item(path, row) {
-  const isOpen = row.children > 0 && outline.expanded.has(path);
+  const isOpen = Boolean(row.children) && outline.expanded.has(path);
   const toggle = button('', () => {
     if (!outline.expanded.delete(path)) outline.expanded.set(path, STEP);
     refresh();
@@ -82,22 +84,32 @@ async function item(path, row) {
 }
 
 /**
+ * Like `askIfExists`, but returns `{ tooLong: message }` for such a path, so that the rest of the page is still shown.
+ * @param {string} what
+ * @param {import('./elements.js').Parameters} parameters
+ */
+const askIfFits = (what, parameters) => askIfExists(what, parameters).catch((error) => {
+  if (error instanceof TooLong) return { tooLong: error.message };
+  throw error;
+});
+
+/**
  * Renders the first children of a znode.
  * @param {string} path
  * @returns {Promise<Child[]>}
  */
 async function branch(path) {
   const count = outline.expanded.get(path) ?? STEP;
-  const listing = await askIfExists('branch', { path, count: String(count) });
+  const listing = await askIfFits('branch', { path, count: String(count) });
   if (!listing) return [];
-  if (!listing.readable) return [make('li', { class: 'note' }, 'The ACL does not allow listing.')];
+  if (!listing.readable) return [make('li', { class: 'note' }, listing.tooLong ?? 'The ACL does not allow listing.')];
   const below = prefix(path);
   /** @type {any[]} */
   const rows = listing.children;
   // The way to the selected znode stays visible even if it is beyond the first children.
   const [next] = outline.selected.startsWith(below) ? components(outline.selected.slice(below.length)) : [];
   if (listing.more && next && !rows.some((row) => row.name === next)) {
-    const pinned = await askIfExists('branch', { path: below + next, count: '0' });
+    const pinned = await askIfFits('branch', { path: below + next, count: '0' });
     if (pinned) rows.unshift({ name: next, children: pinned.total, pinned: true });
   }
   const items = await Promise.all(rows.map((row) => item(below + row.name, row)));
@@ -112,7 +124,8 @@ async function branch(path) {
 
 /** Renders the znodes that match the filter, grouped by parent. */
 async function matches() {
-  const { paths, total, complete } = await ask('search', { filter: outline.filter });
+  // Pasted text often has a space at its end. Only spaces are a search for them.
+  const { paths, total, complete } = await ask('search', { filter: outline.filter.trim() || outline.filter });
   /** @type {Map<string, HTMLElement[]>} */
   const parents = new Map();
   for (const path of paths) {
@@ -142,10 +155,19 @@ function changeFilter(event) {
 async function navigation() {
   const items = await (outline.filter ? matches() : branch('/'));
   const filter = make('input', {
-    type: 'search', value: outline.filter, placeholder: 'Filter by name or path', 'aria-label': 'Filter',
+    type: 'search', maxlength: MAX_FILTER_LENGTH, value: outline.filter, placeholder: 'Filter by name or path', 'aria-label': 'Filter',
     autocapitalize: 'none', spellcheck: 'false', oninput: changeFilter,
   });
   return make('aside', { 'aria-label': 'Znodes' }, filter, make('ul', { class: 'outline' }, items));
+}
+
+/**
+ * Returns the size of a znode's data, unless its ACL hides that.
+ * @param {any} node
+ */
+function size(node) {
+  if (node.null) return 'null';
+  return node.bytes === null ? '' : bytes(node.bytes);
 }
 
 /** @param {any} node */
@@ -153,9 +175,30 @@ function data(node) {
   if (!node.readable) return make('p', { class: 'problem' }, 'The ACL does not allow you to read this znode.');
   const json = !node.binary && !node.cut && isJson(node.data);
   return [
-    make('h3', {}, `Data: ${bytes(node.bytes)}${node.binary ? ', binary' : json ? ', JSON' : ''}`),
+    make('h3', {}, `Data: ${size(node)}${node.binary ? ', binary' : json ? ', JSON' : ''}`),
     node.bytes ? make('pre', { tabindex: 0, 'data-key': node.path }, json ? indented(node.data) : node.data) : '',
     node.cut ? quiet('The data is truncated, so it cannot be edited here.') : '',
+    node.binary && !node.cut ? quiet('Binary data cannot be edited here. Use "set" in quorate-cli.') : '',
+  ];
+}
+
+/**
+ * Renders the stat, the ACL and the number of children.
+ * @param {any} node
+ */
+function metadata({ stat, acl, total }) {
+  /** @type {(millis: number | null, zxid: string) => Child} */
+  const moment = (millis, zxid) => millis === null ? null : [time(millis), make('small', {}, `zxid ${zxid}`)];
+  return [
+    numbers([
+      ['Version', number(stat.version)],
+      ['Created', moment(stat.created, stat.czxid)],
+      ['Modified', moment(stat.modified, stat.mzxid)],
+      ['Ephemeral owner', stat.owner && sessionLink(stat.owner)],
+    ]),
+    make('h3', {}, 'ACL'),
+    make('ul', {}, acl.map((/** @type {string} */ entry) => make('li', {}, make('code', {}, entry)))),
+    make('h3', {}, `Children: ${number(total)}`),
   ];
 }
 
@@ -165,24 +208,17 @@ function data(node) {
  * @param {string | undefined} after
  */
 function details(node, after) {
-  const { path, stat } = node;
+  if (node.tooLong) return make('p', { class: 'problem' }, node.tooLong);
+  const { path } = node;
   const below = prefix(path);
   return [
     data(node),
     editor(node, below),
-    numbers([
-      ['Version', number(stat.version)],
-      ['Created', [time(stat.created), make('small', {}, `zxid ${stat.czxid}`)]],
-      ['Modified', [time(stat.modified), make('small', {}, `zxid ${stat.mzxid}`)]],
-      ['Ephemeral owner', stat.owner && sessionLink(stat.owner)],
-    ]),
-    make('h3', {}, 'ACL'),
-    make('ul', {}, node.acl.map((/** @type {string} */ entry) => make('li', {}, make('code', {}, entry)))),
-    make('h3', {}, `Children: ${number(node.total)}`),
+    node.stat ? metadata(node) : '',
     node.children.length ? table('Children', [
       ['Name', (row) => link('tree', below + row.name, row.name)],
       ['Children', (row) => number(row.children), true],
-      ['Data', (row) => bytes(row.bytes), true],
+      ['Data', size, true],
       ['Ephemeral', (row) => row.ephemeral ? 'yes' : ''],
     ], node.children) : '',
     pager('tree', { path, after }, node.more && node.children.at(-1).name),
@@ -192,7 +228,7 @@ function details(node, after) {
 /** @param {import('./elements.js').Parameters} parameters */
 export async function tree({ path = '/', after }) {
   select(path);
-  const node = await askIfExists('znode', { path, after });
+  const node = await askIfFits('znode', { path, after });
   const names = components(path);
   const trail = names.map((name, at) => [' / ', link('tree', `/${names.slice(0, at + 1).join('/')}`, name)]);
   return [make('div', { class: 'split' },

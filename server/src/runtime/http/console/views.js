@@ -29,12 +29,11 @@ function membersOf({ server, members }, answers) {
   const leader = rows.find((/** @type {any} */ row) => row.state === 'leader');
   for (const row of rows) {
     // Zxids can only be subtracted within one epoch, which is their upper half.
-    const [first, last] = [leader, row].map((one) => one?.zxid && BigInt(one.zxid));
-    const comparable = first && last && first >> 32n === last >> 32n;
-    if (comparable) row.behind = Math.max(0, Number(first - last));
+    const [first, last] = [leader, row].map((one) => one?.zxid ? BigInt(one.zxid) : null);
+    if (first !== null && last !== null && first >> 32n === last >> 32n) row.behind = Math.max(0, Number(first - last));
     if (row.state === 'down') row.behind = null;
   }
-  return { rows, leader };
+  return rows;
 }
 
 /** @param {any} row */
@@ -42,14 +41,6 @@ function role({ state, why }) {
   // Only its election port is known to be open.
   if (state === 'running') return make('span', {}, 'unknown; see the console of the leader');
   return make('span', { class: MISSING.has(state) ? 'bad' : 'good', title: why }, state);
-}
-
-/**
- * Returns the number of a member's connections, or null if this server cannot ask the member.
- * @param {any} row
- */
-function connectionsOf({ connections }) {
-  return connections === null || connections === undefined ? null : Number(connections);
 }
 
 /**
@@ -85,10 +76,11 @@ function charts({ seconds, steps }) {
 /** @type {Record<string, (parameters: Parameters) => Promise<Child[]>>} */
 export const views = {
   async ensemble({ member }) {
-    const requests = ['ensemble', 'members', 'history', 'health', 'clusters', 'status'].map((what) => ask(what));
-    const [ensemble, answers, history, health, survey, status] = await Promise.all(requests);
+    // These two come first, because they would count the probes and the sync of the other requests.
+    const [ensemble, answers] = await Promise.all([ask('ensemble'), ask('members')]);
+    const [history, health, survey, status] = await Promise.all(['history', 'health', 'clusters', 'status'].map((what) => ask(what)));
     const { server } = ensemble;
-    const { rows, leader } = membersOf(ensemble, answers);
+    const rows = membersOf(ensemble, answers);
     return [
       make('section', {}, problems(rows, status.confirmed, health, survey)),
       rows.length ? make('h2', {}, 'Members') : '',
@@ -98,7 +90,7 @@ export const views = {
         ['Voter', (row) => row.votes ? 'yes' : 'no'],
         ['Lag (txns)', (row) => make('span', { class: isLagging(row) && 'caution' }, number(row.behind)), true],
         ['Free disk space', (row) => freeSpace(health, row.id), true],
-        ['Connections', (row) => number(connectionsOf(row)), true],
+        ['Connections', (row) => number(row.connections), true],
         ['Version', (row) => row.version ?? ''],
         ['Address', (row) => row.address ?? ''],
       ], rows) : '',
@@ -108,7 +100,7 @@ export const views = {
         ['Role', server.mode],
         ['Epoch', number(server.epoch)],
         ['Last zxid', server.zxid],
-        [leader || !rows.length ? 'Serving for' : 'Running for', duration(server.uptime)],
+        server.serving === null ? ['Running for', duration(server.uptime)] : ['Serving for', duration(server.serving)],
         ['Znodes', number(server.znodes)],
         ['Data size', bytes(server.bytes)],
         ['Free disk space', rows.length ? null : freeSpace(health, server.id)],
