@@ -15,6 +15,7 @@ pub(crate) mod recipes;
 mod session;
 mod subtree;
 mod top;
+mod top_servers;
 mod top_sources;
 mod transfer;
 mod typos;

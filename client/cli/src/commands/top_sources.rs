@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::connect::load::{HostTraffic, HotPath, Load, SlowRequest, Traffic};
+use crate::connect::load::{HostTraffic, HotPath, Load, SlowRequest, Traffic, is_abridged};
 use crate::connect::sample::Sample;
 
 /// The number of clients shown.
@@ -171,6 +171,13 @@ impl Sources {
         self.paths.truncate(PATHS);
         self.slow.sort_by_key(|(_, request)| Reverse(request.time));
         self.slow.truncate(PATHS);
+    }
+
+    /// Returns whether a table shows an abridged path.
+    pub(super) fn has_abridged_path(&self) -> bool {
+        let slow = self.slow.iter().flat_map(|(_, request)| &request.path);
+        let hot = self.paths.iter().map(|hot| &hot.path);
+        hot.chain(slow).any(|path| is_abridged(path))
     }
 
     /// Returns the tables that have rows, each with its heading.

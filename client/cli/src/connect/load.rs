@@ -70,7 +70,19 @@ pub(crate) enum NoLoad {
     Unavailable,
 }
 
+/// Returns whether the server has replaced the end of a path, which the caller may not list.
+pub(crate) fn is_abridged(path: &str) -> bool {
+    path.ends_with("/...")
+}
+
 impl Load {
+    /// Returns whether any of its paths is abridged.
+    pub(crate) fn has_abridged_path(&self) -> bool {
+        let slow = self.slow_requests.iter().flat_map(|request| &request.path);
+        let hot = self.hot_paths.iter().map(|hot| &hot.path);
+        hot.chain(slow).any(|path| is_abridged(path))
+    }
+
     /// Queries a server.
     pub(crate) async fn query(prober: &Prober, address: &str) -> Result<Load, NoLoad> {
         let response = prober.exchange(address, b"load").await;

@@ -4,6 +4,7 @@ mod jaas;
 mod java_settings;
 mod java_stores;
 pub(crate) mod load;
+pub(crate) mod load_reader;
 pub(crate) mod lookup;
 pub(crate) mod probe;
 pub(crate) mod profile;

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use quorate_client::CreateMode;
+use quorate_client::{Acl, CreateMode, Perms};
 use quorate_server::Ensemble;
 use quorate_server::config::{Config, FourLetterWords};
 use quorate_testkit::process::word;
@@ -132,6 +132,58 @@ async fn top_ranks_clients_by_bytes_and_names_their_user_and_path() {
     until(&json, blames_ann).await;
     busy.abort();
     ensemble.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn top_shows_the_paths_that_its_login_may_list() {
+    let cli = Cli::start_with(|config| {
+        config.four_letter_words = FourLetterWords::All;
+        config.sasl_users.add("ann", "secret");
+    })
+    .await;
+    let address = cli.server.client_addr().unwrap().to_string();
+    let ann = Client::builder().sasl_digest_md5("ann", "secret");
+    let ann = ann.default_acl([Acl::new(Perms::ALL, "sasl", "ann")]);
+    let ann = ann.connect(&address).await.unwrap();
+    // Requests of this size are always sampled.
+    let data = vec![7_u8; 100_000];
+    for path in ["/private", "/private/name"] {
+        let created = ann.create(path, &data[..], CreateMode::Persistent);
+        created.await.unwrap();
+    }
+    let top = async |login: &[&str]| {
+        ann.get_data("/private/name").await.unwrap();
+        let args = [&["--server", &address], login, &["top"]].concat();
+        let ran = run_with_variables(&args, "", &[("QUORATE_SASL_PASSWORD", "secret")]).await;
+        ran.out + &ran.err
+    };
+    let shown = top(&["--sasl-user", "ann"]).await;
+    assert!(shown.contains("/private/name"), "{shown}");
+    assert!(!shown.contains("hidden"), "{shown}");
+    let shown = top(&[]).await;
+    assert!(shown.contains("/private/..."), "{shown}");
+    assert!(shown.contains("hidden from you; log in"), "{shown}");
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn top_counts_a_server_with_two_addresses_once() {
+    let only_srvr = start(|config| config.four_letter_words = FourLetterWords::from_list("srvr"));
+    for ensemble in [talkative().await, only_srvr.await] {
+        let relay = Relay::to(ensemble.client_addr(ensemble.ids()[1]).unwrap());
+        let address = relay.address();
+        let has_each_once = |ran: &Ran| {
+            let shown: Value = serde_json::from_str(&ran.out).unwrap();
+            let rows = shown["servers"].as_array().unwrap().iter();
+            rows.map(|row| row["id"].as_i64()).eq([2, 1, 3].map(Some))
+        };
+        until(
+            &["--server", address, "--output", "json", "top"],
+            has_each_once,
+        )
+        .await;
+        ensemble.shutdown().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
