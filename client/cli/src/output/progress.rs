@@ -86,7 +86,8 @@ impl Progress {
 
     /// Counts finished work of the current step.
     pub(crate) fn add(&self, amount: u64) {
-        if let Some(step) = &mut *self.shared.step.lock() {
+        let mut step = self.shared.step.lock();
+        if let Some(step) = &mut *step {
             step.done += amount;
         }
     }
