@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_client::__private::has_confirmed_syncs;
-use quorate_client::{Client, CreateMode, Error as ClientError, HandleKey, Outcome, SessionId};
+use quorate_client::{
+    Client, CreateMode, Error as ClientError, HandleKey, Outcome, SessionId, Transaction,
+};
 use tracing::instrument;
 
 use crate::error::Error;
 use crate::exactly_once::ExactlyOnce;
 use crate::guard::Guard;
+use crate::internal::paths::join;
 use crate::internal::reads::watched_read::is_unbroken;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::in_any_session;
@@ -172,23 +175,30 @@ impl Barrier {
     pub async fn open(&self) -> Result<(), Error> {
         let Settings { client, path, .. } = &self.settings;
         after_cleanups(client, path).await;
-        match self.settings.requests().synced_stat(path).await {
-            Ok(None) => return Ok(()),
-            Ok(Some(stat)) if stat.ephemeral_owner != 0 => return Err(Error::busy(path)),
-            // Deleting the znode needs no permission to read it.
-            Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-        // A receipt makes the delete safe to retry without another read before it.
+        // A receipt makes the delete safe to retry without a read before it.
         if self.receipts.has_idle_receipt() {
-            match self.receipts.write(path, |it| it.delete(path, None)).await {
+            // Only a persistent znode accepts a child, so this never deletes that of a guard.
+            let probe = join(path, "open");
+            let delete = |it: Transaction| {
+                let it = it.create(&probe, "", CreateMode::Persistent);
+                it.delete(&probe, None).delete(path, None)
+            };
+            match self.receipts.write(path, delete).await {
                 Ok(_) | Err(Error::Client(ClientError::NoNode { .. })) => return Ok(()),
-                // The znode may have been pinned with a child.
+                // The znode may belong to a guard, forbid children, or have been pinned with one.
                 Err(error) if error.outcome() == Outcome::DidNotHappen => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(stored::delete(client, path).await?)
+        match self.settings.requests().synced_stat(path).await {
+            Ok(None) => Ok(()),
+            Ok(Some(stat)) if stat.ephemeral_owner != 0 => Err(Error::busy(path)),
+            // Deleting the znode needs no permission to read it.
+            Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => {
+                Ok(stored::delete(client, path).await?)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns whether the barrier is closed. Syncs with the leader before reading.

@@ -205,7 +205,7 @@ async fn barrier_close_is_not_repeated_after_a_lost_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn barrier_open_with_a_receipt_reads_once_and_is_not_repeated() {
+async fn barrier_open_with_a_receipt_needs_no_read_and_is_not_repeated() {
     let (_server, relay, client, operator) = relayed_and_direct().await;
     let (barrier, other) = (Barrier::new(&client, PATH), Barrier::new(&operator, PATH));
     barrier.close().await.unwrap();
@@ -216,7 +216,7 @@ async fn barrier_open_with_a_receipt_reads_once_and_is_not_repeated() {
     other.close().await.unwrap();
     soon("its end", opening).await.unwrap().unwrap();
     assert!(!relay.withdraw_faults());
-    assert_eq!(relay.traffic().requests(OpCode::Exists), reads + 1);
+    assert_eq!(relay.traffic().requests(OpCode::Exists), reads);
     assert!(other.is_closed().await.unwrap());
 }
 
@@ -239,5 +239,10 @@ async fn open_leaves_a_barrier_to_its_guard() {
     let barrier = Barrier::new(&other, PATH);
     assert_matches!(barrier.open().await, Err(Error::Busy { .. }));
     guard.unwrap().release().await.unwrap();
+    // A close leaves a receipt, with which an open does not read first.
+    barrier.close().await.unwrap();
     barrier.open().await.unwrap();
+    let _guard = Barrier::new(&client, PATH).close_while_held().await;
+    assert_matches!(barrier.open().await, Err(Error::Busy { .. }));
+    assert!(barrier.is_closed().await.unwrap());
 }

@@ -7,7 +7,12 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::__private::process_name;
 use quorate_proto::duration;
+use quorate_proto::recipes::Kind;
 use quorate_recipes::Layout;
+
+/// The time that the servers get to respond, even if the time limit is shorter. The limit is for
+/// other holders: a limit of zero acquires a free lock.
+pub(super) const RESPONSE_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) const HELP: &str = "\
 The lock or leadership is held until the command and all processes that it started have exited. If
@@ -63,6 +68,18 @@ pub(crate) enum Resource {
     Write,
     /// One of this many permits.
     Permit(usize),
+}
+
+impl Resource {
+    /// Returns the recipe that grants it.
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Resource::Lock => Kind::LOCK,
+            Resource::Leadership => Kind::ELECTION,
+            Resource::Read | Resource::Write => Kind::RW_LOCK,
+            Resource::Permit(_) => Kind::SEMAPHORE,
+        }
+    }
 }
 
 #[derive(Debug, Args)]

@@ -12,14 +12,11 @@ use quorate_recipes::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::args::{LockArgs, Resource};
+use super::args::{LockArgs, RESPONSE_TIME, Resource};
 use super::occupant::{check_semaphore_path, explain_foreign_child};
 use crate::output::console::note_in_background;
 use crate::output::result::Failure;
 
-/// The time that the servers get to respond, even if the time limit is shorter. The limit is for
-/// other holders: a limit of zero acquires a free lock.
-pub(super) const RESPONSE_TIME: Duration = Duration::from_secs(3);
 /// The current holder is reported after waiting this long.
 const SOON: Duration = Duration::from_secs(1);
 
@@ -72,7 +69,8 @@ impl Contest<'_> {
         let limit = limit.unwrap_or(Duration::MAX);
         let started = Instant::now();
         if matches!(self.resource, Resource::Permit(_)) && self.args.layout() == Layout::Curator {
-            let check = timeout(limit.max(RESPONSE_TIME), check_semaphore_path(self));
+            let check = check_semaphore_path(self.client, self.args);
+            let check = timeout(limit.max(RESPONSE_TIME), check);
             check.await.map_err(|_| self.unreachable())??;
         }
         let acquired = tokio::select! {
@@ -89,7 +87,8 @@ impl Contest<'_> {
             }
             Err(Error::TimedOut { .. }) => Err(self.unreachable()),
             Err(Error::ForeignChild { path: child, .. }) => {
-                Err(explain_foreign_child(self, &child).await)
+                let requested = self.resource.kind();
+                Err(explain_foreign_child(self.client, self.args, requested, &child).await)
             }
             // The client's own text names remedies for programmers.
             Err(Error::Client(source @ quorate_client::Error::HiddenAcl { .. })) => {

@@ -10,8 +10,9 @@ use quorate_client::Client;
 use quorate_recipes::Error;
 use tokio::time::Instant;
 
+use self::args::RESPONSE_TIME;
 pub(crate) use self::args::{HELP, LockArgs, RecipeArgs, Resource};
-use self::contest::{Attempt, Contest, Held, RESPONSE_TIME};
+use self::contest::{Attempt, Contest, Held};
 use crate::output::console::note_in_background;
 use crate::output::result::{Failure, SUCCESS};
 use crate::platform::{self, Outcome, SIGNALLED, Signals, Supervised};

@@ -1,12 +1,11 @@
 //! Explains that the path of `lock` or `elect` has another purpose.
 
-use quorate_client::path;
+use quorate_client::{Client, path};
 use quorate_proto::recipes::{Kind, names, recognize};
 use quorate_recipes::Layout;
 use tokio::time::timeout;
 
-use super::args::Resource;
-use super::contest::{Contest, RESPONSE_TIME};
+use super::args::{LockArgs, RESPONSE_TIME};
 use crate::commands::recipes::snapshot::Snapshot;
 use crate::output::result::Failure;
 
@@ -14,15 +13,15 @@ const OWN_PATH: &str = "Use a path that has no other purpose";
 
 /// Fails if the path has children, but is no semaphore yet. Curator's semaphore would add its own,
 /// which a lock at that path takes for foreign contenders.
-pub(super) async fn check_semaphore_path(contest: &Contest<'_>) -> Result<(), Failure> {
-    let Contest { client, args, .. } = contest;
+pub(super) async fn check_semaphore_path(client: &Client, args: &LockArgs) -> Result<(), Failure> {
     let list = || client.get_children(&args.path);
     // The semaphore itself reports why a path cannot be read.
     let children = client.retry(list).await.unwrap_or_default();
     let is_own = |name: &String| name == names::LOCKS || name == names::LEASES;
     match children.first() {
         Some(child) if !children.iter().any(is_own) => {
-            Err(explain_foreign_child(contest, &path::join(&args.path, child)).await)
+            let child = path::join(&args.path, child);
+            Err(explain_foreign_child(client, args, Kind::SEMAPHORE, &child).await)
         }
         _ => Ok(()),
     }
@@ -31,8 +30,12 @@ pub(super) async fn check_semaphore_path(contest: &Contest<'_>) -> Result<(), Fa
 /// Returns the error for the znode at `child`, which does not belong to the requested recipe.
 ///
 /// It never suggests a path below the occupied one, because a new child can break the occupant.
-pub(super) async fn explain_foreign_child(contest: &Contest<'_>, child: &str) -> Failure {
-    let Contest { client, args, .. } = contest;
+pub(super) async fn explain_foreign_child(
+    client: &Client,
+    args: &LockArgs,
+    requested: Kind,
+    child: &str,
+) -> Failure {
     let path = &args.path;
     let mut snapshot = Snapshot::without_ephemerals_of(client);
     let found = snapshot.evaluate(client, |znodes| recognize(znodes, path, 1));
@@ -42,7 +45,7 @@ pub(super) async fn explain_foreign_child(contest: &Contest<'_>, child: &str) ->
     };
     let is_kazoo = names::is_kazoo(path::name(child));
     let advice = kind.and_then(|kind| command_for(kind, is_kazoo));
-    let tried = command_for(kind_of(contest.resource), args.layout() == Layout::Kazoo);
+    let tried = command_for(requested, args.layout() == Layout::Kazoo);
     Failure::Refused(match (kind, advice) {
         (Some(kind), Some(advice)) if Some(&advice) != tried.as_ref() => {
             format!("{path} belongs to {}. Use {advice}", describe(kind))
@@ -50,15 +53,6 @@ pub(super) async fn explain_foreign_child(contest: &Contest<'_>, child: &str) ->
         (Some(kind), None) => format!("{path} belongs to {}. {OWN_PATH}", describe(kind)),
         _ => format!("{path} has the child {child:?}, which is not a contender. {OWN_PATH}"),
     })
-}
-
-fn kind_of(resource: Resource) -> Kind {
-    match resource {
-        Resource::Lock => Kind::LOCK,
-        Resource::Leadership => Kind::ELECTION,
-        Resource::Read | Resource::Write => Kind::RW_LOCK,
-        Resource::Permit(_) => Kind::SEMAPHORE,
-    }
 }
 
 /// Returns the command that takes part in a recipe, if there is one.

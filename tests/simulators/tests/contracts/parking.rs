@@ -43,13 +43,13 @@ fn parked_waiter_notices_the_end_of_its_session() {
     simulate(async |host| {
         let client = connect(host, Server::Follower).await?;
         let lock = Lock::new(&client, PATH);
-        let _holder = lock.acquire().await?;
+        let other = connect(host, Server::Follower).await?;
+        let _holder = Lock::new(&other, PATH).acquire().await?;
         let mut waiters = queue_up(&lock, CROWD + 8).await;
-        let start = Instant::now();
-        let (outcome, closed) = join(waiters.pop().unwrap(), client.close()).await;
+        let waiter = timeout(SECOND, waiters.pop().unwrap());
+        let (outcome, closed) = join(waiter, client.close()).await;
         closed?;
-        assert!(outcome.unwrap_err().is_session_over());
-        assert!(start.elapsed() < SECOND);
+        assert!(outcome.unwrap().unwrap_err().is_session_over());
         Ok(())
     })
     .unwrap();

@@ -61,6 +61,7 @@ async fn hold(commands: &mut mpsc::UnboundedReceiver<String>) -> Guard {
             "drop client" => client = None,
             "fork" => fork(),
             "detach" => {
+                drop(guard);
                 client.unwrap().detach().await.unwrap();
                 println!("done");
                 return std::future::pending().await;
