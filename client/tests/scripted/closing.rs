@@ -31,6 +31,16 @@ async fn close_sends_queued_requests_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn loop_of_refused_requests_lets_the_close_proceed() {
+    let (_server, client, _peer) = connected().await;
+    drop(client.close());
+    for _ in 0..10_000 {
+        assert_matches!(client.exists("/a").await, Err(Error::Closed));
+    }
+    assert_eq!(client.state(), State::Closed);
+}
+
+#[tokio::test(start_paused = true)]
 async fn close_completes_after_its_future_is_dropped() {
     let (_server, client, mut peer) = connected().await;
     drop(client.close());

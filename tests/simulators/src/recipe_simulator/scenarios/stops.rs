@@ -15,6 +15,7 @@ use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::{
     Candidacy, Client, Election, Guard, HoldState, Layout, Partitioner, Queue, Share,
 };
+use quorate_simulation::executor::lock;
 use quorate_simulation::world::{Host, broken};
 use quorate_simulation::{Checked, Scenario};
 use tokio::sync::watch;
@@ -137,10 +138,11 @@ impl Stops {
         let now = Instant::now();
         let is_held = host.world.honest && !moved.state.borrow().is_lost();
         // The session may expire after the guard's deadline, whatever the process does.
-        let owed_until = match moved.valid_until.filter(|_| is_held) {
-            Some(deadline) => deadline.min(now + time_to_stop(client)),
-            None => now,
+        let owed = match moved.valid_until.filter(|_| is_held) {
+            Some(deadline) => time_to_stop(client).min(deadline - now),
+            None => Duration::ZERO,
         };
+        let owed_until = true_time(host) + owed;
         let stopping = stop(host, client, owner);
         let ((), worked) = join(stopping, thread(host, moved, owed_until)).await;
         // If the close fails, the session expires instead.
@@ -225,11 +227,11 @@ async fn stop(host: &Host, client: &Client, owner: Owner) {
 }
 
 /// Works in steps, which may outlast the time to stop, and then drops the guard.
-async fn thread(host: &Host, moved: Moved, owed_until: Instant) -> Checked {
+async fn thread(host: &Host, moved: Moved, owed_until: Duration) -> Checked {
     for _ in 0..fastrand::u32(1..6) {
         host.work(host.world.session / 5).await;
         let is_gone = host.truth(|tree| tree.get(&moved.node).is_none());
-        if is_gone && Instant::now() < owed_until {
+        if is_gone && true_time(host) < owed_until {
             return broken(
                 "exclusion",
                 format!("{host:?} still works under {}", moved.node),
@@ -238,4 +240,9 @@ async fn thread(host: &Host, moved: Moved, owed_until: Instant) -> Checked {
     }
     drop(moved.value);
     Ok(())
+}
+
+/// Returns the servers' time, which also advances while the process's machine is suspended.
+fn true_time(host: &Host) -> Duration {
+    Duration::from_millis(lock(&host.world.ensemble).now())
 }
