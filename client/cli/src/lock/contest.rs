@@ -4,13 +4,14 @@ use std::future::pending;
 use std::ops::Deref;
 use std::time::Duration;
 
+use futures::future::try_join;
 use quorate_client::{Client, path};
 use quorate_proto::SessionId;
 use quorate_proto::recipes::names;
 use quorate_recipes::{
     Election, Error, Guard, Layout, Leadership, Lock, RwLock, Semaphore, WriteGuard,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::args::{LockArgs, RESPONSE_TIME, Resource};
 use super::occupant::{check_semaphore_path, explain_foreign_child};
@@ -63,35 +64,56 @@ pub(super) struct Contest<'a> {
     pub(super) resource: Resource,
 }
 
+/// A holder in another session.
+struct Rival {
+    name: String,
+    /// Whether the resource is certainly unavailable to this client.
+    excludes: bool,
+}
+
 impl Contest<'_> {
     /// Acquires the resource, unless other clients hold it after `limit`.
+    ///
+    /// The timeouts of the recipes would give slow servers less than [`RESPONSE_TIME`].
     pub(super) async fn enter(&self, limit: Option<Duration>) -> Result<Attempt, Failure> {
-        let limit = limit.unwrap_or(Duration::MAX);
-        let started = Instant::now();
-        if matches!(self.resource, Resource::Permit(_)) && self.args.layout() == Layout::Curator {
-            let check = check_semaphore_path(self.client, self.args);
-            let check = timeout(limit.max(RESPONSE_TIME), check);
-            check.await.map_err(|_| self.unreachable())??;
+        // Like `Lock::try_acquire`, stay out of an occupied queue, or retries could keep it occupied.
+        if limit == Some(Duration::ZERO) {
+            let rival = timeout(RESPONSE_TIME, self.rival()).await;
+            if let Some(rival) = rival.map_err(|_| self.unreachable())?
+                && rival.excludes
+            {
+                return Ok(Attempt::HeldBy(rival.name));
+            }
         }
-        let acquired = tokio::select! {
-            biased;
-            acquired = self.acquire_patiently(limit.saturating_sub(started.elapsed())) => acquired,
-            never = self.explain_wait() => never,
+        let expired = async {
+            match limit {
+                Some(limit) => sleep(limit).await,
+                None => pending().await,
+            }
+            self.await_exclusion().await
         };
-        match acquired {
-            Ok(held) => Ok(Attempt::Won(held)),
-            Err(error) if is_held_by_others(&error) => {
-                let holder = timeout(RESPONSE_TIME, self.holder()).await;
-                let holder = holder.map_err(|_| self.unreachable())?;
-                Ok(Attempt::HeldBy(holder.unwrap_or("another client".into())))
-            }
-            Err(Error::TimedOut { .. }) => Err(self.unreachable()),
+        tokio::select! {
+            biased;
+            held = self.acquire_or_explain() => held.map(Attempt::Won),
+            holder = expired => holder.map(Attempt::HeldBy).ok_or_else(|| self.unreachable()),
+            never = self.explain_wait() => never,
+        }
+    }
+
+    async fn acquire_or_explain(&self) -> Result<Held, Failure> {
+        use quorate_client::Error::{HiddenAcl, NoAuth};
+
+        let Contest { client, args, .. } = *self;
+        if matches!(self.resource, Resource::Permit(_)) && args.layout() == Layout::Curator {
+            check_semaphore_path(client, args).await?;
+        }
+        match self.acquire().await {
+            Ok(held) => Ok(held),
             Err(Error::ForeignChild { path: child, .. }) => {
-                let requested = self.resource.kind();
-                Err(explain_foreign_child(self.client, self.args, requested, &child).await)
+                Err(explain_foreign_child(client, args, self.resource.kind(), &child).await)
             }
-            // The client's own text names remedies for programmers.
-            Err(Error::Client(source @ quorate_client::Error::HiddenAcl { .. })) => {
+            // The client's own texts name remedies for programmers.
+            Err(Error::Client(source @ (HiddenAcl { .. } | NoAuth { .. }))) => {
                 let command = "lock";
                 Err(Failure::Operation { command, source })
             }
@@ -99,36 +121,21 @@ impl Contest<'_> {
         }
     }
 
-    /// Waits for other clients for `limit`, and for the servers for [`RESPONSE_TIME`] more.
-    async fn acquire_patiently(&self, limit: Duration) -> Result<Held, Error> {
-        let started = Instant::now();
-        match self.acquire(limit).await {
-            Err(error @ Error::TimedOut { .. }) if !is_held_by_others(&error) => {
-                let overtime = started.elapsed().saturating_sub(limit);
-                self.acquire(RESPONSE_TIME.saturating_sub(overtime)).await
-            }
-            acquired => acquired,
-        }
-    }
-
-    async fn acquire(&self, limit: Duration) -> Result<Held, Error> {
+    async fn acquire(&self) -> Result<Held, Error> {
         let Contest { client, args, .. } = *self;
         let (path, name, layout) = (&args.path, args.holder(), args.layout());
         let rw_lock = || RwLock::new(client, path).data(name).layout(layout);
         Ok(match self.resource {
             Resource::Lock => {
                 let lock = Lock::new(client, path).data(name).layout(layout);
-                Held::Guard(lock.acquire_timeout(limit).await?)
+                Held::Guard(lock.acquire().await?)
             }
-            Resource::Leadership => {
-                Held::Leadership(self.election().campaign_timeout(limit).await?)
-            }
-            Resource::Read => Held::Guard(rw_lock().read_timeout(limit).await?),
-            Resource::Write => Held::Write(rw_lock().write_timeout(limit).await?),
+            Resource::Leadership => Held::Leadership(self.election().campaign().await?),
+            Resource::Read => Held::Guard(rw_lock().read().await?),
+            Resource::Write => Held::Write(rw_lock().write().await?),
             Resource::Permit(permits) => {
                 let semaphore = Semaphore::new(client, path, permits);
-                let semaphore = semaphore.data(name).layout(layout);
-                Held::Guard(semaphore.acquire_timeout(limit).await?)
+                Held::Guard(semaphore.data(name).layout(layout).acquire().await?)
             }
         })
     }
@@ -138,65 +145,94 @@ impl Contest<'_> {
         election.data(self.args.holder()).layout(self.args.layout())
     }
 
-    /// Returns the name of a holder in another session, without reading the waiters. Errors are
-    /// left for [`acquire`](Self::acquire) to report.
-    async fn holder(&self) -> Option<String> {
-        let leader = async |election: Election| {
-            let leader = election.leader().await.ok()??;
-            Some((leader.session, leader.data.to_vec()))
-        };
-        let path = &self.args.path;
-        let (session, data) = match (self.resource, self.args.layout()) {
-            // This election has the same znodes as the lock.
-            (Resource::Lock, _) => leader(self.election().like_selector()).await?,
-            (Resource::Leadership, _) => leader(self.election()).await?,
-            (Resource::Permit(_), Layout::Curator) => {
-                self.first_child(&path::join(path, names::LEASES)).await?
+    /// Waits until other clients are known to exclude this one, for at most [`RESPONSE_TIME`].
+    /// Returns the name of a holder.
+    async fn await_exclusion(&self) -> Option<String> {
+        const PAUSE: Duration = Duration::from_millis(100);
+        let mut last = None;
+        let poll = async {
+            loop {
+                last = self.rival().await;
+                if last.as_ref().is_some_and(|rival| rival.excludes) {
+                    return;
+                }
+                sleep(PAUSE).await;
             }
-            _ => self.first_child(path).await?,
         };
-        let own = self.client.session().map(|session| session.id());
-        (Some(session) != own).then(|| match String::from_utf8_lossy(&data) {
-            name if name.is_empty() => format!("session {session}"),
-            name => name.escape_debug().collect(),
-        })
-    }
-
-    /// Returns the owner and the data of the child with the lowest sequence number, or of any child
-    /// if they have none.
-    async fn first_child(&self, parent: &str) -> Option<(SessionId, Vec<u8>)> {
-        let children = self.client.get_children(parent).await.ok()?;
-        let rank = |name: &&String| names::sequence(name).unwrap_or(i32::MAX);
-        let first = path::join(parent, children.iter().min_by_key(rank)?);
-        let (data, stat) = self.client.get_data(&first).await.ok()?;
-        Some((SessionId(stat.ephemeral_owner), data.into()))
+        // Free permits do not help while an earlier request waits for more of them.
+        let _ = timeout(RESPONSE_TIME, poll).await;
+        last.map(|rival| rival.name)
     }
 
     /// Reports a holder if the wait takes long. Never returns.
     async fn explain_wait<T>(&self) -> T {
         loop {
             sleep(SOON).await;
-            if let Some(holder) = self.holder().await {
+            if let Some(Rival { name, .. }) = self.rival().await {
                 let path = &self.args.path;
-                note_in_background(format!("waiting for {path}, held by {holder}")).await;
+                note_in_background(format!("waiting for {path}, held by {name}")).await;
                 return pending().await;
             }
         }
+    }
+
+    /// Returns the first holder, if that is another session. It reads none of the waiters, and
+    /// leaves errors for [`acquire`](Self::acquire) to report.
+    async fn rival(&self) -> Option<Rival> {
+        let leader = async |election: Election| {
+            let leader = election.leader().await.ok()??;
+            Some((leader.session, leader.data, true))
+        };
+        let (session, data, excludes) = match self.resource {
+            // This election has the same znodes as the lock.
+            Resource::Lock => leader(self.election().like_selector()).await?,
+            Resource::Leadership => leader(self.election()).await?,
+            _ => {
+                let (first, excludes) = self.first_of_shared_resource().await?;
+                let (data, stat) = self.client.get_data(&first).await.ok()?;
+                (SessionId(stat.ephemeral_owner), data, excludes)
+            }
+        };
+        let name = match String::from_utf8_lossy(&data) {
+            name if name.is_empty() => format!("session {session}"),
+            name => name.escape_debug().collect(),
+        };
+        let own = self.client.session().map(|session| session.id());
+        (Some(session) != own).then_some(Rival { name, excludes })
+    }
+
+    /// Returns the path of a holder of the read/write lock or the semaphore, and whether the listing
+    /// leaves no room for this client.
+    async fn first_of_shared_resource(&self) -> Option<(String, bool)> {
+        let is_kazoo = self.args.layout() == Layout::Kazoo;
+        let parent = match self.resource {
+            Resource::Permit(_) if !is_kazoo => path::join(&self.args.path, names::LEASES),
+            _ => self.args.path.clone(),
+        };
+        let listing = try_join(self.client.sync(&parent), self.client.get_children(&parent));
+        let ((), mut children) = listing.await.ok()?;
+        let (reader, writer) = if is_kazoo {
+            (names::KAZOO_READER, names::KAZOO_LOCK)
+        } else {
+            (names::READER, names::WRITER)
+        };
+        children.retain(|name| match self.resource {
+            Resource::Permit(_) => {
+                !is_kazoo || names::sequence(name).is_none() && names::is_kazoo(name)
+            }
+            _ => name.contains(reader) || name.contains(writer),
+        });
+        let excludes = match self.resource {
+            Resource::Permit(permits) => children.len() >= permits,
+            Resource::Read => children.iter().any(|name| name.contains(writer)),
+            _ => true,
+        };
+        let first = children.iter().min_by_key(|name| names::sequence(name))?;
+        Some((path::join(&parent, first), excludes))
     }
 
     fn unreachable(&self) -> Failure {
         let path = &self.args.path;
         Failure::Unreachable(format!("cannot acquire {path}: the servers do not respond"))
     }
-}
-
-fn is_held_by_others(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::TimedOut {
-            busy: true,
-            connected: true,
-            ..
-        }
-    )
 }

@@ -59,7 +59,11 @@ pub(super) async fn explain_foreign_child(
 fn command_for(kind: Kind, is_kazoo: bool) -> Option<String> {
     let layout = if is_kazoo { " --kazoo" } else { "" };
     Some(match kind {
-        Kind::LOCK => format!("`lock{layout}` without --read, --write or --permits"),
+        // These two look alike.
+        Kind::LOCK if is_kazoo => {
+            "`lock --kazoo`, with --read or --write if its clients use `WriteLock`".to_owned()
+        }
+        Kind::LOCK => "`lock` without --read, --write or --permits".to_owned(),
         Kind::ELECTION => format!("`elect{layout}`"),
         Kind::RW_LOCK => format!("`lock{layout} --read` or `lock{layout} --write`"),
         Kind::SEMAPHORE => format!("`lock{layout} --permits N`, with its number of permits"),

@@ -238,7 +238,7 @@ fn explain(command: &str, error: &Error) -> String {
         Error::HiddenAcl { path } => format!(
             "Insufficient permission : {path} (new znodes below it inherit its ACL, which this \
              session may not read in full; log in as a user with the permission `a` there, or \
-             first create the missing znodes with an ACL of their own)"
+             create each missing znode with an ACL of its own)"
         ),
         Error::NoChildrenForEphemerals { path } => {
             format!("Ephemerals cannot have children: {path}")

@@ -80,6 +80,24 @@ async fn permits_are_shared_with_a_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn attempt_behind_a_larger_request_reports_the_holder() {
+    let cli = Cli::start().await;
+    let client = cli.client().await;
+    let semaphore = Semaphore::new(&client, "/s", 2).data("program");
+    let _first = semaphore.acquire().await.unwrap();
+    let attempt = async {
+        children(&client, "/s/locks", 1).await;
+        attempt(&cli, "lock --permits 2 --try /s").await
+    };
+    tokio::select! {
+        _ = semaphore.acquire_many(2) => panic!("a permit is taken"),
+        ran = attempt => assert!(ran.err.contains("is held by program"), "{ran:?}"),
+    }
+    cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn path_of_another_recipe_is_left_intact_and_its_command_is_named() {
     let cli = Cli::start().await;
     let client = cli.client().await;
