@@ -62,7 +62,12 @@ pub(super) struct Patch<'p, 'a> {
     attempt: Attempt,
     /// The values that are edited, removed or added, with their paths.
     changed: Vec<(String, Versions<'a>)>,
+    /// The stored objects that are replaced as a whole.
+    replaced: Places,
 }
+
+/// The addresses of parts of the stored text.
+type Places = HashSet<*const u8>;
 
 /// The elements of an array that have the same known content.
 #[derive(Default)]
@@ -73,13 +78,40 @@ struct Equals<'a> {
     count: usize,
 }
 
+impl Equals<'_> {
+    /// Fails if the stored elements differ in a string that the type does not tell apart, as with
+    /// `#[serde(other)]`.
+    fn require_same_strings(&self) -> Result<(), Error> {
+        fn differ(one: &str, other: &str) -> bool {
+            let others = children(other);
+            one != other && one.starts_with('"') && other.starts_with('"')
+                || (children(one).iter()).any(|(name, it)| differ(it, child(&others, name)))
+        }
+        let mut pairs = self.former.iter().zip(&self.former[1..]);
+        match pairs.find(|((_, one), (_, other))| differ(one.stored, other.stored)) {
+            Some(((one, _), (other, _))) => Err(serde::ser::Error::custom(format!(
+                "this program cannot tell `{one}` from `{other}`, and so cannot remove only one of \
+                 them; use an update of `Json<JsonValue>`"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
 impl<'p, 'a> Patch<'p, 'a> {
     pub(super) fn new(prober: &'p mut Prober<'a>, attempt: Attempt) -> Self {
         Patch {
             prober,
             attempt,
             changed: Vec::new(),
+            replaced: Places::new(),
         }
+    }
+
+    /// Replaces the objects that have [moved](Self::moved_objects). Otherwise a member that the type
+    /// decodes but never encodes would stay behind, and belong to another object.
+    pub(super) fn replacing(self, replaced: Places) -> Self {
+        Patch { replaced, ..self }
     }
 
     /// Returns the patched text of the value at `path`.
@@ -90,6 +122,9 @@ impl<'p, 'a> Patch<'p, 'a> {
             || canonical(known, Arrays::Ordered) == canonical(new, Arrays::Ordered);
         if !value.is_changed() || stored.is_empty() && is_same_default() {
             return Ok(stored.to_owned());
+        }
+        if is_object(stored) && self.replaced.contains(&stored.as_ptr()) {
+            return Ok(new.to_owned());
         }
         if [stored, known, new].into_iter().all(is_array) {
             return self.array(path, value);
@@ -105,7 +140,7 @@ impl<'p, 'a> Patch<'p, 'a> {
 
     fn object(&mut self, path: &str, object: Versions<'a>) -> Result<String, Error> {
         let members = object.children();
-        let unknown = self.prober.first_unknown(object.stored, object.known);
+        let unknown = self.prober.first_unknown(path, object.stored, object.known);
         if let Some(name) = &unknown
             && self.is_other_variant(&members)
         {
@@ -182,6 +217,11 @@ impl<'p, 'a> Patch<'p, 'a> {
                 Some((path, former)) => (path.as_str(), *former),
                 None => (path, Versions::default()),
             };
+            // Elements that differ only in an inner order may have changed places.
+            if former.known != new && equals.former.iter().any(|(_, it)| it.known == new) {
+                self.prober
+                    .require_known(path, former.stored, former.known)?;
+            }
             patched.push(self.value(path, Versions { new, ..former })?);
             equals.count += 1;
         }
@@ -191,6 +231,9 @@ impl<'p, 'a> Patch<'p, 'a> {
         for (path, former) in lost.iter().flat_map(|it| &it.former) {
             // This records the objects in it, which may have moved.
             self.value(path, *former)?;
+        }
+        for twins in lost.iter().filter(|it| it.count > 0) {
+            twins.require_same_strings()?;
         }
         // A lost element may have become a new one, or be the twin of one that stays.
         let may_be_edited = lost.iter().any(|it| has_gained || it.count > 0);
@@ -207,8 +250,9 @@ impl<'p, 'a> Patch<'p, 'a> {
         }
     }
 
-    /// Fails if an object with unknown members has gone to another place, or made room for one.
-    pub(super) fn reject_moves(self) -> Result<(), Error> {
+    /// Returns the objects that have gone to another place, or made room for one. Fails if one of
+    /// them has unknown members.
+    pub(super) fn moved_objects(self) -> Result<Places, Error> {
         let content = |text| is_object(text).then(|| canonical(text, Arrays::Unordered));
         let mut places = Vec::new();
         for (path, value) in &self.changed {
@@ -219,13 +263,15 @@ impl<'p, 'a> Patch<'p, 'a> {
         }
         let left: HashSet<_> = places.iter().flat_map(|(_, _, before, _)| before).collect();
         let arrived: HashSet<_> = places.iter().flat_map(|(_, _, _, after)| after).collect();
+        let mut moved = Places::new();
         for (path, value, before, after) in &places {
             let has_moved_out = before.as_ref().is_some_and(|it| arrived.contains(it));
             let has_moved_in = after.as_ref().is_some_and(|it| left.contains(it));
             if has_moved_out || has_moved_in {
                 self.prober.require_known(path, value.stored, value.known)?;
+                moved.insert(value.stored.as_ptr());
             }
         }
-        Ok(())
+        Ok(moved)
     }
 }

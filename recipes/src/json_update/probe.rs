@@ -34,6 +34,8 @@ pub(super) enum Role {
 enum Question {
     /// What is the role of this member?
     Member(String),
+    /// The same, in an object that has these known members, which tell most types apart.
+    MemberBeside(String, Vec<String>),
     /// Does the object that has dropped this member ignore any name at all?
     IgnoresNames(String),
     /// Does adding this member duplicate an alias?
@@ -47,6 +49,8 @@ pub(super) struct Prober<'a> {
     recode: &'a dyn Fn(&str) -> Result<String, Error>,
     /// The last result of each question, and its number of probes.
     results: HashMap<Question, (Role, u8)>,
+    /// How often the objects at a path have ignored no name, whatever their positions in arrays.
+    maps: HashMap<String, u8>,
 }
 
 impl<'a> Prober<'a> {
@@ -58,6 +62,7 @@ impl<'a> Prober<'a> {
             document,
             recode,
             results: HashMap::new(),
+            maps: HashMap::new(),
         }
     }
 
@@ -73,22 +78,45 @@ impl<'a> Prober<'a> {
         self.probe_with_member(question, object, key, value) != Role::Unknown
     }
 
-    /// Returns the name of an object's first unknown member.
-    pub(super) fn first_unknown(&mut self, stored: &str, known: &str) -> Option<String> {
+    /// Returns the name of the first unknown member of the object at `path`.
+    pub(super) fn first_unknown(
+        &mut self,
+        path: &str,
+        stored: &str,
+        known: &str,
+    ) -> Option<String> {
         if !is_object(stored) {
             return None;
         }
         let known = children(known);
         let mut dropped = children(stored);
         dropped.retain(|name, _| !known.contains_key(name));
-        // One probe shows that a map ignores no name, however many keys it has.
-        let question = Question::IgnoresNames(dropped.first()?.0.clone());
-        if self.probe_with_member(question, stored, r#""?""#, JUNK) != Role::Unknown {
+        if !self.ignores_names(path, stored, dropped.first()?.0) {
             return None;
         }
-        let mut dropped = dropped.into_iter();
-        let (name, _) = dropped.find(|(name, value)| self.role(name, value) == Role::Unknown)?;
+        let mut beside = Vec::from_iter(known.into_keys());
+        beside.sort();
+        let (name, _) = dropped.into_iter().find(|(name, value)| {
+            let question = Question::MemberBeside(name.clone(), beside.clone());
+            self.probe(question, value, JUNK) == Role::Unknown
+        })?;
         Some(name)
+    }
+
+    /// Returns whether the object that has dropped the member `name` ignores any name. One probe
+    /// shows that a map does not, however many keys it has.
+    fn ignores_names(&mut self, path: &str, object: &str, name: &str) -> bool {
+        // The maps in an array have different keys, so their names do not limit the probes.
+        let is_name = |part: &&str| part.parse::<usize>().is_err();
+        let place = String::from_iter(path.split('.').filter(is_name));
+        let maps = self.maps.get(&place).copied().unwrap_or(0);
+        if maps >= MAX_PROBES {
+            return false;
+        }
+        let question = Question::IgnoresNames(name.to_owned());
+        let ignores = self.probe_with_member(question, object, r#""?""#, JUNK) == Role::Unknown;
+        self.maps.insert(place, if ignores { 0 } else { maps + 1 });
+        ignores
     }
 
     /// Fails if the value at `path` has an unknown member at any depth.
@@ -98,7 +126,7 @@ impl<'a> Prober<'a> {
         stored: &str,
         known: &str,
     ) -> Result<(), Error> {
-        if let Some(name) = self.first_unknown(stored, known) {
+        if let Some(name) = self.first_unknown(path, stored, known) {
             return Err(uncertain_owner(path, &name));
         }
         let known = children(known);
