@@ -9,16 +9,16 @@ use crate::platform;
 
 /// The total suspended time of the machine, sampled at some moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Suspension(Duration);
+pub struct Suspension(Duration);
 
 impl Suspension {
     /// Samples the current total.
-    pub(crate) fn now() -> Self {
+    pub fn now() -> Self {
         Suspension(total())
     }
 
     /// Returns how long the machine has been suspended since this sample.
-    pub(crate) fn since(self) -> Duration {
+    pub fn since(self) -> Duration {
         /// Shorter differences are the delay between reading the two clocks, not suspensions.
         const SHORTEST: Duration = Duration::from_millis(10);
         let since = total().saturating_sub(self.0);
