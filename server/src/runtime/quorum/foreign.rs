@@ -138,8 +138,8 @@ fn describe(sid: ServerId, from: IpAddr, theirs: Side, own: Side) -> Option<Stri
         "ignoring server {sid} at {from}, which belongs to another ensemble: its {}. This server's \
          {}. If that address is wrong, correct the list of members or the name service. Otherwise \
          the side that serves may be the wrong one, as after a member has run standalone. To keep the \
-         other side's data, empty this server's dataDir. To keep this server's data, stop all servers \
-         of the other side, and empty theirs. Before you remove any data, see \"Server of another \
+         other side's data, empty this server's dataDir and dataLogDir, except for myid. To keep this \
+         server's data, stop all servers of the other side, and do that there. Before you remove any data, see \"Server of another \
          ensemble\" in the manual",
         theirs.contents, own.contents
     ))
