@@ -169,7 +169,8 @@ async fn top_shows_the_paths_that_its_login_may_list() {
 #[tokio::test(flavor = "multi_thread")]
 async fn top_counts_a_server_with_two_addresses_once() {
     let only_srvr = start(|config| config.four_letter_words = FourLetterWords::from_list("srvr"));
-    for ensemble in [talkative().await, only_srvr.await] {
+    let ensembles = [talkative().await, only_srvr.await];
+    for ensemble in ensembles {
         let relay = Relay::to(ensemble.client_addr(ensemble.ids()[1]).unwrap());
         let address = relay.address();
         let has_each_once = |ran: &Ran| {
