@@ -4,10 +4,13 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
-/// A task, whose state is an `S` and whose failure is an `F`. The fields that have their default
-/// are not stored.
+/// The data that remains of a replaced task. The znode then holds no task, and only keeps the name.
+pub const REPLACED: &[u8] = br#"{"state":"replaced"}"#;
+
+/// A task, whose state is an `S`, whose failure is an `F`, and whose predecessors are `P`s. The
+/// fields that have their default are not stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct TaskRecord<S, F = FailureRecord> {
+pub struct TaskRecord<S, F = FailureRecord, P = PredecessorRecord> {
     /// The state.
     pub state: S,
     /// The name of the worker's znode.
@@ -26,6 +29,19 @@ pub struct TaskRecord<S, F = FailureRecord> {
     /// The token of the assignment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fencing_token: Option<i64>,
+    /// The tasks that must stop before this one is assigned or deleted.
+    #[serde(default = "Vec::new", skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<P>,
+    /// Whether a task that is being removed leaves [`REPLACED`] behind.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub replaced: bool,
+}
+
+/// The part of a predecessor that operators see.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct PredecessorRecord {
+    /// The name of the task.
+    pub name: String,
 }
 
 /// The part of a task's last failure that operators see.

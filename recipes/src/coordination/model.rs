@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::Stat;
 pub(super) use quorate_proto::recipes::names::worker_id as id_of;
-use quorate_proto::recipes::task::TaskRecord;
+use quorate_proto::recipes::task::{REPLACED, TaskRecord};
 use serde::{Deserialize, Serialize};
 
 use super::backoff::millis;
@@ -46,6 +46,8 @@ pub enum TaskState {
     Closing,
     /// Like `Closing`, but the task is deleted afterwards.
     Removing,
+    /// Not assigned, because a [predecessor](Task::predecessors) may still be served.
+    Waiting,
 }
 
 impl TaskState {
@@ -80,6 +82,32 @@ pub struct Task {
     /// has opened.
     #[serde(default)]
     pub fencing_token: Option<FencingToken>,
+    /// The tasks that this one [replaces](super::Cluster::replace_tasks), until it is first assigned.
+    /// The master neither assigns nor deletes it before all of them have stopped.
+    #[serde(default)]
+    pub predecessors: Vec<Predecessor>,
+    /// Whether the task is being removed because it has been replaced.
+    #[serde(default)]
+    pub replaced: bool,
+}
+
+/// A replaced task that a worker may still be serving.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Predecessor {
+    /// The name of the task.
+    pub name: String,
+    /// The creation zxid of its znode, which tells it from a task that is added later.
+    pub czxid: i64,
+    /// The epoch of its last assignment, which tells it from a later replacement with its name.
+    pub epoch: u64,
+}
+
+impl Predecessor {
+    /// Returns whether this predecessor may be served, given the task that has its name.
+    pub(super) fn is_assigned(&self, task: &Task, stat: &Stat) -> bool {
+        stat.czxid == self.czxid && task.worker.is_some() && task.epoch <= self.epoch
+    }
 }
 
 impl Task {
@@ -91,6 +119,8 @@ impl Task {
         pinned: false,
         failure: None,
         fencing_token: None,
+        predecessors: Vec::new(),
+        replaced: false,
     };
 
     /// Returns the data for the znode at `path`.
@@ -103,6 +133,8 @@ impl Task {
             pinned: self.pinned,
             failure: self.failure,
             fencing_token: self.fencing_token.map(FencingToken::get),
+            predecessors: self.predecessors,
+            replaced: self.replaced,
         };
         encode(path, &Json(stored))
     }
@@ -114,6 +146,16 @@ impl Task {
             .as_deref()
             .or(worker.map(id_of))
             .map(str::to_owned)
+    }
+
+    /// Returns whether a worker may be serving this task, or one that it replaces.
+    pub(super) fn may_be_in_use(&self) -> bool {
+        self.worker.is_some() || !self.predecessors.is_empty()
+    }
+
+    /// Returns whether the task is being removed, and its znode goes with it.
+    pub(super) fn is_being_deleted(&self) -> bool {
+        self.state == TaskState::Removing && !self.replaced
     }
 
     /// Returns the task without its worker; `None` if it is to be removed.
@@ -249,6 +291,11 @@ where
     decode_or_skip(path, &data).map(|Json(value)| (value, stat))
 }
 
+/// Like [`decoded`], for a znode below `tasks`. A replaced task counts as missing too.
+pub(super) fn decoded_task(path: &str, found: Found) -> Option<(Task, Stat)> {
+    decoded(path, found.filter(|(data, _)| data != REPLACED))
+}
+
 /// Inserts, replaces or removes an entry.
 pub(super) fn store<T>(map: &mut BTreeMap<String, T>, name: &str, value: Option<T>) {
     match value {
@@ -257,15 +304,17 @@ pub(super) fn store<T>(map: &mut BTreeMap<String, T>, name: &str, value: Option<
     };
 }
 
-/// Adds an operation that replaces or deletes a task, unless it has changed since `stat`.
+/// Adds an operation that stores the `next` state of a task, unless the task has changed since
+/// `stat`. Without a next state, the task is deleted, or only its name is kept if it is replaced.
 pub(super) fn write_task(
     write: FencedTransaction,
     path: &str,
-    task: Option<Task>,
-    stat: &Stat,
+    (task, stat): (&Task, &Stat),
+    next: Option<Task>,
 ) -> Result<FencedTransaction, Error> {
-    Ok(match task {
-        Some(task) => write.set_data_if(path, &task.encode(path)?, stat.version),
+    Ok(match next {
+        Some(next) => write.set_data_if(path, &next.encode(path)?, stat.version),
+        None if task.replaced => write.set_data_if(path, REPLACED, stat.version),
         None => write.delete_if(path, stat.version),
     })
 }
@@ -278,6 +327,6 @@ mod tests {
     #[test]
     fn task_serializes_every_field() {
         let value = serde_json::to_value(Task::NEW).unwrap();
-        assert_eq!(value.as_object().unwrap().len(), 7);
+        assert_eq!(value.as_object().unwrap().len(), 9);
     }
 }

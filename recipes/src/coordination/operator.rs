@@ -2,7 +2,7 @@
 
 use quorate_proto::recipes::names;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Entry};
 use super::model::{Folder, WorkerInfo};
 use super::observers::overview::Overview;
 use crate::cache::values::read_values;
@@ -83,7 +83,7 @@ impl Cluster {
     /// Dropping the future does not cancel the request, which may still take effect.
     pub async fn move_task(&self, task: &str, id: &str) -> Result<(), Error> {
         let worker = self.require_worker(id).await?;
-        if !self.has(Folder::Tasks, task).await? {
+        if let Entry::Missing | Entry::Replaced(_) = self.entry(task).await? {
             return Err(self.not_found("task", task));
         }
         if worker.capacity == 0 || self.has(Folder::Drained, id).await? {
@@ -126,7 +126,7 @@ impl Cluster {
         worker.ok_or_else(|| self.not_found("worker", id))
     }
 
-    fn not_found(&self, kind: &'static str, name: &str) -> Error {
+    pub(super) fn not_found(&self, kind: &'static str, name: &str) -> Error {
         let path = self.path().to_owned();
         let name = name.to_owned();
         Error::NotFound { path, kind, name }

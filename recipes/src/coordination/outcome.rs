@@ -48,19 +48,25 @@ pub(super) fn is_fatal(error: &Error) -> bool {
 /// Returns whether a transaction is known to have committed. After `false`, which means a conflict
 /// with another client or a lost reply, the caller must read the task again.
 pub(super) fn is_committed<T>(outcome: Result<T, Error>) -> Result<bool, Error> {
-    let Err(error) = outcome else {
-        return Ok(true);
-    };
-    match &error {
-        Error::Client(ClientError::Transaction { source, .. }) => match **source {
-            ClientError::BadVersion { .. }
-            | ClientError::NoNode { .. }
-            | ClientError::NodeExists { .. } => Ok(false),
-            _ => Err(error),
-        },
-        Error::Client(client) if client.is_transient() => Ok(false),
-        _ => Err(error),
+    match outcome {
+        Ok(_) => Ok(true),
+        Err(error) if is_conflict(&error) => Ok(false),
+        Err(Error::Client(error)) if error.is_transient() => Ok(false),
+        Err(error) => Err(error),
     }
+}
+
+/// Returns whether a transaction failed because another client has changed one of its znodes.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    let Error::Client(ClientError::Transaction { source, .. }) = error else {
+        return false;
+    };
+    matches!(
+        **source,
+        ClientError::BadVersion { .. }
+            | ClientError::NoNode { .. }
+            | ClientError::NodeExists { .. }
+    )
 }
 
 /// Returns whether a transaction failed because the znode at `path` does not exist.

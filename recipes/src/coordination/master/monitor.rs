@@ -20,8 +20,8 @@ const WARN_AFTER: Duration = Duration::from_secs(60);
 /// The minimum time between two surveys, which visit all tasks.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// The names of the [`TaskState`]s in their order, and of an open task without a live worker.
-const STATES: [&str; 6] = [
-    "offline", "opening", "open", "closing", "removing", "orphaned",
+const STATES: [&str; 7] = [
+    "offline", "opening", "open", "closing", "removing", "waiting", "orphaned",
 ];
 
 /// Reports on a cluster during one leadership.

@@ -10,7 +10,7 @@ use crate::cache::Cache;
 use crate::coordination::backoff::WorkerBackoff;
 use crate::coordination::cluster::Cluster;
 use crate::coordination::mirror::{LocalCopy, Mirror};
-use crate::coordination::model::{Folder, Task, WorkerInfo, decoded, name_of, store};
+use crate::coordination::model::{Folder, Task, WorkerInfo, decoded, decoded_task, name_of, store};
 use crate::error::Error;
 use crate::internal::reads::watched_read::changed;
 use crate::internal::requests::{Found, Requests};
@@ -55,7 +55,7 @@ impl LocalCopy for Overview {
     fn apply(&mut self, folder: Folder, path: &str, found: Found) {
         let name = name_of(path);
         match folder {
-            Folder::Tasks => store(&mut self.tasks, name, decoded(path, found).unzip().0),
+            Folder::Tasks => store(&mut self.tasks, name, decoded_task(path, found).unzip().0),
             Folder::Workers => store(&mut self.workers, name, decoded(path, found).unzip().0),
             Folder::Drained if found.is_some() => drop(self.drained.insert(name.to_owned())),
             Folder::Drained => drop(self.drained.remove(name)),

@@ -1,5 +1,6 @@
 //! A local view of which worker serves each task, for clients that route requests.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use async_stream::try_stream;
@@ -47,6 +48,19 @@ struct View {
     error: Option<Error>,
 }
 
+impl View {
+    fn owner(&self, task: &str) -> Option<Owner> {
+        let worker = self.overview.worker_of(task)?;
+        let task = self.overview.tasks.get(task)?;
+        (task.state == TaskState::Open).then(|| Owner {
+            id: worker.id.clone(),
+            address: worker.address.clone(),
+            epoch: task.epoch,
+            fencing_token: task.fencing_token,
+        })
+    }
+}
+
 impl Cluster {
     /// Loads the owners of all tasks, and keeps them up to date with one read per change.
     ///
@@ -75,15 +89,34 @@ impl Cluster {
 impl Owners {
     /// Returns the owner of a task; `None` unless the task is open on a live worker.
     pub fn get(&self, task: &str) -> Option<Owner> {
-        let overview = &self.0.borrow().overview;
-        let worker = overview.worker_of(task)?;
-        let task = overview.tasks.get(task)?;
-        (task.state == TaskState::Open).then(|| Owner {
-            id: worker.id.clone(),
-            address: worker.address.clone(),
-            epoch: task.epoch,
-            fencing_token: task.fencing_token,
-        })
+        self.0.borrow().owner(task)
+    }
+
+    /// Returns all tasks by name, each with its [owner](Self::get). This copies the view, so keep
+    /// the result until the view has [changed](Self::changed).
+    ///
+    /// During a [replacement](Cluster::replace_tasks), the result can have the old tasks, the new
+    /// ones, both or neither. To route a key, pick a task that covers it and has an owner.
+    pub fn tasks(&self) -> BTreeMap<String, Option<Owner>> {
+        let view = self.0.borrow();
+        let names = view.overview.tasks.keys();
+        names.map(|name| (name.clone(), view.owner(name))).collect()
+    }
+
+    /// Waits until a task is added or removed, or has another owner, since this method last
+    /// returned on this handle. Rapid changes may coalesce, and it may also return without one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Client`] if the client is closed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn changed(&mut self) -> Result<(), Error> {
+        let changed = self.0.changed().await;
+        self.0.borrow().error.clone().map_or(Ok(()), Err)?;
+        Ok(changed.map_err(|_| ClientError::Closed)?)
     }
 
     /// Returns a stream of a task's current [owner](Self::get) and each change. Rapid changes may
@@ -106,7 +139,7 @@ impl Owners {
                     known = Some(owner.clone());
                     yield owner;
                 }
-                owners.0.changed().await.map_err(|_| ClientError::Closed)?;
+                owners.changed().await?;
             }
         })
     }

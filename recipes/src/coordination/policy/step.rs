@@ -19,9 +19,9 @@ pub(crate) struct Step {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Assigns a task that is offline, or whose worker is gone, to the worker with this name.
+    /// Assigns a task that has no worker, or whose worker is gone, to the worker with this name.
     Assign(String, Home),
-    /// Unassigns the task from a worker that is gone.
+    /// Unassigns the task from a worker that is gone, or ends a removal that involves no worker.
     Free,
     /// Records a crash that the task may have caused.
     Blame(Failure),
@@ -61,6 +61,7 @@ impl Action {
                     failure.end_backoff();
                 }
                 next.fencing_token = None;
+                next.predecessors.clear();
                 next.home = next.effective_home();
                 // Saturate: any client can write any number to the znode.
                 next.epoch = task.current_epoch(stat).saturating_add(1);

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::coordination::backoff::HEALTHY_SERVICE;
 use crate::coordination::failure::{Cause, Failure};
-use crate::coordination::model::{Task, TaskState, id_of};
+use crate::coordination::model::{Predecessor, Task, TaskState, id_of};
 
 /// A task that has been open for this long is not blamed for a crash.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(120);
@@ -66,6 +66,8 @@ pub(crate) struct Entry {
     pub(super) is_since_exact: bool,
     /// Whether the last failure came before the task had given healthy service.
     has_failed_early: bool,
+    /// Whether the task has predecessors, and the master has not seen all of them stop.
+    is_blocked: bool,
     blame: Option<Blame>,
     timer: Option<(Timer, Instant)>,
 }
@@ -77,6 +79,8 @@ pub(crate) struct Cohort {
     pub(crate) state: TaskState,
     pub(super) home: Option<String>,
     pub(super) pinned: bool,
+    /// Whether a predecessor may still be served.
+    pub(super) is_blocked: bool,
     pub(crate) blame: Option<Blame>,
     /// Whether the task was backed off for a crash, and has not been assigned since.
     pub(super) awaits_crash_retry: bool,
@@ -171,6 +175,7 @@ impl TaskTable {
         let blame = self.blame_of(&task);
         let timer = failure_timer(&task, blame);
         let mut entry = Entry {
+            is_blocked: !task.predecessors.is_empty(),
             task,
             stat,
             since: now,
@@ -255,6 +260,29 @@ impl TaskTable {
         }
     }
 
+    /// Admits the tasks whose predecessors have all stopped to the next plan.
+    pub(super) fn unblock(&mut self) {
+        let is_assigned = |predecessor: &Predecessor| {
+            let found = self.get(&predecessor.name);
+            found.is_some_and(|(task, stat)| predecessor.is_assigned(task, stat))
+        };
+        let blocked = self.cohorts.iter().filter(|(it, _)| it.is_blocked);
+        let names = blocked.flat_map(|(_, names)| names);
+        let due = names.filter(|name| {
+            !self.entries[*name]
+                .task
+                .predecessors
+                .iter()
+                .any(is_assigned)
+        });
+        for name in Vec::from_iter(due.cloned()) {
+            if let Some(mut entry) = self.remove(&name) {
+                entry.is_blocked = false;
+                self.insert(&name, entry);
+            }
+        }
+    }
+
     /// Excludes a task from plans until `deadline`, or until it changes.
     pub(crate) fn postpone(&mut self, name: &str, timer: Timer, deadline: Instant) {
         self.set_timer(name, Some((timer, deadline)));
@@ -272,8 +300,11 @@ impl TaskTable {
     }
 
     fn set_timer(&mut self, name: &str, timer: Option<(Timer, Instant)>) {
-        if let Some(entry) = self.remove(name) {
-            self.insert(name, Entry { timer, ..entry });
+        if let Some(mut entry) = self.remove(name) {
+            entry.timer = timer;
+            // A step may have failed for a predecessor that this table did not show yet.
+            entry.is_blocked = !entry.task.predecessors.is_empty();
+            self.insert(name, entry);
         }
     }
 
@@ -347,6 +378,7 @@ impl Entry {
             state: task.state,
             home: task.effective_home(),
             pinned: task.pinned,
+            is_blocked: self.is_blocked,
             blame: self.blame,
             awaits_crash_retry: task.crash().is_some_and(|it| it.backoff_millis > 0),
             failed_on: self.failed_on().filter(|_| self.blame.is_none()).cloned(),

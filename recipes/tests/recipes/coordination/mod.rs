@@ -5,6 +5,7 @@ mod crashes;
 mod deploys;
 mod handlers;
 mod rejections;
+mod replacement;
 mod shutdown;
 mod status;
 

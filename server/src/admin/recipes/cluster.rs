@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use quorate_proto::recipes::names::{BACKOFF, DRAINED, TASKS, WORKERS, worker_id};
-use quorate_proto::recipes::task::TaskRecord;
+use quorate_proto::recipes::task::{REPLACED, TaskRecord};
 use quorate_proto::recipes::worker::{self, Restriction};
 use quorate_proto::recipes::{Znode, Znodes, excerpt};
 use quorate_proto::{Id, SessionId, path};
@@ -14,14 +14,16 @@ use crate::admin::json::{Json, object};
 use crate::admin::natural::Natural;
 use crate::pipeline::Service;
 
-const STATES: [&str; 5] = ["offline", "opening", "open", "closing", "removing"];
+const STATES: [&str; 6] = [
+    "offline", "opening", "open", "closing", "removing", "waiting",
+];
 /// The maximum number of workers listed.
 const MAX_WORKERS: usize = 1000;
 /// The size above which a znode is not taken for a task or a worker.
 const MAX_RECORD_BYTES: usize = 16 << 10;
 /// The filter that selects the tasks that no worker serves.
 pub(super) const UNSERVED: &str = "unserved";
-/// The time for which a task may be opening or closing before it counts as unserved.
+/// The time for which a task may be opening, closing or waiting before it counts as unserved.
 const MAX_TRANSIT_MILLIS: u64 = 60_000;
 
 /// Returns the workers, the number of tasks in each state, and the first tasks that match `filter`.
@@ -40,6 +42,9 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filte
     let mut matching = 0_usize;
     let mut first = BTreeMap::new();
     cluster.for_each(TASKS, |name, data, meta| {
+        if data == REPLACED {
+            return;
+        }
         let task: TaskRecord<String> = serde_json::from_slice(data).unwrap_or_default();
         let state = STATES.into_iter().find(|state| task.state == *state);
         let mut state = state.unwrap_or("unreadable");
@@ -82,6 +87,7 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filte
             "worker": task.worker.as_deref().map(worker_id),
             "since": since,
             "pinned_to": task.home.as_deref().filter(|_| task.pinned).map(text),
+            "waits_for": Json::list(task.predecessors.iter().map(|it| text(&it.name))),
             "attempts": task.failure.as_ref().map(|it| u64::from(it.attempts)),
             "retry_at": task.failure.as_ref().map(|it| it.until_millis).filter(|at| *at > now),
             "error": task.failure.as_ref().map(|it| text(&it.error)),
@@ -102,7 +108,9 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filte
 fn is_unserved(task: &TaskRecord<String>, state: &str, age_millis: u64) -> bool {
     match state {
         "offline" | "orphaned" => true,
-        "opening" | "closing" => task.failure.is_some() || age_millis > MAX_TRANSIT_MILLIS,
+        "opening" | "closing" | "waiting" => {
+            task.failure.is_some() || age_millis > MAX_TRANSIT_MILLIS
+        }
         _ => false,
     }
 }

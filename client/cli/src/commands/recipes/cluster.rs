@@ -216,7 +216,7 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         let failure = task.failure.as_ref();
         [
             name.clone(),
-            state(overview, task),
+            state(overview, task) + &awaited(task),
             cell(worker.map(names::worker_id)),
             cell(stat.map(|stat| format!("{:#}", age(stat)))),
             cell(task.home.as_ref().filter(|_| task.pinned)),
@@ -241,6 +241,17 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         heading,
         rows,
     )
+}
+
+/// Returns the words after a task's state that name its predecessors, if it has any.
+fn awaited(task: &Task) -> String {
+    let names = Vec::from_iter(task.predecessors.iter().map(|it| it.name.as_str()));
+    let names = excerpt(names.join(", ").as_bytes());
+    match task.state {
+        _ if task.predecessors.is_empty() => String::new(),
+        TaskState::Waiting => format!(" for {names}"),
+        _ => format!(" after {names}"),
+    }
 }
 
 /// Formats the time until the end of a backoff; `None` if that has passed.

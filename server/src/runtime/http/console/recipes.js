@@ -123,6 +123,12 @@ const taskFilter = (path, filter) => lineForm({ class: filter ? 'line target' : 
   }),
   make('button', { type: 'submit' }, 'Filter'));
 
+/** @param {any} task */
+function taskState({ state, waits_for: predecessors }) {
+  const cause = predecessors.length ? `${state === 'waiting' ? ' for' : ' after'} ${predecessors.join(', ')}` : '';
+  return make('span', { class: state === 'open' ? 'good' : 'bad' }, state, visible(cause));
+}
+
 /** @param {any} recipe @param {string} filter */
 function tasks({ path, cluster }, filter) {
   const states = Object.entries(cluster.states).map(([state, count]) => `${number(count)} ${state}`);
@@ -132,7 +138,7 @@ function tasks({ path, cluster }, filter) {
     filter ? quiet(`The filter matches ${number(cluster.matching)} of ${number(cluster.task_count)} tasks.`) : '',
     cluster.matching ? table('Tasks', [
       ['Task', (row) => visible(row.name)],
-      ['State', (row) => make('span', { class: row.state === 'open' ? 'good' : 'bad' }, row.state)],
+      ['State', taskState],
       ['Worker', (row) => visible(row.worker ?? '')],
       ['Age', (row) => age(row.since), true],
       ['Pinned to', (row) => visible(row.pinned_to ?? '')],

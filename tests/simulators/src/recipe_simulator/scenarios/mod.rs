@@ -102,6 +102,7 @@ pub const RECIPES: &[Recipe] = &[
     shares::ROLLOUT,
     shares::COORDINATION,
     shares::HANDLERS,
+    shares::SPLITS,
     shares::SICK_WORKERS,
     shares::PROBATION,
     leases::LEASE,

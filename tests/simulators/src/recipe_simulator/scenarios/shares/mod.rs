@@ -8,6 +8,7 @@ mod model;
 mod partitions;
 mod restrictions;
 mod sick_workers;
+mod splits;
 mod trial;
 
 use quorate_recipes::Error;
@@ -18,6 +19,7 @@ use clusters::Clusters;
 use handlers::Handlers;
 use partitions::Partitions;
 use sick_workers::SickWorkers;
+use splits::Splits;
 
 use super::Recipe;
 
@@ -40,6 +42,11 @@ pub(super) const HANDLERS: Recipe = Recipe {
     name: "coordination-serve",
     bypasses: &[],
     make: Handlers::scenario,
+};
+pub(super) const SPLITS: Recipe = Recipe {
+    name: "coordination-split",
+    bypasses: &[],
+    make: |_| Splits::scenario(),
 };
 pub(super) const SICK_WORKERS: Recipe = Recipe {
     name: "coordination-sick",
