@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -15,12 +16,17 @@ use crate::reply::{Decoder, Reply};
 use crate::watch::event::{EventKind, WatchKind};
 use crate::watch::mailbox::Subscription;
 
+/// The range of a subscription's credit: 4 to 8 KiB, or 8 to 16 small values.
+const CREDITS: RangeInclusive<u8> = 8..=16;
+const SUBSCRIPTION_BYTES: usize = size_of::<i32>() + size_of::<u8>();
+
 /// A watch on the data of a znode. It yields new values for as long as the server sends them with
-/// its events, which it does once per request. The first event without a value ends the watch.
+/// its events, which it does for a few kilobytes per request. The first event without a value ends
+/// the watch.
 #[must_use = "dropping a watch removes it"]
 pub struct ValueWatch {
     subscription: Subscription,
-    /// Whether the next value has been requested.
+    /// Whether values have ever been requested.
     is_requested: bool,
 }
 
@@ -35,7 +41,7 @@ pub enum ValueChange {
 
 impl ValueWatch {
     /// Returns the data and stat of a znode, and a watch. If `wants_value`, this also requests the
-    /// next value.
+    /// next values.
     ///
     /// # Errors
     ///
@@ -50,14 +56,22 @@ impl ValueWatch {
         if let Err(error) = path::validate(path) {
             return client.refuse(OpCode::GetData, path, error.into(), decode);
         }
+        let credit = credit(client);
         let body = |path: &str, out: &mut Vec<u8>| {
             WatchedRequest { path, watch: true }.encode(out);
             if is_requested {
-                Extensions::NEXT_VALUE.encode(out);
+                encode_subscription(credit, out);
             }
         };
         let kind = Some(WatchKind::Value);
-        client.call_unchecked(OpCode::GetData, path, size_of::<i32>(), body, kind, decode)
+        client.call_unchecked(
+            OpCode::GetData,
+            path,
+            SUBSCRIPTION_BYTES,
+            body,
+            kind,
+            decode,
+        )
     }
 
     fn decoder<const IS_REQUESTED: bool>() -> Decoder<(Bytes, Stat, Self)> {
@@ -71,20 +85,22 @@ impl ValueWatch {
         }
     }
 
-    /// Asks the server to send the value with the next event, unless it has been asked or lacks the
+    /// Asks the server to send the values with the next events, unless it still will or lacks the
     /// feature. `client` is the one that has set the watch.
-    pub fn request_value(&mut self, client: &Client) {
-        if self.is_requested || !client.has_extension(Extensions::NEXT_VALUE) {
+    pub fn request_values(&mut self, client: &Client) {
+        let credit = credit(client);
+        let is_due = self.subscription.mailbox().has_spent(credit.unwrap_or(1));
+        if (self.is_requested && !is_due) || !client.has_extension(Extensions::NEXT_VALUE) {
             return;
         }
         self.is_requested = true;
         let body = |path: &str, out: &mut Vec<u8>| {
             WatchedRequest { path, watch: false }.encode(out);
-            Extensions::NEXT_VALUE.encode(out);
+            encode_subscription(credit, out);
         };
         // If the request fails, the watch is still set, and its event only lacks the value.
         let path = self.subscription.path();
-        drop(client.call(OpCode::Exists, path, size_of::<i32>(), body, nothing));
+        drop(client.call(OpCode::Exists, path, SUBSCRIPTION_BYTES, body, nothing));
     }
 
     /// Waits for a change. It never returns a value that a later event has outdated.
@@ -107,7 +123,6 @@ impl ValueWatch {
             let Some((data, stat)) = mailbox.take_value() else {
                 return Poll::Pending;
             };
-            self.is_requested = false;
             Poll::Ready(Ok(ValueChange::Value(data, stat)))
         })
         .await
@@ -117,6 +132,22 @@ impl ValueWatch {
     pub fn has_unused_value(&self) -> bool {
         self.subscription.mailbox().has_value()
     }
+}
+
+/// Returns the credit of this session's subscriptions; `None` if the server sends only one value for
+/// each. Sessions differ in their credit, so only a few of them subscribe again after each change,
+/// and their requests hardly delay the deliveries to the others.
+fn credit(client: &Client) -> Option<u8> {
+    let session = client
+        .session()
+        .filter(|_| client.has_extension(Extensions::VALUE_CREDIT))?;
+    let index = session.id().0.unsigned_abs() % CREDITS.len() as u64;
+    Some(CREDITS.start() + index as u8)
+}
+
+fn encode_subscription(credit: Option<u8>, out: &mut Vec<u8>) {
+    Extensions::NEXT_VALUE.encode(out);
+    out.extend(credit);
 }
 
 impl fmt::Debug for ValueWatch {

@@ -464,9 +464,18 @@ impl Extensions {
     /// The server reports its load at [`LOAD_PATH`](Self::LOAD_PATH).
     pub const LOAD: i32 = 256;
 
+    /// A subscription of [`NEXT_VALUE`](Self::NEXT_VALUE) may be followed by a byte with its credit.
+    /// It then lasts until the [costs](Self::value_cost) of its values have used that up.
+    pub const VALUE_CREDIT: i32 = 512;
+
     /// The path at which `getData` returns the JSON of the four-letter word `load`, with the paths
     /// that the connection may list. It is not a real znode.
     pub const LOAD_PATH: &str = "/zookeeper/quorate/load";
+
+    /// Returns how much [credit](Self::VALUE_CREDIT) an event with this value uses.
+    pub fn value_cost(data: &[u8]) -> u8 {
+        u8::try_from(1 + data.len() / 512).unwrap_or(u8::MAX)
+    }
 }
 
 /// The server's reply to a [`ConnectRequest`]. It has no header.

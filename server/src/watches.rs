@@ -49,8 +49,9 @@ struct WatchEntry {
     watcher: WatcherId,
     data: Modes,
     child: Modes,
-    /// Whether the one-shot data watch is subscribed to a value (spec: extensions, section 7).
-    wants_value: bool,
+    /// The one-shot data watch is subscribed to values while this is positive (spec: extensions,
+    /// section 7).
+    credit: u8,
 }
 
 impl WatchEntry {
@@ -325,7 +326,7 @@ impl<S: Clone> Watches<S> {
                 watcher,
                 data: Modes::NONE,
                 child: Modes::NONE,
-                wants_value: false,
+                credit: 0,
             };
             watched.entries.insert(position, entry);
             self.watchers.add_path(watcher, id, watched.memory());
@@ -347,33 +348,34 @@ impl<S: Clone> Watches<S> {
         self.total += entry.tables() - before;
     }
 
-    /// Subscribes the one-shot data watch that `watcher` has on `path`, if any, to its next value.
-    pub(crate) fn send_next_value(&mut self, watcher: u64, path: &str) {
+    /// Subscribes the one-shot data watch that `watcher` has on `path`, if any, to its next values.
+    pub(crate) fn send_values(&mut self, watcher: u64, path: &str, credit: u8) {
         if let Some((watcher, id)) = self.watchers.find(watcher).zip(self.paths.find(path))
             && let Some(watched) = self.paths.at_mut(id)
             && let Ok(position) = watched.position(watcher)
             && watched.entries[position].data.has(Modes::STANDARD)
         {
-            watched.entries[position].wants_value = true;
+            watched.entries[position].credit = credit;
         }
     }
 
     /// Calls `notify` once for each watcher of `event` at `path`, and removes the one-shot watches
     /// that fired.
     pub(crate) fn fire(&mut self, event: EventType, path: &str, mut notify: impl FnMut(&S)) {
-        self.fire_with_values(event, path, |sink, _| {
+        self.fire_with_values(event, path, 0, |sink, _| {
             notify(sink);
             false
         });
     }
 
     /// Like [`fire`](Self::fire), and tells `notify` whether the watcher wants the value. `notify`
-    /// returns whether it has sent one. A one-shot watch then stays, without its subscription, so
-    /// that the client learns when that value is outdated.
+    /// returns whether it has sent one. A one-shot watch then pays `cost`. It stays even without
+    /// credit, so that the client learns when that value is outdated.
     pub(crate) fn fire_with_values(
         &mut self,
         event: EventType,
         path: &str,
+        cost: u8,
         mut notify: impl FnMut(&S, bool) -> bool,
     ) {
         let (data, child) = triggered_tables(event);
@@ -384,11 +386,11 @@ impl<S: Clone> Watches<S> {
         let watched = id.and_then(|id| self.paths.at_mut(id));
         let entries = watched.into_iter().flat_map(|at| &mut at.entries);
         for entry in entries.filter(|entry| is_triggered(entry)) {
-            let wants_value = entry.wants_value;
+            let wants_value = entry.credit > 0;
             let watcher = self.watchers.at(entry.watcher);
             let has_value = watcher.is_some_and(|watcher| notify(&watcher.sink, wants_value));
             if data && !has_value {
-                entry.wants_value = false;
+                entry.credit = 0;
             }
         }
         if data && self.recursive > 0 {
@@ -403,7 +405,7 @@ impl<S: Clone> Watches<S> {
             });
         }
         if let Some(id) = id {
-            self.take_one_shots(id, data, child);
+            self.take_one_shots(id, data, child, cost);
         }
     }
 
@@ -469,15 +471,17 @@ impl<S: Clone> Watches<S> {
     }
 
     /// Removes the one-shot watches that have fired. One that is still subscribed has been sent a
-    /// value, and loses only its subscription.
-    fn take_one_shots(&mut self, id: PathId, data: bool, child: bool) {
+    /// value, and only pays its `cost`.
+    fn take_one_shots(&mut self, id: PathId, data: bool, child: bool, cost: u8) {
         let Some(watched) = self.paths.at_mut(id) else {
             return;
         };
         let memory = watched.memory();
         watched.entries.retain(|entry| {
             let before = entry.tables();
-            if data && !std::mem::take(&mut entry.wants_value) {
+            if data && entry.credit > 0 {
+                entry.credit = entry.credit.saturating_sub(cost);
+            } else if data {
                 entry.data.remove(Modes::STANDARD);
             }
             if child {
@@ -573,7 +577,9 @@ impl<S: Clone> Watches<S> {
         let before = entry.tables();
         let had_data = entry.data.remove(data);
         let had_child = entry.child.remove(child);
-        entry.wants_value &= entry.data.has(Modes::STANDARD);
+        if !entry.data.has(Modes::STANDARD) {
+            entry.credit = 0;
+        }
         self.total -= before - entry.tables();
         if entry.tables() == 0 {
             watched.entries.remove(position);

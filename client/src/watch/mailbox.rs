@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_proto::Stat;
+use quorate_proto::{Extensions, Stat};
 
 use crate::chroot::Chroot;
 use crate::error::Error;
@@ -45,6 +45,8 @@ struct Inner {
     events: VecDeque<WatchedEvent>,
     /// The last value that came with an event. Boxed, because most watches have none.
     value: Option<Box<(Bytes, Stat)>>,
+    /// The credit that the values have used since it was last renewed.
+    spent: u8,
     /// Whether events are being dropped. The consumer receives `Missed` after the queued events.
     missed: bool,
     /// The error that follows the queued events.
@@ -87,7 +89,20 @@ impl Mailbox {
 
     /// Stores the znode's latest value in place of an event.
     pub(super) fn set_value(&self, data: Bytes, stat: Stat) {
-        self.change(|inner| inner.value = Some(Box::new((data, stat))));
+        self.change(|inner| {
+            inner.spent = inner.spent.saturating_add(Extensions::value_cost(&data));
+            inner.value = Some(Box::new((data, stat)));
+        });
+    }
+
+    /// Returns whether the values have used up this credit, and starts a new count if so.
+    pub(crate) fn has_spent(&self, credit: u8) -> bool {
+        let mut inner = self.inner.lock();
+        let has_spent = inner.spent >= credit;
+        if has_spent {
+            inner.spent = 0;
+        }
+        has_spent
     }
 
     /// Returns whether there is a value that the consumer has not taken.
@@ -173,6 +188,7 @@ impl Subscription {
             on_drop,
             events: VecDeque::new(),
             value: None,
+            spent: 0,
             missed: false,
             end: None,
             finished: false,

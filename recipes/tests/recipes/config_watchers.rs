@@ -102,6 +102,38 @@ async fn waiting_watcher_is_sent_each_value_once_and_needs_no_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_request_covers_a_bounded_number_of_small_values() {
+    let (server, relay, client) = relayed().await;
+    create(&client).await;
+    let mut values = watch(&client).await;
+    let requests = || [OpCode::GetData, OpCode::Exists].map(|op| relay.traffic().requests(op));
+    let [reads, subscriptions] = requests();
+    for number in 0..64 {
+        start_waiting(&mut values);
+        client
+            .set_data(KEY, &number.to_string(), None)
+            .await
+            .unwrap();
+        assert_eq!(next_value(&mut values).await, number.to_string());
+    }
+    if server.sends_values() {
+        assert_eq!(requests()[0], reads);
+        assert!((3..=8).contains(&(requests()[1] - subscriptions)));
+    }
+
+    start_waiting(&mut values);
+    let before = relay.traffic().notifications();
+    for number in 0..64 {
+        client
+            .set_data(KEY, &number.to_string(), None)
+            .await
+            .unwrap();
+    }
+    assert!(relay.traffic().notifications() - before <= 16 + 1);
+    assert_eq!(next_value(&mut values).await, "63");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watches_of_one_znode_on_one_client_are_independent() {
     let (server, client) = one_client().await;
     create(&client).await;

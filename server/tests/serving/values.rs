@@ -22,6 +22,16 @@ impl Encode for Subscribing {
     }
 }
 
+/// A subscription, followed by its credit.
+struct WithCredit(Subscribing, u8);
+
+impl Encode for WithCredit {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+        out.push(self.1);
+    }
+}
+
 /// A request that sets the ACL of any version of the znode.
 struct SetAcl(Perms);
 
@@ -115,6 +125,25 @@ fn each_subscription_yields_one_more_value() {
         scene.subscribe();
         assert_eq!(scene.events_after(&[value]), [value]);
     }
+}
+
+#[test]
+fn subscription_yields_values_until_its_credit_is_used_up() {
+    let mut scene = Scene::new();
+    let mut events = |credits: &[u8], values: &[&str]| {
+        for &credit in credits {
+            let read = WithCredit(Subscribing(watched(PATH), Extensions::NEXT_VALUE), credit);
+            assert_eq!(scene.watcher.ask(OpCode::GetData, &read), OK);
+        }
+        scene.events_after(values)
+    };
+    let small = ["a", "b", "c", "d", "e"];
+    assert_eq!(events(&[3], &small), ["a", "b", "c", "-"]);
+    assert_eq!(events(&[0], &small), ["-"]);
+    // A subscription replaces the credit of the previous one.
+    assert_eq!(events(&[2, 2], &small), ["a", "b", "-"]);
+    let large = &*"x".repeat(1024);
+    assert_eq!(events(&[4], &[large; 4]), [large, large, "-"]);
 }
 
 #[test]

@@ -59,8 +59,8 @@ pub(crate) fn watch_node_and_connection(
     })
 }
 
-/// Reads a znode and waits for its changes. It requests one value at a time, so that the server sends
-/// values no faster than the consumer takes them.
+/// Reads a znode and waits for its changes. It requests values only while the consumer waits, and
+/// a few kilobytes at a time, so the server cannot get far ahead of the consumer.
 struct Follower {
     client: Client,
     path: String,
@@ -129,7 +129,7 @@ impl Follower {
             change
         } else {
             self.is_behind = false;
-            watch.request_value(&self.client);
+            watch.request_values(&self.client);
             watch.changed().await
         };
         match change {
