@@ -51,7 +51,7 @@ impl MemberRuntime {
         Ok(())
     }
 
-    /// Makes the thread check its deadline, and whether the member has stopped.
+    /// Makes the thread check its deadline, the log thread, and whether the member has stopped.
     pub(super) fn wake_heartbeat(&self) {
         if let Some(thread) = self.heartbeat.get() {
             thread.unpark();
@@ -72,24 +72,29 @@ impl MemberRuntime {
             let now = self.now();
             if now >= next_scan {
                 unread = self.report_unread_links(&unread, now);
-                self.relieve_stalled_logger();
                 next_scan = now + BUSY_INTERVAL;
             }
             if now >= self.deadline.load(Relaxed) {
                 self.member.handle_without_applying(&self, Input::Wake);
             }
             let due = next_scan.min(self.deadline.load(Relaxed));
-            thread::park_timeout(Duration::from_millis(due.saturating_sub(self.now()).max(1)));
+            let pause = Duration::from_millis(due.saturating_sub(self.now()).max(1));
+            let until_stall = self.relieve_stalled_logger();
+            thread::park_timeout(until_stall.map_or(pause, |left| left.min(pause)));
         }
     }
 
-    /// Proposes the transactions that were delegated to the log thread before it stalled.
-    fn relieve_stalled_logger(self: &Arc<Self>) {
-        if self.io.disk.is_stalled() {
-            let this = Arc::clone(self);
-            // On a worker, because proposing locks the request queue.
-            self.spawn(async move { while this.member.propose(&this) {} });
+    /// Proposes the transactions that were delegated to the log thread before it stalled. Returns
+    /// the time until it must look again.
+    fn relieve_stalled_logger(self: &Arc<Self>) -> Option<Duration> {
+        let left = self.io.disk.watch()?;
+        if !left.is_zero() {
+            return Some(left);
         }
+        let this = Arc::clone(self);
+        // On a worker, because proposing locks the request queue.
+        self.spawn(async move { while this.member.propose(&this) {} });
+        None
     }
 
     /// Reports the links with unread input, and returns them for the next scan.
