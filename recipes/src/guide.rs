@@ -40,6 +40,7 @@
 //! [table of recipes]: #choosing-a-recipe
 //! [timeline]: #timeline-of-a-guard
 //! [Using the recipes]: #using-the-recipes
+//! [web service]: #a-web-service
 //! [workers]: #masters-and-workers
 //!
 #![doc = include_str!("guide/choosing.md")]
@@ -55,6 +56,8 @@
 #![doc = include_str!("guide/capacity.md")]
 //!
 #![doc = include_str!("guide/service.md")]
+//!
+#![doc = include_str!("guide/web_service.md")]
 //!
 #![doc = include_str!("guide/embedding.md")]
 //!

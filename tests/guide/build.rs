@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{env, fs};
 
 /// The name and the path of each page.
-const PAGES: [(&str, &str); 18] = [
+const PAGES: [(&str, &str); 19] = [
     ("tasks", "recipes/src/guide/tasks.md"),
     ("choosing", "recipes/src/guide/choosing.md"),
     ("client", "client/README.md"),
@@ -26,6 +26,7 @@ const PAGES: [(&str, &str); 18] = [
     ("sessions", "recipes/src/guide/sessions.md"),
     ("simulation", "recipes/simulation/README.md"),
     ("testing", "recipes/src/guide/testing.md"),
+    ("web_service", "recipes/src/guide/web_service.md"),
     ("workers", "recipes/src/guide/workers.md"),
 ];
 
@@ -52,7 +53,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             if file.exists() {
                 return Err(format!("{path} has two examples under one heading").into());
             }
-            fs::write(file, with_test_servers(&code))?;
+            let code = with_test_servers(&code, "connect(");
+            fs::write(file, with_test_servers(&code, "connect_lazy("))?;
         }
     }
     Ok(())
@@ -77,12 +79,14 @@ fn examples(page: &str) -> Vec<(String, String)> {
     examples
 }
 
-/// Replaces the literal argument of each call of `connect`.
-fn with_test_servers(code: &str) -> String {
-    let mut parts = code.split("connect(\"");
+/// Replaces the literal argument after each occurrence of `call`.
+fn with_test_servers(code: &str, call: &str) -> String {
+    let with_literal = format!("{call}\"");
+    let mut parts = code.split(&with_literal);
     let mut replaced = parts.next().unwrap_or_default().to_owned();
     for (_addresses, rest) in parts.filter_map(|part| part.split_once('"')) {
-        replaced += "connect(&std::env::var(\"SERVERS\").unwrap_or_default()";
+        replaced += call;
+        replaced += "&std::env::var(\"SERVERS\").unwrap_or_default()";
         replaced += rest;
     }
     replaced

@@ -38,5 +38,6 @@ programs! {
         barrier, double_barrier, repeating_steps, election, group, config, semaphore, queue,
         scheduled_job, daily_job, cache, service_discovery, multi_lock, reentrant_lock, simple_lock,
         lease, partitioner, persistent_node, counter, exactly_once_transaction;
+    "web_service": a_web_service;
     "workers": masters_and_workers;
 }

@@ -61,6 +61,43 @@ example! { "workers", sizing_a_worker,
     }
 }
 
+example! { "workers", splitting_and_merging,
+    #[tokio::test]
+    async fn routes_each_key_to_a_newer_owner_after_a_split_and_a_merge() {
+        use quorate_recipes::coordination::{ServedTask, Worker, WorkerInfo};
+
+        let server = quorate_server::Server::builder().start().await.unwrap();
+        let client = quorate_recipes::Client::connect(&server.connect_string()).await.unwrap();
+        let cluster = Cluster::new(&client, "/store");
+        cluster.add_task("0-65536").await.unwrap();
+        let serve = async |task: ServedTask| {
+            task.ready();
+            task.revoked().await;
+            std::io::Result::Ok(())
+        };
+        let deadline = std::time::Duration::from_secs(60);
+        let _worker = Worker::start(&cluster, &WorkerInfo::new("a"), deadline, serve).await.unwrap();
+        let _master = tokio::spawn(cluster.master("a").run());
+        let token_of = async |key| {
+            let mut owners = cluster.owners().await.unwrap();
+            owner_of(&mut owners, key).await.unwrap().fencing_token.unwrap()
+        };
+        let whole = token_of(7).await;
+
+        split(&cluster, 0..65536, 100).await.unwrap();
+        let again = split(&cluster, 0..65536, 200).await;
+        assert!(matches!(again, Err(Error::NotFound { .. })), "{again:?}");
+        let halves = [token_of(99).await, token_of(100).await];
+        assert!(halves.iter().all(|half| *half > whole));
+        cluster.add_task("0-65536").await.unwrap();
+        assert!(cluster.tasks().await.unwrap().keys().eq(["0-100", "100-65536"]));
+
+        merge(&cluster, 0..100, 100..65536).await.unwrap();
+        let merged = token_of(7).await;
+        assert!(halves.iter().all(|half| *half < merged));
+    }
+}
+
 example! { "comparison", connect,
     #[tokio::test]
     async fn runs() {

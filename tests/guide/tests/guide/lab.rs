@@ -53,10 +53,9 @@ impl Lab {
         self.start_with(heading, name, &[])
     }
 
-    /// Like [`Self::start`], with additional environment variables.
+    /// Like [`Self::start`], with additional or other environment variables.
     pub(crate) fn start_with(&self, heading: &str, name: &str, env: &[(&str, &str)]) -> Program {
         let mut command = self.home.command(env!("CARGO_BIN_EXE_guide-example"), name);
-        command.envs(env.iter().copied());
         command.envs([
             ("EXAMPLE", heading),
             ("SERVERS", &self.servers()),
@@ -66,6 +65,7 @@ impl Lab {
             ("DATA", "replica"),
             ("PASSWORD", "secret"),
         ]);
+        command.envs(env.iter().copied());
         let log = self.home.path(&format!("{name}.log"));
         let process = Running::spawn(&command, self.home.dir(), File::create(&log).unwrap());
         Program { process, log }

@@ -28,6 +28,7 @@ mod programs;
 mod rendezvous;
 mod sessions;
 mod simulations;
+mod web_service;
 
 /// These examples are tests.
 mod tests {
