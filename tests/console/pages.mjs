@@ -166,6 +166,18 @@ check('tasks are filtered, and sorted by their numbers', async () => {
   assert.deepEqual((await matchingTasks(60)).slice(9, 11), ['region-9', 'region-10']);
 });
 
+check('a waiting task names its predecessors, and a replaced one is not listed', async () => {
+  await local.createAll(['/split', '/split/election', '/split/tasks']);
+  await local.create('/split/election/_c_1-latch-', 'master', EPHEMERAL_SEQUENTIAL);
+  await local.create('/split/tasks/former', '{"state":"replaced"}');
+  const predecessors = [{ name: '<b>', czxid: 1, epoch: 1 }];
+  await local.create('/split/tasks/half', JSON.stringify({ state: 'waiting', worker: null, epoch: 0, predecessors }));
+  await page.goto(`${url}/console#/recipes?path=/split`);
+  await card('Cluster /split').getByText('waiting for <b>').waitFor();
+  assert.deepEqual(await page.locator('td[data-label=Task]').allTextContents(), ['half']);
+  await local.set('/split/tasks/half', '{"state":"replaced"}');
+});
+
 check('problems include penalized workers and unserved tasks', async () => {
   await local.set('/store/backoff/a', JSON.stringify({ stage: 'probation' }));
   await local.createAll(['/idle', '/idle/tasks']);

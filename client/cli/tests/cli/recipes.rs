@@ -243,6 +243,23 @@ async fn operator_drains_a_worker_and_moves_a_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn operator_sees_what_a_task_waits_for() {
+    let cli = Cli::start().await;
+    let cluster = Cluster::new(&cli.client().await, "/store");
+    cluster.add_task("unassigned").await.unwrap();
+    let assigned = r#"{"state":"open","worker":"a,1","epoch":1}"#;
+    cli.ok(&["create", "/store/tasks/whole", assigned]).await;
+    let split = cluster.replace_tasks(["whole", "unassigned"], ["left", "right"]);
+    split.await.unwrap();
+    let out = cli.ok(&["recipe", "/store"]).await;
+    let words = out.split_whitespace().collect::<Vec<_>>().join(" ");
+    for expected in ["left waiting for whole", "2 waiting", "whole removing"] {
+        assert!(words.contains(expected), "{out}");
+    }
+    assert!(!out.contains("unassigned"), "{out}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operator_sees_a_backoff_and_ends_it() {
     let cli = Cli::start().await;
     let cluster = start_cluster(&cli).await;

@@ -1,4 +1,4 @@
-//! Masters and workers at scale: a cold start, failovers and rolling restarts.
+//! Masters and workers at scale: a cold start, failovers, rolling restarts and splits.
 //!
 //! Each master is a process. The workers share this one, each with its own session.
 
@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 const PATH: &str = "/store";
+const SPLITS: usize = 51;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The time after which a wait counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -82,6 +83,11 @@ pub(super) async fn measure(servers: &str, programs: &Path, size: Size) {
         fleet.restart_all(false).await
     );
 
+    println!(
+        "| Median time out of service | {} |",
+        fleet.move_and_split().await
+    );
+
     let megabytes = memory.max(peak_memory(second.id())) * 1024 / 1_000_000;
     println!("| Master's peak memory | {megabytes} MB |");
     stop_master(second).await;
@@ -127,6 +133,14 @@ struct History {
     /// The task that each worker has started last, and so marks as open last.
     last: HashMap<usize, String>,
     moves: usize,
+    /// When a task was last recalled or started. Only the comparison of splits and moves has entries.
+    times: HashMap<String, Times>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Times {
+    recalled: Option<Instant>,
+    started: Option<Instant>,
 }
 
 impl Fleet {
@@ -185,6 +199,9 @@ impl Fleet {
             history.lock().unwrap().record(&task, id);
             task.ready();
             task.revoked().await;
+            if let Some(times) = history.lock().unwrap().times.get_mut(task.name()) {
+                times.recalled = Some(Instant::now());
+            }
             Ok::<_, Infallible>(())
         };
         let worker = Worker::start(&cluster, &info, TIMEOUT, handler)
@@ -237,6 +254,52 @@ impl Fleet {
         format!("{:.2?}, {moves} moves", began.elapsed())
     }
 
+    /// Alternates between moving a task and splitting it.
+    async fn move_and_split(&mut self) -> String {
+        let (mut moves, mut splits) = (Vec::new(), Vec::new());
+        for n in 0..SPLITS {
+            let task = format!("task-{n}");
+            let owner = self.history.lock().unwrap().owners[&task];
+            let target = format!("worker-{}", (owner + 1) % self.workers.len());
+            let moving = self.cluster.move_task(&task, &target);
+            moves.push(self.outage(&task, &[&task], moving).await);
+            self.settle().await;
+
+            let halves = [&format!("{task}a"), &format!("{task}b")];
+            let splitting = self.cluster.replace_tasks([&task], halves);
+            splits.push(self.outage(&task, &halves, splitting).await);
+            self.tasks += 1;
+            self.history
+                .lock()
+                .unwrap()
+                .last
+                .retain(|_, it| *it != task);
+            self.settle().await;
+        }
+        let [moving, splitting] = [moves, splits].map(|mut times| {
+            times.sort();
+            times[SPLITS / 2]
+        });
+        format!("{moving:.2?} for a move, {splitting:.2?} for a split")
+    }
+
+    /// Returns the time from the recall of `old` until all of `new` have started.
+    async fn outage(
+        &self,
+        old: &String,
+        new: &[&String],
+        change: impl Future<Output = quorate_recipes::Result<()>>,
+    ) -> Duration {
+        let names = new.iter().copied().chain([old]);
+        self.history.lock().unwrap().times =
+            names.map(|it| (it.clone(), Times::default())).collect();
+        change.await.unwrap();
+        let times = |name: &String| self.history.lock().unwrap().times[name];
+        until(async || new.iter().all(|name| times(name).started.is_some())).await;
+        let started = new.iter().filter_map(|name| times(name).started).max();
+        started.unwrap() - times(old).recalled.unwrap()
+    }
+
     async fn restart_all(&mut self, drains: bool) -> String {
         let (before, began) = (self.history.lock().unwrap().clone(), Instant::now());
         for id in 0..self.workers.len() {
@@ -267,6 +330,9 @@ impl Fleet {
 
 impl History {
     fn record(&mut self, task: &ServedTask, worker: usize) {
+        if let Some(times) = self.times.get_mut(task.name()) {
+            times.started = Some(Instant::now());
+        }
         self.last.insert(worker, task.name().to_owned());
         let previous = self.owners.insert(task.name().to_owned(), worker);
         self.moves += usize::from(previous.is_some_and(|previous| previous != worker));

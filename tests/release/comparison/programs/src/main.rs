@@ -54,6 +54,8 @@ async fn run(role: &str, servers: &str, name: &str) -> Result {
         "slow-watcher" => Box::pin(config::watch_slowly(servers)).await,
         "worker" => Box::pin(worker::work(servers, name, worker::serve)).await,
         "stuck-worker" => Box::pin(worker::work(servers, name, worker::load_forever)).await,
+        #[cfg(feature = "splits")]
+        "splitter" => Box::pin(worker::split(servers)).await,
         "store" => Box::pin(store::work(servers, name)).await,
         "visitor" => Box::pin(visitor::visit_regularly(servers)).await,
         "hot-lock" => Box::pin(overload::request_lock(servers)).await,

@@ -54,3 +54,13 @@ pub(crate) async fn serve(task: ServedTask) -> io::Result<()> {
 pub(crate) async fn load_forever(_task: ServedTask) -> io::Result<()> {
     pending().await
 }
+
+/// Splits the first task, and then adds one whose assignment shows that the master has seen the split.
+#[cfg(feature = "splits")]
+pub(crate) async fn split(servers: &str) -> Result {
+    let client = Client::connect(servers).await?;
+    let cluster = Cluster::new(&client, "/store");
+    cluster.replace_tasks(["task-0"], ["left", "right"]).await?;
+    cluster.add_task("later").await?;
+    pending().await
+}

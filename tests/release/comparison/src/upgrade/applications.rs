@@ -60,7 +60,7 @@ impl<'a> Applications<'a> {
         }
     }
 
-    fn spawn(&mut self, role: &str, side: Side) {
+    pub(super) fn spawn(&mut self, role: &str, side: Side) {
         let name = name(role, side);
         let path = self.log_path(&name);
         let log = File::options().create(true).append(true).open(path);

@@ -87,6 +87,28 @@ pub(super) fn await_delivery(applications: &mut Applications<'_>) {
     });
 }
 
+/// Checks that a master which knows no splits leaves their waiting tasks offline.
+pub(super) fn check_that_split_waits_for_new_master(applications: &mut Applications<'_>) {
+    println!("splitting a task under the master of the base");
+    applications.stop_contenders(Side::New);
+    await_takeover(applications, Side::New, Side::Base);
+    applications.spawn("splitter", Side::New);
+    applications.require("the base worker has swapped a task", |applications| {
+        let tasks = held(applications, "worker", Side::Base);
+        tasks.contains("later") && !tasks.contains("task-0")
+    });
+    let events = applications.events("worker", &[Side::Base]);
+    let served = events.subjects("held");
+    assert!(!served.contains("left") && !served.contains("right"));
+
+    applications.stop_contenders(Side::Base);
+    applications.start_contenders(Side::New);
+    applications.require("the new worker serves both halves", |applications| {
+        let tasks = held(applications, "worker", Side::New);
+        tasks.contains("left") && tasks.contains("right")
+    });
+}
+
 /// Checks all events so far, and that every server has every acknowledged write.
 pub(super) fn check_history(applications: &Applications<'_>, cluster: &Cluster) {
     let events = |role| applications.events(role, &SIDES);

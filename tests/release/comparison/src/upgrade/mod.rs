@@ -41,6 +41,9 @@ pub(crate) fn run(builds: &Builds, logs: &Path) {
         }
     }
     guarantees::await_delivery(&mut applications);
+    if builds.each_ref().map(|build| build.has_feature("splits")) == [false, true] {
+        guarantees::check_that_split_waits_for_new_master(&mut applications);
+    }
     let count = |role, kind| applications.events(role, &SIDES).subjects(kind).len();
     println!(
         "passed: {} writes, {} items and {} steps survived the upgrade and the rollback",
