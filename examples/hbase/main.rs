@@ -6,11 +6,11 @@
 //! regions continuously, in transactions that the ensemble rejects once the region is reassigned. A
 //! script, or the user with `--interactive`, kills region servers, the active master and the
 //! ensemble's leader, and pauses a region server until its session expires. The paused server
-//! resumes as a zombie, and its writes are fenced off. The script starts with a rolling restart, and
-//! ends with a failing region.
+//! resumes as a zombie, and its writes are fenced off. The script starts with a rolling restart,
+//! splits and merges a region during the faults, and ends with a failing region.
 //!
 //! Every region server keeps a journal. At the end, the demo verifies from the journals and the
-//! ensemble's data that each region was served by at most one server at any time. `roles.rs`
+//! ensemble's data that each key was served by at most one server at any time. `roles.rs`
 //! implements the processes, `processes.rs` starts and kills them, `proof.rs` checks the journals,
 //! and `view.rs` prints the output.
 
@@ -189,13 +189,25 @@ async fn run_script(processes: &mut Processes, args: &Args, rng: &mut Rng) -> Re
     operations::rolling_restart(processes).await?;
     let faults = (args.seconds / SECONDS_PER_FAULT).max(Fault::SCRIPT.len() as u32);
     let mut ticks = interval(Duration::from_secs(args.seconds.into()) / faults);
+    let mut split_region = None;
     for fault in Fault::SCRIPT.into_iter().cycle().take(faults as usize) {
         if fault == Fault::KillLeader && args.connect.is_some() {
             continue;
         }
         ticks.tick().await;
         let began = Instant::now();
+        let status = processes.monitor.status().clone();
         let victims = inject(processes, fault, rng).await?;
+        // The worst moments: the region's server is a zombie, or there is no active master.
+        if fault == Fault::PauseRegionServer {
+            let mut regions = victims.iter().flat_map(|name| status.regions_of(name));
+            if let Some(region) = regions.next() {
+                operations::split(processes, region).await?;
+                split_region = Some(region.to_owned());
+            }
+        } else if let Some(region) = split_region.take() {
+            operations::merge(processes, &region).await?;
+        }
         let are_replaced =
             |status: &Status| victims.iter().all(|name| status.has_recovered_from(name));
         operations::await_failover(processes, are_replaced).await?;
@@ -213,7 +225,7 @@ async fn run_script(processes: &mut Processes, args: &Args, rng: &mut Rng) -> Re
         processes.settled().await?;
         monitor.log("all processes are up, and the regions have settled");
     }
-    operations::fail_region(processes, "r01").await
+    operations::fail_region(processes).await
 }
 
 /// Injects faults on key presses until the user stops the demo.
@@ -290,7 +302,7 @@ async fn interruption() -> Result<Evidence, Failure> {
     Err("interrupted before the journals were verified".into())
 }
 
-/// Prints the longest time without a write to a region, for each kind of fault.
+/// Prints the longest time without a write to a key, for each kind of fault.
 fn print_gaps(monitor: &Monitor, evidence: &Evidence) {
     let lines = monitor.lines().into_iter();
     let faults = lines.filter_map(|line| Some((line.at, line.fault?)));
@@ -304,9 +316,9 @@ fn print_gaps(monitor: &Monitor, evidence: &Evidence) {
         let known = longest.entry(fault).or_insert_with(|| gap.clone());
         *known = gap.max(known.clone());
     }
-    say("\nThe longest time without a write to a region when");
-    for (fault, (nanos, region)) in longest {
-        say(&format!("{:6.2} s  {fault} ({region})", nanos as f64 / 1e9));
+    say("\nThe longest time without a write to a key when");
+    for (fault, (nanos, key)) in longest {
+        say(&format!("{:6.2} s  {fault} ({key})", nanos as f64 / 1e9));
     }
     say("");
 }

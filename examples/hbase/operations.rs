@@ -1,4 +1,5 @@
-//! What an operator does: a rolling restart, the end of a backoff, and the repair of a region.
+//! What an operator does: a rolling restart, a split and a merge, the end of a backoff, and the
+//! repair of a region.
 
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,7 +8,7 @@ use quorate_examples::Failure;
 
 use crate::processes::{Kind, Processes, RECOVERY, Status};
 use crate::proof::now;
-use crate::roles::corruption_marker;
+use crate::roles::{corruption_marker, keys_of};
 
 /// Drains and restarts each region server, and waits for its regions to return.
 pub(crate) async fn rolling_restart(processes: &mut Processes) -> Result<(), Failure> {
@@ -35,6 +36,24 @@ pub(crate) async fn rolling_restart(processes: &mut Processes) -> Result<(), Fai
     processes
         .monitor
         .log("rolling restart completed; every region is back on its server");
+    Ok(())
+}
+
+/// Splits a region into its two halves. The master completes the split.
+pub(crate) async fn split(processes: &Processes, region: &str) -> Result<(), Failure> {
+    let halves = keys_of(region);
+    processes.cluster.replace_tasks([region], &halves).await?;
+    let line = format!("splitting {region} into {}", halves.join(" and "));
+    processes.monitor.log(line);
+    Ok(())
+}
+
+/// Merges the halves of a region that has been split.
+pub(crate) async fn merge(processes: &Processes, region: &str) -> Result<(), Failure> {
+    let halves = keys_of(region);
+    processes.cluster.replace_tasks(&halves, [region]).await?;
+    let line = format!("merging {} into {region}", halves.join(" and "));
+    processes.monitor.log(line);
     Ok(())
 }
 
@@ -71,9 +90,11 @@ fn backed_off_region(now: &Status) -> Option<&str> {
     })
 }
 
-/// Corrupts a region until three attempts to serve it have failed.
-pub(crate) async fn fail_region(processes: &Processes, region: &str) -> Result<(), Failure> {
+/// Corrupts the first region until three attempts to serve it have failed.
+pub(crate) async fn fail_region(processes: &Processes) -> Result<(), Failure> {
     let monitor = &processes.monitor;
+    let first = monitor.status().overview.tasks.keys().next().cloned();
+    let region = &first.ok_or("there is no region")?;
     let marker = corruption_marker(&processes.home, region);
     monitor.log_fault(
         now(),

@@ -26,7 +26,7 @@ use tokio::time::{interval, timeout};
 use crate::Args;
 use crate::platform;
 use crate::proof::{Evidence, Last, Moment, Run, now};
-use crate::roles::{REFUSED, SESSION, region_path};
+use crate::roles::{REFUSED, SESSION, key_path, keys_of};
 
 /// The time limit for every recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -298,11 +298,11 @@ impl Processes {
 
     /// Creates the regions, and starts the masters and region servers.
     async fn start_cluster(&mut self, args: &Args) -> Result<(), Failure> {
-        let mut znodes = vec![format!("{}/regions", self.path)];
+        let mut znodes = vec![format!("{}/keys", self.path)];
         for n in 1..=args.regions {
             let region = format!("r{n:02}");
             self.cluster.add_task(&region).await?;
-            znodes.push(region_path(&self.path, &region));
+            znodes.extend(keys_of(&region).iter().map(|key| key_path(&self.path, key)));
         }
         for path in &znodes {
             self.client.create(path, "", CreateMode::Persistent).await?;
@@ -465,7 +465,7 @@ impl Processes {
     /// Waits until every region is served and has been written once more, stops the masters and
     /// region servers, and reads all journals.
     pub(crate) async fn stop_and_collect(&mut self) -> Result<Evidence, Failure> {
-        let (checked_at, regions) = timeout(TIMEOUT, self.read_regions()).await??;
+        let (checked_at, keys) = timeout(TIMEOUT, self.read_keys()).await??;
         self.end_all(Kind::Master).await?;
         self.end_all(Kind::RegionServer).await?;
         let mut runs = Vec::new();
@@ -474,41 +474,45 @@ impl Processes {
         }
         Ok(Evidence {
             runs,
-            regions,
+            keys,
             checked_at,
         })
     }
 
-    /// Waits for a write to each region. Returns the time when the wait started, and the regions'
-    /// data.
-    async fn read_regions(&self) -> Result<(Moment, BTreeMap<String, Last>), Failure> {
+    /// Waits for a write to each key. Returns the time when the wait started, and the keys' data.
+    async fn read_keys(&self) -> Result<(Moment, BTreeMap<String, Last>), Failure> {
         let owners = self.cluster.owners().await?;
+        let (client, folder) = (&self.client, format!("{}/keys", self.path));
         loop {
             self.settled().await?;
             let checked_at = now();
-            let mut regions = BTreeMap::new();
-            for region in self.cluster.tasks().await?.into_keys() {
-                let path = region_path(&self.path, &region);
-                let client = &self.client;
-                let (_, _, written) = client.retry(|| client.get_data_watched(&path)).await?;
-                written.await?;
-                let (data, stat) = client.retry(|| client.get_data(&path)).await?;
-                let text = String::from_utf8_lossy(&data);
-                let token = text.split(' ').next().unwrap_or_default().parse()?;
-                let version = stat.version;
-                regions.insert(region, Last { token, version });
+            let mut keys = BTreeMap::new();
+            for key in client.retry(|| client.get_children(&folder)).await? {
+                let last = self.next_write(&key).await?;
+                keys.insert(key, last);
             }
             // Retry if a region was reassigned in the meantime.
-            let stays = |(region, last): (&String, &Last)| {
-                owners
-                    .get(region)
-                    .and_then(|owner| Some(owner.fencing_token?.get()))
-                    == Some(last.token)
-            };
-            if regions.iter().all(stays) {
-                return Ok((checked_at, regions));
+            let stays = owners.tasks().into_iter().all(|(region, owner)| {
+                let token = owner.and_then(|owner| Some(owner.fencing_token?.get()));
+                let written = keys_of(&region);
+                written.iter().all(|key| Some(keys[key].token) == token)
+            });
+            if stays {
+                return Ok((checked_at, keys));
             }
         }
+    }
+
+    async fn next_write(&self, key: &str) -> Result<Last, Failure> {
+        let (client, path) = (&self.client, key_path(&self.path, key));
+        let (_, _, written) = client.retry(|| client.get_data_watched(&path)).await?;
+        written.await?;
+        let (data, stat) = client.retry(|| client.get_data(&path)).await?;
+        let text = String::from_utf8_lossy(&data);
+        Ok(Last {
+            token: text.split(' ').next().unwrap_or_default().parse()?,
+            version: stat.version,
+        })
     }
 
     /// Stops the ensemble or, with `--connect`, deletes the demo's znodes.

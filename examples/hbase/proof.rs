@@ -1,8 +1,8 @@
 //! The journals of the region servers, and the proof based on them.
 //!
 //! Each process appends to its own journal, with timestamps from the host's monotonic clock. Each
-//! write to a region increments the version of its znode, so the journals can be compared with the
-//! ensemble's data.
+//! write to a key increments the version of its znode, so the journals can be compared with the
+//! ensemble's data. The proof follows keys instead of regions, so it holds across splits and merges.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,8 +24,8 @@ pub(crate) fn now() -> Moment {
 /// An entry of a journal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    pub(crate) region: String,
-    /// The fencing token of the region's assignment.
+    pub(crate) key: String,
+    /// The fencing token of the region that has the key.
     pub(crate) token: i64,
     /// When it happened; for writes, when the request was sent.
     pub(crate) at: Moment,
@@ -35,7 +35,7 @@ pub(crate) struct Entry {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum What {
-    /// The server started serving the region. Its lease expires at `lease` unless the ensemble
+    /// The server started serving the key. Its lease expires at `lease` unless the ensemble
     /// responds before then.
     Granted { lease: Moment },
     /// The ensemble accepted a write, which produced this version.
@@ -48,7 +48,7 @@ pub(crate) enum What {
     Unknown,
     /// The ensemble rejected a write.
     Refused,
-    /// The server stopped serving the region.
+    /// The server stopped serving the key.
     Ended,
 }
 
@@ -82,7 +82,7 @@ impl Run {
     /// Reads the journal of a process that has ended.
     pub(crate) fn read(name: &str, journal: &Path, ended: Moment) -> Result<Run, Failure> {
         let text = match fs::read_to_string(journal) {
-            // The process was killed before it served any region.
+            // The process was killed before it served any key.
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read?,
         };
@@ -97,7 +97,7 @@ impl Run {
     }
 }
 
-/// The final data of a region.
+/// The final data of a key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Last {
     /// The fencing token of the last write.
@@ -105,12 +105,12 @@ pub(crate) struct Last {
     pub(crate) version: i32,
 }
 
-/// The journals and the final data of the regions.
+/// The journals and the final data of the keys.
 #[derive(Debug)]
 pub(crate) struct Evidence {
     pub(crate) runs: Vec<Run>,
-    pub(crate) regions: BTreeMap<String, Last>,
-    /// A time at which every region must have been served.
+    pub(crate) keys: BTreeMap<String, Last>,
+    /// A time at which every key must have been served.
     pub(crate) checked_at: Moment,
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct Event {
 /// The statistics of a successful proof.
 #[derive(Debug, Default)]
 pub(crate) struct Proof {
-    regions: usize,
+    keys: usize,
     grants: usize,
     writes: usize,
     refused: usize,
@@ -136,7 +136,7 @@ pub(crate) struct Proof {
 impl fmt::Display for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Proof {
-            regions,
+            keys,
             grants,
             writes,
             refused,
@@ -144,13 +144,13 @@ impl fmt::Display for Proof {
         } = self;
         write!(
             f,
-            "no region was served by two servers at once: {regions} regions, {grants} grants with \
+            "no key was served by two servers at once: {keys} keys, {grants} grants with \
              increasing tokens, {writes} writes in order, {refused} rejected, {unknown} with unknown outcome"
         )
     }
 }
 
-/// The period in which a process served a region with one token.
+/// The period in which a process served a key with one token.
 struct Service<'a> {
     token: i64,
     who: &'a str,
@@ -172,19 +172,19 @@ struct Accepted<'a> {
 }
 
 impl Evidence {
-    /// Checks that no region was served by two servers at the same time, and that all are served in
+    /// Checks that no key was served by two servers at the same time, and that all are served in
     /// the end.
     pub(crate) fn prove(&self) -> Result<Proof, String> {
         let mut proof = Proof::default();
-        for (region, last) in &self.regions {
-            let services = self.services(region)?;
-            let writes = self.writes(region);
-            let wrong = |what| format!("{region}: {what}");
+        for (key, last) in &self.keys {
+            let services = self.services(key)?;
+            let writes = self.writes(key);
+            let wrong = |what| format!("{key}: {what}");
             check_no_overlap(&services).map_err(wrong)?;
             check_write_order(&writes).map_err(wrong)?;
             check_served(&services, *last, self.checked_at).map_err(wrong)?;
             check_versions(&services, &writes, *last).map_err(wrong)?;
-            proof.regions += 1;
+            proof.keys += 1;
             proof.grants += services.len();
             proof.writes += writes.len();
             proof.refused += services.iter().map(|s| s.refused).sum::<usize>();
@@ -193,10 +193,10 @@ impl Evidence {
         Ok(proof)
     }
 
-    /// Returns the periods in which a region was served, in the order of their tokens.
-    fn services<'a>(&'a self, region: &'a str) -> Result<Vec<Service<'a>>, String> {
+    /// Returns the periods in which a key was served, in the order of their tokens.
+    fn services<'a>(&'a self, key: &'a str) -> Result<Vec<Service<'a>>, String> {
         let mut services: BTreeMap<i64, Service<'a>> = BTreeMap::new();
-        for (run, entry) in self.entries(region) {
+        for (run, entry) in self.entries(key) {
             if let What::Granted { lease } = entry.what {
                 let service = Service {
                     token: entry.token,
@@ -211,7 +211,7 @@ impl Evidence {
                     let token = entry.token;
                     let who = &run.name;
                     return Err(format!(
-                        "{region}: token {token} was granted to both {} and {who}",
+                        "{key}: token {token} was granted to both {} and {who}",
                         other.who
                     ));
                 }
@@ -221,9 +221,7 @@ impl Evidence {
             let Some(service) = service.filter(|service| service.who == run.name) else {
                 let token = entry.token;
                 let who = &run.name;
-                return Err(format!(
-                    "{region}: {who} used token {token} without a grant"
-                ));
+                return Err(format!("{key}: {who} used token {token} without a grant"));
             };
             match entry.what {
                 What::Wrote { lease, .. } => service.until = lease.min(run.ended),
@@ -239,9 +237,9 @@ impl Evidence {
         Ok(services.into_values().collect())
     }
 
-    /// Returns the accepted writes to a region, in the order of their versions.
-    fn writes<'a>(&'a self, region: &'a str) -> Vec<Accepted<'a>> {
-        let entries = self.entries(region);
+    /// Returns the accepted writes to a key, in the order of their versions.
+    fn writes<'a>(&'a self, key: &'a str) -> Vec<Accepted<'a>> {
+        let entries = self.entries(key);
         let writes = entries.filter_map(|(run, entry)| match entry.what {
             What::Wrote {
                 version, answered, ..
@@ -259,24 +257,24 @@ impl Evidence {
         writes
     }
 
-    fn entries<'a>(&'a self, region: &'a str) -> impl Iterator<Item = (&'a Run, &'a Entry)> {
+    fn entries<'a>(&'a self, key: &'a str) -> impl Iterator<Item = (&'a Run, &'a Entry)> {
         let entries = |run: &'a Run| run.entries.iter().map(move |entry| (run, entry));
         let entries = self.runs.iter().flat_map(entries);
-        entries.filter(move |(_, entry)| entry.region == region)
+        entries.filter(move |(_, entry)| entry.key == key)
     }
 
     /// Returns, for each of `events`, the longest time without a write that it caused, and the
-    /// region.
+    /// key.
     pub(crate) fn gaps(&self, events: &[Event]) -> Vec<(Moment, String)> {
         let mut longest = vec![(0, String::new()); events.len()];
-        for region in self.regions.keys() {
-            for pair in self.writes(region).windows(2) {
+        for key in self.keys.keys() {
+            for pair in self.writes(key).windows(2) {
                 let from = pair[0].asked;
                 let to = pair[1].answered;
                 if let Some(blamed) = blame(events, from, to)
                     && to - from > longest[blamed].0
                 {
-                    longest[blamed] = (to - from, region.clone());
+                    longest[blamed] = (to - from, key.clone());
                 }
             }
         }
@@ -350,7 +348,7 @@ fn check_versions(
     }
 }
 
-/// Checks that the holder of the newest token serves the region at the end.
+/// Checks that the holder of the newest token serves the key at the end.
 fn check_served(services: &[Service<'_>], last: Last, checked_at: Moment) -> Result<(), String> {
     match services.last() {
         None => Err("never served".to_owned()),
@@ -371,9 +369,9 @@ mod tests {
     use super::*;
 
     fn entry(token: i64, at: Moment, what: What) -> Entry {
-        let region = "r".to_owned();
+        let key = "r".to_owned();
         Entry {
-            region,
+            key,
             token,
             at,
             what,
@@ -409,7 +407,7 @@ mod tests {
         };
         Evidence {
             runs: vec![run("a", 30, a), run("b", 100, b)],
-            regions: BTreeMap::from([("r".to_owned(), last)]),
+            keys: BTreeMap::from([("r".to_owned(), last)]),
             checked_at: 75,
         }
     }
@@ -473,19 +471,19 @@ mod tests {
             "a and b both wrote version 2",
         );
         refuted(
-            |it| it.regions.values_mut().for_each(|last| last.version = 7),
+            |it| it.keys.values_mut().for_each(|last| last.version = 7),
             "3 of 7 versions are in no journal",
         );
     }
 
     #[test]
-    fn proof_detects_unserved_region() {
+    fn proof_detects_unserved_key() {
         refuted(
             |it| it.runs[1].entries.push(entry(2, 72, What::Ended)),
             "b (token 2) stopped serving it, and no server took over",
         );
         refuted(
-            |it| it.regions.values_mut().for_each(|last| last.token = 1),
+            |it| it.keys.values_mut().for_each(|last| last.token = 1),
             "assigned to b (token 2), but last written with token 1",
         );
         refuted(|it| it.runs.clear(), "never served");

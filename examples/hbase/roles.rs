@@ -72,9 +72,18 @@ pub(crate) struct RoleArgs {
     without_fencing: bool,
 }
 
-/// Returns the path of a region's data.
-pub(crate) fn region_path(cluster: &str, region: &str) -> String {
-    format!("{cluster}/regions/{region}")
+/// Returns the keys of a region. `r01` has the keys `r01a` and `r01b`. Each half of a split region
+/// has one key, and is named after it.
+pub(crate) fn keys_of(region: &str) -> Vec<String> {
+    if region.ends_with(['a', 'b']) {
+        return vec![region.to_owned()];
+    }
+    vec![format!("{region}a"), format!("{region}b")]
+}
+
+/// Returns the path of a key's data.
+pub(crate) fn key_path(cluster: &str, key: &str) -> String {
+    format!("{cluster}/keys/{key}")
 }
 
 /// Returns the file that exists while a region is corrupt.
@@ -189,15 +198,10 @@ impl RegionServer {
     async fn serve(self: Arc<Self>, task: ServedTask) -> Result<(), Failure> {
         let region = task.name();
         let task = &task;
-        let note = |at, what| {
-            let region = region.to_owned();
-            let token = task.fencing_token().get();
-            self.journal.note(&Entry {
-                region,
-                token,
-                at,
-                what,
-            })
+        let keys = keys_of(region);
+        let note = |at, what: What| {
+            let mut keys = keys.iter();
+            keys.try_for_each(|key| self.note(task, key, at, what.clone()))
         };
         let mut lease = lease(task, now());
         note(now(), What::Granted { lease })?;
@@ -214,15 +218,17 @@ impl RegionServer {
             lease = self::lease(task, lease);
             let was_lost = task.state().is_lost();
             let asked = now();
-            match self.write(region, task).await {
-                Ok(version) => {
+            match self.write(&keys, task).await {
+                Ok(versions) => {
                     let answered = now();
-                    let wrote = What::Wrote {
-                        version,
-                        answered,
-                        lease,
-                    };
-                    note(asked, wrote)?;
+                    for (key, version) in keys.iter().zip(versions) {
+                        let wrote = What::Wrote {
+                            version,
+                            answered,
+                            lease,
+                        };
+                        self.note(task, key, asked, wrote)?;
+                    }
                     self.writes.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) if error.is_transient() => note(asked, What::Unknown)?,
@@ -244,9 +250,18 @@ impl RegionServer {
         note(end, What::Ended)
     }
 
-    /// Writes to a region, which the ensemble accepts only while it is assigned to this server.
-    /// Returns the version.
-    async fn write(&self, region: &str, task: &ServedTask) -> Result<i32, ClientError> {
+    fn note(&self, task: &ServedTask, key: &str, at: Moment, what: What) -> Result<(), Failure> {
+        self.journal.note(&Entry {
+            key: key.to_owned(),
+            token: task.fencing_token().get(),
+            at,
+            what,
+        })
+    }
+
+    /// Writes to the keys of a region, which the ensemble accepts only while the region is assigned
+    /// to this server. Returns their versions.
+    async fn write(&self, keys: &[String], task: &ServedTask) -> Result<Vec<i32>, ClientError> {
         let mut write = self.data.transaction();
         if !self.args.without_fencing {
             for fence in task.fences() {
@@ -254,12 +269,15 @@ impl RegionServer {
             }
         }
         let text = format!("{} {}", task.fencing_token().get(), self.args.id);
-        let path = region_path(&self.args.path, region);
-        let results = write.set_data(&path, &text, None).commit().await?;
-        match results.last() {
-            Some(TransactionResult::DataSet(stat)) => Ok(stat.version),
-            _ => Err(ClientError::Closed),
+        for key in keys {
+            write = write.set_data(&key_path(&self.args.path, key), &text, None);
         }
+        let results = write.commit().await?.into_iter();
+        let versions = results.filter_map(|result| match result {
+            TransactionResult::DataSet(stat) => Some(stat.version),
+            _ => None,
+        });
+        Ok(versions.collect())
     }
 }
 
