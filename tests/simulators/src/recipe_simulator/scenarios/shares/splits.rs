@@ -51,6 +51,8 @@ pub(super) struct Splits {
     /// The keys of the tasks that a process may have removed.
     removed: RefCell<BTreeSet<u8>>,
     replacements: Replacements,
+    /// Has one reference for each change in progress, because a removal may need the masters to stay.
+    operations: Rc<()>,
     is_settled: Cell<bool>,
 }
 
@@ -145,6 +147,7 @@ impl Splits {
             tasks: RefCell::default(),
             removed: RefCell::default(),
             replacements: Replacements::default(),
+            operations: Rc::default(),
             is_settled: Cell::new(false),
         })
     }
@@ -158,7 +161,8 @@ impl Splits {
             let view = cluster.owners().await?;
             while !self.is_settled.get() && !is_tired(host) {
                 sleep(LOOK).await;
-                if host.is_over() && self.routes_all_keys(host, &view) {
+                let is_quiet = host.is_over() && Rc::strong_count(&self.operations) == 1;
+                if is_quiet && self.routes_all_keys(host, &view) {
                     self.is_settled.set(true);
                 }
             }
@@ -179,10 +183,10 @@ impl Splits {
             let mut tokens = tasks.filter_map(|(_, owner)| owner.as_ref()?.fencing_token);
             tokens.any(|token| self.owners.is_in_use(host, &key.to_string(), token.get()))
         };
-        routes.keys().eq(self.tasks.borrow().keys()) && routes.values().all(Option::is_some) && {
-            KEYS
-        }
-        .all(|key| is_routed(key) || self.removed.borrow().contains(&key))
+        let mut all_keys = KEYS;
+        routes.keys().eq(self.tasks.borrow().keys())
+            && routes.values().all(Option::is_some)
+            && all_keys.all(|key| is_routed(key) || self.removed.borrow().contains(&key))
     }
 
     async fn work(&self, host: &Host, client: &Client) -> Round {
@@ -265,6 +269,7 @@ impl Splits {
 
     /// Decides on a change, and attempts it when the decision may be out of date.
     async fn operate(&self, host: &Host, cluster: &Cluster) -> Option<Result<(), Error>> {
+        let _in_progress = Rc::clone(&self.operations);
         let names = Vec::from_iter(self.tasks.borrow().keys().cloned());
         host.work(800).await;
         let at = fastrand::choice(0..names.len())?;
