@@ -16,7 +16,7 @@ use crate::reply::{Decoder, Reply};
 use crate::watch::event::{EventKind, WatchKind};
 use crate::watch::mailbox::Subscription;
 
-/// The range of a subscription's credit: 4 to 8 KiB, or 8 to 16 small values.
+/// The range of a subscription's credit: 8 to 16 small values, or fewer large ones.
 const CREDITS: RangeInclusive<u8> = 8..=16;
 const SUBSCRIPTION_BYTES: usize = size_of::<i32>() + size_of::<u8>();
 

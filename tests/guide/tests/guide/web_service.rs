@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use quorate_recipes::client::{Acl, Perms};
 use quorate_recipes::{Config, Lock};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::relay::Relay;
@@ -98,6 +99,22 @@ fn invalid_fee_leaves_the_last_valid_one() {
     let _program = program.prints("ignoring the new fee");
     assert_eq!(shop.status("GET /ready"), 200);
     assert!(response(shop.send(PAY)).ends_with("a fee of 7\n"));
+}
+
+#[test]
+fn unreadable_fee_leaves_the_service_ready() {
+    let lab = Lab::new();
+    set_fee(&lab, "7");
+    let (program, shop) = Shop::start_ready(&lab);
+    let client = lab.client();
+    let write_only = [Acl::world(Perms::WRITE)];
+    let hidden = client.set_acl("/shop/fee", &write_only, None);
+    client.block_on(hidden).unwrap();
+    let changed = client.set_data("/shop/fee", "8", None);
+    client.block_on(changed).unwrap();
+    let program = program.prints("ignoring the new fee");
+    assert_eq!(shop.status("GET /ready"), 200);
+    program.stop();
 }
 
 #[test]
