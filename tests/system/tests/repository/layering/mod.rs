@@ -53,8 +53,8 @@ const RULES: &[(&str, Rule)] = &[
     ("client/cli/src", MaxLines(600)),
 
     ("recipes/src", Layers { except: &[], order: &[
-        "json_update", "internal", "toolkit", "cache", "lock", "barrier", "queue", "persistent_node",
-        "name_service", "partitioner", "coordination", "replica",
+        "json_update", "internal guard", "toolkit", "cache", "config", "election", "lock", "job",
+        "barrier", "queue", "persistent_node", "name_service", "partitioner", "coordination", "replica",
     ] }),
     ("recipes/src", Acyclic { except: &[] }),
     ("recipes/src", MaxLines(600)),

@@ -2,7 +2,7 @@
 
 use quorate_client::{Acl, Client};
 
-use crate::config::{Config, Versioned};
+use super::value::{Config, Versioned};
 use crate::error::Error;
 use crate::fencing::ToFence;
 use crate::internal::runtime::backoff::Backoff;

@@ -4,8 +4,8 @@ use async_stream::try_stream;
 use futures::{Stream, StreamExt};
 use quorate_client::{Error as ClientError, EventKind, OneshotWatch, path};
 
+use super::campaign::Election;
 use crate::contender::Contender;
-use crate::election::Election;
 use crate::error::{Error, session_was_renewed};
 use crate::internal::grants::succession::{First, Succession};
 use crate::internal::reads::watched_read::changed;

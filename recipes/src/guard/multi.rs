@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
 
+use super::single::Guard;
 use crate::error::{Error, LostReason};
 use crate::fencing::{Fence, FencedTransaction, ToFence};
-use crate::guard::Guard;
 use crate::internal::grants::hold::HoldState;
 use crate::internal::grants::supervision::supervise;
 

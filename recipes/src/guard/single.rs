@@ -4,25 +4,21 @@ use std::future::pending;
 use std::mem::take;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate_client::__private::time_to_stop;
-use quorate_client::{Client, CreateMode, CreateOptions, Error as ClientError, State};
+use quorate_client::{Client, Error as ClientError, State};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use crate::blocking::OwnRuntime;
-use crate::contender::Contender;
 use crate::error::{Error, LostReason};
 use crate::fencing::{Fence, FencedTransaction, FencingToken, ToFence};
 use crate::internal::grants::confirmation::{Confirmed, confirm_created};
 use crate::internal::grants::hold::{Hold, HoldState, servers_unreachable};
 use crate::internal::grants::role::Role;
-use crate::internal::requests::Requests;
 use crate::internal::runtime::progress::finishing;
-use crate::internal::writes::acl::{Explicit, acl_for};
-use crate::internal::writes::in_doubt::InDoubt;
 use crate::internal::writes::protect::Protected;
 
 /// How long finished work waits for the reply to its release.
@@ -221,60 +217,9 @@ impl Guard {
         &self.hold.client
     }
 
-    /// Sets the data of the znode that represents the holder.
-    pub(crate) async fn set_data(&self, data: &[u8]) -> Result<(), Error> {
-        self.check()?;
-        let exists = Requests::new(self.client()).set(self.node(), data).await?;
-        exists.then_some(()).ok_or_else(|| self.deleted())
-    }
-
-    /// Creates or overwrites a znode that only the holder of the guard writes. Retries after a lost
-    /// reply, which it records in `in_doubt`.
-    pub(crate) async fn write(
-        &self,
-        path: &str,
-        data: &[u8],
-        exists: bool,
-        acl: Explicit<'_>,
-        in_doubt: &InDoubt,
-    ) -> Result<(), Error> {
-        let transaction = if exists {
-            self.transaction().set_data(path, data, None)
-        } else {
-            let acl = acl_for(self.client(), path, acl).await?;
-            let options = CreateOptions::new(CreateMode::Persistent).acl(&acl);
-            self.transaction().create(path, data, options)
-        };
-        let attempt = || async {
-            match transaction.clone().commit().await {
-                Err(Error::Client(error)) => Err(error),
-                outcome => Ok(outcome),
-            }
-        };
-        let commit = || in_doubt.note(attempt());
-        match Requests::new(self.client()).retry_idempotent(commit).await {
-            Ok(outcome) => outcome.map(drop),
-            // Only the holder creates it, so an earlier attempt succeeded.
-            Err(ClientError::Transaction { source, .. })
-                if matches!(*source, ClientError::NodeExists { .. }) =>
-            {
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
     /// Returns the error for a guard whose znode was deleted.
     pub(crate) fn deleted(&self) -> Error {
         self.lost_as(LostReason::NodeDeleted)
-    }
-
-    /// Returns a lower bound of the time on the leader's clock. The `ctime` of the guard's znode is a
-    /// reading of that clock from before `queued`.
-    pub(crate) async fn server_time(&self, queued: Instant) -> Result<SystemTime, Error> {
-        let own = Requests::new(self.client()).data(self.node()).await?;
-        let (data, stat) = own.ok_or_else(|| self.deleted())?;
-        Ok(Contender::new(self.node().to_owned(), data, &stat).since + queued.elapsed())
     }
 
     /// Fails if the guard is lost.

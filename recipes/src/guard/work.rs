@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::single::Guard;
 use crate::error::{Error, LostReason};
-use crate::guard::Guard;
 use crate::internal::grants::poll_watchdog::with_watchdog;
 use crate::internal::grants::supervision::supervise;
 
