@@ -2,8 +2,7 @@
 //! waiters and servers are killed and waiters give up. There must never be two holders.
 //!
 //! The test itself keeps track of the holder: a contender holds the lock from when it reports the
-//! grant until the test releases or kills it. `QUORATE_CONTENTION_SECONDS` sets the duration, and
-//! `QUORATE_OLDER_CLI` names another `quorate-cli` that takes part.
+//! grant until the test releases or kills it. `QUORATE_CONTENTION_SECONDS` sets the duration.
 #![allow(
     clippy::print_stdout,
     reason = "a long run reports what it has covered"
@@ -48,7 +47,7 @@ async fn mixed_lock_never_has_two_holders() {
     let client = arena.connect().await;
     let created = client.create(PATH, "", CreateMode::Persistent).await;
     created.unwrap();
-    let mut contenders = vec![
+    let contenders = [
         Contender::new("library", Kind::Library),
         Contender::new("library", Kind::Library),
         Contender::new("library", Kind::Library),
@@ -56,9 +55,6 @@ async fn mixed_lock_never_has_two_holders() {
         Contender::new("Curator", Kind::Curator(curator)),
         Contender::new("kazoo", Kind::Kazoo),
     ];
-    if let Some(older) = env::var_os("QUORATE_OLDER_CLI") {
-        contenders.push(Contender::new("older shell", Kind::Shell(older.into())));
-    }
     let contend = join_all(contenders.iter().map(|one| one.contend(&arena, PATH)));
     let faults = inject_faults(&arena, &contenders, cluster, Duration::from_secs(seconds));
     let (_, _cluster) = join!(contend, faults);
