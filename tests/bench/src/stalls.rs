@@ -247,6 +247,7 @@ impl Writer {
             () = writing => {}
         }
         impact.lost_guards = self.guard.state().is_lost().into();
+        drop(self.guard);
         let _ = self.client.close().await;
         impact
     }

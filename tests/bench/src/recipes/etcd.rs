@@ -48,8 +48,6 @@ impl Session {
 }
 
 impl Recipes for Session {
-    type Leadership = ();
-
     /// The tasks of one lease would share a lock instead of contending for it.
     fn supports(load: Load) -> bool {
         use Operation::{Lock, OwnLock, Write};

@@ -107,7 +107,7 @@ async fn succeed<S: Recipes>(mut victim: Foreigner, server: SocketAddr) -> Durat
         began
     };
     let succession = async { (standby.campaign().await, Instant::now()) };
-    let (began, (_leadership, ended)) = join(kill, succession).await;
+    let (began, ((), ended)) = join(kill, succession).await;
     assert!(
         ended > began,
         "the standby led before the leader was killed"

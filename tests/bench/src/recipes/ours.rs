@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
-use quorate_recipes::{Client, Config, Counter, Election, Leadership, Lock, Queue, Semaphore};
+use quorate_recipes::{Client, Config, Counter, Election, Lock, Queue, Semaphore};
 
 use super::workload::{CONFIG, ELECTION, LOCK, Load, Operation, Recipes, VALUE_BYTES};
 
@@ -19,8 +19,6 @@ pub(super) struct Session {
 }
 
 impl Recipes for Session {
-    type Leadership = Leadership;
-
     fn supports(_: Load) -> bool {
         true
     }
@@ -60,9 +58,11 @@ impl Recipes for Session {
         guard.release().await.unwrap();
     }
 
-    async fn campaign(&self) -> Leadership {
+    async fn campaign(&self) {
         let election = Election::new(&self.client, ELECTION);
-        election.campaign().await.unwrap()
+        let leadership = election.campaign().await.unwrap();
+        // As in an application, the guard is dropped once it is lost. A close waits for that.
+        tokio::spawn(async move { leadership.lost().await });
     }
 
     async fn set_config(&self, value: Vec<u8>) {

@@ -58,8 +58,6 @@ pub(super) enum Operation {
 
 /// A session with its own connection.
 pub(super) trait Recipes {
-    type Leadership;
-
     /// Returns whether the library has the recipe for this load.
     fn supports(load: Load) -> bool;
 
@@ -71,7 +69,8 @@ pub(super) trait Recipes {
     /// Acquires the lock, calls `held`, and releases the lock.
     async fn with_lock(&self, held: impl FnOnce());
 
-    async fn campaign(&self) -> Self::Leadership;
+    /// Becomes the leader, until the session is closed.
+    async fn campaign(&self);
 
     async fn set_config(&self, value: Vec<u8>);
 
@@ -148,7 +147,7 @@ impl<S: Recipes> Sessions<S> {
         for _ in 0..samples {
             let leader = S::connect(self.servers[0]).await;
             let standby = S::connect(self.servers[1]).await;
-            let _leadership = leader.campaign().await;
+            leader.campaign().await;
             let fail = async {
                 sleep(SETTLE).await;
                 let began = Instant::now();
@@ -156,7 +155,7 @@ impl<S: Recipes> Sessions<S> {
                 began
             };
             let succeed = async { (standby.campaign().await, Instant::now()) };
-            let (began, (_succession, ended)) = join(fail, succeed).await;
+            let (began, ((), ended)) = join(fail, succeed).await;
             assert!(ended > began, "the standby led before the leader failed");
             took.push(ended - began);
             standby.close().await;
