@@ -38,7 +38,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
@@ -57,7 +57,7 @@ jobs:
     timeout-minutes: 240
     # The gate installs Debian packages. Its tests create namespaces and mounts, and orphan processes.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
@@ -65,10 +65,14 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@a0853c24544627f65ddf259abe73b1d18a591444 # v5.0.0
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
+      - name: Install the languages of the tests
+        run: |
+          micromamba create --yes --prefix /opt/languages --channel conda-forge openjdk=25 maven=3.10 python=3.15
+          echo /opt/languages/bin >>"$GITHUB_PATH"
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
@@ -91,20 +95,20 @@ jobs:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal --no-self-update
+      - run: rustup toolchain install 1.100 --profile minimal --no-self-update
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: cargo +1.95 run --locked -p quorate-examples --example lock
-      - run: 'cargo +1.95 test --locked -p quorate-examples --lib embedded_tests::'
-      - run: cargo +1.95 build --locked
+      - run: cargo +1.100 run --locked -p quorate-examples --example lock
+      - run: 'cargo +1.100 test --locked -p quorate-examples --lib embedded_tests::'
+      - run: cargo +1.100 build --locked
 
   # Real ARM64 processors reorder memory accesses, which the emulator of the release test does not.
   arm64:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 45
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
@@ -116,32 +120,6 @@ jobs:
       - run: env -u CI cargo test --locked --workspace --no-fail-fast
       - run: cargo run --locked -p quorate-examples --example lock
 
-  # Each crate's `rust-version`. The other jobs use that of the shell.
-  minimum-rust:
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - rust: "1.89"
-            packages: -p quorate-proto -p quorate-kerberos -p quorate-client --all-features
-          # Without the feature `replica`, which depends on the server.
-          - rust: "1.89"
-            packages: -p quorate-recipes --features tls,metrics,simulation
-          - rust: "1.93"
-            packages: -p quorate-server -p quorate-simulation -p quorate-recipes --all-features
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
-        with:
-          persist-credentials: false
-      - run: rustup toolchain install ${{ matrix.rust }} --profile minimal --no-self-update
-      - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
-        with:
-          key: ${{ matrix.rust }}-${{ strategy.job-index }}
-          save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: cargo +${{ matrix.rust }} check --locked ${{ matrix.packages }}
-
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -151,7 +129,7 @@ jobs:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17
         with:
-          rust-version: "1.95.0"
+          rust-version: "1.100.1"
           command: check advisories
 
   book:

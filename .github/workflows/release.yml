@@ -46,7 +46,7 @@ jobs:
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
     # The programs need the glibc that they were built with, so this is the oldest system to support.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 60
     permissions:
       contents: read

@@ -467,7 +467,9 @@ async fn rustls_config_can_replace_the_files() {
     roots
         .add(CertificateDer::from_pem_file(&authority.file).unwrap())
         .unwrap();
-    let config = ClientConfig::builder()
+    let config = ClientConfig::builder_with_provider(quorate_proto::certificate::provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
     let builder = Client::builder().tls_config(Arc::new(config));

@@ -147,8 +147,9 @@ impl Demo {
         sleep(Duration::from_millis(10 * worker as u64)).await;
         let workers = self.job.members;
         let mut rod = self.rod.lock().unwrap_or_else(PoisonError::into_inner);
-        for cell in worker * CELLS / workers..(worker + 1) * CELLS / workers {
-            rod[step + 1][cell] = next(&before, cell);
+        let part = worker * CELLS / workers..(worker + 1) * CELLS / workers;
+        for (place, cell) in rod[step + 1][part.clone()].iter_mut().zip(part) {
+            *place = next(&before, cell);
         }
         if is_complete(&rod[step + 1]) {
             self.output.log(format_args!("step {step} is done"));

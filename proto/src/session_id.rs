@@ -34,9 +34,9 @@ impl SessionId {
         const MASK: u64 = (1 << 48) - 1;
         let mut state = ((self.0.cast_unsigned() ^ SALT) ^ MULTIPLIER) & MASK;
         let mut password = [0; 16];
-        for word in password.chunks_exact_mut(4) {
+        for word in password.as_chunks_mut().0 {
             state = state.wrapping_mul(MULTIPLIER).wrapping_add(0xb) & MASK;
-            word.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
+            *word = ((state >> 16) as u32).to_le_bytes();
         }
         password
     }

@@ -16,7 +16,6 @@ use quorate_testkit::tls::{Authority, Certificate};
 use rustls::CertificateError::{
     self, BadSignature, ExpiredContext, NotValidYetContext, UnknownIssuer,
 };
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{InconsistentKeys, RootCertStore};
@@ -31,7 +30,7 @@ fn trusting(authority: &Authority) -> Authorities {
     roots.add(der(&authority.file)).unwrap();
     Authorities {
         roots: Arc::new(roots),
-        algorithms: ring::default_provider().signature_verification_algorithms,
+        algorithms: quorate_proto::certificate::provider().signature_verification_algorithms,
     }
 }
 
@@ -161,7 +160,7 @@ fn host_is_named_by_an_alternative_name_or_by_the_subject() {
 #[test]
 fn key_must_match_its_certificate_in_any_version() {
     let authority = Authority::new();
-    let provider = ring::default_provider();
+    let provider = quorate_proto::certificate::provider();
     let identity = |chain: &Certificate, key: &Certificate| {
         let key = PrivateKeyDer::from_pem_file(&key.key).unwrap();
         identity(vec![der(&chain.chain)], key, &provider)

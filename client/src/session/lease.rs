@@ -334,11 +334,11 @@ mod tests {
             let mut touched = 0;
             let (mut heard, mut now, mut known) = (0, 0, begin);
             let mut reports = (0..).map(|n| first_report + n * 25).peekable();
-            for delay in delays.chunks_exact(2) {
+            for [outward, back] in delays.as_chunks().0 {
                 now += pause;
                 let sent = now;
-                let arrived = sent + delay[0];
-                let answered = arrived + delay[1];
+                let arrived = sent + outward;
+                let answered = arrived + back;
                 while let Some(report) = reports.next_if(|report| *report <= arrived) {
                     if report < cut && heard > touched {
                         touched = report;

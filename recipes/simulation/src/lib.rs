@@ -165,6 +165,9 @@ mod waits;
 #[doc(hidden)]
 pub mod world;
 
+// The dependency enables the feature with which the recipes run in a simulation.
+use quorate_recipes as _;
+
 pub use kinds::FaultKind;
 pub use place::Place;
 pub use process::Process;

@@ -1,6 +1,6 @@
 # From the root of the repository: docker build --file server/packaging/docker/Dockerfile --tag quorate .
 
-FROM rust:1.95-trixie AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /quorate
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

@@ -467,7 +467,7 @@ fn expiries(service: &Service, buckets: BTreeMap<u64, Vec<String>>, out: &mut St
             .saturating_sub_unsigned(now);
         let date = Timestamp::from_millisecond(time.saturating_add(ahead))
             .unwrap_or_default()
-            .to_zoned(TimeZone::system())
+            .to_zoned_datetime(TimeZone::system())
             .strftime("%a %b %d %H:%M:%S %Z %Y");
         emit!(out, "{} expire at {date}:\n", members.len());
         for member in members {

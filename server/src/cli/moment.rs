@@ -2,7 +2,7 @@
 
 use std::{fmt, num::ParseIntError, str::FromStr};
 
-use jiff::{Timestamp, Zoned, civil};
+use jiff::{Timestamp, ZonedDateTime, civil};
 use quorate_proto::{TxnHeader, Zxid, duration};
 
 /// A point in the history of an ensemble.
@@ -16,11 +16,11 @@ pub(crate) enum Moment {
 impl Moment {
     /// Parses a zxid, a timestamp, a local date and time, a time of today, or a duration before
     /// `now`.
-    fn parse(text: &str, now: &Zoned) -> Result<Moment, String> {
+    fn parse(text: &str, now: &ZonedDateTime) -> Result<Moment, String> {
         if let Ok(zxid) = parse_zxid(text) {
             return Ok(Moment::Zxid(zxid));
         }
-        let local = |time: civil::DateTime| time.to_zoned(now.time_zone().clone());
+        let local = |time: civil::DateTime| time.to_zoned_datetime(now.time_zone().clone());
         let time = if let Ok(time) = text.parse::<Timestamp>() {
             Ok(time)
         } else if let Ok(time) = text.parse() {
@@ -66,7 +66,7 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Moment::parse(text, &Zoned::now())
+        Moment::parse(text, &ZonedDateTime::now())
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn moment_is_a_zxid_or_a_time_in_the_past() {
         let now: Timestamp = "2026-03-01T13:30:00Z".parse().unwrap();
-        let now = now.to_zoned(TimeZone::fixed(offset(1)));
+        let now = now.to_zoned_datetime(TimeZone::fixed(offset(1)));
         let parse = |text| Moment::parse(text, &now).map(|moment| moment.to_string());
         for (text, moment) in [
             ("1405", "0x57d"),

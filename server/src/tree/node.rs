@@ -125,12 +125,12 @@ fn digested_stat(stat: &PersistedStat) -> [u8; 60] {
     let mut bytes = [0; 60];
     let zxids = [stat.czxid.0, stat.mzxid.0, stat.pzxid.0];
     let longs = zxids.into_iter().chain([stat.ctime, stat.mtime]);
-    for (place, long) in bytes.chunks_exact_mut(8).zip(longs) {
-        place.copy_from_slice(&long.to_be_bytes());
+    for (place, long) in bytes.as_chunks_mut().0.iter_mut().zip(longs) {
+        *place = long.to_be_bytes();
     }
     let ints = [stat.version, stat.cversion, stat.aversion];
-    for (place, int) in bytes[40..52].chunks_exact_mut(4).zip(ints) {
-        place.copy_from_slice(&int.to_be_bytes());
+    for (place, int) in bytes[40..52].as_chunks_mut().0.iter_mut().zip(ints) {
+        *place = int.to_be_bytes();
     }
     bytes[52..].copy_from_slice(&stat.ephemeral_owner.to_be_bytes());
     bytes

@@ -29,7 +29,7 @@ class Scenario:
         self._passed = 0
         self._started = time.monotonic()
 
-    def run(self, body: Callable[["Scenario"], None], *, row: tuple[str, str, str]) -> Result:
+    def run(self, body: Callable[[Scenario], None], *, row: tuple[str, str, str]) -> Result:
         """Runs the scenario. `row` is the program, its version, and what is run."""
         with self.cleanup:
             try:

@@ -3,14 +3,11 @@
 import socket
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from .process import HarnessError
 
-T = TypeVar("T")
 
-
-def wait_until(
+def wait_until[T](
     what: str, probe: Callable[[], T | None], timeout: float = 120, interval: float = 0.1
 ) -> T:
     """Returns the first true value of `probe`. An `OSError` counts as a false value."""

@@ -56,7 +56,7 @@ def _patroni(context: Context) -> Path:
     return context.cached("patroni-venv", inputs, install) / "bin/patroni"
 
 
-def _sql(statement: str, *nodes: "_Node") -> list[str]:
+def _sql(statement: str, *nodes: _Node) -> list[str]:
     """The words of the result. Of several nodes, the client selects the primary."""
     servers = ",".join(node.address for node in nodes)
     role = "primary" if len(nodes) > 1 else "any"

@@ -102,7 +102,7 @@ class ControlPlane:
     def is_ready(self) -> bool:
         try:
             self.request("GET", "/readyz")
-        except (OSError, ApiError):
+        except OSError, ApiError:
             return False
         return True
 

@@ -2,9 +2,6 @@
 
 import sys
 
-# Debian's python3-kerberos, which a virtual environment does not include.
-sys.path.append("/usr/lib/python3/dist-packages")
-
 from kazoo.client import KazooClient
 
 hosts, path = sys.argv[1:]

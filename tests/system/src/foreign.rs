@@ -91,13 +91,11 @@ impl Curator {
     /// Compiles the class from `file`, which must be named after it.
     pub fn compile_file(class: &'static str, file: &Path) -> Self {
         let home = TempDir::new().unwrap();
-        // Use Debian's Eclipse compiler, so that no JDK is needed.
         CommandOutput::succeed(
-            Command::new("java")
-                .args(SHORT_RUN)
-                .args(["-cp", &format!("{JARS}/*")])
-                .arg("org.eclipse.jdt.internal.compiler.batch.Main")
-                .args(["-17", "-proc:none", "-cp", &class_path(&CURATOR), "-d"])
+            Command::new("javac")
+                .args(SHORT_RUN.map(|option| format!("-J{option}")))
+                .args(["--release", "25", "-proc:none"])
+                .args(["-cp", &class_path(&CURATOR), "-d"])
                 .args([home.path(), file]),
         );
         Curator { class, home }

@@ -74,19 +74,9 @@ pub fn programs() -> PathBuf {
 
 /// Returns the path of a binary of `quorate-system-tests`.
 fn built(name: &str) -> PathBuf {
-    // Cargo sets the variable at run time since 1.94, and only for integration tests. Tests are in
-    // target/PROFILE/deps.
-    let in_profile = || {
-        let test = env::current_exe().unwrap();
-        test.ancestors().nth(2).unwrap().join(name)
-    };
-    let path = env::var_os(format!("CARGO_BIN_EXE_{name}")).map_or_else(in_profile, PathBuf::from);
-    assert!(
-        path.exists(),
-        "{} does not exist: run `cargo build -p quorate-system-tests --bins` with the same profile",
-        path.display()
-    );
-    path
+    let path = env::var_os(format!("CARGO_BIN_EXE_{name}"));
+    path.expect("Cargo names the binaries to the integration tests of `quorate-system-tests`")
+        .into()
 }
 
 /// Replaces `to` with a hard link to `from`, atomically, because other tests may be running it.

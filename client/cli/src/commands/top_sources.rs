@@ -192,7 +192,7 @@ impl Sources {
         });
         let slow = self.slow.iter().map(|(server, request)| {
             let time = Timestamp::from_millisecond(request.time).unwrap_or_default();
-            let time = time.to_zoned(TimeZone::system());
+            let time = time.to_zoned_datetime(TimeZone::system());
             vec![
                 time.strftime("%b %d %H:%M:%S").to_string(),
                 request.millis.to_string(),

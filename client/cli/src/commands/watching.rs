@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures::StreamExt;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use quorate_client::{Client, Error, EventKind, WatchedEvent};
 use quorate_proto::WatcherType;
 use serde_json::json;
@@ -90,7 +90,7 @@ async fn change(
     with_data: bool,
 ) -> Result<CommandOutput, Failure> {
     let event = event?;
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     let kind = event.kind;
     let path = event.path.clone();
     let mut json =

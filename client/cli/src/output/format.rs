@@ -52,7 +52,7 @@ pub(crate) fn stat_json(stat: &Stat) -> Value {
 fn time(millis: i64, zone: &TimeZone) -> String {
     match Timestamp::from_millisecond(millis) {
         Ok(time) => {
-            let time = time.to_zoned(zone.clone());
+            let time = time.to_zoned_datetime(zone.clone());
             time.strftime("%a %b %d %H:%M:%S %Z %Y").to_string()
         }
         Err(_) => format!("{millis} ms"),

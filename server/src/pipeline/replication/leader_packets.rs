@@ -38,7 +38,7 @@ fn revalidated(service: &Service, link: Link, results: &[u8]) {
     if !queue.follows(link) {
         return;
     }
-    for result in results.chunks_exact(size_of::<SessionId>() + 1) {
+    for result in results.as_chunks::<{ size_of::<SessionId>() + 1 }>().0 {
         if let Ok(session) = SessionId::from_slice(result) {
             let exists = result.last() != Some(&0);
             service.sessions.revalidated(&mut queue, session, exists);

@@ -21,7 +21,8 @@ pub(in crate::pipeline) fn encode_sessions(sessions: &[(SessionId, u32)]) -> Byt
 
 /// Iterates over the sessions and timeouts in a list.
 pub(in crate::pipeline) fn sessions_in(list: &[u8]) -> impl Iterator<Item = (SessionId, i32)> {
-    list.chunks_exact(SESSION_BYTES).filter_map(|item| {
+    let (items, _) = list.as_chunks::<SESSION_BYTES>();
+    items.iter().filter_map(|item| {
         let (session, timeout) = item.split_at(size_of::<SessionId>());
         Some((
             SessionId::from_slice(session).ok()?,

@@ -145,8 +145,8 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     match value.tag() {
         Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
-            let units = value.data.chunks_exact(2);
-            let units = units.map(|unit| u16::from_be_bytes([unit[0], unit[1]]));
+            let (units, _) = value.data.as_chunks();
+            let units = units.iter().copied().map(u16::from_be_bytes);
             char::decode_utf16(units).collect::<Result<_, _>>().ok()
         }
         _ => attribute.as_str().ok().map(str::to_owned),

@@ -52,7 +52,12 @@ impl Admission {
 
     fn admit(&self) {
         let _turn = self.turn.lock().unwrap();
-        while is_busy() && self.running.load(Relaxed) >= MIN_ROUNDS {}
+        loop {
+            // Each probe takes some time, so this does not spin.
+            if !is_busy() || self.running.load(Relaxed) < MIN_ROUNDS {
+                break;
+            }
+        }
         self.running.fetch_add(1, Relaxed);
     }
 }

@@ -36,7 +36,7 @@ fn obtained_lease_has_its_time_left_and_little_more() {
             let record = host.truth(|tree| Some(tree.get(&record)?.data()?.to_vec()));
             let record: serde_json::Value = serde_json::from_slice(&record.unwrap()).unwrap();
             let end = format!("{}Z", record["end"].as_str().unwrap());
-            let end = SystemTime::from(end.parse::<jiff::Timestamp>().unwrap());
+            let end = SystemTime::try_from(end.parse::<jiff::Timestamp>().unwrap()).unwrap();
             Ok((time, end.duration_since(returned?).unwrap_or_default()))
         });
         let (time, left) = times.unwrap();

@@ -107,7 +107,7 @@ async fn follow(client: &Client, id: &str) -> Result<(), Error> {
 }
 
 async fn write(client: &Client) {
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         let name = format!("{}-{number}", process::id());
         let path = format!("/writes/{name}");
         if client

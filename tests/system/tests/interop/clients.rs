@@ -36,7 +36,7 @@ fn c_client_transcripts_match() {
     let program = home.path().join("c_session");
     CommandOutput::succeed(
         Command::new("cc")
-            .args(["-std=gnu11", "-O1", "-Wall", "-Wextra", "-DTHREADED", "-o"])
+            .args(["-std=gnu23", "-O1", "-Wall", "-Wextra", "-DTHREADED", "-o"])
             .args([&program, &script("c_session.c")])
             .arg("-lzookeeper_mt"),
     );

@@ -78,13 +78,14 @@ impl Scenario for Jobs {
         let writes = parts(entry).iter().filter_map(written);
         for (_, data) in writes.filter(|(path, _)| *path == RECORD) {
             let time: Timestamp = String::from_utf8_lossy(data).parse().expect("a timestamp");
-            if self.at_least_once && !self.done.borrow().contains(&time.into()) {
+            let time = SystemTime::try_from(time).expect("a system time");
+            if self.at_least_once && !self.done.borrow().contains(&time) {
                 return broken(
                     "done",
-                    format!("{time} is recorded before its work is done"),
+                    format!("{time:?} is recorded before its work is done"),
                 );
             }
-            self.recorded.borrow_mut().push(Some(time.into()));
+            self.recorded.borrow_mut().push(Some(time));
         }
         Ok(())
     }
