@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hashbrown::{DefaultHashBuilder, HashMap, HashSet, HashTable};
 use quorate_proto::{AddWatchMode, EventType, WatcherType};
 use slab::Slab;
-use tinyvec::TinyVec;
+use smallvec::SmallVec;
 
 /// How many paths of a watcher to remove per acquisition of the table's lock, for which writes wait.
 pub(crate) const PATHS_PER_REMOVAL: usize = 1000;
@@ -44,7 +44,7 @@ impl Modes {
 }
 
 /// One watcher's modes for one path. Kept small because there may be millions.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 struct WatchEntry {
     watcher: WatcherId,
     data: Modes,
@@ -103,7 +103,7 @@ type WatcherId = u32;
 struct WatchedPath {
     path: Box<str>,
     /// Sorted by watcher.
-    entries: TinyVec<[WatchEntry; 2]>,
+    entries: SmallVec<[WatchEntry; 2]>,
 }
 
 impl WatchedPath {
@@ -154,7 +154,7 @@ impl WatchedPaths {
 
     fn add(&mut self, path: &str) -> PathId {
         let path = path.into();
-        let entries = TinyVec::new();
+        let entries = SmallVec::new();
         let WatchedPaths { slots, hasher, .. } = self;
         let id = slots.insert(WatchedPath { path, entries }) as PathId;
         let hash = |id: &PathId| {
@@ -477,7 +477,7 @@ impl<S: Clone> Watches<S> {
             return;
         };
         let memory = watched.memory();
-        watched.entries.retain_mut(|entry| {
+        watched.entries.retain(|entry| {
             let before = entry.tables();
             if data && entry.credit > 0 {
                 entry.credit = entry.credit.saturating_sub(cost);

@@ -81,6 +81,7 @@ fn check_layers(order: &[&str], is_rejected: impl Fn(Sources) -> bool) {
     let import = |from: &str, to: &str| {
         file(from, &format!("use crate::{{{to}::Item}};")).with(&format!("{to}/mod.rs"), "")
     };
+    let order = Vec::from_iter(order.iter().filter_map(|layer| layer.split(' ').next()));
     for (earlier, later) in order.iter().zip(&order[1..]) {
         let importer = format!("{earlier}/mod.rs");
         assert!(is_rejected(import(&importer, later)), "{importer}");
