@@ -1,7 +1,6 @@
 //! The recipes continue from the znodes of an application that ran on release 0.3.0, and was
 //! killed together with its server.
 
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
@@ -12,16 +11,6 @@ use quorate_recipes::{
 };
 use quorate_system_tests::queues::consume;
 use quorate_testkit::{soon, until};
-
-use super::fixture::serve;
-
-const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.3.0/data/version-2";
-
-#[tokio::test]
-async fn recipes_continue_from_stored_znodes() {
-    let (_server, client) = serve(Path::new(FIXTURE)).await;
-    continue_recipes(&client).await;
-}
 
 pub(super) async fn continue_recipes(client: &Client) {
     // The first lock is granted when the application's session has expired.

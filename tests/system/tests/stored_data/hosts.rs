@@ -23,6 +23,7 @@ pub(super) struct Hosts {
 }
 
 /// The state of the ensemble when it was killed.
+#[derive(Clone, Copy)]
 pub(super) struct Stage {
     pub(super) name: &'static str,
     pub(super) members: &'static [i64],

@@ -18,3 +18,4 @@ mod data_0_9;
 mod data_0_9_3;
 mod fixture;
 mod hosts;
+mod releases;
