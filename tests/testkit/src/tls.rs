@@ -122,7 +122,7 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("ca.pem");
         let certificate = certified(&params, &key).unwrap().pem();
@@ -205,13 +205,13 @@ impl Authority {
     }
 
     fn sign(&self, params: &CertificateParams) -> Certificate {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let chain = params.signed_by(&key, &self.issuer).unwrap().pem();
         self.write(&chain, &key)
     }
 
     fn sign_version_1(&self, params: &CertificateParams) -> Certificate {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let certificate = STANDARD.encode(version_1(certificate.der(), self.issuer.key()));
         let kind = "CERTIFICATE-----";

@@ -218,7 +218,7 @@ impl Numbers {
                     .first_chunk()
                     .map(|id| SessionId(i64::from_be_bytes(*id)));
                 let begins = begins.entry(ended.unwrap_or(session)).or_default();
-                for xid in xids.chunks_exact_mut(4) {
+                for xid in xids.as_chunks_mut::<4>().0 {
                     let now = self::number(xid);
                     let begin = begins.iter().rfind(|begin| **begin <= now);
                     let then = now - begin.map_or(0, |begin| begin - 1);

@@ -58,7 +58,7 @@ impl Template {
     pub(super) fn end_entity(organization: String, url: String) -> Self {
         let points = sequence(&[&sequence(&[&point(&url)])]);
         Template {
-            key: KeyPair::generate().unwrap(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
             subject: vec![(ORGANIZATION, organization)],
             is_version_1: false,
             extensions: vec![(DISTRIBUTION_POINTS, false, points)],
@@ -178,7 +178,7 @@ impl Issuance {
     fn sign(&self, fields: &[&[u8]], issuer: &Template) -> Vec<u8> {
         let content = sequence(fields);
         let key = if self.is_forged {
-            &KeyPair::generate().unwrap()
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
         } else {
             &issuer.key
         };
