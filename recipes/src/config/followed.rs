@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use quorate_client::{Error as ClientError, State};
 use tokio::sync::watch;
 use tracing::warn;
@@ -11,6 +12,7 @@ use super::value::{Config, Versioned};
 use crate::error::Error;
 use crate::internal::reads::node_values::watch_node_and_connection;
 use crate::internal::reads::watched_read::is_unbroken;
+use crate::internal::requests::Found;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::settings::Settings;
 use crate::payload::Payload;
@@ -62,65 +64,31 @@ impl<T: Payload> Config<T> {
     where
         T: Clone + Sync,
     {
-        let client = &self.settings.client;
-        let mut changes = watch_node_and_connection(client.clone(), self.path().to_owned());
+        let mut changes = self.changes();
         let Some(first) = changes.next().await else {
             return Err(ClientError::Closed.into());
         };
         let (found, connection) = first?;
         let first = self.read(found)?;
-        let mut known = first.as_ref().map(|found| found.zxid);
-        let current = move |found: Option<Versioned<T>>| {
-            found.map_or_else(|| default.clone(), |versioned| versioned.value)
-        };
-        let (value, receiver) = watch::channel(current(first));
+        let zxid = first.as_ref().map(|found| found.zxid);
+        let (value, receiver) = watch::channel(value_or(first, &default));
         let (as_of, read_as_of) = watch::channel(Some(connection));
-        let config = self.clone();
-        let unused = value.clone();
-        let following = async move {
-            let Settings { client, path, .. } = &config.settings;
-            let mut retries = RetryLoop::new(client, "config watch", path);
-            retries.mark_healthy();
-            loop {
-                let error = loop {
-                    let (found, connection) = match changes.next().await {
-                        Some(Ok(change)) => change,
-                        Some(Err(error)) => break error,
-                        None => return,
-                    };
-                    retries.mark_healthy();
-                    match config.read(found) {
-                        Ok(found) => {
-                            let zxid = found.as_ref().map(|found| found.zxid);
-                            if std::mem::replace(&mut known, zxid) != zxid {
-                                value.send_replace(current(found));
-                            }
-                            as_of.send_replace(Some(connection));
-                        }
-                        Err(error) => {
-                            warn!(%error, "cannot decode the config value; keeping the previous one");
-                            as_of.send_replace(None);
-                        }
-                    }
-                };
-                as_of.send_replace(None);
-                if retries.back_off(error).await.is_err() {
-                    return;
-                }
-                changes = watch_node_and_connection(client.clone(), path.clone());
-            }
+        let publisher = Publisher {
+            config: self.clone(),
+            default,
+            zxid,
+            value,
+            as_of,
         };
-        client.spawn(async move {
-            tokio::select! {
-                biased;
-                () = unused.closed() => {}
-                () = following => {}
-            }
-        });
+        self.settings.client.spawn(publisher.run(changes));
         Ok(Followed {
             value: receiver,
             as_of: read_as_of,
         })
+    }
+
+    fn changes(&self) -> Changes {
+        watch_node_and_connection(self.settings.client.clone(), self.path().to_owned()).boxed()
     }
 }
 
@@ -178,4 +146,71 @@ impl<T> From<Followed<T>> for watch::Receiver<T> {
     fn from(followed: Followed<T>) -> Self {
         followed.value
     }
+}
+
+/// The background task that updates a [`Followed`].
+struct Publisher<T> {
+    config: Config<T>,
+    default: T,
+    /// The zxid of the published value; `None` for the default.
+    zxid: Option<i64>,
+    value: watch::Sender<T>,
+    as_of: watch::Sender<Option<watch::Receiver<State>>>,
+}
+
+impl<T: Payload + Clone> Publisher<T> {
+    /// Publishes the changes until all receivers are dropped, or the client is closed.
+    async fn run(mut self, changes: Changes) {
+        let value = self.value.clone();
+        tokio::select! {
+            biased;
+            () = value.closed() => {}
+            () = self.publish_with_retries(changes) => {}
+        }
+    }
+
+    async fn publish_with_retries(&mut self, mut changes: Changes) {
+        let Settings { client, path, .. } = self.config.settings.clone();
+        let mut retries = RetryLoop::new(&client, "config watch", &path);
+        retries.mark_healthy();
+        while let Some(change) = changes.next().await {
+            match change {
+                Ok((found, connection)) => {
+                    retries.mark_healthy();
+                    self.publish(found, connection);
+                }
+                Err(error) => {
+                    self.as_of.send_replace(None);
+                    if retries.back_off(error).await.is_err() {
+                        return;
+                    }
+                    changes = self.config.changes();
+                }
+            }
+        }
+    }
+
+    /// Publishes what was read on `connection`. An unchanged value wakes no receiver.
+    fn publish(&mut self, found: Found, connection: watch::Receiver<State>) {
+        match self.config.read(found) {
+            Ok(found) => {
+                let zxid = found.as_ref().map(|found| found.zxid);
+                if std::mem::replace(&mut self.zxid, zxid) != zxid {
+                    self.value.send_replace(value_or(found, &self.default));
+                }
+                self.as_of.send_replace(Some(connection));
+            }
+            Err(error) => {
+                warn!(%error, "cannot decode the config value; keeping the previous one");
+                self.as_of.send_replace(None);
+            }
+        }
+    }
+}
+
+/// The znode's state after each change or reconnect, with the connection on which it was read.
+type Changes = BoxStream<'static, Result<(Found, watch::Receiver<State>), Error>>;
+
+fn value_or<T: Clone>(found: Option<Versioned<T>>, default: &T) -> T {
+    found.map_or_else(|| default.clone(), |found| found.value)
 }
