@@ -22,7 +22,6 @@ pub(crate) fn is_own(client: &Client, stat: &Stat) -> bool {
 struct PlannedStop(AtomicBool);
 
 /// Declares a planned stop. The caller must close the client next, which ends its workers.
-#[cfg(feature = "replica")]
 pub(crate) fn plan_stop(client: &Client) {
     let planned = client.attachment::<PlannedStop>();
     planned.0.store(true, Ordering::Relaxed);

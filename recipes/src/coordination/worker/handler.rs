@@ -52,8 +52,9 @@ impl Handler {
         }
     }
 
-    /// Spawns the handler, and returns its outcome. Dropping the result cancels the handler.
-    pub(super) fn spawn(self, task: ServedTask) -> impl Future<Output = Outcome> + Send + Unpin {
+    /// Spawns the handler, and returns its outcome; `None` if its runtime has shut down. Dropping the
+    /// result cancels the handler.
+    pub(super) fn spawn(self, task: ServedTask) -> impl Future<Output = Option<Outcome>> + Send {
         let (mut finished, outcome) = oneshot::channel();
         let worker = Arc::clone(&task.grant.worker);
         let client = worker.client().clone();
@@ -78,7 +79,7 @@ impl Handler {
             // A cancelled handler that blocks its thread keeps the task until it yields.
             drop(user);
         });
-        outcome.map(|sent| sent.unwrap_or_else(|_| Err("the handler was aborted".to_owned())))
+        outcome.map(Result::ok)
     }
 }
 
