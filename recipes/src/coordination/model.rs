@@ -97,16 +97,16 @@ pub struct Task {
 pub struct Predecessor {
     /// The name of the task.
     pub name: String,
-    /// The creation zxid of its znode, which tells it from a task that is added later.
-    pub czxid: i64,
-    /// The epoch of its last assignment, which tells it from a later replacement with its name.
+    /// The epoch of its last assignment, which tells it from every later task with its name.
     pub epoch: u64,
 }
 
 impl Predecessor {
     /// Returns whether this predecessor may be served, given the task that has its name.
-    pub(super) fn is_assigned(&self, task: &Task, stat: &Stat) -> bool {
-        stat.czxid == self.czxid && task.worker.is_some() && task.epoch <= self.epoch
+    ///
+    /// The `czxid` must not decide that: a delayed replacement can retire a later znode than it has read.
+    pub(super) fn is_assigned(&self, task: &Task) -> bool {
+        task.worker.is_some() && task.epoch <= self.epoch
     }
 }
 

@@ -264,7 +264,7 @@ impl TaskTable {
     pub(super) fn unblock(&mut self) {
         let is_assigned = |predecessor: &Predecessor| {
             let found = self.get(&predecessor.name);
-            found.is_some_and(|(task, stat)| predecessor.is_assigned(task, stat))
+            found.is_some_and(|(task, _)| predecessor.is_assigned(task))
         };
         let blocked = self.cohorts.iter().filter(|(it, _)| it.is_blocked);
         let names = blocked.flat_map(|(_, names)| names);
