@@ -7,13 +7,15 @@
 //! - Its object is in an array in which an element may have been edited.
 //! - Its object has moved, or another one has moved into its place.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use indexmap::{IndexMap, IndexSet};
-use serde_json::{Error, Value};
+use serde_json::Error;
 
-use super::probe::{Prober, Role, uncertain_owner};
-use super::text::{Arrays, canonical, child, children, is_array, is_object};
+use super::probe::{Alias, Prober, Role, uncertain_owner};
+use super::text::{
+    Arrays, canonical, child, children, is_array, is_equal, is_object, join_members,
+};
 
 /// The three [versions](super) of one value.
 #[derive(Clone, Copy, Default)]
@@ -51,8 +53,8 @@ impl<'a> Versions<'a> {
 pub(super) enum Attempt {
     /// Only what has changed.
     Minimal,
-    /// Also the aliases in a changed object, which would duplicate the names that are written, and
-    /// every array that loses an element, which for a set is not known by its position.
+    /// Also the other spellings in a changed object, which would duplicate the names that are written,
+    /// and every array that loses an element, which for a set is not known by its position.
     Rewriting,
 }
 
@@ -83,18 +85,25 @@ impl Equals<'_> {
     /// `#[serde(other)]`.
     fn require_same_strings(&self) -> Result<(), Error> {
         fn differ(one: &str, other: &str) -> bool {
+            if let [Ok(one), Ok(other)] = [one, other].map(serde_json::from_str::<String>) {
+                return one != other;
+            }
             let others = children(other);
-            one != other && one.starts_with('"') && other.starts_with('"')
-                || (children(one).iter()).any(|(name, it)| differ(it, child(&others, name)))
+            (children(one).iter()).any(|(name, it)| differ(it, child(&others, name)))
         }
-        let mut pairs = self.former.iter().zip(&self.former[1..]);
-        match pairs.find(|((_, one), (_, other))| differ(one.stored, other.stored)) {
-            Some(((one, _), (other, _))) => Err(serde::ser::Error::custom(format!(
-                "this program cannot tell `{one}` from `{other}`, and so cannot remove only one of \
-                 them; use an update of `Json<JsonValue>`"
-            ))),
-            None => Ok(()),
+        // The program can tell elements apart that differ in an inner order.
+        let mut firsts = HashMap::new();
+        for (path, element) in &self.former {
+            let content = canonical(element.known, Arrays::Ordered);
+            let (first_path, first) = *firsts.entry(content).or_insert((path, element.stored));
+            if differ(first, element.stored) {
+                return Err(serde::ser::Error::custom(format!(
+                    "this program cannot tell `{first_path}` from `{path}`, and so cannot remove only \
+                     one of them; use an update of `Json<JsonValue>`"
+                )));
+            }
         }
+        Ok(())
     }
 }
 
@@ -118,9 +127,7 @@ impl<'p, 'a> Patch<'p, 'a> {
     pub(super) fn value(&mut self, path: &str, value: Versions<'a>) -> Result<String, Error> {
         let Versions { stored, known, new } = value;
         // The encodings of a default can differ in the order of a `HashMap`.
-        let is_same_default =
-            || canonical(known, Arrays::Ordered) == canonical(new, Arrays::Ordered);
-        if !value.is_changed() || stored.is_empty() && is_same_default() {
+        if !value.is_changed() || stored.is_empty() && is_equal(known, new) {
             return Ok(stored.to_owned());
         }
         if is_object(stored) && self.replaced.contains(&stored.as_ptr()) {
@@ -139,21 +146,20 @@ impl<'p, 'a> Patch<'p, 'a> {
     }
 
     fn object(&mut self, path: &str, object: Versions<'a>) -> Result<String, Error> {
-        let members = object.children();
+        let members = self.members(path, object);
         let unknown = self.prober.first_unknown(path, object.stored, object.known);
         if let Some(name) = &unknown
             && self.is_other_variant(&members)
         {
             return Err(uncertain_owner(path, name));
         }
-        // A changed member that is not stored under its own name may be stored under an alias.
+        // A changed member that was not found may be stored under another spelling, as a map's key can.
         let replaces_aliases = self.attempt == Attempt::Rewriting
             && (members.values()).any(|it| it.is_changed() && it.stored.is_empty());
 
         let mut patched = Vec::new();
         for (name, member) in members {
             let path = format!("{path}.{name}");
-            let key = Value::from(name.as_str()).to_string();
             let mut text = self.value(&path, member)?;
             if replaces_aliases {
                 // Without unknown members, every name is the type's, and no probe is needed.
@@ -165,17 +171,40 @@ impl<'p, 'a> Patch<'p, 'a> {
                     self.prober.require_known(&path, member.stored, "")?;
                     text.clear();
                 } else if member.stored.is_empty()
-                    && (all_known || self.prober.is_duplicate(object.stored, &key, member.known))
+                    && (all_known || self.prober.is_duplicate(object.stored, &name, member.known))
                 {
                     member.new.clone_into(&mut text);
                 }
             }
             if !text.is_empty() {
-                patched.push(format!("{key}:{text}"));
+                patched.push((name, text));
             }
         }
         self.changed.push((path.to_owned(), object));
-        Ok(format!("{{{}}}", patched.join(",")))
+        Ok(join_members(
+            patched.iter().map(|(name, text)| (&**name, &**text)),
+        ))
+    }
+
+    /// Returns the members of an object. A changed field that is stored under an alias has that name.
+    fn members(&mut self, path: &str, object: Versions<'a>) -> IndexMap<String, Versions<'a>> {
+        let mut members = object.children();
+        let absent = (members.iter())
+            .filter(|(_, it)| it.is_changed() && it.stored.is_empty())
+            .map(|(name, it)| {
+                (
+                    name.clone(),
+                    if it.new.is_empty() { it.known } else { it.new },
+                )
+            });
+        let aliases = (self.prober).aliases(path, object.stored, object.known, absent.collect());
+        for Alias { name, field } in aliases {
+            if let Some(versions) = members.shift_remove(&field) {
+                let stored = members[&name].stored;
+                members[&name] = Versions { stored, ..versions };
+            }
+        }
+        members
     }
 
     /// Returns whether an object keeps none of its names, or gets another tag.
@@ -218,7 +247,7 @@ impl<'p, 'a> Patch<'p, 'a> {
                 None => (path, Versions::default()),
             };
             // Elements that differ only in an inner order may have changed places.
-            if former.known != new && equals.former.iter().any(|(_, it)| it.known == new) {
+            if !is_equal(former.known, new) && equals.former.iter().any(|(_, it)| it.known == new) {
                 self.prober
                     .require_known(path, former.stored, former.known)?;
             }
@@ -253,7 +282,16 @@ impl<'p, 'a> Patch<'p, 'a> {
     /// Returns the objects that have gone to another place, or made room for one. Fails if one of
     /// them has unknown members.
     pub(super) fn moved_objects(self) -> Result<Places, Error> {
-        let content = |text| is_object(text).then(|| canonical(text, Arrays::Unordered));
+        // A move keeps the length, so most ancestors of an edit need no comparison.
+        let mut lengths = HashMap::<usize, usize>::new();
+        for (_, value) in &self.changed {
+            *lengths.entry(value.known.len()).or_default() += 1;
+            if value.new.len() != value.known.len() {
+                *lengths.entry(value.new.len()).or_default() += 1;
+            }
+        }
+        let may_move = |text: &str| is_object(text) && lengths[&text.len()] > 1;
+        let content = |text| may_move(text).then(|| canonical(text, Arrays::Unordered));
         let mut places = Vec::new();
         for (path, value) in &self.changed {
             let (before, after) = (content(value.known), content(value.new));

@@ -6,9 +6,9 @@
 
 use std::collections::HashMap;
 
-use serde_json::Error;
+use serde_json::{Error, Value};
 
-use super::text::{child, children, is_object};
+use super::text::{Children, child, children, is_array, is_object, join_members};
 
 /// A value that a known field rejects, or encodes again.
 pub(super) const JUNK: &str = r#"[{"?":[]},"quorate-junk",0]"#;
@@ -40,6 +40,33 @@ enum Question {
     IgnoresNames(String),
     /// Does adding this member duplicate an alias?
     Duplicates(String),
+    /// Can the member with the first name take the second one?
+    Renames(String, String),
+}
+
+/// The members that decoding and encoding drops from an object.
+struct Dropped<'t> {
+    members: Children<'t>,
+    /// The sorted names of the members that it keeps.
+    beside: Vec<String>,
+}
+
+impl<'t> Dropped<'t> {
+    /// Returns `None` if `stored` is no object.
+    fn new(stored: &'t str, known: &str) -> Option<Self> {
+        let mut members = is_object(stored).then(|| children(stored))?;
+        let known = children(known);
+        members.retain(|name, _| !known.contains_key(name));
+        let mut beside = Vec::from_iter(known.into_keys());
+        beside.sort();
+        Some(Dropped { members, beside })
+    }
+}
+
+/// A stored member that the type encodes under another name.
+pub(super) struct Alias {
+    pub(super) name: String,
+    pub(super) field: String,
 }
 
 /// Probes one stored document. Every `stored` or `object` argument is a slice of it.
@@ -71,11 +98,11 @@ impl<'a> Prober<'a> {
         self.probe(Question::Member(name.to_owned()), stored, JUNK)
     }
 
-    /// Returns whether the type rejects `key` as an additional member of `object`, which means that
-    /// the object has that field under an alias. `key` is a JSON string.
-    pub(super) fn is_duplicate(&mut self, object: &str, key: &str, value: &str) -> bool {
-        let question = Question::Duplicates(key.to_owned());
-        self.probe_with_member(question, object, key, value) != Role::Unknown
+    /// Returns whether the type rejects `field` as an additional member of `object`, which means that
+    /// the object has that field under an alias.
+    pub(super) fn is_duplicate(&mut self, object: &str, field: &str, value: &str) -> bool {
+        let question = Question::Duplicates(field.to_owned());
+        self.probe_with_member(question, object, field, value) != Role::Unknown
     }
 
     /// Returns the name of the first unknown member of the object at `path`.
@@ -85,22 +112,60 @@ impl<'a> Prober<'a> {
         stored: &str,
         known: &str,
     ) -> Option<String> {
-        if !is_object(stored) {
+        let dropped = Dropped::new(stored, known)?;
+        if !self.ignores_names(path, stored, dropped.members.first()?.0) {
             return None;
         }
-        let known = children(known);
-        let mut dropped = children(stored);
-        dropped.retain(|name, _| !known.contains_key(name));
-        if !self.ignores_names(path, stored, dropped.first()?.0) {
-            return None;
+        let mut names = dropped.members.keys();
+        names.find(|name| self.is_unknown(&dropped, name)).cloned()
+    }
+
+    /// Returns the alias of each of these `fields` that the object at `path` stores under one. Each
+    /// field comes with a value that it accepts.
+    pub(super) fn aliases(
+        &mut self,
+        path: &str,
+        stored: &str,
+        known: &str,
+        mut fields: Children<'_>,
+    ) -> Vec<Alias> {
+        if fields.is_empty() {
+            return Vec::new();
         }
-        let mut beside = Vec::from_iter(known.into_keys());
-        beside.sort();
-        let (name, _) = dropped.into_iter().find(|(name, value)| {
-            let question = Question::MemberBeside(name.clone(), beside.clone());
-            self.probe(question, value, JUNK) == Role::Unknown
-        })?;
-        Some(name)
+        let Some(dropped) = Dropped::new(stored, known) else {
+            return Vec::new();
+        };
+        // A map has no aliases, but can have thousands of keys. It neither ignores nor rejects a name.
+        let is_struct = dropped.members.first().is_some_and(|(name, value)| {
+            self.ignores_names(path, stored, name) || self.is_duplicate(stored, name, value)
+        });
+        fields.retain(|field, value| is_struct && self.is_duplicate(stored, field, value));
+        let find = |field: String| {
+            let mut names = dropped.members.keys();
+            let is_alias = |name: &&String| {
+                !self.is_unknown(&dropped, name) && self.can_rename(stored, name, &field)
+            };
+            let name = names.find(is_alias)?.clone();
+            Some(Alias { name, field })
+        };
+        fields.into_keys().filter_map(find).collect()
+    }
+
+    /// Returns whether `object` still decodes if `member` is named `field`. If the object has that field
+    /// under an alias, renaming any other member duplicates it.
+    fn can_rename(&mut self, object: &str, member: &str, field: &str) -> bool {
+        let members = children(object);
+        let renamed = members.iter().map(|(name, value)| {
+            let name = if name == member { field } else { name };
+            (name, *value)
+        });
+        let question = Question::Renames(member.to_owned(), field.to_owned());
+        self.probe(question, object, &join_members(renamed)) == Role::Unknown
+    }
+
+    fn is_unknown(&mut self, dropped: &Dropped<'_>, name: &str) -> bool {
+        let question = Question::MemberBeside(name.to_owned(), dropped.beside.clone());
+        self.probe(question, dropped.members[name], JUNK) == Role::Unknown
     }
 
     /// Returns whether the object that has dropped the member `name` ignores any name. One probe
@@ -114,7 +179,7 @@ impl<'a> Prober<'a> {
             return false;
         }
         let question = Question::IgnoresNames(name.to_owned());
-        let ignores = self.probe_with_member(question, object, r#""?""#, JUNK) == Role::Unknown;
+        let ignores = self.probe_with_member(question, object, "?", JUNK) == Role::Unknown;
         self.maps.insert(place, if ignores { 0 } else { maps + 1 });
         ignores
     }
@@ -129,9 +194,19 @@ impl<'a> Prober<'a> {
         if let Some(name) = self.first_unknown(path, stored, known) {
             return Err(uncertain_owner(path, &name));
         }
-        let known = children(known);
-        for (name, stored) in children(stored) {
-            self.require_known(&format!("{path}.{name}"), stored, child(&known, &name))?;
+        let stored_children = children(stored);
+        let mut known_children = children(known);
+        // Without its known version, everything below an alias would need a probe.
+        let mut absent = known_children.clone();
+        absent.retain(|name, value| {
+            !stored_children.contains_key(name) && (is_object(value) || is_array(value))
+        });
+        for alias in self.aliases(path, stored, known, absent) {
+            known_children.insert(alias.name, known_children[&alias.field]);
+        }
+        for (name, stored) in stored_children {
+            let known = child(&known_children, &name);
+            self.require_known(&format!("{path}.{name}"), stored, known)?;
         }
         Ok(())
     }
@@ -141,9 +216,10 @@ impl<'a> Prober<'a> {
         &mut self,
         question: Question,
         object: &str,
-        key: &str,
+        name: &str,
         value: &str,
     ) -> Role {
+        let key = Value::from(name);
         let opening_brace = &object[..1];
         self.probe(question, opening_brace, &format!("{{{key}:{value},"))
     }

@@ -2,6 +2,7 @@
 //! absent value is the empty text.
 
 use indexmap::IndexMap;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// The members of an object by name, or the elements of an array by position.
@@ -40,6 +41,19 @@ pub(super) fn children(text: &str) -> Children<'_> {
 /// Returns a child, or the empty text if it is absent.
 pub(super) fn child<'a>(children: &Children<'a>, name: &str) -> &'a str {
     children.get(name).copied().unwrap_or_default()
+}
+
+/// Returns the object with these members.
+pub(super) fn join_members<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let members = members.map(|(name, text)| format!("{}:{text}", Value::from(name)));
+    format!("{{{}}}", Vec::from_iter(members).join(","))
+}
+
+/// Returns whether two encoded values differ at most in the order of their objects' members, which
+/// is arbitrary for a `HashMap`.
+pub(super) fn is_equal(one: &str, other: &str) -> bool {
+    let form = |text| canonical(text, Arrays::Ordered);
+    one == other || one.len() == other.len() && form(one) == form(other)
 }
 
 /// Returns a form for comparisons, which does not depend on the order of an object's members.
