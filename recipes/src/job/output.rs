@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 
 /// The output of a [`Job`](crate::Job)'s work, which says whether the run has failed.
 ///
-/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. A tuple or `Vec`, as from
-/// `join!`, has failed if any of its elements has. Every other value is a
-/// success. The error must implement `Display`. To return a value of another type, wrap only that
-/// value in `Some`, as in `result.map(Some)`, or implement this trait:
+/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. A tuple, a `Vec` or a map, as
+/// from `join!`, has failed if any of its values has. Every other value is a success. The error must
+/// implement `Display`. To return a value of another type, wrap only that value in `Some`, as in
+/// `result.map(Some)`, or implement this trait:
 ///
 /// ```
 /// struct Report {
@@ -46,6 +46,18 @@ impl<T: JobOutput> JobOutput for Vec<T> {
     }
 }
 
+impl<K, V: JobOutput> JobOutput for BTreeMap<K, V> {
+    fn failure(&self) -> Option<String> {
+        self.values().find_map(V::failure)
+    }
+}
+
+impl<K, V: JobOutput, S> JobOutput for HashMap<K, V, S> {
+    fn failure(&self) -> Option<String> {
+        self.values().find_map(V::failure)
+    }
+}
+
 macro_rules! tuple {
     ($($element:ident $index:tt),*) => {
         impl<$($element: JobOutput),*> JobOutput for ($($element,)*) {
@@ -65,8 +77,6 @@ impl<T: ?Sized> JobOutput for Box<T> {}
 impl<T: ?Sized> JobOutput for Arc<T> {}
 impl<T> JobOutput for BTreeSet<T> {}
 impl<T, S> JobOutput for HashSet<T, S> {}
-impl<K, V> JobOutput for BTreeMap<K, V> {}
-impl<K, V, S> JobOutput for HashMap<K, V, S> {}
 
 macro_rules! successes {
     ($($output:ty),*) => {
@@ -86,3 +96,17 @@ successes!(
     f64
 );
 successes!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn map_has_failed_if_any_of_its_values_has() {
+        for (second, failure) in [(Ok(2), None), (Err("down"), Some("down"))] {
+            let parts = [("eu", Ok(1)), ("us", second)];
+            assert_eq!(HashMap::from(parts).failure().as_deref(), failure);
+            assert_eq!(BTreeMap::from(parts).failure().as_deref(), failure);
+        }
+    }
+}
