@@ -16,6 +16,7 @@ use crate::config::dynamic::MAX_FILE_BYTES;
 use crate::config::{Config, DataFacts, DynamicFiles};
 use crate::member::stored_membership;
 use crate::membership::{Members, Membership, PeerType, ServerId};
+use crate::storage::recovery::Recovered;
 use crate::storage::undo::{Failed, Left, Undo};
 use crate::storage::{DataLock, Storage, StorageError};
 
@@ -124,6 +125,14 @@ fn prepare(
     }
     let lock = DataLock::acquire(storage.options()).map_err(io::Error::other)?;
     let recovered = storage.state(None).map_err(io::Error::other)?;
+    let is_backup =
+        |it: &Recovered| it.report.last_zxid == Zxid(0) && it.tree.zxid_ahead().is_some();
+    if recovered.as_ref().is_some_and(is_backup) {
+        return refuse(format!(
+            "server {own} has only a backup, named snapshot.0; to serve it, pass a copy of that file to \
+             `quorate-server restore`"
+        ));
+    }
     let Some(recovered) = recovered.filter(|recovered| recovered.report.last_zxid > Zxid(0)) else {
         return refuse(format!(
             "server {own} has no data; leave it out of --survivors, and readmit it with the lost servers"

@@ -13,6 +13,11 @@ fn stat(client: &mut RawClient, path: &str) -> Stat {
 
 /// Replaces the data of a running server with its own backup, named `snapshot.0`.
 fn restore_by_copy(site: &Site) {
+    stop_and_copy(site);
+    site.run("start").ends_with(0);
+}
+
+fn stop_and_copy(site: &Site) {
     site.run("stop").ends_with(0);
     let backups = tempfile::tempdir().unwrap();
     site.run(&format!("backup {}", backups.path().display()))
@@ -22,7 +27,6 @@ fn restore_by_copy(site: &Site) {
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&data).unwrap();
     fs::copy(backup.path(), data.join("snapshot.0")).unwrap();
-    site.run("start").ends_with(0);
 }
 
 #[test]
@@ -48,4 +52,35 @@ fn znodes_of_a_copied_snapshot_take_writes_and_survive_the_next_backup() {
         assert_eq!(client.get(path), (ErrorCode::OK, data.to_vec()), "{path}");
     }
     assert!(!client.exists("/a/deleted"));
+}
+
+/// A member refuses a log whose epoch it has never accepted.
+#[test]
+fn former_member_accepts_the_epoch_in_which_it_continues_a_copied_snapshot() {
+    let site = Site::running();
+    assert_eq!(site.connect().create("/a", b"", 0), ErrorCode::OK);
+    stop_and_copy(&site);
+    let file = |name| site.data_dir().join("version-2").join(name);
+    for name in ["currentEpoch", "acceptedEpoch"] {
+        fs::write(file(name), "0").unwrap();
+    }
+    site.run("start").ends_with(0);
+
+    let mut client = site.connect();
+    assert_eq!(client.create("/b", b"", 0), ErrorCode::OK);
+    let epoch = stat(&mut client, "/b").czxid >> 32;
+    assert!(epoch > 0);
+    let accepted = fs::read_to_string(file("acceptedEpoch")).unwrap();
+    assert_eq!(accepted, epoch.to_string());
+}
+
+#[test]
+fn check_reports_the_corrupt_ensemble_id_of_a_former_member() {
+    let site = Site::running();
+    site.run("stop").ends_with(0);
+    let data = site.data_dir().join("version-2");
+    fs::write(data.join("currentEpoch"), "1").unwrap();
+    site.run("check").ends_with(0);
+    fs::write(data.join("ensembleId"), "").unwrap();
+    site.run("check").ends_with(1).has("ensembleId");
 }

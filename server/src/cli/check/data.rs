@@ -295,6 +295,9 @@ fn read(config: &Config, is_running: bool) -> Result<RecoveryReport, StorageErro
         if config.ensemble.is_some() {
             storage.inspect_epochs(read.last_zxid)?;
         }
+        if storage.has_current_epoch()? {
+            storage.identity()?;
+        }
         Ok(read)
     };
     let retries = if is_running { RETRIES } else { 0 };

@@ -34,6 +34,10 @@ impl View {
                 received: ReceivedVote::from(notification),
             };
             self.voters.entry(from).report.foreign = notification.is_serving.then_some(vote);
+            // Rule `copy-abstains`: a backup that was stored as `snapshot.0` may have replaced a lost
+            // disk. The sender then has later writes, which two such members would hide.
+            self.evidence.has_history |=
+                self.candidacy.is_without_history() && notification.shows_ensemble_history();
         }
     }
 
