@@ -5,11 +5,12 @@
 //! renaming, the log that belongs to it seems to start with a gap. The recorded transaction excuses
 //! that gap, but every record of the log is still replayed.
 
-use quorate_proto::{TxnDigest, Zxid};
+use quorate_proto::jute::Decode;
+use quorate_proto::{TxnDigest, TxnEntry, Zxid};
 
 use super::error::StorageError;
 use super::files::{DataFile, Files};
-use super::log::{LogReader, follows};
+use super::log::{LogReader, Record, follows};
 use super::snapshot::SnapshotTail;
 
 /// Returns the transaction after which the log up to `limit` is replayed onto a snapshot. `digest` is
@@ -39,9 +40,20 @@ pub(super) fn start_of(
     } else {
         // A log that lacks `end` is of another history, which has lost its start.
         while log.record().zxid < end && log.advance()? {}
-        log.record().zxid == end
+        log.record().zxid == end && !has_other_digest(log.record(), tail)
     };
     Ok(if is_covered { Zxid(first.0 - 1) } else { name })
+}
+
+/// Returns whether a record has the zxid of the snapshot's last transaction, but is another one.
+fn has_other_digest(record: Record<'_>, tail: SnapshotTail) -> bool {
+    let logged = TxnEntry::from_slice(record.body)
+        .ok()
+        .and_then(|it| it.digest);
+    let digests = tail.comparable_digest().zip(logged);
+    digests.is_some_and(|((zxid, recorded), logged)| {
+        zxid == record.zxid && logged.version == recorded.version && logged != recorded
+    })
 }
 
 /// Returns whether a snapshot that ends with the transaction `end` has started later than its `name`

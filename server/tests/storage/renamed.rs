@@ -6,8 +6,8 @@ use quorate_server::storage::mem_disk::MemDisk;
 
 use super::fuzzy::snapshot_while_busy;
 use super::support::{
-    LAST, LOG_HEADER, apply_next, database, digest_at, only, options, path, read, record, recover,
-    refusal, server_after, storage, storage_with, tree_after,
+    LAST, LOG_HEADER, apply, apply_next, create, database, digest_at, only, options, path, read,
+    record, recover, refusal, server_after, storage, storage_with, tree_after,
 };
 
 /// Returns a disk with one snapshot, and a log of the transactions from `first` to `last`.
@@ -50,6 +50,22 @@ fn gap_after_the_end_of_a_renamed_snapshot_is_a_hole() {
 #[test]
 fn gap_before_a_log_that_misses_the_end_of_a_renamed_snapshot_is_a_hole() {
     let disk = disk_with("snapshot.0", &read(&database(), "snapshot.9"), 3, 5);
+    assert_eq!(refusal(&disk), Case::Hole);
+}
+
+/// The log is from a server that has continued from the snapshot at zxid 1, and has lost its first file.
+#[test]
+fn gap_before_another_transaction_with_the_last_zxid_of_a_renamed_snapshot_is_a_hole() {
+    let mut tree = tree_after(2);
+    let mut log = LOG_HEADER.to_vec();
+    for zxid in 3..=LAST {
+        let name = format!("/other{zxid}");
+        let txn = create(&tree, &name, b"");
+        log.extend(record(&apply(&mut tree, zxid, txn)));
+    }
+    let disk = MemDisk::new();
+    disk.put(path("snapshot.0"), &read(&database(), "snapshot.9"));
+    disk.put(path("log.3"), &log);
     assert_eq!(refusal(&disk), Case::Hole);
 }
 
