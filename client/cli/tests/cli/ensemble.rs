@@ -188,6 +188,30 @@ async fn top_counts_a_server_with_two_addresses_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn top_shows_the_servers_of_two_ensembles_with_the_same_ids() {
+    let whitelists: [fn(&mut Config); 2] = [
+        |config| config.four_letter_words = FourLetterWords::from_list("srvr"),
+        |config| config.four_letter_words = FourLetterWords::from_list("*"),
+    ];
+    for whitelist in whitelists {
+        let ensembles = [start(whitelist).await, start(whitelist).await];
+        let servers = ensembles.each_ref().map(Ensemble::connect_string).join(",");
+        let has_six_rows = |ran: &Ran| {
+            let shown: Value = serde_json::from_str(&ran.out).unwrap();
+            shown["servers"].as_array().unwrap().len() == 6
+        };
+        until(
+            &["--server", &servers, "--output", "json", "top"],
+            has_six_rows,
+        )
+        .await;
+        for ensemble in ensembles {
+            ensemble.shutdown().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn top_sums_the_connections_of_a_reconnect_loop() {
     let ensemble = talkative().await;
     let servers = ensemble.connect_string();

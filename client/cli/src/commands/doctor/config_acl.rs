@@ -3,20 +3,36 @@
 use quorate_client::{Acl, Client, Perms};
 
 use super::findings::{Findings, Severity};
+use super::inspect::{Inspection, names};
 
 const PATH: &str = "/zookeeper/config";
 
-/// Reports an ACL that lets everyone write or administer the znode. `client` is connected to
-/// `server` without a chroot.
-pub(super) async fn check(client: &Client, server: &str, findings: &mut Findings) {
+/// Returns the ACL on the server of `client`, which has no chroot.
+pub(super) async fn read(client: &Client) -> Option<Vec<Acl<'static>>> {
     // ZooKeeper 3.4 has no such znode, and an operator may have made it unreadable.
-    let Ok((acl, _)) = client.get_acl(PATH).await else {
+    let (acl, _) = client.get_acl(PATH).await.ok()?;
+    Some(acl)
+}
+
+/// Reports the servers whose ACL lets everyone write or administer the znode.
+pub(super) fn check(acls: &[(&Inspection, Vec<Acl<'_>>)], findings: &mut Findings) {
+    let open = acls
+        .iter()
+        .filter(|(_, acl)| is_granted_to_all(acl, Perms::WRITE | Perms::ADMIN));
+    let open = Vec::from_iter(open.map(|(server, _)| *server));
+    let Some(first) = open.first() else {
         return;
     };
-    if !is_granted_to_all(&acl, Perms::WRITE | Perms::ADMIN) {
-        return;
-    }
-    let actor = if is_granted_to_all(&acl, Perms::ADMIN) {
+    let place = if open.len() == acls.len() {
+        String::new()
+    } else {
+        format!(" on {}", names(&open))
+    };
+    // The leader checks the permission, and it may be any of these servers.
+    let actor = if acls
+        .iter()
+        .all(|(_, acl)| is_granted_to_all(acl, Perms::ADMIN))
+    {
         ""
     } else {
         " as the superuser"
@@ -24,10 +40,11 @@ pub(super) async fn check(client: &Client, server: &str, findings: &mut Findings
     // The command names the server, because the shell's connect string may have a chroot.
     findings.add(
         Severity::Error,
-        format!("the ACL of {PATH} lets every client change it"),
+        format!("the ACL of {PATH} lets every client change it{place}"),
         format!(
             "With reconfigEnabled, any client can add and remove members. Restore the default \
-             ACL{actor}: `quorate-cli --server {server} setAcl {PATH} world:anyone:r`"
+             ACL{actor}: `quorate-cli --server {} setAcl {PATH} world:anyone:r`",
+            first.name()
         ),
     );
 }

@@ -13,7 +13,7 @@ mod weights;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::EnsembleMember;
+use quorate_client::{Client, EnsembleMember};
 use tokio::time::{sleep, timeout};
 
 use crate::commands::members::{self, Known};
@@ -87,20 +87,35 @@ pub(super) async fn doctor(shell: &mut Shell) -> Result<CommandOutput, Failure> 
     report(&seen, findings)
 }
 
-/// Runs the checks that read znodes, in one session without a chroot.
+/// Runs the checks that read znodes.
 async fn check_znodes(shell: &Shell, seen: &[Inspection], findings: &mut Findings) {
+    let serving = Vec::from_iter(seen.iter().filter(|one| one.sample().is_some()));
+    // Servers can differ in this ACL: each has added the znode to data from ZooKeeper 3.4 on its own.
+    let acls = serving
+        .iter()
+        .map(|server| in_session(shell, server, config_acl::read));
+    let acls = join_all(acls).await.into_iter().map(Option::flatten);
+    let acls = serving
+        .iter()
+        .zip(acls)
+        .filter_map(|(server, acl)| Some((*server, acl?)));
+    config_acl::check(&Vec::from_iter(acls), findings);
+    if let Some(server) = serving.first() {
+        let search = async |client: &Client| directories::oversized(client, findings).await;
+        in_session(shell, server, search).await;
+    }
+}
+
+/// Runs `read` in a session on one server, without a chroot. Returns `None` after a timeout.
+async fn in_session<T>(
+    shell: &Shell,
+    server: &Inspection,
+    read: impl AsyncFnOnce(&Client) -> T,
+) -> Option<T> {
     const TIMEOUT: Duration = Duration::from_secs(5);
-    let Some(server) = seen.iter().find(|one| one.sample().is_some()) else {
-        return;
-    };
     // Other checks report why a server rejects sessions.
-    let Ok(client) = shell.probe_builder().connect(server.name()).await else {
-        return;
-    };
-    let checks = async {
-        config_acl::check(&client, server.name(), findings).await;
-        directories::oversized(&client, findings).await;
-    };
-    let _ = timeout(TIMEOUT, checks).await;
+    let client = shell.probe_builder().connect(server.name()).await.ok()?;
+    let result = timeout(TIMEOUT, read(&client)).await;
     let _ = timeout(TIMEOUT, client.close()).await;
+    result.ok()
 }
