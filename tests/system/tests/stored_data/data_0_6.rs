@@ -1,33 +1,24 @@
-//! The recipes, replicas and a client with a session file continue from the files that release
-//! 0.6.0 left when it was killed.
+//! The recipes and a client with a session file continue from the files that release 0.6.0 left
+//! when it was killed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use futures::future::join_all;
 use quorate_recipes::coordination::{BackoffStage, Cause, Cluster};
 use quorate_recipes::toolkit::Ephemeral;
-use quorate_recipes::{Client, Counter, Error, Lock, Replica, Security};
-use quorate_testkit::network::Network;
-use quorate_testkit::{assert_matches, files, or_skip, soon};
+use quorate_recipes::{Client, Error, Lock};
+use quorate_testkit::{assert_matches, soon};
 use rustix::fs::{major, minor};
 use tempfile::tempdir;
 
 use super::data_0_3::continue_recipes;
-use super::data_0_5::ensemble_id;
 use super::fixture::serve;
 
 const FIXTURE: &str = "../../server/tests/fixtures/quorate/0.6.0";
 /// The server that the session file names.
 const RECORDED_SERVER: &str = "127.0.0.1:2181";
-const REPLICAS: [&str; 3] = [
-    "127.0.0.1:2881:3881;2181",
-    "127.0.0.1:2882:3882;2182",
-    "127.0.0.1:2883:3883;2183",
-];
-const PASSWORD: &str = "the password of the fixture";
 
 /// The application was that of release 0.3.0, with a znode of the toolkit and a worker that crashed
 /// twice.
@@ -62,44 +53,8 @@ async fn client_closes_the_session_in_a_stored_session_file() {
     drop(soon("the lock", lock.acquire()).await.unwrap());
 }
 
-#[tokio::test]
-async fn replicas_continue_with_their_ids_and_data() {
-    // The log has the replicas' addresses, and only a new network is sure to have those ports free.
-    let Some(_network) = or_skip("netns", Network::new(1)) else {
-        return;
-    };
-    let copy = tempdir().unwrap();
-    files::copy(&fixture("replicas"), copy.path());
-    let starts = (1..=3).map(|number| start_replica(copy.path(), number));
-    let replicas = soon("the replicas", join_all(starts)).await;
-
-    let client = replicas[0].client();
-    assert_eq!(Counter::new(client, "/starts").add(1).await.unwrap(), 4);
-    let lock = Lock::new(client, "/lock-1");
-    drop(soon("the lock", lock.acquire()).await.unwrap());
-    for result in join_all(replicas.iter().map(Replica::shutdown)).await {
-        result.unwrap();
-    }
-    for name in ["1", "2", "3"] {
-        let before = fixture("replicas").join(name);
-        let after = copy.path().join(name);
-        assert_eq!(ensemble_id(&after), ensemble_id(&before));
-        assert_eq!(server_id(&after), server_id(&before));
-    }
-}
-
 fn fixture(path: &str) -> PathBuf {
     Path::new(FIXTURE).join(path)
-}
-
-async fn start_replica(parent: &Path, number: usize) -> Replica {
-    let data_dir = parent.join(number.to_string());
-    let builder = Replica::builder(REPLICAS, data_dir, Security::password(PASSWORD));
-    builder.address(REPLICAS[number - 1]).start().await.unwrap()
-}
-
-fn server_id(data_dir: &Path) -> String {
-    fs::read_to_string(data_dir.join("myid")).unwrap()
 }
 
 /// Writes the stored session file as if its owner had used `file` and `server`. A client ignores a

@@ -7,6 +7,7 @@
 )]
 
 mod data_0_10;
+mod data_0_11;
 mod data_0_2;
 mod data_0_3;
 mod data_0_4;
@@ -19,3 +20,4 @@ mod data_0_9_3;
 mod fixture;
 mod hosts;
 mod releases;
+mod replicas;
