@@ -51,7 +51,7 @@ impl<P: InstancePayload> Resolver<P> {
     }
 
     /// Selects an enabled instance, or returns `None` if there is none. It selects one that has
-    /// [failed](Self::failed) recently only if all have.
+    /// [failed](Self::failed) recently only if all have, so a loop of retries needs a limit of its own.
     ///
     /// This is cheap enough to call for each request. It does no I/O, and takes constant time
     /// apart from decoding the instances that have changed since the last call.
