@@ -36,10 +36,10 @@ enum Question {
     Member(String),
     /// The same, in an object that has these known members, which tell most types apart.
     MemberBeside(String, Vec<String>),
-    /// Does the object that has dropped this member ignore any name at all?
-    IgnoresNames(String),
-    /// Does adding this member duplicate an alias?
-    Duplicates(String),
+    /// Does the object that has dropped this member, beside these known ones, ignore any name at all?
+    IgnoresNames(String, Vec<String>),
+    /// Does adding this member duplicate an alias, in an object that stores these names?
+    Duplicates(String, Vec<String>),
     /// Can the member with the first name take the second one?
     Renames(String, String),
 }
@@ -101,7 +101,8 @@ impl<'a> Prober<'a> {
     /// Returns whether the type rejects `field` as an additional member of `object`, which means that
     /// the object has that field under an alias.
     pub(super) fn is_duplicate(&mut self, object: &str, field: &str, value: &str) -> bool {
-        let question = Question::Duplicates(field.to_owned());
+        let names = children(object).into_keys().collect();
+        let question = Question::Duplicates(field.to_owned(), names);
         self.probe_with_member(question, object, field, value) != Role::Unknown
     }
 
@@ -113,7 +114,7 @@ impl<'a> Prober<'a> {
         known: &str,
     ) -> Option<String> {
         let dropped = Dropped::new(stored, known)?;
-        if !self.ignores_names(path, stored, dropped.members.first()?.0) {
+        if !self.ignores_names(path, stored, &dropped) {
             return None;
         }
         let mut names = dropped.members.keys();
@@ -136,9 +137,9 @@ impl<'a> Prober<'a> {
             return Vec::new();
         };
         // A map has no aliases, but can have thousands of keys. It neither ignores nor rejects a name.
-        let is_struct = dropped.members.first().is_some_and(|(name, value)| {
-            self.ignores_names(path, stored, name) || self.is_duplicate(stored, name, value)
-        });
+        let is_struct = self.ignores_names(path, stored, &dropped)
+            || (dropped.members.first())
+                .is_some_and(|(name, value)| self.is_duplicate(stored, name, value));
         fields.retain(|field, value| is_struct && self.is_duplicate(stored, field, value));
         let find = |field: String| {
             let mut names = dropped.members.keys();
@@ -168,19 +169,24 @@ impl<'a> Prober<'a> {
         self.probe(question, dropped.members[name], JUNK) == Role::Unknown
     }
 
-    /// Returns whether the object that has dropped the member `name` ignores any name. One probe
-    /// shows that a map does not, however many keys it has.
-    fn ignores_names(&mut self, path: &str, object: &str, name: &str) -> bool {
-        // The maps in an array have different keys, so their names do not limit the probes.
+    /// Returns whether an object has dropped a member, and ignores any name. One probe shows that a
+    /// map does not, however many keys it has.
+    fn ignores_names(&mut self, path: &str, object: &str, dropped: &Dropped<'_>) -> bool {
+        let Some((name, _)) = dropped.members.first() else {
+            return false;
+        };
+        // The maps in an array have different keys, so their names do not limit the probes. An object
+        // with a known member is always probed, because it may be another variant than its neighbours.
         let is_name = |part: &&str| part.parse::<usize>().is_err();
         let place = String::from_iter(path.split('.').filter(is_name));
         let maps = self.maps.get(&place).copied().unwrap_or(0);
-        if maps >= MAX_PROBES {
+        if maps >= MAX_PROBES && dropped.beside.is_empty() {
             return false;
         }
-        let question = Question::IgnoresNames(name.to_owned());
+        let question = Question::IgnoresNames(name.clone(), dropped.beside.clone());
         let ignores = self.probe_with_member(question, object, "?", JUNK) == Role::Unknown;
-        self.maps.insert(place, if ignores { 0 } else { maps + 1 });
+        let maps = if ignores { 0 } else { maps.saturating_add(1) };
+        self.maps.insert(place, maps);
         ignores
     }
 
