@@ -33,11 +33,11 @@ impl View {
                 client_data: notification.client_data,
                 received: ReceivedVote::from(notification),
             };
-            self.voters.entry(from).report.foreign = notification.is_serving.then_some(vote);
+            let report = &mut self.voters.entry(from).report;
+            report.foreign = notification.is_serving.then_some(vote);
             // Rule `copy-abstains`: a backup that was stored as `snapshot.0` may have replaced a lost
             // disk. The sender then has later writes, which two such members would hide.
-            self.evidence.has_history |=
-                self.candidacy.is_without_history() && notification.shows_ensemble_history();
+            report.has_foreign_history = notification.shows_ensemble_history();
         }
     }
 
@@ -87,8 +87,7 @@ impl View {
         if own.client_data == ClientData::Never {
             return true;
         }
-        let has_missed_restore =
-            leader.ensemble_id.joined().restore_epoch > own.ensemble_id.restore_epoch;
+        let has_missed_restore = leader.ensemble_id.is_restored_after(own.ensemble_id);
         let was_tried_out_alone = own.ensemble_id == EnsembleId::SINGLE_SERVER;
         // Rule `last-copy`: any other quorum may consist of servers that have lost the member's data.
         leader.client_data != ClientData::Never
