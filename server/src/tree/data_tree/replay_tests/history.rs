@@ -13,7 +13,7 @@ use crate::tree::{Loader, SnapshotVisitor, Tree};
 
 /// Parents precede their children. There are few paths, so that each is used many times.
 pub(super) const PATHS: [&str; 6] = ["/a", "/a/b", "/a/b/c", "/a/d", "/e", "/e/f"];
-const VALUES: [&[u8]; 3] = [b"x", b"yy", b"zzz"];
+const CONTENTS: [&[u8]; 3] = [b"x", b"yy", b"zzz"];
 /// Each ACL has one entry, whose permissions are also its key in a snapshot.
 const PERMISSIONS: [i32; 3] = [1, 2, 3];
 const MOST_STEPS: usize = 150;
@@ -208,7 +208,7 @@ impl State {
         parent.stat.pzxid = header.zxid;
         let (parent_cversion, ephemeral) = (parent.stat.cversion, write.kind < 2);
         let mut znode = Znode {
-            data: VALUES[write.variant],
+            data: CONTENTS[write.variant],
             permissions: PERMISSIONS[write.variant],
             stat: new_stat(header.zxid, header.time),
         };
@@ -231,7 +231,7 @@ impl State {
         let znode = self.0.get_mut(path)?;
         match write.kind {
             0 | 1 => {
-                znode.data = VALUES[write.variant];
+                znode.data = CONTENTS[write.variant];
                 znode.stat.version += 1;
                 (znode.stat.mzxid, znode.stat.mtime) = (header.zxid, header.time);
                 Some(Txn::SetData(SetDataTxn {
