@@ -53,11 +53,9 @@ impl<'a> Versions<'a> {
 pub(super) enum Attempt {
     /// Only what has changed.
     Minimal,
-    /// Also every array that loses an element, which for a set is not known by its position.
+    /// Also the other spellings in a changed object, which would duplicate the names that are written,
+    /// and every array that loses an element, which for a set is not known by its position.
     Rewriting,
-    /// Also the aliases and other spellings in a changed object. They can duplicate the names that are
-    /// written, as a map's keys do, or mean nothing to another variant of an enum.
-    Renaming,
 }
 
 /// One attempt to patch a document.
@@ -155,8 +153,8 @@ impl<'p, 'a> Patch<'p, 'a> {
         {
             return Err(uncertain_owner(path, name));
         }
-        // A changed member that is not stored under its own name may be stored under another.
-        let replaces_aliases = self.attempt == Attempt::Renaming
+        // A changed member that was not found may be stored under another spelling, as a map's key can.
+        let replaces_aliases = self.attempt == Attempt::Rewriting
             && (members.values()).any(|it| it.is_changed() && it.stored.is_empty());
 
         let mut patched = Vec::new();
@@ -188,22 +186,29 @@ impl<'p, 'a> Patch<'p, 'a> {
         ))
     }
 
-    /// Returns the members of an object. A changed field that is stored under an alias has that name.
+    /// Returns the members of an object. A changed field takes over the stored text of its alias.
     fn members(&mut self, path: &str, object: Versions<'a>) -> IndexMap<String, Versions<'a>> {
         let mut members = object.children();
-        if self.attempt == Attempt::Renaming {
-            return members;
-        }
         let sample = |it: &Versions<'a>| if it.new.is_empty() { it.known } else { it.new };
         let absent = (members.iter())
             .filter(|(_, it)| it.is_changed() && it.stored.is_empty())
             .map(|(name, it)| (name.clone(), sample(it)));
         let aliases = (self.prober).aliases(path, object.stored, object.known, absent.collect());
         for Alias { name, field } in aliases {
-            if let Some(versions) = members.shift_remove(&field) {
-                let stored = members[&name].stored;
-                members[&name] = Versions { stored, ..versions };
-            }
+            let Some(Versions { stored, .. }) = members.get(&name).copied() else {
+                continue;
+            };
+            let Versions { known, new, .. } = members[&field];
+            // A set can seem changed although the program has not touched it, and must keep its name.
+            let is_reordered =
+                canonical(known, Arrays::Unordered) == canonical(new, Arrays::Unordered);
+            let (kept, dropped) = if is_reordered {
+                (name, field)
+            } else {
+                (field, name)
+            };
+            members[&kept] = Versions { stored, known, new };
+            members.shift_remove(&dropped);
         }
         members
     }
@@ -269,7 +274,7 @@ impl<'p, 'a> Patch<'p, 'a> {
         let may_be_edited = lost.iter().any(|it| has_gained || it.count > 0);
         // A set drops duplicates, so the positions of its elements say nothing then.
         let is_rewritten =
-            stored.len() != known.len() || self.attempt != Attempt::Minimal && !lost.is_empty();
+            stored.len() != known.len() || self.attempt == Attempt::Rewriting && !lost.is_empty();
         if (may_be_edited || is_rewritten) && !patched.is_empty() {
             self.prober.require_known(path, array.stored, array.known)?;
         }
