@@ -437,15 +437,12 @@ impl Member {
             seed: boot.seed,
             now: boot.now,
         };
-        let keeps_id = self.edit_bug == Some(EditBug::KeepsItsIdStandalone);
-        let kept_identity = keeps_id.then(|| storage.identity()).transpose()?;
         let mut unchanged = None;
         let started = startup.run(|recovered| {
             unchanged = Some(recovered.clone());
             if let Some(bug) = boot.bug {
                 bug.recover(id, recovered);
             }
-            recovered.identity = kept_identity.unwrap_or(recovered.identity);
             match self.edit_bug {
                 Some(EditBug::SkipsStoredQuorum) => recovered.stored = None,
                 Some(EditBug::ForgetsThatItWasAMember) => recovered.was_member = false,

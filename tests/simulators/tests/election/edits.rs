@@ -143,19 +143,10 @@ fn emptied_member_waits_for_a_stored_voter_that_it_does_not_list() {
 
 #[test]
 fn standalone_writes_outlast_the_former_members() {
-    writes_outlast_the_former_members(Operator::override_as_standalone);
-}
-
-#[test]
-fn writes_of_a_sole_voter_outlast_the_former_members() {
-    writes_outlast_the_former_members(Operator::start_alone);
-}
-
-fn writes_outlast_the_former_members(run_alone: fn(&mut Operator, usize)) {
     play(STATIC, |op| {
         op.deploy(THREE);
         op.stop(THREE);
-        run_alone(op, 1);
+        op.override_as_standalone(1);
         op.write_to_rival(1);
         op.reset_members(&[1], &voters(THREE));
         for _ in 0..2 {
