@@ -137,6 +137,56 @@ fn follower_without_an_id_counts_for_its_foreign_leader() {
     assert!(joins(&net));
 }
 
+/// Starts servers 1 and 2 of three from one backup, and gives each this single vote of a `sender`.
+/// Returns whether they then elect a leader.
+fn copies_elect_after(sender: i64, vote: &Notification, restarts_election: bool) -> bool {
+    let copy = Candidacy {
+        ensemble_id: EnsembleId::copied_from(1),
+        client_data: ClientData::Committed,
+        has_served: false,
+        ..having(0, 0)
+    };
+    let mut net = Net::of(&ensemble(3, &[]), [1, 2]);
+    for sid in [1, 2] {
+        net.start(sid, copy);
+        net.step(sid, |member, now, out| {
+            member.receive_foreign(now, ServerId(sender), vote, out)
+        });
+        if restarts_election {
+            net.start(sid, copy);
+        }
+    }
+    net.pass(600_000);
+    net.leader(1).or(net.leader(2)).is_some()
+}
+
+#[test]
+fn one_vote_with_a_foreign_history_makes_the_copies_of_a_backup_wait() {
+    let reconfigured = |config| versioned(0x1_0000_0005, config);
+    let mut replaced = ensemble(4, &[]);
+    replaced.members.servers.remove(&ServerId(3));
+    for (sender, config) in [
+        (3, ensemble(3, &[])),
+        (3, reconfigured(ensemble(3, &[]))),
+        (4, reconfigured(replaced)),
+    ] {
+        for (epoch, elects) in [(0, true), (1, false)] {
+            let vote = Notification {
+                ensemble_id: OURS,
+                config: Bytes::from(config.to_string()),
+                ..vote!(Role::Looking, leader: sender, zxid: epoch << 32, round: 1, epoch: epoch)
+            };
+            for restarts_election in [false, true] {
+                assert_eq!(
+                    copies_elect_after(sender, &vote, restarts_election),
+                    elects,
+                    "epoch {epoch}, restarted: {restarts_election}, members: {config}"
+                );
+            }
+        }
+    }
+}
+
 /// Returns server 1 of three, with committed client data.
 fn peer_with_data() -> QuorumPeer {
     let recovered = Recovered {
