@@ -37,6 +37,8 @@ pub mod dial;
 pub mod duration;
 #[doc(hidden)]
 pub mod escape;
+#[doc(hidden)]
+pub mod expectation;
 pub mod frame;
 #[doc(hidden)]
 pub mod host_name;

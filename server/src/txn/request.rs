@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_proto::jute::{Decode, DecodeError, Encode, Reader};
+use quorate_proto::expectation::Expectations;
+use quorate_proto::jute::{DecodeError, Encode, Reader};
 use quorate_proto::{
     Acl, CreateMode, CreateRequest, CreateTtlRequest, MultiOp, MultiRequest, OpCode,
     ReconfigRequest, SetAclRequest, SetDataRequest, VersionRequest,
@@ -94,13 +95,16 @@ impl<'a> ClientWrite<'a> {
         if self.op != OpCode::Multi {
             return None;
         }
-        let ops = MultiRequest::from_slice(self.body).ok()?.ops.into_iter();
+        let mut reader = Reader::new(self.body);
+        let ops = reader.read::<MultiRequest<'_>>().ok()?.ops.into_iter();
         let plain = ops.map(|part| match part {
             MultiOp::Create2(create) => MultiOp::Create(create),
             part => part,
         });
         let ops = plain.collect();
-        Some(MultiRequest { ops }.to_vec())
+        let mut body = MultiRequest { ops }.to_vec();
+        body.extend_from_slice(reader.remaining());
+        Some(body)
     }
 }
 
@@ -251,6 +255,7 @@ pub(super) enum WriteRequest<'a> {
         parts: Vec<Single<'a>>,
         /// Recorded separately, because `parts` does not preserve it.
         stats: WantedStats,
+        expectations: Expectations,
     },
 }
 
@@ -277,11 +282,15 @@ impl<'a> WriteRequest<'a> {
             OpCode::SetAcl => Single::SetAcl(reader.read()?),
             OpCode::Reconfig => Single::Reconfig(reader.read()?),
             OpCode::Multi => {
-                let MultiRequest { ops } = MultiRequest::from_slice(body)?;
+                let MultiRequest { ops } = reader.read()?;
                 let stats = WantedStats::of_parts(&ops);
                 let parts = ops.into_iter().map(Single::try_from);
                 let parts = parts.collect::<Result<_, _>>()?;
-                return Ok(WriteRequest::Multi { parts, stats });
+                return Ok(WriteRequest::Multi {
+                    parts,
+                    stats,
+                    expectations: reader.read()?,
+                });
             }
             _ => {
                 return Err(DecodeError::Unknown {

@@ -9,6 +9,7 @@ use quorate_testkit::raw::{self, mortal, znode};
 use super::*;
 use crate::storage::log::record_body;
 use crate::tree::{Applied, MAX_TTL, changes};
+use crate::txn::body_without_stats;
 use CreateMode::{Ephemeral, EphemeralSequential, Persistent, PersistentSequential};
 
 const SESSION: SessionId = SessionId(0x0100_0000_0000_0001);
@@ -696,4 +697,124 @@ proptest! {
         }
         prop_assert_eq!(shown, fixture.events);
     }
+}
+
+/// A request body that is already encoded.
+struct Body(Vec<u8>);
+
+impl Encode for Body {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.0);
+    }
+}
+
+fn expecting(ops: Vec<MultiOp<'_>>, index: usize, czxid: Zxid) -> Body {
+    let mut expectations = Expectations::default();
+    expectations.set(index, czxid.0);
+    Body([MultiRequest { ops }.to_vec(), expectations.to_vec()].concat())
+}
+
+/// One step in the life of the path `/a`.
+#[derive(Debug, Clone)]
+enum Event {
+    Create,
+    Delete,
+    /// The oldest pending transaction is committed.
+    Commit,
+    /// A multi expects one of the znodes that the path has had, counted from the latest.
+    Expect {
+        age: usize,
+        op: OpCode,
+        is_first: bool,
+        is_forwarded: bool,
+    },
+}
+
+fn events() -> impl Strategy<Value = Event> {
+    let ops = prop::sample::select(&[OpCode::SetData, OpCode::Check, OpCode::Delete]);
+    let expect = (0..3_usize, ops, any::<[bool; 2]>());
+    prop_oneof![
+        1 => Just(Event::Create),
+        1 => Just(Event::Delete),
+        1 => Just(Event::Commit),
+        2 => expect.prop_map(|(age, op, [is_first, is_forwarded])| {
+            Event::Expect { age, op, is_first, is_forwarded }
+        }),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn multi_applies_only_to_the_znode_that_it_expects(
+        events in prop::collection::vec(events(), 0..60),
+    ) {
+        let mut fixture = Fixture::new();
+        let (mut czxids, mut current, mut successes) = (Vec::new(), None, 0);
+        fixture.create("/proof", Persistent).unwrap();
+        for event in events {
+            match event {
+                Event::Create if fixture.create("/a", Persistent).is_ok() => {
+                    current = Some(fixture.preparer.last_zxid());
+                    czxids.extend(current);
+                }
+                Event::Delete if fixture.delete("/a").is_ok() => current = None,
+                Event::Commit if fixture.applied < fixture.records.len() => fixture.apply_first(1),
+                Event::Expect { age, op, is_first, is_forwarded } if age < czxids.len() => {
+                    let czxid = czxids[czxids.len() - 1 - age];
+                    let mut ops = vec![MultiOp::Create2(create("/proof/", PersistentSequential.number()))];
+                    let index = usize::from(!is_first);
+                    ops.insert(index, match op {
+                        OpCode::SetData => MultiOp::SetData(set("/a", b"new", -1)),
+                        OpCode::Check => MultiOp::Check(at("/a", -1)),
+                        _ => MultiOp::Delete(at("/a", -1)),
+                    });
+                    let mut body = expecting(ops, index, czxid);
+                    if is_forwarded {
+                        body = Body(body_without_stats(OpCode::Multi, &body.0).unwrap());
+                    }
+                    let expected = (current == Some(czxid)).then_some(()).ok_or(ErrorCode::NO_NODE);
+                    prop_assert_eq!(fixture.write(OpCode::Multi, &body), expected);
+                    successes += i32::from(expected.is_ok());
+                    current.take_if(|_| expected.is_ok() && op == OpCode::Delete);
+                }
+                _ => {}
+            }
+        }
+        fixture.apply();
+        prop_assert_eq!(fixture.tree.get("/a").map(|it| it.persisted().czxid), current);
+        prop_assert_eq!(fixture.tree.get("/proof").unwrap().persisted().cversion, successes);
+    }
+}
+
+#[test]
+fn expectation_tells_a_client_without_permission_nothing() {
+    let mut fixture = Fixture::new();
+    let private = CreateRequest {
+        acl: Some(vec![Acl::world(Perms::ADMIN)]),
+        ..create("/a", Persistent.number())
+    };
+    fixture.write(OpCode::Create, &private).unwrap();
+    for czxid in [fixture.preparer.last_zxid(), Zxid(1)] {
+        let guess = expecting(vec![MultiOp::Check(at("/a", -1))], 0, czxid);
+        assert_eq!(
+            fixture.write(OpCode::Multi, &guess),
+            Err(ErrorCode::NO_AUTH)
+        );
+    }
+}
+
+#[test]
+fn multi_ignores_other_trailing_bytes_but_not_truncated_expectations() {
+    let mut fixture = Fixture::new();
+    fixture.create("/a", Persistent).unwrap();
+    let ops = vec![MultiOp::Check(at("/a", -1))];
+    let plain = MultiRequest { ops: ops.clone() }.to_vec();
+    for length in 0..20 {
+        let padded = Body([&plain[..], &vec![1; length]].concat());
+        assert_eq!(fixture.write(OpCode::Multi, &padded), Ok(()));
+    }
+    let mut truncated = expecting(ops, 0, fixture.preparer.last_zxid());
+    truncated.0.pop();
+    let outcome = fixture.write(OpCode::Multi, &truncated);
+    assert_eq!(outcome, Err(ErrorCode::MARSHALLING_ERROR));
 }
