@@ -27,6 +27,7 @@
 //! [persistent node]: #persistent-node
 //! [private tree]: #keeping-the-data-private
 //! [queue]: #queue
+//! [re-created znodes]: #re-created-znodes-on-apache-zookeeper
 //! [readwrite lock]: #readwrite-lock
 //! [reentrant lock]: #reentrant-lock
 //! [scheduled job]: #scheduled-job

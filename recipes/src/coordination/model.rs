@@ -104,7 +104,8 @@ pub struct Predecessor {
 impl Predecessor {
     /// Returns whether this predecessor may be served, given the task that has its name.
     ///
-    /// The `czxid` must not decide that: a delayed replacement can retire a later znode than it has read.
+    /// The `czxid` must not decide that: on Apache ZooKeeper, a delayed replacement can retire a later
+    /// znode than it has read.
     pub(super) fn is_assigned(&self, task: &Task) -> bool {
         task.worker.is_some() && task.epoch <= self.epoch
     }
@@ -313,9 +314,9 @@ pub(super) fn write_task(
     next: Option<Task>,
 ) -> Result<FencedTransaction, Error> {
     Ok(match next {
-        Some(next) => write.set_data_if(path, &next.encode(path)?, stat.version),
-        None if task.replaced => write.set_data_if(path, REPLACED, stat.version),
-        None => write.delete_if(path, stat.version),
+        Some(next) => write.set_data_if(path, &next.encode(path)?, stat),
+        None if task.replaced => write.set_data_if(path, REPLACED, stat),
+        None => write.delete_if(path, stat),
     })
 }
 

@@ -62,7 +62,7 @@ impl Semaphore {
                     found: other.unwrap_or_else(|_| describe_data(&data)),
                 });
             }
-            let set = || set_data_if(client, path, limit.as_bytes(), stat.version);
+            let set = || set_data_if(client, path, limit.as_bytes(), &stat);
             match requests.retry_idempotent(set).await {
                 Ok(()) | Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => {}
                 Err(error) => return Err(error.into()),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use async_stream::try_stream;
 use futures::Stream;
 use futures::future::select_all;
-use quorate_client::{Error as ClientError, OneshotWatch};
+use quorate_client::{Error as ClientError, OneshotWatch, Stat};
 use quorate_proto::recipes::names;
 use tracing::warn;
 
@@ -130,7 +130,7 @@ impl Party {
         let Some(next) = self.next_plan(plan, members).await?.map(Json) else {
             return Ok(None);
         };
-        if self.replace_plan(&next, stat.version).await? {
+        if self.replace_plan(&next, &stat).await? {
             return Ok(None);
         }
         // Every member that cannot write gets the same result here, and a member that can write
@@ -142,13 +142,13 @@ impl Party {
         Ok(Some(by_plan(next.0)))
     }
 
-    /// Replaces the plan with this `version`, unless another member does so first. Returns `false`
+    /// Replaces the plan that had `stat`, unless another member does so first. Returns `false`
     /// if the write is rejected.
-    async fn replace_plan(&self, next: &Json<Plan>, version: i32) -> Result<bool, Error> {
+    async fn replace_plan(&self, next: &Json<Plan>, stat: &Stat) -> Result<bool, Error> {
         let client = self.group.client();
         let path = self.group.path();
         let data = encode(path, next)?;
-        let write = || set_data_if(client, path, &data, version);
+        let write = || set_data_if(client, path, &data, stat);
         match Requests::new(client).retry_idempotent(write).await {
             Ok(()) | Err(ClientError::BadVersion { .. } | ClientError::NoNode { .. }) => Ok(true),
             Err(

@@ -420,7 +420,7 @@ impl NodeTask {
                     merged
                 };
                 if found != data {
-                    let set = || set_data_if(client, &self.path, &data, stat.version);
+                    let set = || set_data_if(client, &self.path, &data, &stat);
                     match Requests::new(client).retry_idempotent(set).await {
                         Ok(_)
                         | Err(ClientError::NoNode { .. } | ClientError::BadVersion { .. }) => {}

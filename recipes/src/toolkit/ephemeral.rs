@@ -171,8 +171,8 @@ impl EphemeralBuilder {
     /// znodes apart after a lost reply, so it ends in a unique id of 36 ASCII characters. The
     /// builder's [data](Self::data), unless it is empty, precedes that unchanged, followed by a space.
     ///
-    /// The [transactions](Guard::transaction) of its guard are fenced only by the path. If an operator
-    /// deletes the znode and another client re-creates it, they succeed until the guard notices.
+    /// On Apache ZooKeeper, the [transactions](Guard::transaction) of its guard are fenced only by the
+    /// path, which matters [if an operator deletes the znode](crate::guide#re-created-znodes-on-apache-zookeeper).
     pub async fn try_create(&self, path: &str) -> Result<Option<Ephemeral>, Error> {
         path::validate(path).map_err(ClientError::from)?;
         after_cleanups(&self.0.client, path).await;

@@ -126,6 +126,11 @@ impl Servers {
         !matches!(self.kind, Kind::Apache { .. })
     }
 
+    /// Returns whether a transaction on these servers tells a znode from a later one at its path.
+    pub(crate) fn checks_czxids(&self) -> bool {
+        !matches!(self.kind, Kind::Apache { .. })
+    }
+
     /// Returns whether these servers send values with their events.
     pub(crate) fn sends_values(&self) -> bool {
         !matches!(self.kind, Kind::Apache { .. })

@@ -10,6 +10,7 @@ use tracing::warn;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::if_version::delete_if;
 use crate::internal::writes::in_doubt::InDoubt;
 
 /// How long a rejected delete of an unused znode is retried.
@@ -137,7 +138,7 @@ async fn delete_first(
             else {
                 return Ok(false);
             };
-            match in_doubt.note(client.delete(path, stat.version)).await {
+            match in_doubt.note(delete_if(client, path, &stat)).await {
                 Ok(()) => return Ok(true),
                 Err(Error::NoNode { .. }) => return Ok(false),
                 // The data changed concurrently: read it again.

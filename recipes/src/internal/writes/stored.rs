@@ -22,22 +22,21 @@ use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::acl::{Explicit, acl_for};
 use crate::internal::writes::deletion::delete_once;
 
-/// The version and data of a value's latest read, which the clones of a handle share. It saves a
-/// second read in a write that needs the data which it replaces.
+/// A value's latest read, which the clones of a handle share. It saves a second read in a write that
+/// needs the data which it replaces.
 #[derive(Clone, Default)]
-pub(crate) struct LastRead(Arc<Mutex<Option<(i32, Bytes)>>>);
+pub(crate) struct LastRead(Arc<Mutex<Found>>);
 
 impl LastRead {
     pub(crate) fn remember(&self, found: &Found) {
         // A copy does not keep the connection's buffer alive.
-        let copy = |(data, stat): &(Bytes, Stat)| (stat.version, Bytes::copy_from_slice(data));
+        let copy = |(data, stat): &(Bytes, Stat)| (Bytes::copy_from_slice(data), *stat);
         *self.0.lock() = found.as_ref().map(copy);
     }
 
-    /// Removes and returns the data, if it is that of `version`.
-    pub(crate) fn take(&self, version: i32) -> Option<Bytes> {
-        let (_, data) = self.0.lock().take_if(|(read, _)| *read == version)?;
-        Some(data)
+    /// Removes and returns the read, if it has found `version`.
+    pub(crate) fn take(&self, version: i32) -> Found {
+        self.0.lock().take_if(|(_, stat)| stat.version == version)
     }
 }
 

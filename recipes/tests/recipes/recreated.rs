@@ -1,0 +1,131 @@
+//! A write that is delayed after its read never applies to a later znode at the same path.
+//!
+//! Each test suspends a call at every await point in turn. Meanwhile it re-creates the znode, and
+//! brings it to the version that the call has read.
+
+use std::pin::pin;
+
+use quorate_recipes::CreateMode::Persistent;
+use quorate_recipes::{Barrier, Client, Config, Error, Json, Queue, SimpleLock};
+use quorate_testkit::soon;
+use serde_json::{Value, json};
+
+use crate::support::{PATH, drain, dropped_after, one_client, overtaken_after};
+
+/// Stores a value in a new znode, through another handle than the one under test.
+async fn recreate(client: &Client, value: Value) -> Result<(), Error> {
+    let config = Config::new(client, PATH);
+    config.delete().await?;
+    config.set(&Json(value)).await
+}
+
+async fn stored(client: &Client) -> Option<Value> {
+    let config = Config::<Json<Value>>::new(client, PATH);
+    config.get().await.unwrap().map(|it| it.value.0)
+}
+
+#[tokio::test]
+async fn update_builds_on_the_later_value() {
+    let (server, client) = one_client().await;
+    let config = Config::<Json<u32>>::new(&client, PATH);
+    for polls in 0.. {
+        recreate(&client, json!(1)).await.unwrap();
+        let update = config.update(|it| it.map(|Json(number)| Json(number + 1)));
+        let raced = overtaken_after(polls, update, recreate(&client, json!(100)));
+        let Some((updated, ())) = raced.await else {
+            break;
+        };
+        updated.unwrap();
+        let is_overwritten = stored(&client).await == Some(json!(2));
+        assert!(!is_overwritten || !server.checks_czxids(), "{polls}");
+    }
+}
+
+#[tokio::test]
+async fn exchange_leaves_the_later_value() {
+    let (server, client) = one_client().await;
+    let config = Config::<Json<u32>>::new(&client, PATH);
+    for polls in 0.. {
+        recreate(&client, json!(1)).await.unwrap();
+        let read = config.get().await.unwrap().unwrap();
+        let exchange = config.exchange(&read, &Json(2));
+        let raced = overtaken_after(polls, exchange, recreate(&client, json!(100)));
+        let Some((exchanged, ())) = raced.await else {
+            break;
+        };
+        exchanged.unwrap();
+        let is_kept = stored(&client).await == Some(json!(100));
+        assert!(is_kept || !server.checks_czxids(), "{polls}");
+    }
+}
+
+#[tokio::test]
+async fn write_by_version_keeps_the_unknown_fields_of_the_later_value() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Known {
+        limit: u32,
+    }
+    let (server, client) = one_client().await;
+    let config = Config::<Json<Known>>::new(&client, PATH);
+    let value = |limit: u32, owner: &str| json!({ "limit": limit, "owner": owner });
+    recreate(&client, value(1, "earlier")).await.unwrap();
+    let version = config.get().await.unwrap().unwrap().version;
+    recreate(&client, value(1, "later")).await.unwrap();
+    let new = Json(Known { limit: 2 });
+    assert!(config.compare_and_set(version, &new).await.unwrap());
+    let is_later = stored(&client).await == Some(value(2, "later"));
+    assert_eq!(is_later, server.checks_czxids());
+}
+
+#[tokio::test]
+async fn opening_leaves_a_barrier_that_a_guard_has_closed_since() {
+    let (server, client) = one_client().await;
+    let barrier = Barrier::new(&client, PATH);
+    for polls in 0.. {
+        barrier.close().await.unwrap();
+        let hold = async {
+            barrier.open().await?;
+            barrier.close_while_held().await
+        };
+        let Some((_, guard)) = overtaken_after(polls, barrier.open(), hold).await else {
+            break;
+        };
+        let is_closed = barrier.is_closed().await.unwrap();
+        assert!(is_closed || !server.checks_czxids(), "{polls}");
+        drop(guard.release().await);
+    }
+}
+
+#[tokio::test]
+async fn completion_leaves_the_item_of_a_later_queue() {
+    let (server, client) = one_client().await;
+    for polls in 0.. {
+        let path = format!("{PATH}/{polls}");
+        let queue = || Queue::<String>::new(&client, &path);
+        queue().put(&"earlier".to_owned()).await.unwrap();
+        let mut done = pin!(queue().take().await.unwrap().done());
+        if !dropped_after(polls, &mut done).await {
+            break;
+        }
+        client.delete_recursive(&path).await.unwrap();
+        queue().put(&"later".to_owned()).await.unwrap();
+        soon("the completion", done).await.unwrap();
+        let is_kept = drain(&queue()).await == ["later"];
+        assert!(is_kept || !server.checks_czxids(), "{polls}");
+    }
+}
+
+#[tokio::test]
+async fn transaction_of_a_deleted_simple_lock_fails_under_the_next_holder() {
+    let (server, client) = one_client().await;
+    let guard = SimpleLock::new(&client, PATH).acquire().await.unwrap();
+    // All three are queued before the guard can notice its loss.
+    let deleted = client.delete(PATH, None);
+    let taken = client.create(PATH, "", Persistent);
+    let written = guard.transaction().create("/written", "", Persistent);
+    let written = written.commit().await;
+    deleted.await.unwrap();
+    taken.await.unwrap();
+    let is_fenced = matches!(written, Err(Error::Lost { .. }));
+    assert_eq!(is_fenced, server.checks_czxids(), "{written:?}");
+}
