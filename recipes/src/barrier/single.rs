@@ -193,10 +193,10 @@ impl Barrier {
         match self.settings.requests().synced_stat(path).await {
             Ok(None) => Ok(()),
             Ok(Some(stat)) if stat.ephemeral_owner != 0 => Err(Error::busy(path)),
+            // A later znode may belong to a guard.
+            Ok(Some(stat)) => Ok(stored::delete(client, path, Some(stat.czxid)).await?),
             // Deleting the znode needs no permission to read it.
-            Ok(Some(_)) | Err(ClientError::NoAuth { .. }) => {
-                Ok(stored::delete(client, path).await?)
-            }
+            Err(ClientError::NoAuth { .. }) => Ok(stored::delete(client, path, None).await?),
             Err(error) => Err(error.into()),
         }
     }

@@ -62,6 +62,6 @@ impl Requests<'_> {
     /// returns `true` even if another client's delete came first.
     pub async fn delete(self, path: &str) -> Result<bool, Error> {
         after_cleanups(self.client, path).await;
-        Ok(delete_once(self.client, path).await?)
+        Ok(delete_once(self.client, path, None).await?)
     }
 }

@@ -10,7 +10,7 @@ use quorate_recipes::{Barrier, Client, Config, Error, Json, Queue, SimpleLock};
 use quorate_testkit::soon;
 use serde_json::{Value, json};
 
-use crate::support::{PATH, drain, dropped_after, one_client, overtaken_after};
+use crate::support::{PATH, drain, dropped_after, one_client, overtaken_after, two_clients};
 
 /// Stores a value in a new znode, through another handle than the one under test.
 async fn recreate(client: &Client, value: Value) -> Result<(), Error> {
@@ -79,15 +79,16 @@ async fn write_by_version_keeps_the_unknown_fields_of_the_later_value() {
 
 #[tokio::test]
 async fn opening_leaves_a_barrier_that_a_guard_has_closed_since() {
-    let (server, client) = one_client().await;
-    let barrier = Barrier::new(&client, PATH);
+    // A client without a receipt reads the barrier before it deletes it.
+    let (server, client, opener) = two_clients().await;
+    let (barrier, opener) = (Barrier::new(&client, PATH), Barrier::new(&opener, PATH));
     for polls in 0.. {
         barrier.close().await.unwrap();
         let hold = async {
             barrier.open().await?;
             barrier.close_while_held().await
         };
-        let Some((_, guard)) = overtaken_after(polls, barrier.open(), hold).await else {
+        let Some((_, guard)) = overtaken_after(polls, opener.open(), hold).await else {
             break;
         };
         let is_closed = barrier.is_closed().await.unwrap();

@@ -98,10 +98,15 @@ pub(in crate::internal) fn delete_own(
 }
 
 /// Deletes the znode at `path`, but never a later one at the same path, even if replies are lost.
-/// Returns whether it existed.
-pub(crate) async fn delete_once(client: &Client, path: &str) -> Result<bool, Error> {
+/// Given a `czxid`, it deletes only the znode with that one. Returns whether the znode existed.
+pub(crate) async fn delete_once(
+    client: &Client,
+    path: &str,
+    czxid: Option<i64>,
+) -> Result<bool, Error> {
     let in_doubt = InDoubt::default();
-    let deleted = delete_first(client, path, OnceLock::new(), &in_doubt).await;
+    let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
+    let deleted = delete_first(client, path, first, &in_doubt).await;
     deleted.map_err(|error| match in_doubt.0.into_inner() {
         // A caller that retries in the next session must know that the outcome is unknown.
         Some(unknown) if error.is_session_over() => unknown,

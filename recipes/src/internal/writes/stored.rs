@@ -105,18 +105,18 @@ pub(crate) async fn keep(client: &Client, path: &str, acl: Explicit<'_>) -> Resu
 }
 
 /// Deletes a value's znode, but never a later one at the same path, even if replies are lost. Does
-/// nothing if it does not exist.
-pub(crate) async fn delete(client: &Client, path: &str) -> Result<(), Error> {
+/// nothing if it does not exist, or has another `czxid` than the given one.
+pub(crate) async fn delete(client: &Client, path: &str, czxid: Option<i64>) -> Result<(), Error> {
     let mut backoff = Backoff::default();
     loop {
-        match delete_once(client, path).await {
+        match delete_once(client, path, czxid).await {
             Ok(_) => return Ok(()),
             Err(error @ Error::NotEmpty { .. }) => {
                 let names = Requests::new(client).names(path).await?;
                 if names.iter().any(|name| name != KEEPER) {
                     return Err(error);
                 }
-                delete_once(client, &join(path, KEEPER)).await?;
+                delete_once(client, &join(path, KEEPER), None).await?;
                 backoff.wait().await;
             }
             Err(error) => return Err(error),
