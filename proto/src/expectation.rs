@@ -1,4 +1,4 @@
-//! The znodes that the operations of a multi expect (spec: extensions, section 10).
+//! The znodes that the operations of a write expect (spec: extensions, section 10).
 //!
 //! A version cannot tell a znode from a later one at the same path, because it starts again at 0.
 //! The `czxid` can.
@@ -10,7 +10,7 @@ const TAG: i32 = 1024;
 /// The entry of an operation that applies to whichever znode has its path.
 const ANY: i64 = -1;
 
-/// For each operation of a multi, the `czxid` that its znode must have, if any. This follows the
+/// For each operation of a write, the `czxid` that its znode must have, if any. This follows the
 /// fields of the request, and takes no space if no operation expects a znode.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Expectations {
@@ -18,6 +18,12 @@ pub struct Expectations {
 }
 
 impl Expectations {
+    /// Returns the expectation of a write with one operation.
+    pub fn single(czxid: i64) -> Self {
+        let czxids = vec![czxid];
+        Expectations { czxids }
+    }
+
     /// Returns the `czxid` that the operation at `index` expects.
     pub fn get(&self, index: usize) -> Option<i64> {
         self.czxids.get(index).copied().filter(|it| *it != ANY)
@@ -46,7 +52,7 @@ impl Encode for Expectations {
     }
 }
 
-/// Like ZooKeeper, this ignores any other bytes that follow a multi.
+/// Like ZooKeeper, this ignores any other bytes that follow a write.
 impl Decode<'_> for Expectations {
     const MIN_SIZE: usize = 0;
 

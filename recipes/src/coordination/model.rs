@@ -193,8 +193,8 @@ impl Task {
     /// Returns the epoch, raised above those of earlier tasks with this name if necessary.
     ///
     /// No epoch exceeds the zxid of its assignment, so one up to the creation zxid predates this
-    /// znode. Either the task is new, or a master has assigned it from a stale read: versions
-    /// restart when a task is removed and re-added.
+    /// znode. Either the task is new, or a master has assigned it from a stale read, which
+    /// Apache ZooKeeper admits if a removed task had the same version.
     pub(super) fn current_epoch(&self, stat: &Stat) -> u64 {
         if self.epoch > stat.czxid.unsigned_abs() {
             self.epoch

@@ -94,7 +94,7 @@ impl Cluster {
             });
         }
         self.remove(Folder::Backoff, id).await?;
-        // Writing the task here would be unsafe: its version restarts if it is removed and re-added.
+        // Writing the task here would be unsafe on Apache ZooKeeper, which cannot tell it from a later one.
         let request = child(&self.folder(Folder::Moves), task)?;
         while !self.create(Folder::Moves, task, id.as_bytes()).await?
             && !Requests::new(self.client()).set(&request, id).await?

@@ -134,7 +134,7 @@ async fn barrier_open_is_not_repeated_after_a_lost_reply() {
     let (_server, relay, client, operator) = relayed_and_direct().await;
     let closed = Barrier::new(&operator, PATH);
     closed.close().await.unwrap();
-    relay.inject(Fault::LoseReply(OpCode::Multi));
+    relay.inject(Fault::LoseReply(OpCode::Delete));
     let opening = spawn(async move { Barrier::new(&client, PATH).open().await });
     soon("the opening", closed.wait()).await.unwrap();
     closed.close().await.unwrap();
@@ -152,7 +152,7 @@ async fn barrier_open_is_not_repeated_without_reply_recovery() {
     let client = losing_a_delete(&relay).await;
     let opening = spawn(async move { Barrier::new(&client, PATH).open().await });
     relay
-        .until(|traffic| traffic.answers(OpCode::Multi) == 1)
+        .until(|traffic| traffic.answers(OpCode::Delete) == 1)
         .await;
     closed.close().await.unwrap();
     relay.withdraw_faults();
@@ -166,7 +166,7 @@ async fn barrier_open_recovers_its_outcome_after_session_expiry() {
     let closed = Barrier::new(&operator, PATH);
     closed.close().await.unwrap();
     let session = client.session().unwrap();
-    relay.inject(Fault::LoseReply(OpCode::Multi));
+    relay.inject(Fault::LoseReply(OpCode::Delete));
     // Keep the client from learning the outcome before its session expires.
     for _ in 0..1000 {
         relay.inject(Fault::LoseRequest(OpCode::Multi));
@@ -175,7 +175,7 @@ async fn barrier_open_recovers_its_outcome_after_session_expiry() {
     soon("the opening", closed.wait()).await.unwrap();
     // The relay has dropped the reply.
     relay
-        .until(|traffic| traffic.answers(OpCode::Multi) == 1)
+        .until(|traffic| traffic.answers(OpCode::Delete) == 1)
         .await;
     expire(&server, session).await;
     let outcome = soon("its end", opening).await.unwrap();

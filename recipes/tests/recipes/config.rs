@@ -404,7 +404,7 @@ async fn config_retry_does_not_undo_later_writes() {
     assert!(relay.traffic().is_through_with_faults());
     assert_eq!(theirs.get().await.unwrap().unwrap().value, Json(2));
 
-    relay.inject(Fault::LoseReply(OpCode::Multi));
+    relay.inject(Fault::LoseReply(OpCode::Delete));
     let deleting = spawn(async move { ours.delete().await });
     until(None).await;
     theirs.set(&Json(5)).await.unwrap();
@@ -422,7 +422,7 @@ async fn config_delete_is_not_repeated_without_reply_recovery() {
     let client = losing_a_delete(&relay).await;
     let deleting = spawn(async move { config(&client).delete().await });
     relay
-        .until(|traffic| traffic.answers(OpCode::Multi) == 1)
+        .until(|traffic| traffic.answers(OpCode::Delete) == 1)
         .await;
     theirs.set(&Json(2)).await.unwrap();
     relay.withdraw_faults();
@@ -450,6 +450,7 @@ async fn config_survives_lost_requests_and_replies() {
     let (_server, relay, client) = relayed().await;
     let happened = with_every_fault(&relay, &OPERATIONS, async |fault| {
         let config = config(&client);
+        config.delete().await.unwrap();
         assert_eq!(
             config.update(increment).await.unwrap(),
             Some(Json(1)),
@@ -466,24 +467,11 @@ async fn config_survives_lost_requests_and_replies() {
             "{fault:?}"
         );
         config.set(&Json(9)).await.unwrap();
-        config.delete().await.unwrap();
         drop(config);
         nothing_left(&client).await;
     })
     .await;
-    assert!(happened >= 6, "{happened}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn config_delete_survives_lost_requests_and_replies() {
-    let (_server, relay, client, operator) = relayed_and_direct().await;
-    let happened = with_every_fault(&relay, &[OpCode::Multi, OpCode::Exists], async |fault| {
-        config(&operator).set(&Json(1)).await.unwrap();
-        config(&client).delete().await.unwrap();
-        assert_eq!(config(&operator).get().await.unwrap(), None, "{fault:?}");
-    })
-    .await;
-    assert_eq!(happened, 4);
+    assert!(happened >= 8, "{happened}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

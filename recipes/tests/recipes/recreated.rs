@@ -32,7 +32,7 @@ async fn update_builds_on_the_later_value() {
         recreate(&client, json!(1)).await.unwrap();
         let update = config.update(|it| it.map(|Json(number)| Json(number + 1)));
         let raced = overtaken_after(polls, update, recreate(&client, json!(100)));
-        let Some((updated, ())) = raced.await else {
+        let Some((updated, ())) = Box::pin(raced).await else {
             break;
         };
         updated.unwrap();
@@ -50,7 +50,7 @@ async fn exchange_leaves_the_later_value() {
         let read = config.get().await.unwrap().unwrap();
         let exchange = config.exchange(&read, &Json(2));
         let raced = overtaken_after(polls, exchange, recreate(&client, json!(100)));
-        let Some((exchanged, ())) = raced.await else {
+        let Some((exchanged, ())) = Box::pin(raced).await else {
             break;
         };
         exchanged.unwrap();
@@ -78,6 +78,30 @@ async fn write_by_version_keeps_the_unknown_fields_of_the_later_value() {
 }
 
 #[tokio::test]
+async fn delete_leaves_a_later_value_that_has_a_child() {
+    let (server, client) = one_client().await;
+    // The first poll sends the read that finds the earlier value.
+    for polls in 1.. {
+        let path = format!("{PATH}/{polls}");
+        let config = Config::<Json<u32>>::new(&client, &path);
+        config.set(&Json(1)).await.unwrap();
+        let recreate = async {
+            config.delete().await?;
+            config.set(&Json(2)).await?;
+            Config::new(&client, format!("{path}/child"))
+                .set(&Json(3))
+                .await
+        };
+        let raced = overtaken_after(polls, config.delete(), recreate);
+        let Some((deleted, ())) = Box::pin(raced).await else {
+            break;
+        };
+        assert!(deleted.is_ok() || !server.checks_czxids(), "{deleted:?}");
+        assert_eq!(config.get().await.unwrap().unwrap().value, Json(2));
+    }
+}
+
+#[tokio::test]
 async fn opening_leaves_a_barrier_that_a_guard_has_closed_since() {
     // A client without a receipt reads the barrier before it deletes it.
     let (server, client, opener) = two_clients().await;
@@ -88,7 +112,8 @@ async fn opening_leaves_a_barrier_that_a_guard_has_closed_since() {
             barrier.open().await?;
             barrier.close_while_held().await
         };
-        let Some((_, guard)) = overtaken_after(polls, opener.open(), hold).await else {
+        let raced = overtaken_after(polls, opener.open(), hold);
+        let Some((_, guard)) = Box::pin(raced).await else {
             break;
         };
         let is_closed = barrier.is_closed().await.unwrap();

@@ -100,7 +100,7 @@ pub(crate) async fn losing_a_delete(relay: &Relay) -> Client {
         .connect_timeout(PATIENCE)
         .recover_lost_replies(false);
     let client = builder.connect(relay.address()).await.unwrap();
-    relay.inject(Fault::LoseReply(OpCode::Multi));
+    relay.inject(Fault::LoseReply(OpCode::Delete));
     // Each retry begins with an empty transaction.
     for _ in 0..1000 {
         relay.inject(Fault::LoseRequest(OpCode::Multi));

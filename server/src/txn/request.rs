@@ -16,14 +16,25 @@ pub(crate) struct ClientWrite<'a> {
     op: OpCode,
     body: &'a [u8],
     pub(super) request: Result<WriteRequest<'a>, DecodeError>,
+    pub(super) expectations: Expectations,
 }
 
 impl<'a> ClientWrite<'a> {
     /// Decodes the body of a request. A malformed request is rejected later, to preserve response
     /// order.
     pub(crate) fn decode(op: OpCode, body: &'a [u8]) -> Self {
-        let request = WriteRequest::decode(op, body);
-        ClientWrite { op, body, request }
+        let mut reader = Reader::new(body);
+        let mut expectations = Expectations::default();
+        let request = WriteRequest::decode(op, &mut reader).and_then(|request| {
+            expectations = reader.read()?;
+            Ok(request)
+        });
+        ClientWrite {
+            op,
+            body,
+            request,
+            expectations,
+        }
     }
 
     /// Returns the opcode.
@@ -255,7 +266,6 @@ pub(super) enum WriteRequest<'a> {
         parts: Vec<Single<'a>>,
         /// Recorded separately, because `parts` does not preserve it.
         stats: WantedStats,
-        expectations: Expectations,
     },
 }
 
@@ -270,8 +280,7 @@ pub(super) enum Single<'a> {
 }
 
 impl<'a> WriteRequest<'a> {
-    pub(super) fn decode(op: OpCode, body: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(body);
+    fn decode(op: OpCode, reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let single = match op {
             OpCode::Create | OpCode::Create2 | OpCode::CreateContainer => {
                 Single::Create(op, without_ttl(reader.read()?))
@@ -286,11 +295,7 @@ impl<'a> WriteRequest<'a> {
                 let stats = WantedStats::of_parts(&ops);
                 let parts = ops.into_iter().map(Single::try_from);
                 let parts = parts.collect::<Result<_, _>>()?;
-                return Ok(WriteRequest::Multi {
-                    parts,
-                    stats,
-                    expectations: reader.read()?,
-                });
+                return Ok(WriteRequest::Multi { parts, stats });
             }
             _ => {
                 return Err(DecodeError::Unknown {

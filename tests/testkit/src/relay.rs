@@ -83,8 +83,7 @@ enum Mode {
     Cut,
 }
 
-/// A one-time fault that drops a frame and closes the connection. The faults for one type of request
-/// fire in the order in which they were injected.
+/// A one-time fault that drops a frame and closes the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// Drops the next request of this type.
@@ -384,7 +383,8 @@ impl Connection<'_> {
         if asks_for_extensions {
             return false;
         }
-        if self.shared.takes(Fault::LoseRequest, op) {
+        let lost = |fault| matches!(fault, Fault::LoseRequest(lost) if lost.number() == op);
+        if self.shared.takes(lost) {
             return true;
         }
         if self.is_watch_check(op, frame) {
@@ -425,21 +425,17 @@ impl Connection<'_> {
                 *traffic.answers.entry(op).or_default() += 1;
             }
         });
-        err == 0 && op.is_some_and(|op| self.shared.takes(Fault::LoseReply, op))
+        let lost = |fault| matches!(fault, Fault::LoseReply(lost) if Some(lost.number()) == op);
+        err == 0 && self.shared.takes(lost)
     }
 }
 
 impl Shared {
-    /// Removes the first fault for requests of the type `op`, if it is of this `kind`.
-    fn takes(&self, kind: fn(OpCode) -> Fault, op: i32) -> bool {
-        let Ok(op) = OpCode::try_from(op) else {
-            return false;
-        };
+    /// Removes the first fault for which `applies` is true.
+    fn takes(&self, applies: impl Fn(Fault) -> bool) -> bool {
         self.traffic.send_if_modified(|traffic| {
-            let of_type = [Fault::LoseRequest(op), Fault::LoseReply(op)];
-            let position = traffic.faults.iter().position(|it| of_type.contains(it));
+            let position = traffic.faults.iter().position(|fault| applies(*fault));
             position
-                .filter(|position| traffic.faults[*position] == kind(op))
                 .map(|position| traffic.faults.remove(position))
                 .is_some()
         })

@@ -31,10 +31,11 @@ struct Running {
 }
 
 /// What an assignment asks of the worker.
-#[derive(Clone, Copy, PartialEq)]
-enum Order {
-    Serve,
-    Stop,
+#[derive(Clone, Copy)]
+struct Order {
+    /// The zxid that created the assignment.
+    czxid: i64,
+    is_stop: bool,
 }
 
 impl Assignments {
@@ -74,10 +75,9 @@ impl Assignments {
     fn note(&mut self, prefix: &str, event: &CacheEvent) {
         let (path, order) = match event {
             CacheEvent::Added { path, node } | CacheEvent::Changed { path, node } => {
-                let order = if node.data == STOP {
-                    Order::Stop
-                } else {
-                    Order::Serve
+                let order = Order {
+                    czxid: node.stat.czxid,
+                    is_stop: node.data == STOP,
                 };
                 (path, Some(order))
             }
@@ -88,7 +88,9 @@ impl Assignments {
             return;
         };
         if let Some(running) = self.running.get_mut(task) {
-            running.wanted.take_if(|_| order != Some(Order::Serve));
+            running
+                .wanted
+                .take_if(|_| order.is_none_or(|it| it.is_stop));
             if running.next.is_some() || matches!(event, CacheEvent::Added { .. }) {
                 running.next = order;
             }
@@ -99,12 +101,14 @@ impl Assignments {
 
     fn start(&mut self, task: String, order: Order) {
         let (wanted, recall) = oneshot::channel();
-        let wanted = (order == Order::Serve).then_some(wanted);
+        let wanted = (!order.is_stop).then_some(wanted);
         self.running
             .insert(task.clone(), Running { wanted, next: None });
         let membership = Arc::clone(&self.membership);
         let tenure = async move {
-            Tenure::new(&membership, &task).run(recall).await?;
+            Tenure::new(&membership, &task)
+                .run(order.czxid, recall)
+                .await?;
             Ok(task)
         };
         self.tenures.push(tenure.boxed());

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quorate_client::__private::delete_expecting;
 use quorate_client::{Client, Error, Transaction};
 use tokio::time::Instant;
 use tracing::warn;
@@ -10,7 +11,6 @@ use tracing::warn;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::writes::cleanup::Cleanup;
-use crate::internal::writes::if_version::delete_if;
 use crate::internal::writes::in_doubt::InDoubt;
 
 /// How long a rejected delete of an unused znode is retried.
@@ -98,14 +98,13 @@ pub(in crate::internal) fn delete_own(
 }
 
 /// Deletes the znode at `path`, but never a later one at the same path, even if replies are lost.
-/// Given a `czxid`, it deletes only the znode with that one. Returns whether the znode existed.
+/// `first` is its `czxid`, which the call sets unless the caller has. Returns whether it existed.
 pub(crate) async fn delete_once(
     client: &Client,
     path: &str,
-    czxid: Option<i64>,
+    first: &OnceLock<i64>,
 ) -> Result<bool, Error> {
     let in_doubt = InDoubt::default();
-    let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
     let deleted = delete_first(client, path, first, &in_doubt).await;
     deleted.map_err(|error| match in_doubt.0.into_inner() {
         // A caller that retries in the next session must know that the outcome is unknown.
@@ -116,14 +115,14 @@ pub(crate) async fn delete_once(
 
 /// Deletes the znode at `path` if it was created at `czxid`. Returns whether it existed.
 pub(crate) async fn delete_created(client: &Client, path: &str, czxid: i64) -> Result<bool, Error> {
-    delete_first(client, path, OnceLock::from(czxid), &InDoubt::default()).await
+    delete_first(client, path, &OnceLock::from(czxid), &InDoubt::default()).await
 }
 
 /// Deletes the znode that was created at zxid `first` or, if that is unset, the current one.
 async fn delete_first(
     client: &Client,
     path: &str,
-    first: OnceLock<i64>,
+    first: &OnceLock<i64>,
     in_doubt: &InDoubt,
 ) -> Result<bool, Error> {
     let client = &client.this_session();
@@ -143,7 +142,7 @@ async fn delete_first(
             else {
                 return Ok(false);
             };
-            match in_doubt.note(delete_if(client, path, &stat)).await {
+            match in_doubt.note(delete_expecting(client, path, &stat)).await {
                 Ok(()) => return Ok(true),
                 Err(Error::NoNode { .. }) => return Ok(false),
                 // The data changed concurrently: read it again.

@@ -8,7 +8,7 @@
 //! that version is therefore sent unconditionally, in a transaction that then requires version 0:
 //! only a znode that had version -1 has version 0 after one write.
 
-use quorate_client::__private::expecting;
+use quorate_client::__private::{expecting, set_data_expecting};
 use quorate_client::{Client, Error, Stat, Transaction};
 
 /// The version that matches every version in a request.
@@ -44,24 +44,18 @@ impl IfVersion for Transaction {
     }
 }
 
-/// Sends [`IfVersion::set_data_if`] on its own.
+/// Replaces the data of the znode that had `stat`, unless that data has changed.
 pub(crate) async fn set_data_if(
     client: &Client,
     path: &str,
     data: &[u8],
     stat: &Stat,
 ) -> Result<(), Error> {
-    commit_alone(client.transaction().set_data_if(path, data, stat)).await
-}
-
-/// Sends [`IfVersion::delete_if`] on its own.
-pub(crate) async fn delete_if(client: &Client, path: &str, stat: &Stat) -> Result<(), Error> {
-    commit_alone(client.transaction().delete_if(path, stat)).await
-}
-
-/// Commits a transaction with a single write, and returns the error of that write.
-async fn commit_alone(write: Transaction) -> Result<(), Error> {
-    match write.commit().await {
+    if stat.version != ANY_VERSION {
+        return set_data_expecting(client, path, data, stat).await.map(drop);
+    }
+    let set = client.transaction().set_data_if(path, data, stat);
+    match set.commit().await {
         Err(Error::Transaction { source, .. }) => Err(*source),
         outcome => outcome.map(drop),
     }

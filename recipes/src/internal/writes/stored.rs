@@ -6,7 +6,7 @@
 //! cannot detect containers, so a parent that receives a value also receives a permanent child.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -107,16 +107,17 @@ pub(crate) async fn keep(client: &Client, path: &str, acl: Explicit<'_>) -> Resu
 /// Deletes a value's znode, but never a later one at the same path, even if replies are lost. Does
 /// nothing if it does not exist, or has another `czxid` than the given one.
 pub(crate) async fn delete(client: &Client, path: &str, czxid: Option<i64>) -> Result<(), Error> {
+    let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
     let mut backoff = Backoff::default();
     loop {
-        match delete_once(client, path, czxid).await {
+        match delete_once(client, path, &first).await {
             Ok(_) => return Ok(()),
             Err(error @ Error::NotEmpty { .. }) => {
                 let names = Requests::new(client).names(path).await?;
                 if names.iter().any(|name| name != KEEPER) {
                     return Err(error);
                 }
-                delete_once(client, &join(path, KEEPER), None).await?;
+                delete_once(client, &join(path, KEEPER), &OnceLock::new()).await?;
                 backoff.wait().await;
             }
             Err(error) => return Err(error),

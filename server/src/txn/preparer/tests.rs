@@ -787,6 +787,30 @@ proptest! {
 }
 
 #[test]
+fn single_write_takes_another_znode_than_it_expects_for_missing() {
+    let mut fixture = Fixture::new();
+    fixture.create("/a", Persistent).unwrap();
+    let czxid = fixture.preparer.last_zxid().0;
+    let mut write = |op, request: Vec<u8>, czxid| {
+        let body = [request, Expectations::single(czxid).to_vec()].concat();
+        fixture.write(op, &Body(body))
+    };
+    for version in [-1, 0, 7] {
+        let outcome = write(
+            OpCode::SetData,
+            set("/a", b"new", version).to_vec(),
+            czxid - 1,
+        );
+        assert_eq!(outcome, Err(ErrorCode::NO_NODE));
+        let outcome = write(OpCode::Delete, at("/a", version).to_vec(), czxid - 1);
+        assert_eq!(outcome, Err(ErrorCode::NO_NODE));
+    }
+    write(OpCode::SetData, set("/a", b"new", 0).to_vec(), czxid).unwrap();
+    write(OpCode::Delete, at("/a", 1).to_vec(), czxid).unwrap();
+    fixture.apply();
+}
+
+#[test]
 fn expectation_tells_a_client_without_permission_nothing() {
     let mut fixture = Fixture::new();
     let private = CreateRequest {
