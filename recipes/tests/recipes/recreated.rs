@@ -10,7 +10,9 @@ use quorate_recipes::{Barrier, Client, Config, Error, Json, Queue, SimpleLock};
 use quorate_testkit::soon;
 use serde_json::{Value, json};
 
-use crate::support::{PATH, drain, dropped_after, one_client, overtaken_after, two_clients};
+use crate::support::{
+    PATH, children, drain, dropped_after, one_client, overtaken_after, two_clients,
+};
 
 /// Stores a value in a new znode, through another handle than the one under test.
 async fn recreate(client: &Client, value: Value) -> Result<(), Error> {
@@ -98,6 +100,34 @@ async fn delete_leaves_a_later_value_that_has_a_child() {
         };
         assert!(deleted.is_ok() || !server.checks_czxids(), "{deleted:?}");
         assert_eq!(config.get().await.unwrap().unwrap().value, Json(2));
+    }
+}
+
+#[tokio::test]
+async fn delete_of_a_pinned_value_leaves_the_pin_of_a_later_one() {
+    let (server, client) = one_client().await;
+    for polls in 1.. {
+        let path = format!("{PATH}/{polls}");
+        let config = Config::<Json<u32>>::new(&client, &path);
+        let child = Config::new(&client, format!("{path}/child"));
+        // A value is pinned if its znode was a parent first.
+        let store_pinned = async |value| {
+            child.set(&Json(0)).await?;
+            config.set(&Json(value)).await?;
+            child.delete().await
+        };
+        store_pinned(1).await.unwrap();
+        let recreate = async {
+            config.delete().await?;
+            store_pinned(2).await
+        };
+        let raced = overtaken_after(polls, config.delete(), recreate);
+        let Some((deleted, ())) = Box::pin(raced).await else {
+            break;
+        };
+        deleted.unwrap();
+        let is_pinned = children(&client, &path).await.len() == 1;
+        assert!(is_pinned || !server.checks_czxids(), "{polls}");
     }
 }
 

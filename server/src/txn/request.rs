@@ -26,7 +26,9 @@ impl<'a> ClientWrite<'a> {
         let mut reader = Reader::new(body);
         let mut expectations = Expectations::default();
         let request = WriteRequest::decode(op, &mut reader).and_then(|request| {
-            expectations = reader.read()?;
+            if matches!(op, OpCode::Delete | OpCode::SetData | OpCode::Multi) {
+                expectations = reader.read()?;
+            }
             Ok(request)
         });
         ClientWrite {

@@ -113,11 +113,20 @@ pub(crate) async fn delete(client: &Client, path: &str, czxid: Option<i64>) -> R
         match delete_once(client, path, &first).await {
             Ok(_) => return Ok(()),
             Err(error @ Error::NotEmpty { .. }) => {
-                let names = Requests::new(client).names(path).await?;
+                let (requests, keeper) = (Requests::new(client), join(path, KEEPER));
+                let names = requests.names(path).await?;
+                let pin = requests.stat(&keeper).await?;
+                // This read is the last, so it proves that the others have seen the same znode.
+                let current = requests.stat(path).await?;
+                if current.as_ref().map(|it| &it.czxid) != first.get() {
+                    return Ok(());
+                }
                 if names.iter().any(|name| name != KEEPER) {
                     return Err(error);
                 }
-                delete_once(client, &join(path, KEEPER), &OnceLock::new()).await?;
+                if let Some(pin) = pin {
+                    delete_once(client, &keeper, &OnceLock::from(pin.czxid)).await?;
+                }
                 backoff.wait().await;
             }
             Err(error) => return Err(error),

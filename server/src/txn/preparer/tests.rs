@@ -805,6 +805,8 @@ fn single_write_takes_another_znode_than_it_expects_for_missing() {
         let outcome = write(OpCode::Delete, at("/a", version).to_vec(), czxid - 1);
         assert_eq!(outcome, Err(ErrorCode::NO_NODE));
     }
+    let outcome = write(OpCode::Create, create("/a", 0).to_vec(), czxid - 1);
+    assert_eq!(outcome, Err(ErrorCode::NODE_EXISTS));
     write(OpCode::SetData, set("/a", b"new", 0).to_vec(), czxid).unwrap();
     write(OpCode::Delete, at("/a", 1).to_vec(), czxid).unwrap();
     fixture.apply();
