@@ -53,8 +53,9 @@ check('overview counts clients, but no probes', async () => {
     await refreshed();
     await assertFigures({
       'Last zxid': '0x100000004', Znodes: '5', Sessions: '3', 'Ephemeral znodes': '1', 'Local connections': '2', 'Local watches': '1',
-      'Outstanding requests': '0',
     });
+    // The page checks its server with a `sync`, which is outstanding for a moment.
+    await figure('Outstanding requests').filter({ hasText: /^0$/ }).waitFor();
     assert.deepEqual(await column('Connections'), servers.map((_, at) => ['2', '1', '0'][(at - own + 3) % 3]));
   } finally {
     [...clients, ...probes].forEach((client) => client.socket.destroy());
