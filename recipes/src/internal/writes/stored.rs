@@ -112,24 +112,30 @@ pub(crate) async fn delete(client: &Client, path: &str, czxid: Option<i64>) -> R
     loop {
         match delete_once(client, path, &first).await {
             Ok(_) => return Ok(()),
-            Err(error @ Error::NotEmpty { .. }) => {
-                let (requests, keeper) = (Requests::new(client), join(path, KEEPER));
-                let names = requests.names(path).await?;
-                let pin = requests.stat(&keeper).await?;
-                // This read is the last, so it proves that the others have seen the same znode.
-                let current = requests.stat(path).await?;
-                if current.as_ref().map(|it| &it.czxid) != first.get() {
-                    return Ok(());
-                }
-                if names.iter().any(|name| name != KEEPER) {
-                    return Err(error);
-                }
-                if let Some(pin) = pin {
-                    delete_once(client, &keeper, &OnceLock::from(pin.czxid)).await?;
-                }
+            Err(Error::NotEmpty { .. }) if Box::pin(unpin(client, path, &first)).await? => {
                 backoff.wait().await;
             }
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Deletes the permanent child of the znode that was created at `czxid`. Returns `false`, and deletes
+/// nothing, if that znode has other children.
+async fn unpin(client: &Client, path: &str, czxid: &OnceLock<i64>) -> Result<bool, Error> {
+    let (requests, keeper) = (Requests::new(client), join(path, KEEPER));
+    let names = requests.names(path).await?;
+    let pin = requests.stat(&keeper).await?;
+    // This read is the last, so it proves that the others have seen the same znode.
+    let current = requests.stat(path).await?;
+    if current.as_ref().map(|it| &it.czxid) != czxid.get() {
+        return Ok(true);
+    }
+    if names.iter().any(|name| name != KEEPER) {
+        return Ok(false);
+    }
+    if let Some(pin) = pin {
+        delete_once(client, &keeper, &OnceLock::from(pin.czxid)).await?;
+    }
+    Ok(true)
 }
