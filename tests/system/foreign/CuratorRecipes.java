@@ -4,6 +4,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.TreeSet;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
@@ -182,6 +183,11 @@ public final class CuratorRecipes {
                             .forEach((id, data) -> members.add(id + "=" + new String(data)));
                     return "members " + String.join(",", members);
                 case "part":
+                    // A close during the callback of the member's create leaves its znode behind.
+                    // Callbacks run in order, so this one follows it.
+                    CountDownLatch settled = new CountDownLatch(1);
+                    client.checkExists().inBackground((c, e) -> settled.countDown()).forPath(path);
+                    settled.await();
                     member.close();
                     return "left";
                 case "add":

@@ -274,7 +274,9 @@ impl Usage {
         let group = group.layout(self.layout);
         let are = async |number: usize| {
             let are_there = async || group.ids().await.unwrap().len() == number;
-            until("the members", are_there).await;
+            let gathered = timeout(PATIENCE, until("the members", are_there)).await;
+            let ids = group.ids().await.unwrap();
+            assert!(gathered.is_ok(), "expected {number} members: {ids:?}");
         };
         while self.goes_on() {
             let ours = if rng.bool() {
