@@ -26,6 +26,10 @@ use super::servers::{assert_same, connect, open_with_both, prepare, settings, wa
 /// The number of directories that are compared.
 const DIRECTORIES: usize = 4;
 
+/// How many rounds of writes may pass before one overlaps with a snapshot in the right way. That is
+/// a matter of chance, so a limit on time would give a busy machine fewer attempts.
+const MAX_ROUNDS: usize = 1000;
+
 const SUBTREES: [&str; 3] = ["/a", "/b", "/c"];
 
 /// The size of a leaf's random data. Its compression keeps a snapshot busy within each subtree.
@@ -77,12 +81,13 @@ fn for_each_directory(replacement: Replacement, check: impl Fn(&[File], &Tree)) 
     let mut examined = Zxid(0);
     for _ in 0..DIRECTORIES {
         // The writes stop after such a snapshot, because another round would hide a wrong replay.
-        let snapshot = eventually("a snapshot has an old parent with a new child", || {
+        let snapshot = (0..MAX_ROUNDS).find_map(|_| {
             writer.recreate_subtrees();
             let newest = *files::zxids(source.home(), "snapshot.").last()?;
             let is_new = mem::replace(&mut examined, newest) < newest;
             (is_new && has_stale_parent(&stored_stats(source.home(), newest))).then_some(newest)
         });
+        let snapshot = snapshot.expect("no snapshot has an old parent with a new child");
         check(&files_from(source.home(), snapshot), &walk(&source));
     }
 }
