@@ -221,7 +221,9 @@ async fn different_locks_at_once_take_three_requests_each() {
         });
     paths.commit().await.unwrap();
     let start = Cost::so_far(&relay, &clients).await;
-    let all = try_join_all(locks.iter().map(Lock::acquire));
+    // On a busy machine, a single task could leave a call unpolled until it has to queue again.
+    let acquire = |lock: Lock| spawn(async move { lock.acquire().await.unwrap() });
+    let all = try_join_all(locks.into_iter().map(acquire));
     let _guards = soon("all grants", all).await.unwrap();
     assert_eq!(start.since(&relay, &clients).await.requests, 3 * LOCKS);
 }
