@@ -132,6 +132,30 @@ async fn delete_of_a_pinned_value_leaves_the_pin_of_a_later_one() {
 }
 
 #[tokio::test]
+async fn rejected_delete_leaves_the_pin() {
+    let (_server, client) = one_client().await;
+    let mut rejected = 0;
+    for polls in 0.. {
+        let path = format!("{PATH}/{polls}");
+        let config = Config::<Json<u32>>::new(&client, &path);
+        let child = Config::new(&client, format!("{path}/child"));
+        child.set(&Json(0)).await.unwrap();
+        config.set(&Json(1)).await.unwrap();
+        child.delete().await.unwrap();
+        let raced = overtaken_after(polls, config.delete(), child.set(&Json(0)));
+        let Some((deleted, ())) = Box::pin(raced).await else {
+            break;
+        };
+        if deleted.is_err() {
+            rejected += 1;
+            let children = children(&client, &path).await;
+            assert_eq!(children.len(), 2, "{polls}: {children:?}");
+        }
+    }
+    assert!(rejected > 0);
+}
+
+#[tokio::test]
 async fn opening_leaves_a_barrier_that_a_guard_has_closed_since() {
     // A client without a receipt reads the barrier before it deletes it.
     let (server, client, opener) = two_clients().await;

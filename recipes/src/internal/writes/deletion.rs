@@ -4,13 +4,15 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use quorate_client::__private::delete_expecting;
-use quorate_client::{Client, Error, Transaction};
+use quorate_client::{Client, Error, Stat, Transaction};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::internal::paths::join;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::RetryLoop;
 use crate::internal::writes::cleanup::Cleanup;
+use crate::internal::writes::if_version::IfVersion;
 use crate::internal::writes::in_doubt::InDoubt;
 
 /// How long a rejected delete of an unused znode is retried.
@@ -98,14 +100,17 @@ pub(in crate::internal) fn delete_own(
 }
 
 /// Deletes the znode at `path`, but never a later one at the same path, even if replies are lost.
-/// `first` is its `czxid`, which the call sets unless the caller has. Returns whether it existed.
+/// Returns whether it existed. If `czxid` is given, any other znode counts as a later one.
+///
+/// If the znode's only child is named `pin`, both are deleted together or not at all.
 pub(crate) async fn delete_once(
     client: &Client,
     path: &str,
-    first: &OnceLock<i64>,
+    czxid: Option<i64>,
+    pin: Option<&str>,
 ) -> Result<bool, Error> {
     let in_doubt = InDoubt::default();
-    let deleted = delete_first(client, path, first, &in_doubt).await;
+    let deleted = delete_first(client, path, czxid, pin, &in_doubt).await;
     deleted.map_err(|error| match in_doubt.0.into_inner() {
         // A caller that retries in the next session must know that the outcome is unknown.
         Some(unknown) if error.is_session_over() => unknown,
@@ -115,16 +120,18 @@ pub(crate) async fn delete_once(
 
 /// Deletes the znode at `path` if it was created at `czxid`. Returns whether it existed.
 pub(crate) async fn delete_created(client: &Client, path: &str, czxid: i64) -> Result<bool, Error> {
-    delete_first(client, path, &OnceLock::from(czxid), &InDoubt::default()).await
+    delete_first(client, path, Some(czxid), None, &InDoubt::default()).await
 }
 
-/// Deletes the znode that was created at zxid `first` or, if that is unset, the current one.
+/// Deletes the znode that was created at `czxid` or, without that, the current one.
 async fn delete_first(
     client: &Client,
     path: &str,
-    first: &OnceLock<i64>,
+    czxid: Option<i64>,
+    pin: Option<&str>,
     in_doubt: &InDoubt,
 ) -> Result<bool, Error> {
+    let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
     let client = &client.this_session();
     let delete = || async {
         loop {
@@ -147,12 +154,45 @@ async fn delete_first(
                 Err(Error::NoNode { .. }) => return Ok(false),
                 // The data changed concurrently: read it again.
                 Err(Error::BadVersion { .. }) => {}
+                Err(error @ Error::NotEmpty { .. }) => {
+                    let Some(pin) = pin else { return Err(error) };
+                    // The box keeps this rare path out of every caller's future.
+                    if Box::pin(delete_pinned(client, path, &stat, pin, in_doubt)).await? {
+                        return Ok(true);
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
     };
     let deleted = Requests::new(client).retry_idempotent(delete).await?;
     Ok(deleted || in_doubt.any())
+}
+
+/// Deletes the znode that had `stat` and its child `pin` in one transaction. Returns `false` if
+/// either has changed, and fails with [`Error::NotEmpty`] if the znode has another child.
+async fn delete_pinned(
+    client: &Client,
+    path: &str,
+    stat: &Stat,
+    pin: &str,
+    in_doubt: &InDoubt,
+) -> Result<bool, Error> {
+    // The transaction's `NoNode` would not tell a concurrent delete from a znode without a pin.
+    let names = Requests::new(client).names(path).await?;
+    if names.iter().any(|name| name != pin) {
+        let path = path.to_owned();
+        return Err(Error::NotEmpty { path });
+    }
+    let unpin = client.transaction().delete(&join(path, pin), None);
+    match in_doubt.note(unpin.delete_if(path, stat).commit()).await {
+        Ok(_) => Ok(true),
+        Err(Error::Transaction { source, .. }) => match *source {
+            Error::NoNode { .. } | Error::BadVersion { .. } => Ok(false),
+            error => Err(error),
+        },
+        Err(error) => Err(error),
+    }
 }
 
 /// Ensures that no earlier request of this session can still execute, so that the next read shows

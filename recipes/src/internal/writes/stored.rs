@@ -6,7 +6,7 @@
 //! cannot detect containers, so a parent that receives a value also receives a permanent child.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,7 +18,6 @@ use tracing::warn;
 use crate::error::KEEPER;
 use crate::internal::paths::join;
 use crate::internal::requests::{Found, Requests};
-use crate::internal::runtime::backoff::Backoff;
 use crate::internal::writes::acl::{Explicit, acl_for};
 use crate::internal::writes::deletion::delete_once;
 
@@ -104,38 +103,9 @@ pub(crate) async fn keep(client: &Client, path: &str, acl: Explicit<'_>) -> Resu
     }
 }
 
-/// Deletes a value's znode, but never a later one at the same path, even if replies are lost. Does
-/// nothing if it does not exist, or has another `czxid` than the given one.
+/// Deletes a value's znode with its pin, but never a later one at the same path, even if replies are
+/// lost. Does nothing if it does not exist, or has another `czxid` than the given one.
 pub(crate) async fn delete(client: &Client, path: &str, czxid: Option<i64>) -> Result<(), Error> {
-    let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
-    let mut backoff = Backoff::default();
-    loop {
-        match delete_once(client, path, &first).await {
-            Ok(_) => return Ok(()),
-            Err(Error::NotEmpty { .. }) if Box::pin(unpin(client, path, &first)).await? => {
-                backoff.wait().await;
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Deletes the permanent child of the znode that was created at `czxid`. Returns `false`, and deletes
-/// nothing, if that znode has other children.
-async fn unpin(client: &Client, path: &str, czxid: &OnceLock<i64>) -> Result<bool, Error> {
-    let (requests, keeper) = (Requests::new(client), join(path, KEEPER));
-    let names = requests.names(path).await?;
-    let pin = requests.stat(&keeper).await?;
-    // This read is the last, so it proves that the others have seen the same znode.
-    let current = requests.stat(path).await?;
-    if current.as_ref().map(|it| &it.czxid) != czxid.get() {
-        return Ok(true);
-    }
-    if names.iter().any(|name| name != KEEPER) {
-        return Ok(false);
-    }
-    if let Some(pin) = pin {
-        delete_once(client, &keeper, &OnceLock::from(pin.czxid)).await?;
-    }
-    Ok(true)
+    let deleted = delete_once(client, path, czxid, Some(KEEPER));
+    deleted.await.map(drop)
 }
