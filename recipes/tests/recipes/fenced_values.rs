@@ -9,7 +9,8 @@ use quorate_testkit::relay::{Fault, Traffic};
 use quorate_testkit::{assert_matches, soon};
 
 use crate::support::{
-    assert_node_deleted, children, lock, one_client, relayed_and_direct, with_every_fault,
+    assert_node_deleted, children, lock, one_client, overtaken_after, relayed_and_direct,
+    with_every_fault,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -144,6 +145,26 @@ async fn fenced_delete_removes_a_pinned_value_but_no_other_child() {
         config.delete().await.unwrap();
     }
     assert!(client.exists("/value").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn fenced_delete_succeeds_if_another_client_deletes_the_pinned_value_first() {
+    let (_server, client) = one_client().await;
+    let guard = lock(&client).acquire().await.unwrap();
+    for polls in 0.. {
+        let path = format!("/value{polls}");
+        let config = Config::new(&client, &path);
+        let child = Config::new(&client, format!("{path}/child"));
+        child.set(&0_u32).await.unwrap();
+        config.set(&1_u32).await.unwrap();
+        child.delete().await.unwrap();
+        let fenced = config.fenced_by(&guard);
+        let raced = overtaken_after(polls, fenced.delete(), config.delete());
+        let Some((deleted, ())) = Box::pin(raced).await else {
+            break;
+        };
+        deleted.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

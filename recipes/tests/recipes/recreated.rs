@@ -1,13 +1,14 @@
-//! A write that is delayed after its read never applies to a later znode at the same path.
+//! A write that is delayed after its read never applies to a later znode at the same path, and
+//! never separates a value from its pin.
 //!
-//! Each test suspends a call at every await point in turn. Meanwhile it re-creates the znode, and
+//! A typical test suspends a call at every await point in turn. Meanwhile it re-creates the znode, and
 //! brings it to the version that the call has read.
 
 use std::pin::pin;
 
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Barrier, Client, Config, Error, Json, Queue, SimpleLock};
-use quorate_testkit::soon;
+use quorate_testkit::{assert_matches, soon};
 use serde_json::{Value, json};
 
 use crate::support::{
@@ -153,6 +154,39 @@ async fn rejected_delete_leaves_the_pin() {
         }
     }
     assert!(rejected > 0);
+}
+
+#[tokio::test]
+async fn delete_of_a_pinned_value_ends_beside_a_regular_writer() {
+    let (_server, client) = one_client().await;
+    let config = Config::<Json<u32>>::new(&client, PATH);
+    let child = Config::new(&client, format!("{PATH}/child"));
+    child.set(&Json(0)).await.unwrap();
+    config.set(&Json(1)).await.unwrap();
+    child.delete().await.unwrap();
+    let mut delete = pin!(async { config.delete().await.unwrap() });
+    let beside_writes = async {
+        // With a fixed period, the writes could fall between every read and its delete.
+        let mut periods = [3, 3, 2].into_iter().cycle();
+        while dropped_after(periods.next().unwrap(), &mut delete).await {
+            // The last write may find the value deleted.
+            let _ = client.set_data(PATH, "2", None).await;
+        }
+    };
+    soon("the delete", beside_writes).await;
+    assert_eq!(stored(&client).await, None);
+}
+
+#[tokio::test]
+async fn root_of_a_chroot_is_not_mistaken_for_a_later_znode() {
+    let (_server, client) = one_client().await;
+    recreate(&client, json!(1)).await.unwrap();
+    let inside = client.with_chroot(PATH).unwrap();
+    let config = Config::<Json<u32>>::new(&inside, "/");
+    assert_matches!(config.delete().await, Err(Error::Client(_)));
+    let barrier = Barrier::new(&inside, "/");
+    assert_matches!(barrier.open().await, Err(Error::Client(_)));
+    assert_eq!(stored(&client).await, Some(json!(1)));
 }
 
 #[tokio::test]

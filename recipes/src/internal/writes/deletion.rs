@@ -134,11 +134,15 @@ async fn delete_first(
     let first = czxid.map_or_else(OnceLock::new, OnceLock::from);
     let client = &client.this_session();
     let delete = || async {
+        // The pin is sought only if children prevent the delete, which saves most calls a request.
+        let mut sought = None;
         loop {
             // Fence before each retry: an attempt whose reply was lost may already have deleted the
             // znode, and must not execute late and delete a new one.
             let settled = in_doubt.any().then(|| fence_earlier_requests(client));
             let synced = client.sync(path);
+            // All reads share a round trip, or a regular writer could overtake every attempt.
+            let listed = sought.map(|pin| (pin, client.get_children(path)));
             let found = client.exists(path);
             if let Some(settled) = settled {
                 settled.await?;
@@ -149,18 +153,21 @@ async fn delete_first(
             else {
                 return Ok(false);
             };
-            match in_doubt.note(delete_expecting(client, path, &stat)).await {
+            let deleted = if let Some((pin, names)) = listed
+                && names.await? == [pin]
+            {
+                // The box keeps this rare path out of every caller's future.
+                let both = Box::pin(delete_pinned(client, path, &stat, pin));
+                in_doubt.note(both).await
+            } else {
+                in_doubt.note(delete_expecting(client, path, &stat)).await
+            };
+            match deleted {
                 Ok(()) => return Ok(true),
-                Err(Error::NoNode { .. }) => return Ok(false),
-                // The data changed concurrently: read it again.
-                Err(Error::BadVersion { .. }) => {}
-                Err(error @ Error::NotEmpty { .. }) => {
-                    let Some(pin) = pin else { return Err(error) };
-                    // The box keeps this rare path out of every caller's future.
-                    if Box::pin(delete_pinned(client, path, &stat, pin, in_doubt)).await? {
-                        return Ok(true);
-                    }
-                }
+                Err(Error::NoNode { .. }) if sought.is_none() => return Ok(false),
+                // The data or the pin changed concurrently: read again.
+                Err(Error::BadVersion { .. } | Error::NoNode { .. }) => {}
+                Err(Error::NotEmpty { .. }) if sought != pin => sought = pin,
                 Err(error) => return Err(error),
             }
         }
@@ -169,29 +176,12 @@ async fn delete_first(
     Ok(deleted || in_doubt.any())
 }
 
-/// Deletes the znode that had `stat` and its child `pin` in one transaction. Returns `false` if
-/// either has changed, and fails with [`Error::NotEmpty`] if the znode has another child.
-async fn delete_pinned(
-    client: &Client,
-    path: &str,
-    stat: &Stat,
-    pin: &str,
-    in_doubt: &InDoubt,
-) -> Result<bool, Error> {
-    // The transaction's `NoNode` would not tell a concurrent delete from a znode without a pin.
-    let names = Requests::new(client).names(path).await?;
-    if names.iter().any(|name| name != pin) {
-        let path = path.to_owned();
-        return Err(Error::NotEmpty { path });
-    }
+/// Deletes the znode that had `stat` and its child `pin` in one transaction.
+async fn delete_pinned(client: &Client, path: &str, stat: &Stat, pin: &str) -> Result<(), Error> {
     let unpin = client.transaction().delete(&join(path, pin), None);
-    match in_doubt.note(unpin.delete_if(path, stat).commit()).await {
-        Ok(_) => Ok(true),
-        Err(Error::Transaction { source, .. }) => match *source {
-            Error::NoNode { .. } | Error::BadVersion { .. } => Ok(false),
-            error => Err(error),
-        },
-        Err(error) => Err(error),
+    match unpin.delete_if(path, stat).commit().await {
+        Err(Error::Transaction { source, .. }) => Err(*source),
+        committed => committed.map(drop),
     }
 }
 
