@@ -190,14 +190,11 @@ impl Barrier {
                 Err(error) => return Err(error),
             }
         }
-        match self.settings.requests().synced_stat(path).await {
-            Ok(None) => Ok(()),
-            Ok(Some(stat)) if stat.ephemeral_owner != 0 => Err(Error::busy(path)),
+        match self.settings.requests().synced_stat(path).await? {
+            None => Ok(()),
+            Some(stat) if stat.ephemeral_owner != 0 => Err(Error::busy(path)),
             // A later znode may belong to a guard.
-            Ok(Some(stat)) => Ok(stored::delete(client, path, Some(stat.czxid)).await?),
-            // Deleting the znode needs no permission to read it.
-            Err(ClientError::NoAuth { .. }) => Ok(stored::delete(client, path, None).await?),
-            Err(error) => Err(error.into()),
+            Some(stat) => Ok(stored::delete(client, path, Some(stat.czxid)).await?),
         }
     }
 
