@@ -63,7 +63,7 @@ async fn instances_are_resolved_if_one_is_withdrawn_during_the_call() {
         names.publish(&leaving).await.unwrap();
         let resolving = names.resolve::<String>("mail");
         let raced = overtaken_after(polls, resolving, names.withdraw(&leaving));
-        let Some((resolved, ())) = raced.await else {
+        let Some((resolved, ())) = Box::pin(raced).await else {
             break;
         };
         assert!(resolved.unwrap().iter().any(|one| one.id == "2"));
