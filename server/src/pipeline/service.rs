@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::error::ServerError;
 use crate::membership::{Membership, Roster};
 use crate::session::Session;
+use crate::storage::Fingerprint;
 use crate::tree::Tree;
 use crate::watches::Watches;
 
@@ -129,6 +130,12 @@ impl Service {
     /// Returns the server's role.
     pub fn mode(&self) -> Mode {
         self.status.mode()
+    }
+
+    /// Returns the fingerprint of the tree, unless the server has no leader. The tree may then
+    /// contain transactions that are never committed.
+    pub fn served_tree(&self) -> Option<Fingerprint> {
+        (!matches!(self.mode(), Mode::Paused(_))).then(|| Fingerprint::of(&self.tree()))
     }
 
     /// Returns whether the server accepts requests, or would if it were not shutting down.

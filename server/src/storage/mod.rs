@@ -9,12 +9,14 @@
 pub mod backup;
 pub mod cases;
 mod descriptors;
+mod digest_check;
 pub mod disk;
 pub(crate) mod disk_faults;
 pub(crate) mod diverged;
 pub mod epoch;
 mod error;
 mod files;
+mod fingerprint;
 pub(crate) mod fsync_watchdog;
 mod handle;
 pub mod identity;
@@ -42,6 +44,7 @@ pub use files::{
     DataFile, Dirs, FileKind, INITIALIZE, REPLACED_DIR, RESTORING, VERSION_DIR, parse as file_zxid,
     scan,
 };
+pub use fingerprint::Fingerprint;
 pub use handle::Storage;
 pub use lock::DataLock;
 pub(crate) use lock::shared::{LockOwner, SharedLock};

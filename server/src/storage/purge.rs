@@ -48,6 +48,20 @@ pub(super) fn oldest_retained(files: &Files, retain: usize) -> Result<Option<Zxi
     Ok(None)
 }
 
+/// Removes the snapshots that followed a start, apart from the newest [`MIN_RETAINED`] snapshots and
+/// the oldest one, so that a crash loop does not fill the disk. All logs stay, and so every
+/// earlier state can still be recovered.
+pub(super) fn earlier_starts(files: &Files) -> Result<(), StorageError> {
+    let snapshots = files.snapshots()?;
+    for file in snapshots.iter().skip(1).rev().skip(MIN_RETAINED) {
+        if snapshot::follows_start(&files.disk, &file.path) {
+            files.disk.remove(&file.path)?;
+            tracing::info!(path = %file.path.display(), "removed the snapshot of an earlier start");
+        }
+    }
+    Ok(())
+}
+
 /// The files that recovery no longer needs, oldest first.
 struct Unneeded {
     snapshots: Vec<DataFile>,

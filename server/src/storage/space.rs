@@ -93,6 +93,12 @@ impl Storage {
         Ok(of_snapshots.max(of_disk(&dirs.log, logs, logs / 4)?))
     }
 
+    /// Returns true if an optional snapshot of `size` bytes leaves room for the next regular one.
+    pub(crate) fn can_spare(&self, size: u64) -> bool {
+        let free = self.files.disk.free_space(&self.files.dirs.data);
+        free.is_ok_and(|free| free > 2 * with_margin(size))
+    }
+
     /// Returns true if recovery may lack the space for its writes, and a purge before it is safe:
     /// the files are intact, and no unfinished truncation needs an older snapshot. Removes temporary
     /// files first, so that they do not displace snapshots.

@@ -1,4 +1,4 @@
-//! The warnings about a backup that a scheduled script would miss.
+//! The faults of a backup that a scheduled script must not miss.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use super::*;
 
 #[test]
-fn backup_warns_if_its_server_has_no_leader() {
+fn backup_is_written_but_fails_if_its_server_has_no_leader() {
     let line = |sid| format!("server.{sid}=127.0.0.1:{}:{}\n", free_port(), free_port());
     let lines = [1, 2].map(line).concat() + "leaderSilenceLimit=0";
     let [site, other] = [1, 2].map(|sid| Site::member(sid, &lines));
@@ -16,11 +16,13 @@ fn backup_warns_if_its_server_has_no_leader() {
     let is_serving = || site.run("status").code == Some(0);
     wait_until("a leader", is_serving);
     assert_eq!(site.connect().create("/a", b"", 0), ErrorCode::OK);
-    let warns = |line| site.run(line).ends_with(0).err.contains("has no leader");
-    assert!(!warns("backup first"));
+    site.run("backup first").ends_with(0);
     other.run("stop").ends_with(0);
     wait_until("the loss of the leader", || !is_serving());
-    assert!(warns("backup second"));
+    site.run("backup second").ends_with(1).has("has no leader");
+    assert_eq!(files::count(&site.path("second"), "snapshot."), 1);
+    let forced = site.run("backup --force third");
+    forced.ends_with(0).has("has no leader");
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod backup_stream;
 mod backups;
 mod check;
 mod copied_snapshot;
+mod damage;
 mod exclusion;
 mod listeners;
 mod logging;

@@ -181,7 +181,8 @@ fn database_recovers_on_the_real_file_system() {
     let mut log = storage.log_writer();
     for zxid in 1..=20 {
         let entry = apply_next(&mut recovered.tree);
-        log.append(Zxid(zxid), &record(&entry)).unwrap();
+        log.append(Zxid(zxid - 1), Zxid(zxid), &record(&entry))
+            .unwrap();
         log.sync().unwrap();
     }
     drop(log);

@@ -81,8 +81,12 @@ fn log_bytes_match_the_specification() {
     let latched = latched(&disk);
     let mut log = LogWriter::new(latched.clone(), DATA.into(), LogOptions::default());
     for entry in entries() {
-        log.append(entry.header.zxid, &record(&entry.to_vec()))
-            .unwrap();
+        log.append(
+            Zxid(entry.header.zxid.0 - 1),
+            entry.header.zxid,
+            &record(&entry.to_vec()),
+        )
+        .unwrap();
     }
     log.sync().unwrap();
     let mut expected = bytes(LOG);
@@ -117,6 +121,7 @@ fn write_example(disk: &MemDisk) -> Option<WrittenSnapshot> {
         zxid: Zxid(3),
         sessions: Vec::new(),
         acls: vec![(1, Encode::to_vec(&acl))],
+        ..SnapshotHead::default()
     };
     let nodes = |out: &mut Vec<u8>| {
         let stat = PersistedStat::default();

@@ -23,7 +23,7 @@ impl Linked {
         let mut tree = storage.recover().unwrap().tree;
         let mut log = storage.log_writer();
         for zxid in 1..=50 {
-            log.append(Zxid(zxid), &record(&apply_next(&mut tree)))
+            log.append(Zxid(zxid - 1), Zxid(zxid), &record(&apply_next(&mut tree)))
                 .unwrap();
             if zxid % 10 == 0 {
                 log.roll().unwrap();

@@ -30,17 +30,17 @@ fn len(disk: &MemDisk, name: &str) -> usize {
 fn log_is_preallocated_in_steps() {
     let (disk, mut log) = new_log(|_| {});
     let step = 16 << 10;
-    log.append(Zxid(1), &[9; 100]).unwrap();
+    log.append(Zxid(0), Zxid(1), &[9; 100]).unwrap();
     assert_eq!(len(&disk, "log.1"), 16 + step);
-    log.append(Zxid(2), &[9; 11 << 10]).unwrap();
+    log.append(Zxid(1), Zxid(2), &[9; 11 << 10]).unwrap();
     assert_eq!(len(&disk, "log.1"), 16 + step);
-    log.append(Zxid(3), &[9; 2 << 10]).unwrap();
+    log.append(Zxid(2), Zxid(3), &[9; 2 << 10]).unwrap();
     assert_eq!(
         len(&disk, "log.1"),
         16 + 2 * step,
         "less than 4096 bytes were left"
     );
-    log.append(Zxid(4), &[9; 100 << 10]).unwrap();
+    log.append(Zxid(3), Zxid(4), &[9; 100 << 10]).unwrap();
     assert_eq!(len(&disk, "log.1") % step, 16);
     assert_eq!(log.size(), len(&disk, "log.1") as u64);
     let content = read(&disk, "log.1");
@@ -67,7 +67,8 @@ fn transactions_and_znodes_of_any_length_round_trip() {
             let path = format!("/n{zxid}");
             let txn = create(&tree, &path, &data);
             let entry = apply(&mut tree, zxid, txn);
-            log.append(Zxid(zxid), &record(&entry)).unwrap();
+            log.append(Zxid(zxid - 1), Zxid(zxid), &record(&entry))
+                .unwrap();
         }
         log.sync().unwrap();
         let replayed = storage.recover().unwrap();
@@ -113,8 +114,8 @@ fn built_in_znodes_keep_their_data_acl_and_stat_in_a_snapshot() {
 #[test]
 fn preallocation_can_be_disabled() {
     let (disk, mut log) = new_log(|log| log.preallocation = 0);
-    log.append(Zxid(1), &[9; 100]).unwrap();
-    log.append(Zxid(2), &[9; 100]).unwrap();
+    log.append(Zxid(0), Zxid(1), &[9; 100]).unwrap();
+    log.append(Zxid(1), Zxid(2), &[9; 100]).unwrap();
     assert_eq!(len(&disk, "log.1"), 216);
 }
 
@@ -122,7 +123,8 @@ fn preallocation_can_be_disabled() {
 fn log_files_are_closed_at_the_size_limit_and_on_roll() {
     let (disk, mut log) = new_log(|log| log.size_limit = Some(20 << 10));
     for zxid in 1..=5 {
-        log.append(Zxid(zxid), &record(&[1; 6 << 10])).unwrap();
+        log.append(Zxid(zxid - 1), Zxid(zxid), &record(&[1; 6 << 10]))
+            .unwrap();
         log.sync().unwrap();
     }
     let logs = names(&disk, "log");
@@ -131,7 +133,7 @@ fn log_files_are_closed_at_the_size_limit_and_on_roll() {
     assert_eq!(log.size(), lens.sum::<u64>());
     log.roll().unwrap();
     assert_eq!(log.size(), 0);
-    log.append(Zxid(6), &record(&[1; 40])).unwrap();
+    log.append(Zxid(5), Zxid(6), &record(&[1; 40])).unwrap();
     assert_eq!(names(&disk, "log"), ["log.1", "log.3", "log.5", "log.6"]);
 }
 
@@ -139,7 +141,7 @@ fn log_files_are_closed_at_the_size_limit_and_on_roll() {
 fn force_sync_off_skips_fsync() {
     let (disk, mut log) = new_log(|log| log.force_sync = false);
     let before = disk.syncs();
-    log.append(Zxid(1), &[9; 100]).unwrap();
+    log.append(Zxid(0), Zxid(1), &[9; 100]).unwrap();
     log.sync().unwrap();
     assert_eq!(disk.syncs(), before);
 }

@@ -139,7 +139,7 @@ mod tests {
             let (mut record, mut body) = (Vec::new(), vec![1; BODY_BYTES + zxid as usize]);
             body[12..20].copy_from_slice(&zxid.to_be_bytes());
             encode_record(&mut record, |out| out.extend(body));
-            log.append(Zxid(zxid), &record).unwrap();
+            log.append(Zxid(zxid - 1), Zxid(zxid), &record).unwrap();
             log.sync().unwrap();
         }
         move || LogReader::open(disk.clone(), dir, Zxid(0)).unwrap()

@@ -6,11 +6,15 @@ use std::str::FromStr;
 use quorate_proto::jute::Encode;
 use quorate_proto::{SessionId, TxnDigest, Zxid};
 
+use crate::storage::Fingerprint;
 use crate::tree::{DIGEST_VERSION, PLACEHOLDER_ACL_KEY, Tree, placeholder_acl};
 
 pub(super) const MAGIC: [u8; 4] = *b"ZKSN";
 pub(super) const VERSION: i32 = 2;
 pub(super) const DBID: i64 = -1;
+/// The header's last field in a snapshot that [follows a start](SnapshotHead::follows_start). Other
+/// programs ignore that field.
+pub(super) const DBID_AFTER_START: i64 = -2;
 /// Follows the last znode, in place of a path, and every checksum.
 pub(super) const TERMINATOR: &str = "/";
 
@@ -82,6 +86,10 @@ pub struct SnapshotHead {
     pub sessions: Vec<(SessionId, i32)>,
     /// The keys of the ACLs, and the ACLs as encoded vectors.
     pub acls: Vec<(i64, Vec<u8>)>,
+    /// The tree when the snapshot began. It is recorded in the watermarks, not in the snapshot.
+    pub fingerprint: Fingerprint,
+    /// Whether the snapshot is taken only because the server has started.
+    pub follows_start: bool,
 }
 
 impl SnapshotHead {
@@ -103,6 +111,8 @@ impl SnapshotHead {
             acls: acls
                 .map(|(key, list)| (key, list.encoded().to_vec()))
                 .collect(),
+            fingerprint: Fingerprint::of(tree),
+            follows_start: false,
         }
     }
 }

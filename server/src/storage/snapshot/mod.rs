@@ -12,6 +12,7 @@ mod writer;
 
 pub use format::{Compression, SnapshotHead, SnapshotTail};
 pub(super) use loading::load;
+pub(super) use reader::follows_start;
 pub use reader::read;
 pub use stream::{TreeDump, TreeReceiver};
 #[cfg(feature = "program")]

@@ -9,7 +9,7 @@ use quorate_proto::jute::{Decode, DecodeError, Reader};
 use quorate_proto::{Acl, PersistedStat, SessionId, TxnDigest, Zxid};
 use simd_adler32::Adler32;
 
-use super::format::{MAGIC, SnapshotTail, TERMINATOR};
+use super::format::{DBID_AFTER_START, MAGIC, SnapshotTail, TERMINATOR};
 use super::snappy::SnappyReader;
 use crate::storage::disk::{LatchedDisk, LatchedFile};
 use crate::storage::error::StorageError;
@@ -46,6 +46,12 @@ pub fn read(
     {}
     content.check_seal()?;
     content.tail()
+}
+
+/// Returns true if the file's header is readable, and shows that the snapshot followed a start.
+pub(in crate::storage) fn follows_start(disk: &LatchedDisk, path: &Path) -> bool {
+    let dbid = Content::open(disk, path).and_then(|mut content| content.header());
+    dbid.is_ok_and(|dbid| dbid == DBID_AFTER_START)
 }
 
 /// The position between a snapshot's header and its first checksum: sessions, ACLs, znodes, each
@@ -227,14 +233,14 @@ impl Content {
         self.summed = self.at;
     }
 
-    fn header(&mut self) -> Result<(), StorageError> {
+    /// Reads the header, and returns its last field (`dbid`).
+    fn header(&mut self) -> Result<i64, StorageError> {
         let magic = self.next(|reader| Ok(reader.take(4)? == MAGIC))?;
         if !magic {
             return Err(self.corrupt("the file does not have a snapshot header"));
         }
         let _version: i32 = self.take()?;
-        let _dbid: i64 = self.take()?;
-        Ok(())
+        self.take()
     }
 
     fn check_seal(&mut self) -> Result<(), StorageError> {

@@ -9,8 +9,11 @@ use quorate_proto::Zxid;
 use quorate_proto::jute::Encode;
 use simd_adler32::Adler32;
 
-use super::format::{Compression, DBID, MAGIC, SnapshotHead, SnapshotTail, TERMINATOR, VERSION};
+use super::format::{
+    Compression, DBID, DBID_AFTER_START, MAGIC, SnapshotHead, SnapshotTail, TERMINATOR, VERSION,
+};
 use super::snappy::SnappyWriter;
+use crate::storage::Fingerprint;
 use crate::storage::disk::{LatchedDisk, LatchedFile, directory};
 use crate::storage::error::StorageError;
 use crate::storage::files::{self, FileKind};
@@ -102,6 +105,10 @@ pub struct WrittenSnapshot {
 pub(in crate::storage) struct UnpublishedSnapshot {
     temporary: PathBuf,
     written: WrittenSnapshot,
+    /// See [`SnapshotHead::fingerprint`].
+    pub(in crate::storage) fingerprint: Fingerprint,
+    /// See [`SnapshotHead::follows_start`].
+    pub(in crate::storage) follows_start: bool,
 }
 
 /// Writes a snapshot of `source` to `dir` under a temporary name, which
@@ -132,7 +139,12 @@ pub(in crate::storage) fn write(
         len,
         elapsed: begin.elapsed(),
     };
-    Ok(Some(UnpublishedSnapshot { temporary, written }))
+    Ok(Some(UnpublishedSnapshot {
+        temporary,
+        written,
+        fingerprint: head.fingerprint,
+        follows_start: head.follows_start,
+    }))
 }
 
 impl UnpublishedSnapshot {
@@ -193,7 +205,12 @@ fn write_parts(
     let mut buf = Vec::new();
     buf.extend_from_slice(&MAGIC);
     VERSION.encode(&mut buf);
-    DBID.encode(&mut buf);
+    let dbid = if head.follows_start {
+        DBID_AFTER_START
+    } else {
+        DBID
+    };
+    dbid.encode(&mut buf);
     head.encode(&mut buf);
     out.write(&mut buf)?;
     loop {
