@@ -8,5 +8,6 @@
     reason = "test support: a failed step should panic and report its location"
 )]
 
+pub mod damage;
 pub mod ensemble_simulator;
 pub mod recipe_simulator;

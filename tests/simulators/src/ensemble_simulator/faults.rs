@@ -8,14 +8,14 @@ use quorate_server::storage::epoch::EpochFile;
 use quorate_server::storage::mem_disk::{MemDisk, Verb};
 use quorate_server::zab::{Output, Packet};
 use quorate_simulation::Checked;
+use quorate_simulation::world::broken;
 
 use super::Micros;
-use super::checker::demand;
-use super::member::Rot;
 use super::network::WireId;
 use super::plan::{Blow, Death, Fault, MILLI, Point, Ports, Shape, Whom};
 use super::process::Call;
 use super::world::{Event, World};
+use crate::damage::Damage;
 
 /// An active fault that must be undone later.
 #[derive(Debug)]
@@ -442,42 +442,18 @@ impl World {
         }
     }
 
-    /// Corrupts a byte in the first half of a log or a snapshot, so that enough data follows to
-    /// distinguish it from a torn write.
+    /// Damages a stopped member's snapshots and logs. If it starts with them, the damage stays, and
+    /// must not reach the members that it synchronizes.
     fn damage(&mut self, victim: usize) {
-        let disk = &self.members[victim].disk;
-        let mut files = Vec::new();
-        for dir in ["/log/version-2", "/data/version-2"] {
-            let mut names = disk.names(dir);
-            names.retain(|name| name.starts_with("log.") || name.starts_with("snapshot."));
-            files.extend(names.iter().map(|name| format!("{dir}/{name}")));
-        }
-        // Everything else may depend on the newest snapshot.
-        let snapshots = files.iter().filter(|file| file.contains("/snapshot."));
-        let newest = snapshots.max_by_key(|file| (file.len(), *file));
-        let any = self.rng.choice(&files);
-        let Some(file) = newest.filter(|_| self.rng.bool()).or(any) else {
-            return;
-        };
-        let content = disk.get(file).unwrap_or_default();
-        let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        if used < 64 {
-            return;
-        }
-        let (offset, bits) = (self.rng.usize(..used / 2), self.rng.u8(1..));
-        disk.damage(file, offset, bits);
-        let now = content[offset] ^ bits;
-        self.members[victim].rot = Some(Rot {
-            file: file.clone(),
-            offset,
-            bits,
-            now,
-        });
-        self.note(|| format!("! byte {offset} of {used} of {file}"));
+        let member = &mut self.members[victim];
+        member.intact = Some(member.disk.kill());
+        let kind = Damage::ALL[self.rng.usize(..Damage::ALL.len())];
+        let done = kind.inflict(&member.files(), &member.archive, &mut self.rng);
+        self.note(|| format!("! {kind:?} on {}: {done}", victim + 1));
     }
 
     /// Handles a member that fails to start from its disk, which is correct only if the disk was
-    /// corrupted. The member then gets its original disk back, or an empty one if the others can
+    /// damaged. The member then gets its original disk back, or an empty one if the others can
     /// spare its data.
     pub(super) fn refuses(&mut self, at: usize, err: &StorageError) -> Checked {
         self.note(|| format!("{}: refuses: {err}", at + 1));
@@ -487,9 +463,10 @@ impl World {
         if is_about_lines && self.members[at].may_reject_lines {
             return Ok(());
         }
-        let rotten = self.members[at].rot.is_some();
-        demand!("P8", rotten, "member {} does not start: {err}", at + 1);
-        self.members[at].mend();
+        let Some(intact) = self.members[at].intact.take() else {
+            return broken("P8", format!("member {} does not start: {err}", at + 1));
+        };
+        self.members[at].disk = intact;
         // If its acknowledgements are still in flight, it must keep its data.
         let is_heard = self.net.wires.values().any(|wire| wire.brings_word_of(at));
         if self.healed.is_none() && !is_heard && self.checker.can_spare(at) {

@@ -15,8 +15,9 @@ use quorate_server::storage::disk::Disk;
 use quorate_server::storage::log::LogOptions;
 use quorate_server::storage::mem_disk::MemDisk;
 use quorate_server::storage::purge::MIN_RETAINED;
+use quorate_server::storage::recovery::RecoveryReport;
 use quorate_server::storage::snapshot::{Progress, SnapshotHead, SnapshotSource, SnapshotTail};
-use quorate_server::storage::{Storage, StorageError, StorageOptions};
+use quorate_server::storage::{Fingerprint, Storage, StorageError, StorageOptions};
 use quorate_server::tree::{NodeWalk, Tree};
 use quorate_server::zab::{
     Input, Link, Membership, Millis, Packet, Recovered, Role, ServerId, Settings,
@@ -35,6 +36,7 @@ use super::process::Call;
 use super::process_disk::{CrashPoint, ProcessDisk};
 use super::service::{self, HostedService};
 use super::zoo_cfg::{self, ZooCfg};
+use crate::damage::{Archive, Files};
 
 /// The bytes returned per log read; small, so that several reads are needed.
 const READ: usize = 600;
@@ -44,19 +46,6 @@ pub(super) const DATA: &str = "/data/version-2";
 pub(super) const DATA_DIR: &str = "/data";
 /// The snapshot bytes serialized between two opportunities to apply transactions.
 pub(super) const TREE_BYTES: usize = 300;
-
-/// A corrupted byte in a file.
-#[derive(Debug)]
-pub struct Rot {
-    /// The file.
-    pub file: String,
-    /// The offset of the byte.
-    pub offset: usize,
-    /// The flipped bits.
-    pub bits: u8,
-    /// The corrupted value.
-    pub now: u8,
-}
 
 /// A member of the ensemble.
 #[derive(Debug)]
@@ -101,8 +90,10 @@ pub struct Member {
     pub blank: bool,
     /// A backup of its disk, and the checker's view of it at that time.
     pub copy: Option<(MemDisk, Seen)>,
-    /// The corruption on its disk.
-    pub rot: Option<Rot>,
+    /// Its disk before its files were damaged, until it has started with them.
+    pub intact: Option<MemDisk>,
+    /// Its files at each of its crashes.
+    pub archive: Archive,
     /// The disk operation in progress when its last process died.
     pub interrupted: Option<Change>,
     /// The membership in its static configuration, as the operator wrote it.
@@ -125,14 +116,10 @@ impl Member {
         self.process.as_mut().expect("the member is up")
     }
 
-    /// Restores the corrupted byte, unless the file has been replaced, as happens when recovery
-    /// completes an operation that a crash interrupted.
-    pub fn mend(&mut self) {
-        let Some(rot) = self.rot.take() else { return };
-        let content = self.disk.get(&rot.file).unwrap_or_default();
-        if content.get(rot.offset) == Some(&rot.now) {
-            self.disk.damage(rot.file, rot.offset, rot.bits);
-        }
+    /// Returns its snapshots and logs.
+    pub(super) fn files(&self) -> Files {
+        let storage = Storage::on(Arc::new(self.disk.clone()), options(self.blank));
+        Files::of(&self.disk, storage.dirs())
     }
 
     /// Returns its current role, if it is up.
@@ -249,6 +236,8 @@ pub enum Job {
     Work(DiskWork),
     /// Write a local snapshot.
     Snapshot(Snapshot),
+    /// Update the watermarks, with the fingerprint of the served tree.
+    NoteProgress,
 }
 
 impl Job {
@@ -269,6 +258,8 @@ pub struct Effects {
     pub applied: Zxid,
     /// The last transaction that the member knows to be committed.
     pub committed: Zxid,
+    /// The fingerprint of the tree, if the member is serving.
+    pub served: Option<Fingerprint>,
     /// Whether the leader's snapshot that is being installed shares nothing with the member's
     /// history.
     pub lost: bool,
@@ -336,6 +327,10 @@ impl Host for Effects {
         self.committed
     }
 
+    fn served_tree(&self) -> Option<Fingerprint> {
+        self.served
+    }
+
     fn is_lost_in(&self, _: &Tree, _: Zxid) -> bool {
         self.lost
     }
@@ -360,6 +355,10 @@ pub struct DiskHost {
     pub backlog: Backlog,
     /// A snapshot that is to be written.
     pub snapshot: Option<Snapshot>,
+    /// Whether the snapshot that follows the start has yet to begin.
+    pub follows_start: bool,
+    /// Whether the watermarks are to be updated.
+    pub notes_progress: bool,
     /// Whether the completion event of the current job is scheduled.
     pub busy: bool,
     /// Log reads in progress, which do not wait for the jobs.
@@ -453,7 +452,7 @@ impl Member {
             driver: started.driver,
             service: HostedService::new(started.service, clock),
             handle,
-            host: DiskHost::new(storage, started.disk),
+            host: DiskHost::new(storage, started.disk, &started.report),
             recovered: unchanged.expect("a successful startup shows its state"),
         })
     }
@@ -498,12 +497,14 @@ impl Member {
 }
 
 impl DiskHost {
-    fn new(storage: Storage, disk: MemberDisk) -> Self {
+    fn new(storage: Storage, disk: MemberDisk, report: &RecoveryReport) -> Self {
         DiskHost {
             storage,
             disk,
             backlog: Backlog::default(),
             snapshot: None,
+            follows_start: report.calls_for_snapshot(),
+            notes_progress: false,
             busy: false,
             reads: VecDeque::new(),
         }
@@ -511,7 +512,7 @@ impl DiskHost {
 
     /// Returns whether there is no pending job.
     pub fn is_idle(&self) -> bool {
-        self.snapshot.is_none() && self.backlog.is_empty()
+        self.snapshot.is_none() && self.backlog.is_empty() && !self.notes_progress
     }
 
     /// Takes the next job.
@@ -520,12 +521,14 @@ impl DiskHost {
         // appended.
         let work = self.backlog.pop().map(Job::Work);
         work.or_else(|| self.snapshot.take().map(Job::Snapshot))
+            .or_else(|| std::mem::take(&mut self.notes_progress).then_some(Job::NoteProgress))
     }
 
     /// Executes a job.
     pub fn execute(&mut self, job: Job, effects: &mut Effects) -> Result<(), ServerError> {
         match job {
             Job::Work(work) => self.disk.execute(work, effects),
+            Job::NoteProgress => Ok(self.disk.note_progress(effects)?),
             Job::Snapshot(mut snapshot) => {
                 self.storage.write_snapshot(&mut snapshot)?;
                 if snapshot.purges {
@@ -557,9 +560,12 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Starts a snapshot.
-    pub fn new(tree: &Tree, purges: bool) -> Self {
+    pub fn new(tree: &Tree, follows_start: bool, purges: bool) -> Self {
         Snapshot {
-            head: SnapshotHead::fuzzy(tree),
+            head: SnapshotHead {
+                follows_start,
+                ..SnapshotHead::fuzzy(tree)
+            },
             walk: NodeWalk::new(tree),
             nodes: Vec::new(),
             tail: SnapshotTail::default(),

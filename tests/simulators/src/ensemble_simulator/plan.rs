@@ -176,7 +176,7 @@ pub enum Fault {
     Drift(Whom, u64, Micros),
     /// A clock jumps ahead.
     Jump(Whom, Millis),
-    /// A member crashes, and its files are corrupted while it is down.
+    /// A member crashes, and its files are [damaged](crate::damage) while it is down.
     Damage(Whom, Micros),
     /// A member's data directory is backed up, or the last backup is restored if the others can
     /// tolerate the data loss. The member is down for the given time.
@@ -287,7 +287,7 @@ const KINDS: &[(u32, Draw)] = &[
         )
     }),
     (1, |rng| Fault::Jump(whom(rng), rng.u64(10..5_000))),
-    (2, |rng| Fault::Damage(whom(rng), down(rng))),
+    (4, |rng| Fault::Damage(whom(rng), down(rng))),
     (3, |rng| Fault::Copy(whom(rng), down(rng))),
     (3, |rng| Fault::Wipe(whom(rng), down(rng))),
     (2, |_| Fault::HandOver),

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_proto::TxnHeader;
 use quorate_proto::jute::Decode as _;
+use quorate_proto::{TxnHeader, Zxid};
 use quorate_server::member::{self, MemberEnv as _};
 use quorate_server::zab::{Entry, Input, Link, Output, Packet, Settings};
 use quorate_simulation::Checked;
@@ -88,8 +88,13 @@ impl World {
             member.disk = member.disk.kill();
             return self.start(at);
         }
-        // An operator would repair a corrupted disk.
-        self.members[at].mend();
+        // A member that has lost all its files may also wait for a leader, without a vote.
+        if let Some(intact) = member.intact.take()
+            && found.recovered.last_zxid < Zxid(0)
+        {
+            member.disk = intact;
+            return self.start(at);
+        }
         self.begin_life(at, found)?;
         self.call(at, 0);
         self.after(0, Event::Sessions(at, self.members[at].life));
@@ -550,6 +555,8 @@ impl World {
             hosted.check_sessions();
             next = hosted.next_check;
         })?;
+        self.keep_records(at);
+        self.work(at);
         let when = self.members[at].clock.when(next, self.now);
         self.at(when, event);
         Ok(())
@@ -605,6 +612,7 @@ impl World {
             Death::Killed | Death::Disk => disk.kill(),
             Death::Power | Death::AtOutput(_) => disk.lose_power(self.rng.u64(..)),
         };
+        member.archive.add(&member.files());
         member.paused_until = 0;
         member.crash_point.clear();
         self.lose_connections(at, matches!(death, Death::Killed | Death::Disk));

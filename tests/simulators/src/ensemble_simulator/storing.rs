@@ -68,6 +68,7 @@ impl World {
         let mut effects = Effects {
             applied: process.service.tree().last_zxid(),
             committed: process.member.committed(),
+            served: process.service.service.served_tree(),
             lost: matches!(&job, Job::Work(DiskWork::Install { tree, .. }) if lost(tree)),
             dumps: process.since_snapshot >= snap_count && process.may_take_snapshot(),
             disk: disk.clone(),
@@ -106,7 +107,9 @@ impl World {
             self.check_disk(at)?;
         }
         if matches!(change, Change::Append(_)) && effects.dumps {
-            self.take_snapshot(at);
+            self.take_snapshot(at, false);
+        } else if matches!(change, Change::Append(_)) && self.rng.u8(..8) == 0 {
+            self.keep_records(at);
         }
         self.counts.rewrites += u64::from(rewrites);
         if self.mutant == Some(Mutant::OldTree) && matches!(change, Change::Truncate(_)) {
@@ -160,10 +163,24 @@ impl World {
         }
     }
 
-    fn take_snapshot(&mut self, at: usize) {
+    /// Does what a server's log thread does between its jobs: it updates the watermarks, and begins
+    /// the snapshot that follows a start.
+    pub(super) fn keep_records(&mut self, at: usize) {
+        let Some(process) = self.members[at].process.as_deref_mut() else {
+            return;
+        };
+        process.host.notes_progress = true;
+        if process.host.follows_start && process.may_take_snapshot() {
+            self.take_snapshot(at, true);
+        }
+    }
+
+    fn take_snapshot(&mut self, at: usize, follows_start: bool) {
         let process = self.members[at].running();
         process.since_snapshot = 0;
-        process.snapshot = Some(Snapshot::new(&process.service.tree(), self.plan.purges));
+        process.host.follows_start = false;
+        let snapshot = Snapshot::new(&process.service.tree(), follows_start, self.plan.purges);
+        process.snapshot = Some(snapshot);
         self.after(200, Event::Snapshot(at, self.members[at].life));
     }
 

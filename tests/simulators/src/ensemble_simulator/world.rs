@@ -155,7 +155,8 @@ impl World {
             failing: false,
             blank: false,
             copy: None,
-            rot: None,
+            intact: None,
+            archive: Default::default(),
             interrupted: None,
             configured: known[index].clone(),
         };

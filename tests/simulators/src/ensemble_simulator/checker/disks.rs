@@ -23,7 +23,7 @@ pub enum Change {
     Install(Zxid),
     /// A local snapshot is written, which covers everything up to this transaction.
     Snapshot(Zxid),
-    /// A configuration, the ensemble id or a copy of the data is written.
+    /// A configuration, the ensemble id, the watermarks or a copy of the data is written.
     Config,
 }
 
@@ -51,6 +51,7 @@ impl Change {
                 | DiskWork::WriteIdentity(_)
                 | DiskWork::SetAside { .. } => Change::Config,
             },
+            Job::NoteProgress => Change::Config,
             Job::Snapshot(snapshot) => Change::Snapshot(snapshot.zxid()),
         }
     }
