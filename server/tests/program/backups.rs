@@ -21,6 +21,9 @@ fn backup_is_written_but_fails_if_its_server_has_no_leader() {
     wait_until("the loss of the leader", || !is_serving());
     site.run("backup second").ends_with(1).has("has no leader");
     assert_eq!(files::count(&site.path("second"), "snapshot."), 1);
+    site.run("backup --at 0x100000002 earlier").ends_with(0);
+    let open_ended = site.run("backup --before 0x7fffffff00000000 later");
+    open_ended.ends_with(1).has("has no leader");
     let forced = site.run("backup --force third");
     forced.ends_with(0).has("has no leader");
 }

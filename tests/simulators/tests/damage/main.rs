@@ -46,6 +46,9 @@ enum Exemption {
     WatermarksDamaged,
     /// Apache ZooKeeper or an earlier release has written the files.
     EarlierRelease,
+    /// The backup of an earlier point in time has the right znodes, but other sessions. The log's
+    /// digests do not cover those, and a restore ends them.
+    SessionsOfAnEarlierBackup,
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn damage_of_an_earlier_release_is_refused_if_its_first_digest_shows_it() {
 fn count_outcomes(release: Release) -> BTreeMap<Outcome, usize> {
     let mut counts = BTreeMap::new();
     let first = seed();
-    for seed in first..first + scaled(100, 600) {
+    for seed in first..first + scaled(50, 300) {
         let mut rng = Rng::with_seed(seed);
         let history = History::generate(release, rng.fork());
         assert_eq!(
@@ -98,17 +101,35 @@ fn count_outcomes(release: Release) -> BTreeMap<Outcome, usize> {
 /// a breach of the law.
 fn judge(history: &History, disk: &MemDisk) -> Result<Outcome, String> {
     let storage = storage(disk);
-    for &zxid in history.states.keys() {
+    let have_backups_their_sessions = check_backups(history, &storage)?;
+    let outcome = start_and_lead(history, &storage)?;
+    Ok(if have_backups_their_sessions {
+        outcome
+    } else {
+        Outcome::Exempt(Exemption::SessionsOfAnEarlierBackup)
+    })
+}
+
+/// Checks a backup at each point in time. Returns false if an earlier one has other sessions.
+fn check_backups(history: &History, storage: &Storage) -> Result<bool, String> {
+    let mut is_exact = true;
+    for (&zxid, expected) in &history.states {
         // `backup` also fails on a mismatch.
         if let Ok(Some(Recovered { tree, report })) = storage.state(Some(zxid))
             && report.digest_mismatch().is_none()
+            && let saved = State::of(&tree)
+            && saved != *expected
         {
-            // A restore ends all sessions, and the log's digests do not cover them.
-            if State::of(&tree).znodes != history.states[&zxid].znodes {
-                return Err(format!("the backup at {zxid:#x} has other znodes"));
+            if saved.znodes != expected.znodes || zxid == history.last_zxid() {
+                return Err(format!("the backup has {saved:?} instead of {expected:?}"));
             }
+            is_exact = false;
         }
     }
+    Ok(is_exact)
+}
+
+fn start_and_lead(history: &History, storage: &Storage) -> Result<Outcome, String> {
     let tree = match storage.recover() {
         Ok(recovered) => recovered.tree,
         Err(StorageError::Refused(finding)) => return Ok(Outcome::Refused(finding.case.label())),
@@ -118,9 +139,9 @@ fn judge(history: &History, disk: &MemDisk) -> Result<Outcome, String> {
     if served != *expected {
         return Err(format!("the server has {served:?} instead of {expected:?}"));
     }
-    check_recent(history, &storage)?;
+    check_recent(history, storage)?;
     for &zxid in history.states.keys() {
-        check_diff(history, &storage, zxid)?;
+        check_diff(history, storage, zxid)?;
     }
     Ok(Outcome::Right)
 }

@@ -285,7 +285,7 @@ fn restoring_host_by_host(procedure: &mut Procedure) {
     hosts.on(&hosts.ids, "echo db.autocreate=false >> zoo.cfg");
     hosts.start(&hosts.ids);
     hosts.run(3, "quorate-server digest zoo.cfg").has("zxid=");
-    hosts.on(&[3], BACKUP);
+    hosts.on(&[3], "quorate-server backup --force backups zoo.cfg");
     hosts.on(&hosts.ids, "cp ../server-3/backups/snapshot.* backup");
 
     hosts.on(&hosts.ids, procedure.block(0));
