@@ -15,6 +15,7 @@
 //! peer's, the service's, a link's.
 
 mod codec;
+mod copied_backup;
 mod disk;
 mod driver;
 mod env;

@@ -84,3 +84,64 @@ fn check_reports_the_corrupt_ensemble_id_of_a_former_member() {
     fs::write(data.join("ensembleId"), "").unwrap();
     site.run("check").ends_with(1).has("ensembleId");
 }
+
+/// Starts two members, and returns them with a backup that lacks their last write.
+fn pair_with_an_older_backup() -> ([Site; 2], PathBuf) {
+    let line = |sid| format!("server.{sid}=127.0.0.1:{}:{}\n", free_port(), free_port());
+    let lines = [1, 2].map(line).concat();
+    let sites = [1, 2].map(|sid| Site::member(sid, &lines));
+    let servers = sites.each_ref().map(Site::in_foreground);
+    wait_until("a leader", || sites[0].run("status").code == Some(0));
+    let mut client = sites[0].connect();
+    assert_eq!(client.create("/early", b"", 0), ErrorCode::OK);
+    sites[0].run("backup backups").ends_with(0);
+    assert_eq!(client.create("/later", b"", 0), ErrorCode::OK);
+    drop(servers);
+    let backup = fs::read_dir(sites[0].path("backups")).unwrap().next();
+    (sites, backup.unwrap().unwrap().path())
+}
+
+impl Site {
+    fn in_foreground(&self) -> Host {
+        let mut server = Host::new(self.home.clone(), Quorate::at(PROGRAM));
+        server.clear_log();
+        server.spawn(&self.command("start-foreground ./zoo.cfg"));
+        server
+    }
+
+    fn start_from_copy(&self, backup: &Path) -> Host {
+        let data = self.data_dir().join("version-2");
+        fs::remove_dir_all(&data).unwrap();
+        fs::create_dir(&data).unwrap();
+        fs::copy(backup, data.join(backup.file_name().unwrap())).unwrap();
+        self.in_foreground()
+    }
+}
+
+#[test]
+fn member_names_its_copied_backup_and_warns_if_later_writes_win() {
+    let ([seeded, survivor], backup) = pair_with_an_older_backup();
+    let mut server = seeded.start_from_copy(&backup);
+    await_log(&mut server, "server 1 has only a copied backup");
+    let name = backup.file_name().unwrap().to_str().unwrap();
+    assert!(server.log().contains(name), "{}", server.log());
+    seeded.run("status").has("only a copied backup");
+    seeded.run("doctor").has("only a copied backup");
+    let _survivor = survivor.in_foreground();
+    await_log(&mut server, "the copied backup was not restored");
+    assert!(server.log().contains("quorate-server restore"));
+    wait_until("a leader", || seeded.run("status").code == Some(0));
+    assert!(seeded.connect().exists("/later"));
+}
+
+#[test]
+fn backup_that_is_copied_to_all_members_is_restored_without_a_warning() {
+    let (sites, backup) = pair_with_an_older_backup();
+    let servers = sites.each_ref().map(|site| site.start_from_copy(&backup));
+    for (site, server) in sites.iter().zip(&servers) {
+        wait_until("a leader", || site.run("status").code == Some(0));
+        let mut client = site.connect();
+        assert!(client.exists("/early") && !client.exists("/later"));
+        assert!(!server.log().contains("not restored"), "{}", server.log());
+    }
+}

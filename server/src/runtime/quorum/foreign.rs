@@ -134,13 +134,57 @@ fn describe(sid: ServerId, from: IpAddr, theirs: Side, own: Side) -> Option<Stri
     if !own.is_foreign(theirs) && !own.outranks(theirs) && !theirs.outranks(own) {
         return None;
     }
+    // Each side prints this report. If neither serves, advice to empty one could remove all data.
+    let is_looking = |side: Side| side.role == Some(Role::Looking);
+    let remedy = if is_looking(own) && is_looking(theirs) {
+        REMEDY_WITHOUT_LEADER
+    } else {
+        REMEDY
+    };
     Some(format!(
         "ignoring server {sid} at {from}, which belongs to another ensemble: its {}. This server's \
          {}. If that address is wrong, correct the list of members or the name service. Otherwise \
-         the side that serves may be the wrong one, as after a member has run standalone. To keep the \
-         other side's data, empty this server's dataDir and dataLogDir, except for myid. To keep this \
-         server's data, stop all servers of the other side, and do that there. Before you remove any data, see \"Server of another \
-         ensemble\" in the manual",
+         {remedy} \"Server of another ensemble\" in the manual",
         theirs.contents, own.contents
     ))
+}
+
+const REMEDY: &str = "the side that serves may be the wrong one, as after a member has run \
+    standalone. To keep the other side's data, empty this server's dataDir and dataLogDir, except \
+    for myid. To keep this server's data, stop all servers of the other side, and do that there. \
+    Before you remove any data, see";
+
+const REMEDY_WITHOUT_LEADER: &str = "start any missing members, and remove no data. If there is \
+    still no leader, as after each member has run standalone, back up each server with \
+    `quorate-server backup --force`, and compare the files with `quorate-server snapshot diff`. \
+    Then stop all servers, and run `quorate-server restore` with the right file on each. See";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn side(role: Role, number: u64) -> Side {
+        let ensemble_id = EnsembleId {
+            restore_epoch: 0,
+            number,
+        };
+        Side {
+            role: Some(role),
+            contents: Contents {
+                ensemble_id,
+                ..Contents::default()
+            },
+        }
+    }
+
+    #[test]
+    fn servers_without_a_leader_are_not_advised_to_remove_data() {
+        for (theirs, may_empty) in [(Role::Looking, false), (Role::Leading, true)] {
+            let (theirs, own) = (side(theirs, 1), side(Role::Looking, 2));
+            let report = describe(ServerId(2), [127, 0, 0, 1].into(), theirs, own).unwrap();
+            assert_eq!(report.contains("empty this server"), may_empty, "{report}");
+            assert_eq!(report.contains("restore`"), !may_empty, "{report}");
+            assert!(!report.contains("ensembleId"), "{report}");
+        }
+    }
 }

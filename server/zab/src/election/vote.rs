@@ -3,6 +3,7 @@
 use quorate_proto::Zxid;
 
 use super::Notification;
+use crate::epoch::is_across_recovery;
 use crate::{Membership, Role, ServerId};
 
 /// The leader ID in the vote of a non-voter: an observer, or a server in no configuration.
@@ -59,6 +60,14 @@ impl Vote {
     pub(super) fn beats(&self, other: &Vote, config: &Membership) -> bool {
         let rank = |vote: &Vote| (vote.history(), vote.leader);
         config.members.weight(self.leader) != 0 && rank(self) > rank(other)
+    }
+
+    /// Returns whether the candidate's history ends before the transaction `zxid`.
+    pub(super) fn lacks(self, zxid: Zxid) -> bool {
+        // A leader that has started from `snapshot.0` is still at zxid 0, but in the epoch of a restore.
+        let epoch = self.epoch.try_into().unwrap_or(0);
+        let is_restored = self.zxid == Zxid(0) && is_across_recovery(zxid.epoch(), epoch);
+        self.zxid < zxid && !is_restored
     }
 }
 

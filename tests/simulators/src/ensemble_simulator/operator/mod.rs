@@ -98,7 +98,7 @@ pub fn play(
     scenario: impl FnOnce(&mut Operator),
 ) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan {
+    let mut plan = Plan {
         voters: HOSTS,
         observers: 0,
         spares: 0,
@@ -109,6 +109,10 @@ pub fn play(
         deployment: Some(deployment),
         ..Plan::draw(&mut rng)
     };
+    // Members then have no transaction in memory to compare, as after a start from a snapshot.
+    if seed % 4 == 1 {
+        plan.commit_log_count = 1;
+    }
     let mut operator = Operator {
         world: World::new(plan, rng, None, Trace::new(traced)),
         site: Site::starting_at(0),
