@@ -559,6 +559,7 @@ proptest! {
 
     #[test]
     fn valid_path_splits_into_parent_and_name(text in "(/[a-z.é\u{0}-\u{20}]{0,3}){0,4}|.{0,12}") {
+        // Only valid paths can be split, and the root has no parent.
         if path::validate(&text).is_ok() && text != "/" {
             let parent = path::parent(&text).unwrap();
             prop_assert!(path::validate(parent).is_ok());

@@ -759,6 +759,7 @@ proptest! {
                 }
                 Event::Delete if fixture.delete("/a").is_ok() => current = None,
                 Event::Commit if fixture.applied < fixture.records.len() => fixture.apply_first(1),
+                // An older age names no znode, because `/a` has not been created that often.
                 Event::Expect { age, op, is_first, is_forwarded } if age < czxids.len() => {
                     let czxid = czxids[czxids.len() - 1 - age];
                     let mut ops = vec![MultiOp::Create2(create("/proof/", PersistentSequential.number()))];

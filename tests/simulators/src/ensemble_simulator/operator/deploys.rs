@@ -104,6 +104,7 @@ impl Service<'_> {
     /// Once the new host is ready, the ensemble must commit while any other replica is down.
     fn replace_host(&mut self) {
         let old = self.voters.clone();
+        // Fewer voters have no quorum without the lost host, so they cannot admit the new one.
         if old.len() < 3 {
             return self.deploy();
         }
@@ -127,6 +128,7 @@ impl Service<'_> {
 
     fn replace_disk(&mut self) {
         let hosts = self.voters.clone();
+        // A sole voter that loses its disk needs a restore (spec: replicas).
         if hosts.len() == 1 {
             return self.deploy();
         }
