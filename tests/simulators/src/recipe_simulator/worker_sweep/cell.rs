@@ -194,6 +194,7 @@ impl Cell {
                 });
             }
         }
+        // Only a new process gets a new id, so other faults would repeat the cells with stable ids.
         cells.retain(|cell| fault.ends_process() || !cell.changes_ids);
         cells
     }
