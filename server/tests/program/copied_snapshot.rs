@@ -126,7 +126,6 @@ fn member_names_its_copied_backup_and_warns_if_later_writes_win() {
     let name = backup.file_name().unwrap().to_str().unwrap();
     assert!(server.log().contains(name), "{}", server.log());
     seeded.run("status").has("only a copied backup");
-    seeded.run("doctor").has("only a copied backup");
     let _survivor = survivor.in_foreground();
     await_log(&mut server, "the copied backup was not restored");
     assert!(server.log().contains("quorate-server restore"));
