@@ -598,3 +598,17 @@ async fn config_update_keeps_unknown_fields_or_fails() {
     let expected = r#"{"limit":2,"hosts":[{"name":"a","zone":2}],"tls":true}"#;
     assert_eq!(client.get_data(KEY).await.unwrap().0, expected);
 }
+
+#[tokio::test]
+async fn json_that_its_own_type_cannot_decode_is_not_stored() {
+    let (_server, client) = one_client().await;
+    let rate = Config::<Json<f64>>::new(&client, KEY);
+    rate.set(&Json(1.5)).await.unwrap();
+    let infinite = Json(f64::INFINITY);
+    assert_matches!(rate.set(&infinite).await, Err(Error::Payload { .. }));
+    let update = rate.update(|_| Some(infinite));
+    assert_matches!(update.await, Err(Error::Payload { .. }));
+    assert_eq!(&client.get_data(KEY).await.unwrap().0[..], b"1.5");
+    let queue = quorate_recipes::Queue::<Json<f64>>::new(&client, "/queue");
+    assert_matches!(queue.put(&infinite).await, Err(Error::Payload { .. }));
+}
