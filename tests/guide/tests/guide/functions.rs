@@ -32,11 +32,24 @@ runs!("comparison", wait_for_a_lock_for_two_seconds_at_most, wait);
 runs!("comparison", join_a_group_and_list_it, join);
 runs!("comparison", count, count);
 runs!("comparison", follow_a_value, follow);
-runs!("tasks", changing_the_type_of_a_value, remove_retired_field);
+runs!("tasks", removing_a_field, remove_retired_field);
 runs!("workers", routing_requests, async |client| route(
     &Cluster::new(client, "/store")
 )
 .await);
+
+example! { "tasks", changing_the_type_of_a_value,
+    #[tokio::test]
+    async fn keeps_an_unknown_field_beside_the_changed_one() {
+        let server = quorate_server::Server::builder().start().await.unwrap();
+        let client = Client::connect(&server.connect_string()).await.unwrap();
+        let text = Config::<String>::new(&client, "/settings");
+        let with_pool = |pool| format!(r#"{{"limit":1,"db":{{"host":"a","pool":{pool},"tls":true}}}}"#);
+        text.set(&with_pool(2)).await.unwrap();
+        enlarge_pool(&client).await.unwrap();
+        assert_eq!(client.get_data("/settings").await.unwrap().0, with_pool(6));
+    }
+}
 
 example! { "workers", sizing_a_worker,
     #[tokio::test]
@@ -69,7 +82,6 @@ example! { "workers", splitting_and_merging,
         let server = quorate_server::Server::builder().start().await.unwrap();
         let client = quorate_recipes::Client::connect(&server.connect_string()).await.unwrap();
         let cluster = Cluster::new(&client, "/store");
-        cluster.add_task("0-65536").await.unwrap();
         let serve = async |task: ServedTask| {
             task.ready();
             task.revoked().await;
@@ -77,7 +89,8 @@ example! { "workers", splitting_and_merging,
         };
         let deadline = std::time::Duration::from_secs(60);
         let _worker = Worker::start(&cluster, &WorkerInfo::new("a"), deadline, serve).await.unwrap();
-        let _master = tokio::spawn(cluster.master("a").run());
+        let governed = cluster.clone();
+        let _master = tokio::spawn(async move { govern(&governed, "a").await });
         let token_of = async |key| {
             let mut owners = cluster.owners().await.unwrap();
             owner_of(&mut owners, key).await.unwrap().fencing_token.unwrap()

@@ -1,8 +1,8 @@
 //! A store whose processes split and merge ranges of keys, each on its own initiative.
 //!
 //! No task is assigned while another one with any of its keys has a worker, and the tokens of each
-//! key increase. Every process adds the first tasks at each start, and never revives one. In the
-//! end, each key that has not been removed is served.
+//! key increase. Every process adds the first tasks at each start, and never revives one, even
+//! if the masters forget the other replaced names. In the end, each key that has not been removed is served.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +44,8 @@ pub(super) struct Splits {
     masters: usize,
     grace: Duration,
     max_moves: usize,
+    /// Whether the masters forget replaced names.
+    forgets: bool,
     /// The owner of each key.
     owners: Owners,
     /// The tasks, according to the committed transactions.
@@ -143,6 +145,7 @@ impl Splits {
             masters: participants(1..=3),
             grace: Duration::from_millis([0, 0, 300, 2000][fastrand::usize(..4)]),
             max_moves: [1, 2, usize::MAX][fastrand::usize(..3)],
+            forgets: fastrand::bool(),
             owners: Owners::new(workers, KEYS.len()),
             tasks: RefCell::default(),
             removed: RefCell::default(),
@@ -156,7 +159,10 @@ impl Splits {
     async fn govern(&self, host: &Host, client: &Client) -> Round {
         let cluster = Cluster::new(client, PATH);
         let master = cluster.master(format!("master-{}", host.process.slot));
-        let master = master.grace_period(self.grace).max_moves(self.max_moves);
+        let mut master = master.grace_period(self.grace).max_moves(self.max_moves);
+        if self.forgets {
+            master = master.forget_replaced_except(FIRST);
+        }
         let route = async {
             let view = cluster.owners().await?;
             while !self.is_settled.get() && !is_tired(host) {
