@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod abandoned_calls;
+mod barrier_timeouts;
 mod batches;
 mod cache_lag;
 mod current_state;
@@ -11,6 +12,7 @@ mod long_waits;
 mod overtime;
 mod parking;
 mod permissions;
+mod replaced_names;
 mod round_trips;
 mod slow_servers;
 mod suspension;

@@ -142,7 +142,7 @@ impl DoubleBarriers {
         barrier: &DoubleBarrier,
     ) -> Round<Option<Inside>> {
         let _entering = Rc::clone(&self.entering);
-        let mut enter = Box::pin(enter_with_retries(host, barrier));
+        let mut enter = Box::pin(enter_with_retries(host, barrier, self.pace));
         let enter = poll_fn(move |cx| {
             self.model.borrow_mut().identify(client);
             enter.as_mut().poll(cx)
@@ -201,13 +201,17 @@ impl DoubleBarriers {
 }
 
 /// Enters the barrier. Until the faults are over, one call in three times out and retries immediately.
-async fn enter_with_retries(host: &Host, barrier: &DoubleBarrier) -> Result<Inside, Error> {
+/// Half of its deadlines are within the members' `pace`, and thus near the opening.
+async fn enter_with_retries(
+    host: &Host,
+    barrier: &DoubleBarrier,
+    pace: u64,
+) -> Result<Inside, Error> {
     let has_timeout = fastrand::u32(..3) == 0;
     while has_timeout && !host.is_over() {
-        match barrier
-            .enter_timeout(0, Duration::from_millis(fastrand::u64(1..2_000)))
-            .await
-        {
+        let longest = if fastrand::bool() { pace } else { 2_000 };
+        let time = Duration::from_millis(fastrand::u64(1..longest));
+        match barrier.enter_timeout(0, time).await {
             Err(Error::TimedOut { .. }) => {}
             entered => return entered,
         }

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, DoubleBarrier, Error, Inside, Layout};
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
 use tokio::select;
 use tokio::time::sleep;
 
-use super::calls::maybe_cancel;
+use super::calls::{Period, maybe_cancel};
 use super::{
     Bypass, LOOK, Main, Recipe, Round, Scenario, Through, any_layout, participants, rounds_of,
 };
@@ -102,9 +103,26 @@ impl Steps {
         } else {
             step
         };
+        let enter = async {
+            let mut time = Duration::from_millis(fastrand::u64(1..=self.paces[slot]));
+            // Half of the calls retry timeouts, which grow until all processes are present together.
+            if fastrand::bool() {
+                return barrier.enter(number).await;
+            }
+            loop {
+                let period = Period::begin(host, client);
+                match barrier.enter_timeout(number, time).await {
+                    // Only a fault lets a round count a call that times out.
+                    Err(Error::TimedOut { .. }) if period.is_calm() => {}
+                    Err(Error::TimedOut { .. }) => drop(self.repeated.borrow_mut().insert(step)),
+                    entered => return entered,
+                }
+                time *= 2;
+            }
+        };
         let inside = select! {
             biased;
-            inside = maybe_cancel(host, "enter", barrier.enter(number)) => inside.transpose()?,
+            inside = maybe_cancel(host, "enter", enter) => inside.transpose()?,
             () = self.missed(step) => None,
         };
         let Some(inside) = inside else {
@@ -118,7 +136,7 @@ impl Steps {
         }
         self.entered.borrow_mut()[slot] = step;
         host.work(self.paces[slot]).await;
-        end_step(host, inside).await
+        end_step(host, client, inside).await
     }
 
     /// Returns the latest step at which a process has arrived.
@@ -142,15 +160,18 @@ impl Steps {
 }
 
 /// Ends a step in one of the ways that a program can.
-async fn end_step(host: &Host, inside: Inside) -> Round {
+async fn end_step(host: &Host, client: &Client, inside: Inside) -> Round {
+    let period = Period::begin(host, client);
+    let over_quota = ClientError::QuotaExceeded { path: PATH.into() }.into();
     match fastrand::u32(..3) {
         0 => drop(inside),
         1 => match inside
             .leave_timeout(Duration::from_millis(fastrand::u64(..300)))
             .await
         {
+            Ok(_) | Err(Error::TimedOut { .. }) => {}
             // A round whose report exceeds a quota ends without one.
-            Ok(_) | Err(Error::TimedOut { .. } | Error::Payload { .. }) => {}
+            Err(Error::Payload { .. }) if period.explains(&over_quota) => {}
             Err(error) => return Err(error.into()),
         },
         _ => {
