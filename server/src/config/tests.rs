@@ -812,7 +812,6 @@ fn any_line() -> impl Strategy<Value = String> {
     let keys: Vec<&'static str> = Setting::all()
         .iter()
         .map(|setting| setting.key)
-        .filter(|key| *key != "clientPortAddress")
         .chain(["server.1", "group.1", "weight.1", "version", "sslQuorum"])
         .collect();
     let value = prop_oneof![
@@ -821,7 +820,12 @@ fn any_line() -> impl Strategy<Value = String> {
         "true|false|yes|no|none|gz",
         "\\PC*",
     ];
-    (proptest::sample::select(keys), value).prop_map(|(key, value)| format!("{key}={value}"))
+    let address = "127(\\.[1-9][0-9]?){3}|::1|";
+    (proptest::sample::select(keys), value, address).prop_map(|(key, value, address)| match key {
+        // The server would ask the name service about any other text.
+        "clientPortAddress" | "secureClientPortAddress" => format!("{key}={address}"),
+        _ => format!("{key}={value}"),
+    })
 }
 
 proptest! {

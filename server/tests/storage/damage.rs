@@ -73,7 +73,9 @@ proptest! {
         }
         prop_assert!(found.is_sorted() && found.starts_with(&[1, 2, 3, 4, 5, 6, 7, 8, 9]));
         let missing = usize::try_from(LAST).unwrap() - found.len();
-        prop_assert!(missing <= flips.len() || flips[..].iter().any(|(place, _)| place.index(end) < 16));
+        // A file without the magic number of a log is reported, and not read.
+        let is_no_log = log.findings().iter().any(|it| it.case == Case::LogHeaderDamaged);
+        prop_assert!(missing <= flips.len() || is_no_log);
         prop_assert!(missing == 0 || !log.findings().is_empty());
     }
 

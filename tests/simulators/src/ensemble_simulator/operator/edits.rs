@@ -194,11 +194,13 @@ impl Search<'_> {
         self.restart_all();
     }
 
-    /// Starts a voter with standalone settings, if the server permits that.
+    /// Starts a member with standalone settings, if the server permits that.
     fn start_one_standalone(&mut self) {
         let host = self.op.draw(&self.hosts, 1)[0];
         let stored = self.op.stored_config(host).unwrap_or_default();
-        if stored.is_voter(sid(host - 1)) && stored.members.servers.len() > 1 {
+        // The data of a sole member, or of a removed one, may become a standalone server's.
+        let servers = &stored.members.servers;
+        if servers.contains_key(&sid(host - 1)) && servers.len() > 1 {
             self.op.try_standalone(host);
             self.probe_later();
         }
