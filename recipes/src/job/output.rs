@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 
 /// The output of a [`Job`](crate::Job)'s work, which says whether the run has failed.
 ///
-/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`. A tuple, a `Vec` or a map, as
-/// from `join!`, has failed if any of its values has. Every other value is a success. The error must
-/// implement `Display`. To return a value of another type, wrap only that value in `Some`, as in
-/// `result.map(Some)`, or implement this trait:
+/// An `Err` is a failure, also inside an `Ok`, as from `spawn_blocking`, or inside a `Some`, as from
+/// `run_until_cancelled`. A tuple, a `Vec` or a map, as from `join!`, has failed if any of its values
+/// has. Every other value is a success. The error must implement `Display`. To return a value of
+/// another type, box only that value, as in `result.map(Box::new)`, or implement this trait:
 ///
 /// ```
 /// struct Report {
@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime};
 /// ```
 #[diagnostic::on_unimplemented(
     message = "the work of a job cannot return `{Self}`",
-    note = "wrap the value in `Some`, inside its `Result` as in `result.map(Some)`, or implement `JobOutput` for it"
+    note = "box the value, inside its `Result` as in `result.map(Box::new)`, or implement `JobOutput` for it"
 )]
 pub trait JobOutput {
     /// Returns a description of the error if the run has failed. By default, it has not.
@@ -37,6 +37,12 @@ impl<T: JobOutput, E: Display> JobOutput for Result<T, E> {
             Ok(value) => value.failure(),
             Err(error) => Some(format!("{error:#}")),
         }
+    }
+}
+
+impl<T: JobOutput> JobOutput for Option<T> {
+    fn failure(&self) -> Option<String> {
+        self.as_ref()?.failure()
     }
 }
 
@@ -72,7 +78,6 @@ tuple!(A 0, B 1);
 tuple!(A 0, B 1, C 2);
 tuple!(A 0, B 1, C 2, D 3);
 
-impl<T> JobOutput for Option<T> {}
 impl<T: ?Sized> JobOutput for Box<T> {}
 impl<T: ?Sized> JobOutput for Arc<T> {}
 impl<T> JobOutput for BTreeSet<T> {}
@@ -100,6 +105,13 @@ successes!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn option_has_failed_if_its_content_has() {
+        let failure = |output: Option<Result<(), &str>>| output.failure();
+        assert_eq!(failure(Some(Err("down"))).as_deref(), Some("down"));
+        assert_eq!((failure(Some(Ok(()))), failure(None)), (None, None));
+    }
 
     #[test]
     fn map_has_failed_if_any_of_its_values_has() {

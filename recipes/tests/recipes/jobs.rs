@@ -209,11 +209,10 @@ async fn job_skips_the_moments_that_pass_during_the_run_of_another_host() {
             .await;
             (host, queued)
         };
-        let (host, queued) = first
-            .run_at(moment(1), |run| long_run(run).map(Some))
+        let (host, queued) = *first
+            .run_at(moment(1), |run| long_run(run).map(Box::new))
             .await
             .unwrap()
-            .flatten()
             .unwrap();
         assert!(soon("the next run", started.recv()).await.unwrap() > queued + INTERVAL);
         host.abort();

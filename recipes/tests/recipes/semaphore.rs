@@ -324,3 +324,21 @@ async fn semaphore_waiter_rejoins_if_its_znode_is_deleted() {
     let all = soon("the permits", waiting).await.unwrap();
     assert_eq!(all.guards().len(), 3);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn semaphore_reads_a_limit_in_text_as_that_number() {
+    let (_server, client) = one_client().await;
+    client.create("/permits", "", Persistent).await.unwrap();
+    let semaphore = semaphore(&client, 0).permits_at("/permits");
+    let request_too_many = async |text: &str| {
+        client.set_data("/permits", text, None).await.unwrap();
+        semaphore.acquire_many(1_001).await.unwrap_err()
+    };
+    for (text, expected) in [("5", 5), ("1000", 1_000), ("100\n", 100), ("10\r\n", 10)] {
+        let refused = request_too_many(text).await;
+        assert_matches!(refused, Error::TooMany { limit, .. } if *limit == expected);
+    }
+    for text in ["none", "-100", "10.5", ""] {
+        assert_matches!(request_too_many(text).await, Error::Mismatch { .. });
+    }
+}

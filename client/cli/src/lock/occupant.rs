@@ -1,5 +1,6 @@
 //! Explains that the path of `lock` or `elect` has another purpose.
 
+use futures::future::try_join_all;
 use quorate_client::{Client, path};
 use quorate_proto::recipes::{Kind, names, recognize};
 use quorate_recipes::Layout;
@@ -17,9 +18,8 @@ pub(super) async fn check_semaphore_path(client: &Client, args: &LockArgs) -> Re
     let list = || client.get_children(&args.path);
     // The semaphore itself reports why a path cannot be read.
     let children = client.retry(list).await.unwrap_or_default();
-    let is_own = |name: &String| name == names::LOCKS || name == names::LEASES;
     match children.first() {
-        Some(child) if !children.iter().any(is_own) => {
+        Some(child) if !children.iter().any(|it| is_semaphore_folder(it)) => {
             let child = path::join(&args.path, child);
             Err(explain_foreign_child(client, args, Kind::SEMAPHORE, &child).await)
         }
@@ -37,6 +37,16 @@ pub(super) async fn explain_foreign_child(
     child: &str,
 ) -> Failure {
     let path = &args.path;
+    if has_only_empty_semaphore_folders(client, path).await {
+        // Advising `--permits` would renew the folders, and keep the lock's other users out.
+        return Failure::Refused(format!(
+            "{path} has the empty folders of a semaphore, {:?} and {:?}. The servers delete them \
+             within a few minutes if a semaphore has created them. Otherwise an operator must \
+             delete them",
+            names::LOCKS,
+            names::LEASES
+        ));
+    }
     let mut snapshot = Snapshot::without_ephemerals_of(client);
     let found = snapshot.evaluate(client, |znodes| recognize(znodes, path, 1));
     let kind = match timeout(RESPONSE_TIME, found).await {
@@ -53,6 +63,26 @@ pub(super) async fn explain_foreign_child(
         (Some(kind), None) => format!("{path} belongs to {}. {OWN_PATH}", describe(kind)),
         _ => format!("{path} has the child {child:?}, which is not a contender. {OWN_PATH}"),
     })
+}
+
+fn is_semaphore_folder(name: &str) -> bool {
+    name == names::LOCKS || name == names::LEASES
+}
+
+/// Returns false also if the servers do not show that in time.
+async fn has_only_empty_semaphore_folders(client: &Client, path: &str) -> bool {
+    let inspect = async {
+        let children = client.get_children(path).await?;
+        if children.is_empty() || !children.iter().all(|it| is_semaphore_folder(it)) {
+            return Ok(false);
+        }
+        let stats = children
+            .iter()
+            .map(|it| client.exists(&path::join(path, it)));
+        let stats = try_join_all(stats).await?;
+        Ok::<_, quorate_client::Error>(stats.iter().flatten().all(|it| it.num_children == 0))
+    };
+    matches!(timeout(RESPONSE_TIME, inspect).await, Ok(Ok(true)))
 }
 
 /// Returns the command that takes part in a recipe, if there is one.

@@ -131,3 +131,16 @@ async fn path_of_another_recipe_is_left_intact_and_its_command_is_named() {
     }
     cli.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_folders_of_a_semaphore_do_not_lead_to_permits() {
+    let cli = Cli::start().await;
+    let client = cli.client().await;
+    let permit = Semaphore::new(&client, "/idle", 1).acquire().await.unwrap();
+    permit.release().await.unwrap();
+    let ran = attempt(&cli, "lock /idle").await;
+    assert_eq!(ran.code, Some(125), "{ran:?}");
+    assert!(ran.err.contains("The servers delete them"), "{ran:?}");
+    assert!(!ran.err.contains("--permits"), "{ran:?}");
+    cli.stop().await;
+}
