@@ -490,6 +490,23 @@ fn readmitted_server_gives_up_a_membership_that_its_leader_does_not_store() {
 }
 
 #[test]
+fn emptied_member_waits_for_a_last_copy_whose_lines_make_it_an_observer() {
+    play(STATIC, |op| {
+        op.deploy(THREE);
+        op.stop(&[1]);
+        op.expect_service(&[2, 3]);
+        op.stop(THREE);
+        op.remove_data(2);
+        op.regenerate(&[3], &edited(THREE, "participant;m3", "observer;m3"));
+        op.start(THREE);
+        op.expect_no_loss();
+        op.regenerate(&[3], &voters(THREE));
+        op.start(&[3]);
+        op.expect_service(THREE);
+    });
+}
+
+#[test]
 fn wrong_lines_keep_the_stored_membership_beside_a_leader_that_stores_none() {
     play(READ_ONLY, |op| {
         op.deploy(THREE);
