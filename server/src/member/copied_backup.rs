@@ -7,26 +7,29 @@ use quorate_proto::Zxid;
 use super::tree_facts::stored_membership;
 use crate::membership::Membership;
 use crate::storage::epoch::is_across_recovery;
+use crate::storage::recovery::RecoveryReport;
 use crate::tree::Tree;
 
 /// The copied backup that a member has started from.
 #[derive(Debug)]
 pub(super) struct CopiedBackup {
     file: PathBuf,
-    /// The newest transaction that its data shows. The name `snapshot.0` shows none.
+    /// The newest transaction that its contents show. The name `snapshot.0` shows none.
     pub(super) newest: Zxid,
     digest: u64,
 }
 
 impl CopiedBackup {
-    /// Describes the backup `file`, which holds `tree`.
-    pub(super) fn new(file: PathBuf, tree: &Tree) -> Self {
+    /// Describes the backup from which `tree` was recovered.
+    pub(super) fn new(tree: &Tree, report: &RecoveryReport) -> Self {
         let change = stored_membership(tree).filter(Membership::is_change);
         let in_znodes = tree.zxid_ahead().unwrap_or(tree.last_zxid());
+        // A change of an ACL or a session leaves no zxid in the znodes.
+        let newest = in_znodes.max(report.snapshot_end.unwrap_or_default());
         CopiedBackup {
-            file,
+            file: report.snapshot.clone().unwrap_or_default(),
             // A copy must beat an empty member, whatever its zxids are.
-            newest: in_znodes.max(change.map_or(Zxid(1), |it| it.version)),
+            newest: newest.max(change.map_or(Zxid(1), |it| it.version)),
             digest: tree.digest().digest,
         }
     }
@@ -40,19 +43,22 @@ impl CopiedBackup {
         );
     }
 
-    /// Warns if the leader's `tree`, which replaces the backup, has not started from it.
+    /// Warns if the leader's `tree`, which replaces the backup, differs from it.
     pub(super) fn give_way_to(self, tree: &Tree) {
-        // A leader that has started from a copy chooses the epoch of a restore.
-        let is_restored = tree.digest().digest == self.digest
-            || is_across_recovery(self.newest.epoch(), tree.last_zxid().epoch());
-        if !is_restored {
-            tracing::warn!(
-                backup = %self.file.display(),
-                leader = %tree.last_zxid(),
-                "the copied backup was not restored: another member has later writes, and the \
-                 ensemble serves those. To discard them and return to the backup, stop all servers, \
-                 and run `quorate-server restore` on each"
-            );
+        if tree.digest().digest == self.digest {
+            return;
         }
+        // The leader may have started from this backup just now, or long ago.
+        let outcome = if is_across_recovery(self.newest.epoch(), tree.last_zxid().epoch()) {
+            "the ensemble has been restored and written to since the copied backup was taken"
+        } else {
+            "the copied backup was not restored: another member has data of its own"
+        };
+        tracing::warn!(
+            backup = %self.file.display(),
+            leader = %tree.last_zxid(),
+            "{outcome}, and this server now serves that data. To discard it and return to the \
+             backup, stop all servers, and run `quorate-server restore` on each"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! A backup that a tool has restored by storing it as `snapshot.0`.
 
-use quorate_proto::Stat;
 use quorate_proto::jute::Decode;
+use quorate_proto::{Acl, Perms, SetAclRequest, Stat};
 use quorate_testkit::raw::read;
 
 use super::*;
@@ -87,6 +87,10 @@ fn check_reports_the_corrupt_ensemble_id_of_a_former_member() {
 
 /// Starts two members, and returns them with a backup that lacks their last write.
 fn pair_with_an_older_backup() -> ([Site; 2], PathBuf) {
+    pair_with_a_backup_before(|client| assert_eq!(client.create("/later", b"", 0), ErrorCode::OK))
+}
+
+fn pair_with_a_backup_before(write: impl FnOnce(&mut RawClient)) -> ([Site; 2], PathBuf) {
     let line = |sid| format!("server.{sid}=127.0.0.1:{}:{}\n", free_port(), free_port());
     let lines = [1, 2].map(line).concat();
     let sites = [1, 2].map(|sid| Site::member(sid, &lines));
@@ -95,7 +99,7 @@ fn pair_with_an_older_backup() -> ([Site; 2], PathBuf) {
     let mut client = sites[0].connect();
     assert_eq!(client.create("/early", b"", 0), ErrorCode::OK);
     sites[0].run("backup backups").ends_with(0);
-    assert_eq!(client.create("/later", b"", 0), ErrorCode::OK);
+    write(&mut client);
     drop(servers);
     let backup = fs::read_dir(sites[0].path("backups")).unwrap().next();
     (sites, backup.unwrap().unwrap().path())
@@ -110,10 +114,14 @@ impl Site {
     }
 
     fn start_from_copy(&self, backup: &Path) -> Host {
+        self.start_from_copy_as(backup, backup.file_name().unwrap())
+    }
+
+    fn start_from_copy_as(&self, backup: &Path, name: impl AsRef<Path>) -> Host {
         let data = self.data_dir().join("version-2");
         fs::remove_dir_all(&data).unwrap();
         fs::create_dir(&data).unwrap();
-        fs::copy(backup, data.join(backup.file_name().unwrap())).unwrap();
+        fs::copy(backup, data.join(name)).unwrap();
         self.in_foreground()
     }
 }
@@ -143,4 +151,23 @@ fn backup_that_is_copied_to_all_members_is_restored_without_a_warning() {
         assert!(client.exists("/early") && !client.exists("/later"));
         assert!(!server.log().contains("not restored"), "{}", server.log());
     }
+}
+
+#[test]
+fn newer_copy_wins_if_it_has_only_changed_an_acl() {
+    let (sites, older) = pair_with_a_backup_before(|client| {
+        let (path, version) = ("/early", -1);
+        let acl = Some(vec![Acl::world(Perms::READ)]);
+        let request = SetAclRequest { path, acl, version };
+        assert_eq!(client.ask(OpCode::SetAcl, &request), ErrorCode::OK);
+    });
+    sites[0].run("backup newer").ends_with(0);
+    let newer = fs::read_dir(sites[0].path("newer")).unwrap().next();
+    // The higher id would win a tie.
+    let _servers = [
+        sites[0].start_from_copy_as(&newer.unwrap().unwrap().path(), "snapshot.0"),
+        sites[1].start_from_copy_as(&older, "snapshot.0"),
+    ];
+    wait_until("a leader", || sites[1].run("status").code == Some(0));
+    assert_eq!(stat(&mut sites[1].connect(), "/early").aversion, 1);
 }

@@ -12,27 +12,35 @@ use quorate_server::storage::log::Entry;
 use quorate_server::tree::{Node, Tree};
 
 /// There are few znodes, so that later transactions often hide the loss of earlier ones.
-const PATHS: [&str; 5] = ["/a", "/b", "/c", "/d", "/e"];
+const PATHS: [&str; 5] = ["/a", "/b", "/c", "/d", "/zookeeper/quota/a"];
+
+/// The data, stat and encoded ACL of each path.
+type Znodes = BTreeMap<String, (Option<Vec<u8>>, Stat, Vec<u8>)>;
 
 /// Everything that clients can observe of a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
     zxid: Zxid,
-    /// The data, stat and encoded ACL of each path.
-    pub(crate) znodes: BTreeMap<String, (Option<Vec<u8>>, Stat, Vec<u8>)>,
+    /// The znodes that the log's digests cover.
+    pub(crate) znodes: Znodes,
+    quotas: Znodes,
     sessions: BTreeMap<SessionId, i32>,
 }
 
 impl State {
     pub(crate) fn of(tree: &Tree) -> Self {
-        let root = tree.get("/").unwrap();
         let describe = |node: &Node| {
             let (data, acl) = (node.data().map(Vec::from), tree.acl(node).encoded());
             (node.path().to_owned(), (data, node.stat(), acl.to_vec()))
         };
+        let with_children = |path| {
+            let node = tree.get(path).unwrap();
+            tree.children(node).chain([node]).map(describe).collect()
+        };
         State {
             zxid: tree.last_zxid(),
-            znodes: tree.children(root).chain([root]).map(describe).collect(),
+            znodes: with_children("/"),
+            quotas: with_children("/zookeeper/quota"),
             sessions: tree.sessions().collect(),
         }
     }
@@ -78,12 +86,13 @@ fn write<'a>(tree: &Tree, data: &'a [u8], rng: &mut Rng) -> Txn<'a> {
     let path = rng.choice(PATHS).unwrap();
     let acl = Some(vec![Acl::world(Perms(rng.i32(1..4)))]);
     let Some(stat) = tree.get(path).map(Node::persisted) else {
+        let parent = tree.get(path.rsplit_once('/').unwrap().0).unwrap();
         return Txn::Create(CreateTxn {
             path,
             data: Some(data),
             acl,
             ephemeral: rng.bool(),
-            parent_cversion: tree.get("/").unwrap().persisted().cversion + 1,
+            parent_cversion: parent.persisted().cversion + 1,
         });
     };
     match rng.u8(..4) {
