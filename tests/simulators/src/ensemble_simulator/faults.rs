@@ -15,7 +15,7 @@ use super::network::WireId;
 use super::plan::{Blow, Death, Fault, MILLI, Point, Ports, Shape, Whom};
 use super::process::Call;
 use super::world::{Event, World};
-use crate::damage::Damage;
+use crate::damage::{Archive, Damage};
 
 /// An active fault that must be undone later.
 #[derive(Debug)]
@@ -368,6 +368,7 @@ impl World {
         let member = &mut self.members[victim];
         (member.disk, member.blank) = (MemDisk::new(), false);
         (member.interrupted, member.copy) = (None, None);
+        member.archive = Archive::default();
         self.checker.wiped(victim, Zxid(0));
     }
 
@@ -472,6 +473,7 @@ impl World {
         if self.healed.is_none() && !is_heard && self.checker.can_spare(at) {
             self.note(|| format!("{}: begins again without data", at + 1));
             self.members[at].disk = MemDisk::new();
+            self.members[at].archive = Archive::default();
             self.members[at].blank = true;
             self.members[at].interrupted = None;
             self.checker.wiped(at, Zxid(-1));

@@ -92,7 +92,8 @@ pub struct Member {
     pub copy: Option<(MemDisk, Seen)>,
     /// Its disk before its files were damaged, until it has started with them.
     pub intact: Option<MemDisk>,
-    /// Its files at each of its crashes.
+    /// The files of its current disk at each crash. A snapshot of an earlier disk on an emptied one
+    /// is a copied backup, which the operator's scenarios cover.
     pub archive: Archive,
     /// The disk operation in progress when its last process died.
     pub interrupted: Option<Change>,

@@ -240,7 +240,8 @@ fn restored_standalone_server_grows_with_a_quorum() {
     play(STATIC, |op| {
         op.deploy(&[7]);
         op.stop(&[7]);
-        op.restore_standalone(1, &op.back_up(7));
+        let backup = op.back_up(7);
+        op.restore_standalone(1, &backup);
         op.edit_members(THREE, &voters(THREE));
         op.start(&[1, 2]);
         op.expect_service(&[1, 2]);

@@ -133,7 +133,8 @@ fn rival_stays_stopped_while_the_ensemble_has_no_leader() {
 fn rival_does_not_pass_for_recovered_after_a_restore() {
     play(RECONFIG, |op| {
         deploy_and_grow(op);
-        op.restore(FIVE, &op.back_up(3));
+        let backup = op.back_up(3);
+        op.restore(FIVE, &backup);
         op.boot(FIVE);
         regenerate_rival(op);
         op.heal();
