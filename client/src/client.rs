@@ -407,6 +407,7 @@ impl Client {
             status: Arc::clone(&session.status),
             is_ephemeral: false,
             expiry_check: None,
+            needs_check: false,
             retraction: None,
         }
     }
@@ -485,6 +486,7 @@ impl Client {
         }
         let (mut request, receiver) = Request::new(context.operation, frame);
         request.synced = self.linearizable && context.operation.reads_tree();
+        request.needs_check = context.needs_check;
         request.retraction = context.retraction.clone();
         let subscription = watch.map(|(kind, path)| {
             let on_drop = Arc::clone(&session.on_watch_drop);
@@ -555,6 +557,7 @@ impl RetryState {
                     let session = client.shared();
                     let context = RequestContext {
                         is_ephemeral: context.is_ephemeral,
+                        needs_check: context.needs_check,
                         retraction: context.retraction.clone(),
                         ..client.context(&session, operation, &context.path)
                     };

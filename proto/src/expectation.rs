@@ -3,10 +3,11 @@
 //! A version cannot tell a znode from a later one at the same path, because it starts again at 0.
 //! The `czxid` can.
 
+use crate::Extensions;
 use crate::jute::{Decode, DecodeError, Encode, Reader};
 
 /// The number of this extension, which precedes its field.
-const TAG: i32 = 1024;
+const TAG: i32 = Extensions::EXPECTED;
 /// The entry of an operation that applies to whichever znode has its path.
 const ANY: i64 = -1;
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_client::__private::is_unchecked;
 use quorate_client::{
     Client, CreateMode, CreateOptions, Error as ClientError, Transaction, TransactionResult, path,
 };
@@ -248,7 +249,8 @@ impl ExactlyOnce {
     /// server, with an error that names `path`.
     ///
     /// An attempt that `admits` refuses carries a failing check instead of the writes. It changes
-    /// nothing, but still reveals whether an earlier attempt has succeeded.
+    /// nothing, but still reveals whether an earlier attempt has succeeded. So does one whose
+    /// writes the connection [cannot check](quorate_client::__private::only_if_checked).
     fn execute<'a>(
         &'a self,
         path: &'a str,
@@ -266,13 +268,21 @@ impl ExactlyOnce {
                 let signed = self.client.this_session().transaction();
                 let signed = signed.and(receipt.signature());
                 let in_doubt = InDoubt::default();
+                let attempt = |rest| in_doubt.note(signed.clone().and(rest).commit());
                 let send = || {
-                    let rest = if admits(receipt.node.client()) {
+                    let sent = attempt(if admits(receipt.node.client()) {
                         writes.clone()
                     } else {
                         receipt.failing_check()
-                    };
-                    in_doubt.note(signed.clone().and(rest).commit())
+                    });
+                    async {
+                        match sent.await {
+                            Err(error) if is_unchecked(writes, &error) => {
+                                attempt(receipt.failing_check()).await
+                            }
+                            outcome => outcome,
+                        }
+                    }
                 };
                 let commit = || fence.before_release(send);
                 let committed = Requests::new(&self.client).retry_idempotent(commit).await;

@@ -207,6 +207,7 @@ impl Pipeline {
                     respond,
                     watch,
                     synced,
+                    needs_check: false,
                     retraction: None,
                 });
             }

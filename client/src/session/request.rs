@@ -23,6 +23,8 @@ pub(crate) struct Request {
     pub(crate) watch: Option<WatchRequest>,
     /// Whether a linearizability barrier must precede it.
     pub(crate) synced: bool,
+    /// Whether it may be sent only to a server whose leader checks its expected znodes.
+    pub(crate) needs_check: bool,
     /// Present if the caller may take the request back.
     pub(crate) retraction: Option<Retraction>,
 }
@@ -68,6 +70,7 @@ impl Request {
             respond,
             watch: None,
             synced: false,
+            needs_check: false,
             retraction: None,
         };
         (request, receiver)

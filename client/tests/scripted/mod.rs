@@ -11,6 +11,7 @@ mod abandoned;
 mod closing;
 mod connecting;
 mod credentials;
+mod expectations;
 mod expiry_fence;
 mod failover;
 mod framing;

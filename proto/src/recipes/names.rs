@@ -23,7 +23,8 @@ pub const KAZOO_READER: &str = "__rlock__";
 pub const ITEM: &str = "queue-";
 /// An item of kazoo's queue.
 pub const KAZOO_ITEM: &str = "entry-";
-/// A double barrier's member, unless another library has created it.
+/// Starts the id of a double barrier's member, unless another library has created it, and that of a
+/// semaphore's waiter for one permit.
 pub const OWN_PREFIX: &str = "ffffffff";
 /// The directory of a double barrier's round.
 pub const ROUND_DIRECTORY: &str = "round-";

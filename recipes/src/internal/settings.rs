@@ -101,7 +101,7 @@ impl Settings {
             client: &self.client,
             path: &self.path,
             containers: self.containers,
-            create_path: CreatePath::OnDemand,
+            create_path: CreatePath::LikeSiblings,
             naming,
             data: &self.data,
             acl: self.acl.as_deref(),

@@ -14,7 +14,7 @@ use quorate_testkit::{assert_matches, soon, spawn_with, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
-    OPERATIONS, PATH, assert_node_deleted, children, consume, dropped_at_every_await, expire,
+    LONG, OPERATIONS, PATH, assert_node_deleted, children, consume, dropped_at_every_await, expire,
     nothing_left, on_breaking_connections, one_client, relayed, relayed_and_direct, two_clients,
     with_every_fault,
 };
@@ -306,16 +306,19 @@ async fn queue_sole_consumer_reuses_its_listing() {
     assert_eq!(consumer.take().await.unwrap().payload(), "26");
 }
 
-/// Consumers that start together all try the first item. If the losers then all tried the second, and
+/// Clients that start together all try the first item. If the losers then all tried the second, and
 /// so on, they would always end up with exactly the first items.
 #[tokio::test]
 async fn queue_consumers_spread_under_contention() {
     const CONSUMERS: usize = 24;
-    let (_server, client) = one_client().await;
+    let (server, client) = one_client().await;
     for n in 0..3 * CONSUMERS {
         queue(&client).put(&n.to_string()).await.unwrap();
     }
-    let takes = (0..CONSUMERS).map(async |_| queue(&client).take().await.unwrap());
+    let clients = futures::future::join_all((0..CONSUMERS).map(|_| server.client(LONG))).await;
+    let takes = clients
+        .iter()
+        .map(async |client| queue(client).take().await.unwrap());
     let items = soon("the items", futures::future::join_all(takes)).await;
     let picked: BTreeSet<usize> = items
         .iter()

@@ -4,9 +4,10 @@ use std::future::Future;
 
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential, Persistent};
+use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, Election, PriorityQueue, Queue, RwLock, Semaphore};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{soon, spawn};
+use quorate_testkit::{assert_matches, soon, spawn};
 
 use crate::support::{LONG, PATH, connect, consume, one_client};
 
@@ -34,6 +35,10 @@ async fn election_order_survives_sequence_wraparound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn semaphore_order_survives_sequence_wraparound() {
     let acquire = |client: Client| async move {
+        // Only a call that finds a waiter joins the queue, which would create this znode.
+        let queue = format!("{PATH}/locks");
+        let created = client.create_with_parents(&queue, "", Persistent).await;
+        assert_matches!(created, Ok(_) | Err(ClientError::NodeExists { .. }));
         let semaphore = Semaphore::new(&client, PATH, 1);
         semaphore.acquire().await.unwrap()
     };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicU64,
+    AtomicBool, AtomicU32, AtomicU64,
     Ordering::{Relaxed, SeqCst},
 };
 
@@ -30,10 +30,8 @@ pub(crate) struct Status {
     last_quorum: AtomicU64,
     /// Whether the current mode serves clients. Cached so that connections need not lock `mode`.
     open: AtomicBool,
-    /// On a learner: whether the leader confirms its leadership before it responds to a `sync`.
-    leader_confirms: AtomicBool,
-    /// On a learner: whether the leader renews the session of each `sync`.
-    leader_renews: AtomicBool,
+    /// The [`Features`] of the latest leader, which may be this server.
+    leader_features: AtomicU32,
     clock: Clock,
     /// In milliseconds.
     tick: u64,
@@ -138,12 +136,12 @@ impl Status {
         }
     }
 
-    /// Returns whether a `sync` completes only after the leader has confirmed its leadership.
-    pub(crate) fn confirms_syncs(&self) -> bool {
+    /// Returns what the current leader guarantees, which is nothing if there is none.
+    pub(crate) fn guarantees(&self) -> Features {
         match self.mode() {
-            Mode::Paused(_) => false,
-            Mode::Standalone | Mode::Leading => true,
-            Mode::Following | Mode::Observing => self.leader_confirms.load(SeqCst),
+            Mode::Paused(_) => Features::default(),
+            Mode::Standalone | Mode::Leading => Features::ALL,
+            Mode::Following | Mode::Observing => Features(self.leader_features.load(SeqCst)),
         }
     }
 
@@ -151,11 +149,11 @@ impl Status {
     /// session.
     pub(super) fn renews_on_sync(&self) -> bool {
         // Read this first: if it already describes the next leader, the mode is still `Paused`.
-        let leader_renews = self.leader_renews.load(SeqCst);
+        let leader = Features(self.leader_features.load(SeqCst));
         match self.mode() {
             Mode::Paused(_) => false,
             Mode::Standalone | Mode::Leading => true,
-            Mode::Following | Mode::Observing => leader_renews,
+            Mode::Following | Mode::Observing => leader.renews_sessions(),
         }
     }
 
@@ -205,8 +203,7 @@ impl Status {
             mode_since: AtomicU64::new(clock.now()),
             last_quorum: AtomicU64::new(0),
             open: AtomicBool::new(false),
-            leader_confirms: AtomicBool::new(false),
-            leader_renews: AtomicBool::new(false),
+            leader_features: AtomicU32::new(0),
             clock,
             tick: millis(config.tick_time),
             leader_serves: config.leader_serves,
@@ -246,10 +243,9 @@ impl Status {
         self.mode.send_replace(mode);
     }
 
-    /// Records what this learner's leader guarantees for each `sync`.
-    pub(super) fn set_leader_features(&self, features: Features) {
-        self.leader_confirms.store(features.extended(), SeqCst);
-        self.leader_renews.store(features.renews_sessions(), SeqCst);
+    /// Records the features of the next leader, and returns those of the previous one.
+    pub(super) fn set_leader_features(&self, features: Features) -> Features {
+        Features(self.leader_features.swap(features.0, SeqCst))
     }
 
     /// Enters [`Phase::Draining`], unless the server has stopped.

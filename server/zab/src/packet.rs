@@ -14,7 +14,7 @@ pub struct Features(pub u32);
 
 impl Features {
     /// All features of this version.
-    pub const ALL: Features = Features(31);
+    pub const ALL: Features = Features(63);
 
     /// Returns whether COMMIT and ACK are cumulative, HANDOVER is supported, and REVALIDATE may
     /// carry several sessions.
@@ -42,6 +42,12 @@ impl Features {
     /// [placeholder](crate::Membership::has_placeholder) is supported.
     pub fn placeholders(self) -> bool {
         self.0 & 16 != 0
+    }
+
+    /// Returns whether the leader checks the [expected znodes](quorate_proto::Expectations) of a
+    /// forwarded write.
+    pub fn checks_znodes(self) -> bool {
+        self.0 & 32 != 0
     }
 }
 

@@ -190,6 +190,7 @@ impl Connection {
         if features & Extensions::CONFIRMS != 0 {
             self.barrier = Barrier::Sync;
         }
+        self.checks_znodes = features & Extensions::EXPECTED != 0;
         if features != 0 {
             registry.keep_all();
         }

@@ -5,6 +5,7 @@ pub(crate) mod cleanup;
 pub(crate) mod deletion;
 pub(crate) mod if_version;
 pub(crate) mod in_doubt;
+pub(crate) mod last_write;
 pub(crate) mod path_creation;
 pub(crate) mod pending_update;
 pub(crate) mod protect;

@@ -153,7 +153,7 @@ async fn writer_admits_a_hundred_readers_with_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uncontended_semaphore_takes_eight_requests() {
+async fn uncontended_semaphore_takes_ten_requests() {
     let (_server, relay, client) = relayed().await;
     let clients = [client.clone()];
     create_paths(&client, &["/java", "/java/locks", "/java/leases"]).await;
@@ -163,7 +163,7 @@ async fn uncontended_semaphore_takes_eight_requests() {
         let start = Cost::so_far(&relay, &clients).await;
         semaphore.acquire().await.unwrap().release().await.unwrap();
         let cost = start.since(&relay, &clients).await;
-        assert_eq!((cost.requests, cost.events), (8, 1), "{layout:?}");
+        assert_eq!((cost.requests, cost.events), (10, 1), "{layout:?}");
     }
 }
 

@@ -103,13 +103,22 @@ async fn unpolled_attempt_does_not_block_a_waiter() {
 #[tokio::test]
 async fn semaphore_attempt_gets_a_free_permit_after_its_znode_is_deleted() {
     let (_server, client) = one_client().await;
-    let semaphore = Semaphore::new(&client, "/semaphore", 1);
-    for path in ["/semaphore", "/semaphore/locks"] {
-        client.create(path, "", Persistent).await.unwrap();
-    }
+    let semaphore = Semaphore::new(&client, "/semaphore", 2);
+    // Beside a waiter of unknown size, no permit is spare, so the attempt queues.
+    let turn = Lock::new(&client, "/semaphore/locks")
+        .acquire()
+        .await
+        .unwrap();
     let mut attempt = pin!(semaphore.try_acquire());
-    let node = until_queued(&client, "/semaphore/locks", &mut attempt).await;
+    let node = loop {
+        assert!((&mut attempt).now_or_never().is_none());
+        let names = children(&client, "/semaphore/locks").await;
+        if let Some(name) = names.iter().find(|name| !turn.node().ends_with(*name)) {
+            break format!("/semaphore/locks/{name}");
+        }
+    };
     client.delete(&node, None).await.unwrap();
+    turn.release().await.unwrap();
     assert_matches!(attempt.await, Ok(_));
 }
 

@@ -71,6 +71,7 @@ impl Service {
 
     /// Starts serving as the leader of `epoch`, once all earlier commits are applied.
     pub fn lead(&self, epoch: u32) {
+        self.status.set_leader_features(Features::ALL);
         let mut queue = self.writes.lock();
         let term = queue.announce(true);
         self.apply_queue.submit(Job::Lead { term, epoch });
@@ -79,9 +80,10 @@ impl Service {
     /// Starts serving as a learner in `epoch`, once all earlier commits are applied. Requests are
     /// forwarded on `link` to a leader with these features.
     pub fn follow(&self, epoch: u32, link: Link, features: Features, observer: bool) {
-        self.status.set_leader_features(features);
-        if !features.extended() {
-            self.connections.close_if(|c| c.has(Flag::ReliesOnSync));
+        let previous = self.status.set_leader_features(features);
+        // This precedes the resubmission of their writes, which this leader might not check.
+        if !features.extended() || (previous.checks_znodes() && !features.checks_znodes()) {
+            self.connections.close_if(|c| c.has(Flag::ReliesOnLeader));
         }
         // The synchronization may have replayed a reconfiguration older than the active one.
         self.apply_queue.submit(Job::ShowConfig);

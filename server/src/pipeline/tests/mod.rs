@@ -14,6 +14,7 @@ mod renewal;
 mod resubmission;
 mod roles;
 mod sessions;
+mod small_reads;
 
 use std::io::ErrorKind;
 use std::sync::Arc;

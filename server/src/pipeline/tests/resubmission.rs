@@ -1,5 +1,8 @@
 //! Writes that are in flight when their member's role ends.
 
+use quorate_proto::Extensions;
+use quorate_proto::jute::Decode;
+
 use super::*;
 use crate::pipeline::Flag;
 use crate::zab::ServerId;
@@ -134,6 +137,38 @@ fn writes_sent_to_an_apache_leader_close_their_connection() {
     ensemble.depose(false);
     ensemble.elect(2);
     assert_not_resubmitted(&ensemble, &mut client);
+}
+
+/// Returns whether the client's server advertises the check of expected znodes.
+fn is_offered_checks(client: &mut RawClient) -> bool {
+    let (_, data) = client.get(Extensions::PATH);
+    // A server without any feature has no such znode.
+    Extensions::from_slice(&data).is_ok_and(|it| it.features & Extensions::EXPECTED != 0)
+}
+
+#[test]
+fn write_that_may_rely_on_the_check_never_reaches_a_leader_without_it() {
+    // Those of release 0.10, and of Apache ZooKeeper.
+    for features in [Features(31), Features::default()] {
+        let ensemble = Ensemble::led(3);
+        let (mut client, mut plain) = (ensemble.client(1), ensemble.client(1));
+        assert!(is_offered_checks(&mut client));
+        ensemble.services[1].pause();
+        client.post(9, OpCode::Create, &znode("/n", b"", 0));
+        ensemble.rejoin(1, features);
+        assert_not_resubmitted(&ensemble, &mut client);
+        assert!(!is_offered_checks(&mut plain));
+    }
+}
+
+#[test]
+fn connection_outlives_a_change_between_leaders_without_the_check() {
+    let ensemble = Ensemble::led(3);
+    ensemble.rejoin(1, Features(31));
+    let mut client = ensemble.client(1);
+    assert!(!is_offered_checks(&mut client));
+    ensemble.rejoin(1, Features(31));
+    assert_eq!(client.create("/n", b"", 0), ErrorCode::OK);
 }
 
 #[test]

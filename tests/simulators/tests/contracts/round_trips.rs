@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use futures::future::try_join_all;
 use quorate_recipes::{
     Barrier, Cache, Client, Config, Counter, DoubleBarrier, Election, Group, Inside, Lock, Queue,
-    RwLock, Semaphore,
+    RwLock, Semaphore, SimpleLock,
 };
 use quorate_simulation::Checked;
 use quorate_simulation::faults::Latency;
@@ -97,6 +97,13 @@ impl Stopwatch {
         Ok(std::array::from_fn(|at| new(&clients[at])))
     }
 
+    /// Returns a client with an identity, whose znodes inherit their parent's ACL.
+    async fn logged_in(&self) -> Result<Client> {
+        let client = connect(&self.host, Server::Follower).await?;
+        client.add_auth("digest", "app:secret").await?;
+        Ok(client)
+    }
+
     /// Returns the members of a barrier that has been used before.
     async fn double_barrier(&self) -> Result<[DoubleBarrier; 5]> {
         let members = self
@@ -113,6 +120,11 @@ impl Stopwatch {
         queue.take().await?.done().await?;
         Ok(queue)
     }
+}
+
+/// Returns the lock of one of many keys.
+fn key(client: &Client, number: usize) -> Lock {
+    Lock::new(client, format!("/app/{number}"))
 }
 
 async fn round(members: &[DoubleBarrier]) -> Result {
@@ -166,11 +178,11 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         let _other = b.read().await?;
         it.time(a.read()).await?;
     })),
-    ("semaphore, new path", [4, 3, 3], code!(|it| {
+    ("semaphore, new path", [3, 2, 2], code!(|it| {
         let [a] = it.handles(|client| Semaphore::new(client, PATH, 1)).await?;
         it.time(a.acquire()).await?;
     })),
-    ("semaphore", [2, 2, 2], code!(|it| {
+    ("semaphore", [2, 1, 1], code!(|it| {
         let [a] = it.handles(|client| Semaphore::new(client, PATH, 1)).await?;
         a.acquire().await?.release().await?;
         it.time(a.acquire()).await?;
@@ -238,10 +250,10 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
     ("queue, take", [2, 1, 1], code!(|it| {
         it.time(it.backlog().await?.take()).await?;
     })),
-    ("queue, done", [2, 2, 1], code!(|it| {
+    ("queue, done", [1, 1, 1], code!(|it| {
         it.time(it.backlog().await?.take().await?.done()).await?;
     })),
-    ("queue, item", [4, 3, 2], code!(|it| {
+    ("queue, item", [3, 2, 2], code!(|it| {
         let queue = it.backlog().await?;
         it.time(async { queue.take().await?.done().await }).await?;
     })),
@@ -251,10 +263,67 @@ const STEPS: &[(&str, Counts, Code<Stopwatch>)] = &[
         b.take().await?.done().await?;
         it.time_until(a.put(&0), b.take()).await?;
     })),
-    ("counter", [2, 2, 1], code!(|it| {
+    ("counter, alone", [1, 1, 1], code!(|it| {
         let [a] = it.handles(|client| Counter::new(client, PATH)).await?;
-        a.add(1).await?;
+        for _ in 0..3 {
+            a.add(1).await?;
+        }
         it.time(a.add(1)).await?;
+    })),
+    ("counter, taking turns", [2, 2, 1], code!(|it| {
+        let [a, b] = it.handles(|client| Counter::new(client, PATH)).await?;
+        for counter in [&a, &b, &a, &b] {
+            counter.add(1).await?;
+        }
+        it.time(a.add(1)).await?;
+    })),
+    ("simple lock, release", [1, 1, 1], code!(|it| {
+        let [a] = it.handles(|client| SimpleLock::new(client, PATH)).await?;
+        it.time(a.acquire().await?.release()).await?;
+    })),
+    ("lock, further key", [1, 1, 1], code!(|it| {
+        let [a] = it.handles(Client::clone).await?;
+        let _first = key(&a, 0).acquire().await?;
+        it.time(key(&a, 1).acquire()).await?;
+    })),
+    ("100 locks, further keys", [1, 1, 1], code!(|it| {
+        let [a] = it.handles(Client::clone).await?;
+        let _first = key(&a, 0).acquire().await?;
+        it.time(try_join_all((1..=100).map(async |n| key(&a, n).acquire().await))).await?;
+    })),
+    ("100 permits", [2, 1, 1], code!(|it| {
+        let [a] = it.handles(|client| Semaphore::new(client, PATH, 1_000)).await?;
+        let _first = a.acquire().await?;
+        it.time(try_join_all((0..100).map(|_| a.try_acquire()))).await?;
+    })),
+    ("100 joins", [1, 1, 1], code!(|it| {
+        let [a] = it.handles(|client| Group::<u32>::new(client, PATH)).await?;
+        let _first = a.join("first", &0).await?;
+        it.time(try_join_all((0..100).map(async |n| a.join(&n.to_string(), &0).await))).await?;
+    })),
+    ("100 items", [3, 2, 2], code!(|it| {
+        let [queue] = it.handles(|client| Queue::<u32>::new(client, PATH)).await?;
+        try_join_all((0..=100).map(|_| queue.put(&0))).await?;
+        queue.take().await?.done().await?;
+        it.time(try_join_all((0..100).map(async |_| queue.take().await?.done().await))).await?;
+    })),
+    ("login: lock, new path", [3, 3, 2], code!(|it| {
+        it.time(Lock::new(&it.logged_in().await?, PATH).acquire()).await?;
+    })),
+    ("login: lock, further key", [2, 2, 1], code!(|it| {
+        let a = it.logged_in().await?;
+        let _first = key(&a, 0).acquire().await?;
+        advance(2_000).await;
+        it.time(key(&a, 1).acquire()).await?;
+    })),
+    ("login: semaphore, new path", [4, 3, 2], code!(|it| {
+        it.time(Semaphore::new(&it.logged_in().await?, PATH, 1).acquire()).await?;
+    })),
+    ("login: queue, put", [2, 2, 1], code!(|it| {
+        let queue = Queue::<u32>::new(&it.logged_in().await?, PATH);
+        queue.put(&0).await?;
+        advance(2_000).await;
+        it.time(queue.put(&0)).await?;
     })),
     ("cache of 2,000 znodes", [8, 0, 0], code!(|it| {
         let [a] = it.handles(Client::clone).await?;

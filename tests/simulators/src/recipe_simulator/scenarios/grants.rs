@@ -95,6 +95,12 @@ impl Grants {
         Ok(())
     }
 
+    /// Returns the number of grants whose znode still exists.
+    pub(super) fn holders(&self, host: &Host) -> usize {
+        let exists = |grant: &&Grant| host.truth(|tree| tree.get(&grant.node).is_some());
+        self.granted.borrow().iter().filter(exists).count()
+    }
+
     /// The newest token that was granted.
     pub(super) fn newest(&self) -> Option<i64> {
         self.granted.borrow().iter().map(|grant| grant.token).max()

@@ -16,6 +16,7 @@ use super::super::SYNCS_ALONE;
 use super::calls::{cancel, maybe_cancel};
 use super::grants::{Grants, WORK};
 use super::lock_requests::{Contention, Held, Kind, OTHER, PATH, PERMITS, Wait};
+use super::permit_bursts::PermitBursts;
 use super::permit_order::PermitOrder;
 use super::setups::{Place, Setup};
 use super::short_timeouts::after_short_timeouts;
@@ -58,7 +59,10 @@ pub(super) const RW_LOCK: Recipe = Recipe {
 pub(super) const SEMAPHORE: Recipe = Recipe {
     name: "semaphore",
     bypasses: SHARED,
-    make: |bypass| Locks::of(Kind::Semaphore, Setup::Plain, bypass),
+    make: |bypass| match bypass {
+        None if fastrand::u32(..3) > 0 => PermitBursts::any(),
+        _ => Locks::of(Kind::Semaphore, Setup::Plain, bypass),
+    },
 };
 pub(super) const ELECTION: Recipe = Recipe {
     name: "election",
@@ -101,7 +105,7 @@ const NOT_LAID_OUT: &[Kind] = &[Kind::Simple];
 const NOT_MIXABLE: &[Kind] = &[Kind::Simple, Kind::Semaphore];
 
 /// The znode that stores the semaphore's number of permits.
-const LIMIT: &str = "/limit";
+pub(super) const LIMIT: &str = "/limit";
 
 struct Locks {
     kind: Kind,
@@ -140,7 +144,7 @@ impl Scenario for Locks {
     fn committed(&self, entry: &TxnEntry<'_>) -> Checked {
         self.contention.committed(entry);
         if self.kind == Kind::Semaphore {
-            self.permit_order.committed(entry)?;
+            self.permit_order.committed(entry);
         }
         self.held.committed(entry)
     }
@@ -255,6 +259,13 @@ impl Locks {
         let exclusive = self.is_exclusive(&held);
         for guard in held.guards() {
             self.granted(host, &place, guard, exclusive)?;
+        }
+        let first = held.guards()[0];
+        let exists = host.truth(|tree| tree.get(&place.full(first.node())).is_some());
+        if self.kind == Kind::Semaphore && exists {
+            let free = PERMITS - self.held.holders(host);
+            self.permit_order
+                .granted(first.fencing_token().get(), free)?;
         }
         // Long enough for the session to expire, in configurations where that could go undetected.
         let works = match self.setup {

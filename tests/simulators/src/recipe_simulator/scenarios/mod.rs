@@ -23,6 +23,7 @@ mod neighbours;
 mod numbers;
 mod outages;
 mod outcomes;
+mod permit_bursts;
 mod permit_order;
 mod presence;
 mod runs;
