@@ -70,6 +70,9 @@ enum Instead {
     /// Curator of up to --clients. Needs `ss`.
     #[cfg(feature = "experiments")]
     Crowds(Plot),
+    /// Measures the recipes with up to --clients tasks on one client, also on a slow disk. Needs `cc`.
+    #[cfg(feature = "experiments")]
+    Tasks,
     /// Measures what clients notice when the leader, its disk or the network stalls, in one round.
     /// Needs root.
     #[cfg(feature = "experiments")]
@@ -184,6 +187,13 @@ fn main() -> ExitCode {
         Some(Instead::Demand(plot)) => recipes::scaling::demand(&ours, plot.file.as_deref()),
         #[cfg(feature = "experiments")]
         Some(Instead::Crowds(plot)) => recipes::scaling::crowds(&ours, plot.file.as_deref()),
+        #[cfg(feature = "experiments")]
+        Some(Instead::Tasks) => {
+            if let Err(error) = recipes::tasks::report(&ours) {
+                eprintln!("cannot delay fsyncs: {error}");
+                return ExitCode::from(2);
+            }
+        }
         #[cfg(feature = "experiments")]
         Some(Instead::Stalls) => {
             if let Err(error) = stalls::report(&ours) {

@@ -2,7 +2,9 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -13,6 +15,7 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
@@ -25,9 +28,16 @@ import org.apache.curator.framework.recipes.leader.LeaderLatch;
 import org.apache.curator.framework.recipes.leader.LeaderLatchListener;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
+import org.apache.curator.framework.recipes.nodes.PersistentNode;
+import org.apache.curator.framework.recipes.queue.DistributedQueue;
+import org.apache.curator.framework.recipes.queue.QueueBuilder;
+import org.apache.curator.framework.recipes.queue.QueueConsumer;
+import org.apache.curator.framework.recipes.queue.QueueSerializer;
 import org.apache.curator.framework.recipes.queue.SimpleDistributedQueue;
+import org.apache.curator.framework.state.ConnectionState;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 import org.apache.curator.retry.RetryForever;
+import org.apache.zookeeper.CreateMode;
 
 /**
  * Runs the workloads of {@code tests/bench/src/recipes} with Curator: {@code
@@ -47,7 +57,7 @@ import org.apache.curator.retry.RetryForever;
  *
  * <p>The response to {@code demand RATE NANOS} is the number of grants.
  *
- * <p>Filling and draining a long queue is slow, so {@code rate} prints {@code running} between its
+ * <p>Filling and draining a long queue is slow, so {@code rate} prints {@code running} in those
  * phases, which restarts the caller's timeout. {@code crowd} and {@code demand} print it too.
  */
 public final class CuratorBenchmark {
@@ -55,9 +65,12 @@ public final class CuratorBenchmark {
     private static final int VICTIM_SESSION_MILLIS = 30_000;
     private static final int SETTLE_MILLIS = 50;
     private static final int VALUE_BYTES = 100;
+    private static final int MANY_PERMITS = 10_000;
 
     private static final List<CuratorFramework> clients = new ArrayList<>();
     private static final ExecutorService threads = Executors.newCachedThreadPool();
+    private static final Map<CuratorFramework, ReliableQueue> queues = new HashMap<>();
+    private static final AtomicLong keys = new AtomicLong();
     private static String[] servers;
     private static String path;
 
@@ -140,12 +153,13 @@ public final class CuratorBenchmark {
                             long now = System.nanoTime();
                             ends.add(now);
                             over.set(ends.size() > tasks && now - ends.get(tasks) >= time);
-                            if (ends.size() == tasks || over.get()) {
+                            if (ends.size() <= tasks || over.get()) {
                                 System.out.println("running");
                             }
                         }
                     }
                 }
+                System.out.println("running");
                 return null;
             }));
         }
@@ -237,7 +251,7 @@ public final class CuratorBenchmark {
     }
 
     /** Returns the function with which task number {@code task} performs the operation. */
-    private static Callable<?> prepare(String operation, CuratorFramework client, int task) {
+    private static Callable<?> prepare(String operation, CuratorFramework client, int task) throws Exception {
         byte[] value = new byte[VALUE_BYTES];
         switch (operation) {
             case "Write":
@@ -262,8 +276,76 @@ public final class CuratorBenchmark {
                     queue.offer(value);
                     return queue.take();
                 };
+            case "ReliableQueue":
+                if (!queues.containsKey(client)) {
+                    queues.put(client, new ReliableQueue(client));
+                }
+                return queues.get(client);
+            case "SparePermit":
+                return cycle(new InterProcessSemaphoreV2(client, path + "/roomy", MANY_PERMITS));
+            case "Join":
+                return () -> {
+                    String name = path + "/group/" + task;
+                    try (var member = new PersistentNode(client, CreateMode.EPHEMERAL, false, name, value)) {
+                        member.start();
+                        return member.waitForInitialCreate(1, TimeUnit.DAYS);
+                    }
+                };
+            case "NewLock":
+                return () -> cycle(new InterProcessMutex(client, path + "/keys/" + keys.incrementAndGet())).call();
             default:
                 throw new IllegalArgumentException(operation);
+        }
+    }
+
+    /** A client's queue with a lock path. A call puts an item, and waits until one is completed. */
+    private static final class ReliableQueue
+            implements Callable<Void>, QueueConsumer<byte[]>, QueueSerializer<byte[]> {
+        private final Semaphore completed = new Semaphore(0);
+        private final ThreadLocal<Boolean> hasConsumed = ThreadLocal.withInitial(() -> false);
+        private final DistributedQueue<byte[]> queue;
+
+        ReliableQueue(CuratorFramework client) throws Exception {
+            queue = QueueBuilder.builder(client, this, this, path + "/reliable")
+                    .lockPath(path + "/reliable-locks")
+                    .putInBackground(false)
+                    .executor(attempt -> threads.execute(() -> process(attempt)))
+                    .buildQueue();
+            queue.start();
+        }
+
+        /** Curator deletes an item after its consumer has returned, which is part of the operation. */
+        private void process(Runnable attempt) {
+            hasConsumed.set(false);
+            attempt.run();
+            if (hasConsumed.get()) {
+                completed.release();
+            }
+        }
+
+        @Override
+        public Void call() throws Exception {
+            queue.put(new byte[VALUE_BYTES]);
+            completed.acquire();
+            return null;
+        }
+
+        @Override
+        public void consumeMessage(byte[] item) {
+            hasConsumed.set(true);
+        }
+
+        @Override
+        public void stateChanged(CuratorFramework client, ConnectionState state) {}
+
+        @Override
+        public byte[] serialize(byte[] item) {
+            return item;
+        }
+
+        @Override
+        public byte[] deserialize(byte[] bytes) {
+            return bytes;
         }
     }
 

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{LocalBoxStream, unfold};
 use h2::RecvStream;
 
-use super::workload::{CONFIG, ELECTION, LOCK, Load, Operation, Recipes, VALUE_BYTES};
+use super::workload::{CONFIG, ELECTION, LOCK, Load, Operation, Recipes, VALUE_BYTES, new_lock};
 use crate::etcd::{Connection, call, connect, send};
 
 /// Longer than any run, so that leases need no renewal.
@@ -50,8 +50,11 @@ impl Session {
 impl Recipes for Session {
     /// The tasks of one lease would share a lock instead of contending for it.
     fn supports(load: Load) -> bool {
-        use Operation::{Lock, OwnLock, Write};
-        matches!(load.operation, Write | Lock | OwnLock) && load.tasks == load.sessions
+        match load.operation {
+            Operation::Write | Operation::OwnLock | Operation::NewLock => true,
+            Operation::Lock => load.tasks == load.sessions,
+            _ => false,
+        }
     }
 
     async fn connect(server: SocketAddr) -> Self {
@@ -64,6 +67,7 @@ impl Recipes for Session {
             Operation::Write => self.set_config(vec![0; VALUE_BYTES]).await,
             Operation::Lock => self.with_lock(|| {}).await,
             Operation::OwnLock => self.with_named_lock(&own_lock, || {}).await,
+            Operation::NewLock => self.with_named_lock(&new_lock(), || {}).await,
             other => unreachable!("etcd has no {other:?} service"),
         }
     }

@@ -4,6 +4,7 @@ mod etcd;
 mod kill;
 mod ours;
 pub(crate) mod scaling;
+pub(crate) mod tasks;
 mod workload;
 
 use std::net::SocketAddr;
@@ -28,7 +29,7 @@ const SAMPLES: usize = 5;
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The loads whose rates are measured: the operation, and the numbers of sessions and tasks.
-const LOADS: [(Operation, usize, usize); 12] = [
+const LOADS: [(Operation, usize, usize); 13] = [
     (Operation::Write, 1, 1),
     (Operation::Lock, 1, 1),
     (Operation::Lock, 10, 10),
@@ -41,6 +42,7 @@ const LOADS: [(Operation, usize, usize); 12] = [
     (Operation::Counter, 3, 300),
     (Operation::Queue, 1, 1),
     (Operation::Queue, 50, 50),
+    (Operation::ReliableQueue, 1, 1),
 ];
 
 /// A library with open sessions on its own three servers.
@@ -70,6 +72,34 @@ pub(crate) async fn compare(
     etcd: Option<&Etcd>,
 ) -> Table {
     let effort = ours.effort;
+    let mut libraries = start(ours, apache, etcd, effort).await;
+    let workloads = workloads(effort);
+    for (_, library) in &mut libraries {
+        library.warm_up(&workloads).await;
+    }
+    let mut table = Table::new(libraries.iter().map(|(name, _)| name.clone()).collect());
+    let mut order: Vec<usize> = (0..libraries.len()).collect();
+    for round in 1..=effort.rounds {
+        measure_round(&mut libraries, &order, &workloads, round, &mut table).await;
+        for &column in &order {
+            let (name, library) = &mut libraries[column];
+            let millis = library.kill_leader().await.as_secs_f64() * 1e3;
+            let figure = Figure::new("Failover after `kill -9` (ms)", millis);
+            eprintln!("round {round}, {name}: {figure}");
+            table.add(column, figure);
+        }
+        order.reverse();
+    }
+    table
+}
+
+/// Starts each system, and opens `effort.clients` sessions. Returns them with their names.
+async fn start(
+    ours: &ZooKeeper,
+    apache: Option<&ZooKeeper>,
+    etcd: Option<&Etcd>,
+    effort: Effort,
+) -> Vec<(String, Library)> {
     // Starting servers blocks the thread, so it precedes all sessions.
     let our_servers = ours.start_three();
     let apache = apache.map(|apache| (apache.name(), apache.start_three()));
@@ -84,34 +114,27 @@ pub(crate) async fn compare(
     }
     let library = Library::ours(our_servers, ours.cli.clone(), effort).await;
     libraries.insert(0, (ours.name(), library));
+    libraries
+}
 
-    let workloads = workloads(effort);
-    for (_, library) in &mut libraries {
-        library.warm_up(&workloads).await;
-    }
-    let mut table = Table::new(libraries.iter().map(|(name, _)| name.clone()).collect());
-    let mut order: Vec<usize> = (0..libraries.len()).collect();
-    for round in 1..=effort.rounds {
-        for &workload in &workloads {
-            for &column in &order {
-                let (name, library) = &mut libraries[column];
-                sleep(PAUSE).await;
-                for figure in figures(workload, library.run(workload).await) {
-                    eprintln!("round {round}, {name}: {figure}");
-                    table.add(column, figure);
-                }
+/// Runs each workload on the libraries in this `order`, and adds the results to `table`.
+async fn measure_round(
+    libraries: &mut [(String, Library)],
+    order: &[usize],
+    workloads: &[Workload],
+    round: u16,
+    table: &mut Table,
+) {
+    for &workload in workloads {
+        for &column in order {
+            let (name, library) = &mut libraries[column];
+            sleep(PAUSE).await;
+            for figure in figures(workload, library.run(workload).await) {
+                eprintln!("round {round}, {name}: {figure}");
+                table.add(column, figure);
             }
         }
-        for &column in &order {
-            let (name, library) = &mut libraries[column];
-            let millis = library.kill_leader().await.as_secs_f64() * 1e3;
-            let figure = Figure::new("Failover after `kill -9` (ms)", millis);
-            eprintln!("round {round}, {name}: {figure}");
-            table.add(column, figure);
-        }
-        order.reverse();
     }
-    table
 }
 
 fn workloads(effort: Effort) -> Vec<Workload> {
@@ -164,9 +187,14 @@ fn describe(load: Load) -> String {
         Operation::Semaphore => "Grants of a semaphore of 10",
         Operation::Counter => "Additions to a counter",
         Operation::Queue => "Queue items",
+        Operation::ReliableQueue => "Queue items with redelivery",
+        Operation::SparePermit => "Grants of a semaphore with room",
+        Operation::Join => "Group joins",
+        Operation::NewLock => "Grants of locks on new keys",
     };
     match (load.sessions, load.tasks) {
         (1, 1) => format!("{what}/s, alone"),
+        (1, tasks) => format!("{what}/s, {} tasks", thousands(tasks as u64)),
         (sessions, tasks) if sessions < tasks => {
             format!("{what}/s, {tasks} tasks in {sessions} sessions")
         }

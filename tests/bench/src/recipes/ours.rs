@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
-use quorate_recipes::{Client, Config, Counter, Election, Lock, Queue, Semaphore};
+use quorate_recipes::{Client, Config, Counter, Election, Group, Lock, Queue, Semaphore};
 
-use super::workload::{CONFIG, ELECTION, LOCK, Load, Operation, Recipes, VALUE_BYTES};
+use super::workload::{
+    CONFIG, ELECTION, LOCK, Load, MANY_PERMITS, Operation, Recipes, VALUE_BYTES, new_lock,
+};
 
 /// The same as in `CuratorBenchmark.java`.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,13 +41,24 @@ impl Recipes for Session {
         let semaphore = Semaphore::new(client, "/recipes/semaphore", 10);
         let counter = Counter::new(client, "/recipes/counter");
         let queue = Queue::<Vec<u8>>::new(client, "/recipes/queue");
+        let roomy = Semaphore::new(client, "/recipes/roomy", MANY_PERMITS);
+        let group = Group::<Vec<u8>>::new(client, "/recipes/group");
         async move || match operation {
             Operation::Write => drop(client.set_data("/", &value, None).await.unwrap()),
             Operation::Lock => self.with_lock(|| {}).await,
             Operation::OwnLock => own_lock.acquire().await.unwrap().release().await.unwrap(),
             Operation::Semaphore => semaphore.acquire().await.unwrap().release().await.unwrap(),
             Operation::Counter => drop(counter.add(1).await.unwrap()),
-            Operation::Queue => {
+            Operation::SparePermit => roomy.acquire().await.unwrap().release().await.unwrap(),
+            Operation::Join => {
+                let member = group.join(&task.to_string(), &value).await.unwrap();
+                member.leave().await.unwrap();
+            }
+            Operation::NewLock => {
+                let guard = Lock::new(client, new_lock()).acquire().await.unwrap();
+                guard.release().await.unwrap();
+            }
+            Operation::Queue | Operation::ReliableQueue => {
                 queue.put(&value).await.unwrap();
                 queue.take().await.unwrap().done().await.unwrap();
             }

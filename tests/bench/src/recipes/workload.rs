@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -15,6 +16,8 @@ pub(super) const CONFIG: &str = "/recipes/config";
 
 /// The size of a config, a written value and a queue item.
 pub(super) const VALUE_BYTES: usize = 100;
+/// More permits than any load has tasks.
+pub(super) const MANY_PERMITS: usize = 10_000;
 /// The time that a standby gets to join the election, and the pause between config changes.
 pub(super) const SETTLE: Duration = Duration::from_millis(50);
 
@@ -54,6 +57,20 @@ pub(super) enum Operation {
     Counter,
     /// Puts an item, takes one, and completes it.
     Queue,
+    /// Like `Queue`, beside a queue that also redelivers the items of a dead consumer.
+    ReliableQueue,
+    /// Acquires and releases one of [`MANY_PERMITS`].
+    SparePermit,
+    /// Joins a group, and leaves it.
+    Join,
+    /// Acquires and releases a lock that has never been used.
+    NewLock,
+}
+
+/// Returns the path of a lock that has never been used.
+pub(super) fn new_lock() -> String {
+    static KEYS: AtomicU64 = AtomicU64::new(0);
+    format!("/recipes/keys/{}", KEYS.fetch_add(1, Relaxed))
 }
 
 /// A session with its own connection.
