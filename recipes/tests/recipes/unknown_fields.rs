@@ -77,3 +77,17 @@ async fn compare_and_set_restores_no_field_of_a_value_that_the_handle_has_delete
     assert!(config.compare_and_set(0, &old(3)).await.unwrap());
     assert_stored(&client, r#"{"limit":3}"#).await;
 }
+
+#[tokio::test]
+async fn escaped_strings_do_not_use_up_the_probes() {
+    let (_server, client) = one_client().await;
+    let users = (0..2_000).map(|n| format!(r#""user{n}":["Jos\u00e9"]"#));
+    let stored = format!(r#"{{"db":{{{}}}}}"#, Vec::from_iter(users).join(","));
+    client.create(PATH, &stored, Persistent).await.unwrap();
+    let config = Config::<Json<serde_json::Value>>::new(&client, PATH);
+    let updated = config.update(|mut value| {
+        value.as_mut().unwrap().0["db"]["pool"] = 4.into();
+        value
+    });
+    assert_eq!(updated.await.unwrap().unwrap().0["db"]["user7"][0], "José");
+}
