@@ -5,17 +5,18 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::try_join;
+use quorate_proto::OpCode;
 use quorate_proto::jute::Encode;
 use quorate_recipes::CreateMode::Persistent;
-use quorate_recipes::{Client, DoubleBarrier, Election};
+use quorate_recipes::{Client, Counter, DoubleBarrier, Election};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{soon, spawn};
+use quorate_testkit::{soon, spawn, until};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::support::{
-    LONG, PATH, Servers, children, connect, expire, frame, next, one_client, two_clients,
+    LONG, PATH, Servers, children, connect, expire, frame, next, one_client, relayed, two_clients,
 };
 
 /// Connects a client that sees a `czxid` far above the server's zxid in the znodes at `paths`.
@@ -98,4 +99,25 @@ async fn double_barrier_is_not_opened_by_a_restored_ready_znode() {
         .await
         .unwrap();
     assert_waits_for_both(&with_restored(&server, &admin, &[&ready]).await).await;
+}
+
+/// A restore ends all sessions, and repeats a counter's versions with other values.
+#[tokio::test(flavor = "multi_thread")]
+async fn counter_reads_its_value_again_in_a_new_session() {
+    let (server, relay, client) = relayed().await;
+    let counter = Counter::new(&client, PATH);
+    for _ in 0..4 {
+        counter.add(1).await.unwrap();
+    }
+    let session = client.session().unwrap();
+    expire(&server, session.clone()).await;
+    let is_renewed = async || client.session().is_some_and(|it| it.id() != session.id());
+    until("a new session", is_renewed).await;
+    // Its receipt and its server's features are then known, as they would be for a guess.
+    Counter::new(&client, "/other").add(1).await.unwrap();
+
+    let syncs = || relay.traffic().requests(OpCode::Sync);
+    let before = syncs();
+    assert_eq!(counter.add(1).await.unwrap(), 5);
+    assert!(syncs() > before);
 }
