@@ -40,32 +40,47 @@ fn large_values_and_repeated_listings_wait_for_the_writes() {
     }
 }
 
-/// Queues `reads` small reads of `path(n)`, behind another client's writes that enlarge the values.
-fn read_while_enlarged(reads: i32, path: impl Fn(i32) -> String) -> (Ensemble, RawClient) {
-    const LIMIT: usize = 20_000;
-    let ensemble = Ensemble::led_with(3, |config| config.jute_max_buffer = LIMIT);
+/// Queues 100 small reads of `path(n)` on a follower that has yet to apply the creates of these
+/// paths, whose values have `size` bytes.
+fn read_on_lagging_follower(
+    max_buffer: usize,
+    size: usize,
+    path: impl Fn(i32) -> String,
+) -> (Ensemble, RawClient) {
+    let ensemble = Ensemble::led_with(3, |config| config.jute_max_buffer = max_buffer);
     let (mut reader, mut writer) = (ensemble.client(1), ensemble.client(0));
-    ensemble.hold();
-    for n in 0..reads {
-        writer.post(n + 1, OpCode::Create, &znode(&path(n), &[7; LIMIT / 2], 0));
+    let lag = ensemble.services[1].hold_applier();
+    for n in 0..100 {
+        writer.create(&path(n), &vec![7; size], 0);
     }
-    wait_until("the writes", || ensemble.held() == reads as usize);
-    post_pairs(&mut reader, reads, OpCode::GetData, path);
-    wait_until("the reads", || ensemble.held() == 2 * reads as usize);
-    ensemble.release();
+    let before = ensemble.committed().len();
+    post_pairs(&mut reader, 100, OpCode::GetData, path);
+    wait_until("the reads", || ensemble.committed().len() == before + 100);
+    drop(lag);
     (ensemble, reader)
 }
 
-#[test]
-fn value_that_grows_in_the_queue_is_shared() {
-    let (_ensemble, mut reader) = read_while_enlarged(100, |_| "/large".to_owned());
+#[track_caller]
+fn assert_all_answered(reader: &mut RawClient) {
     for xid in 1..=200 {
         assert_eq!(reader.message().outcome(), (xid, ErrorCode::OK));
     }
 }
 
 #[test]
+fn value_that_grows_in_the_queue_is_shared() {
+    let (_ensemble, mut reader) = read_on_lagging_follower(1 << 20, 200_000, |_| "/large".into());
+    assert_all_answered(&mut reader);
+}
+
+#[test]
 fn connection_is_closed_if_many_values_grow_in_the_queue() {
-    let (_ensemble, mut reader) = read_while_enlarged(100, |n| format!("/large{n}"));
+    let (_ensemble, mut reader) = read_on_lagging_follower(1 << 20, 200_000, |n| format!("/v{n}"));
     assert!((0..200).any(|_| reader.message() == Message::Closed));
+}
+
+#[test]
+fn low_limit_of_values_does_not_close_a_connection_sooner() {
+    let (_ensemble, mut reader) = read_on_lagging_follower(20_000, 10_000, |n| format!("/v{n}"));
+    assert_all_answered(&mut reader);
 }
