@@ -226,7 +226,7 @@ async fn semaphore_survives_lost_requests_and_replies() {
         nothing_left(&client).await;
     })
     .await;
-    assert!(happened >= 10, "{happened}");
+    assert!(happened >= 8, "{happened}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

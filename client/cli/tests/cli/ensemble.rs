@@ -400,10 +400,15 @@ async fn doctor_trusts_the_majority_over_the_leader() {
     let (_, version_2) = settings.find(|(key, _)| *key == "dataDir").unwrap();
     create(&address.to_string(), &["/a"]).await;
     ensemble.stop(odd).await.unwrap();
-    create(&all, &["/committed"]).await;
+    let client = Client::connect(&all).await.unwrap();
+    let write = || client.create("/committed", "", CreateMode::Persistent);
+    write().await.unwrap();
+    // A failed request has no digest either, so the next leader cannot tell it from its own record.
+    write().await.unwrap_err();
     for id in &ids {
         ensemble.kill(*id).await;
     }
+    drop(client);
     write_alone(version_2).await;
     for id in &ids {
         ensemble.restart(*id).await.unwrap();
