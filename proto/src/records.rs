@@ -468,7 +468,7 @@ impl Extensions {
     /// It then lasts until the [costs](Self::value_cost) of its values have used that up.
     pub const VALUE_CREDIT: i32 = 512;
 
-    /// The leader checks the [expected znodes](crate::Expectations) of a write.
+    /// The leader checks the [expected znodes](crate::expectation) of a write.
     pub const EXPECTED: i32 = 1024;
 
     /// The path at which `getData` returns the JSON of the four-letter word `load`, with the paths

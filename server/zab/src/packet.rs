@@ -44,7 +44,7 @@ impl Features {
         self.0 & 16 != 0
     }
 
-    /// Returns whether the leader checks the [expected znodes](quorate_proto::Expectations) of a
+    /// Returns whether the leader checks the [expected znodes](quorate_proto::expectation) of a
     /// forwarded write.
     pub fn checks_znodes(self) -> bool {
         self.0 & 32 != 0
