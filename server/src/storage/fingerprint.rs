@@ -56,6 +56,7 @@ fn hash_of_changes(node: &Node) -> u32 {
         stat.czxid.0,
         stat.mzxid.0,
         stat.pzxid.0,
+        stat.cversion.into(),
         stat.aversion.into(),
     ];
     crc32fast::hash(changes.map(i64::to_be_bytes).as_flattened())
