@@ -115,8 +115,16 @@ fn member() -> (MemDisk, StorageWriter) {
 #[test]
 fn truncation_has_the_same_outcome_with_and_without_a_tree() {
     let files = |disk: &MemDisk| {
+        let content = |name: &str| {
+            let mut content = disk.get(format!("/data/version-2/{name}")).unwrap();
+            // Its second line records the tree, if there is one.
+            if name == "highWatermarks" {
+                content.truncate(content.iter().position(|it| *it == b'\n').unwrap());
+            }
+            content
+        };
         let names = disk.names("/data/version-2").into_iter();
-        Vec::from_iter(names.map(|name| (disk.get(format!("/data/version-2/{name}")), name)))
+        Vec::from_iter(names.map(|name| (content(&name), name)))
     };
     for zxid in (1..=2).flat_map(|epoch| (0..=4).map(move |counter| Zxid::new(epoch, counter))) {
         let [(rebuilt, mut with_tree), (shortened, mut without)] = [member(), member()];
