@@ -7,7 +7,7 @@ use quorate_simulation::Checked;
 use quorate_simulation::world::broken;
 use tokio::time::Instant;
 
-use super::resource::Grant;
+use super::resource::{Grant, Resource};
 
 /// How long after its timeout a call may return.
 const MAX_LATENESS: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl Model {
     }
 
     /// Checks mutual exclusion and FIFO order for the grant of a call that was `sent` at that time.
-    pub(super) fn grant(&mut self, sent: Instant, grant: &Grant, permits: usize) -> Checked {
+    pub(super) fn grant(&mut self, sent: Instant, grant: &Grant, resource: Resource) -> Checked {
         self.grants.push(Instant::now());
         let holders = self.holders(grant.is_reader);
         holders.count += 1;
@@ -67,9 +67,14 @@ impl Model {
         holders.token = holders.token.max(grant.token);
         let readers = self.readers.count;
         let others = self.others.count;
-        if others > permits || (others > 0 && readers > 0) {
+        if others > resource.permits() || (others > 0 && readers > 0) {
             let what = format!("the holders are {readers} readers and {others} others");
             return broken("exclusion", what);
+        }
+        // A semaphore's call has its place only once it has looked for spare permits. The
+        // semaphore's scenario checks that order.
+        if matches!(resource, Resource::Semaphore(_)) {
+            return Ok(());
         }
         if !grant.is_reader {
             self.readers.check_order(sent, grant.token)?;

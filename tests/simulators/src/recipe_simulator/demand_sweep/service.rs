@@ -154,7 +154,7 @@ impl Service {
         let Some(grant) = grant else {
             return Ok(false);
         };
-        self.check(|model| model.grant(sent, &grant, self.resource.permits()));
+        self.check(|model| model.grant(sent, &grant, self.resource));
         sleep(WORK).await;
         lock(&self.model).release(grant.is_reader);
         Ok(true)
