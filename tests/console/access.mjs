@@ -47,8 +47,35 @@ check('unreadable znode shows neither its ACL, nor its stat, nor its children', 
   assert.equal(await inOutline('/vault').locator('..').innerText(), 'vault');
 });
 
-check('draft does not return to another user', async () => {
+check('view that is still loading sends nothing after the logout', async () => {
+  // The view asks for the selected znode, and then for the outline.
+  const held = Promise.withResolvers();
+  await page.route('**/console/data/znode*', (route) => held.resolve(route));
+  const route = await held.promise;
   await press('Log out');
+  await page.getByLabel('Password').fill('typed');
+  await page.evaluate(() => {
+    const { fetch } = window;
+    window.fetch = (...request) => {
+      document.body.dataset.sent = String(request[0]);
+      return fetch(...request);
+    };
+    // The view continues in the task that reads the response, so the timer fires after its next request.
+    const { text } = Response.prototype;
+    Response.prototype.text = function () {
+      return text.call(this).finally(() => this.url.includes('/znode') && setTimeout(() => document.body.classList.add('continued')));
+    };
+  });
+  await route.continue();
+  await page.locator('body.continued').waitFor();
+  await page.unrouteAll();
+  assert.equal(await page.locator('body').getAttribute('data-sent'), null);
+  assert.equal(await page.locator('#notice').innerText(), '');
+  assert.equal(await page.getByLabel('Password').inputValue(), 'typed');
+  await page.reload();
+});
+
+check('draft does not return to another user', async () => {
   await logIn('12345');
   await press('Edit data');
   await area.fill('private draft');

@@ -37,13 +37,15 @@ export function logIn(proof) {
  * @param {RequestInit} options
  */
 async function send(what, parameters, options) {
+  // A view may still be loading when the login ends. The rejection of its next request would reset the login form.
+  if (credential === null) throw new Error('You are not logged in.');
   const query = new URLSearchParams();
   for (const [name, value] of Object.entries(parameters)) {
     if (value) query.set(name, value);
   }
   if (String(query).length > MAX_QUERY_BYTES) throw new TooLong('The path is too long for the console. Use quorate-cli for this znode.');
   // Header values are bytes, so encode the credential as UTF-8.
-  const proof = String.fromCharCode(...new TextEncoder().encode(credential ?? ''));
+  const proof = String.fromCharCode(...new TextEncoder().encode(credential));
   const signal = AbortSignal.timeout(what === 'status' ? STATUS_TIMEOUT : TIMEOUT);
   try {
     const response = await fetch(`/console/data/${what}?${query}`, { ...options, signal, headers: { Authorization: proof } });
