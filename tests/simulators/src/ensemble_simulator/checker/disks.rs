@@ -76,8 +76,8 @@ impl Checker {
         self.members[member].clone()
     }
 
-    /// Returns whether a leader may still count an acknowledgement that only this member could
-    /// give.
+    /// Returns whether another member may still count an acknowledgement that only this member could
+    /// give. That includes a leader's, because its followers commit what it has reported as durable.
     fn is_counted_on(&self, member: usize) -> bool {
         let own = &self.members[member];
         let can_tell = |sid: ServerId| {
@@ -87,7 +87,7 @@ impl Checker {
                 && self.chain.contains(seen.logged, own.logged)
         };
         let is_newest = own.epochs.current >= self.established;
-        is_newest && own.role != Role::Leading && !self.is_quorum(own.logged, can_tell)
+        is_newest && !self.is_quorum(own.logged, can_tell)
     }
 
     /// Returns whether a member's disk can safely be rolled back to this copy. The others must not
