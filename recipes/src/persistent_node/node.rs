@@ -104,6 +104,7 @@ impl PersistentNode {
                     node_options,
                     state,
                     is_new: true,
+                    czxid: None,
                     written: None,
                     merged: None,
                 };
@@ -250,6 +251,8 @@ struct NodeTask {
     state: watch::Sender<NodeState>,
     /// Whether the task has sent no request yet.
     is_new: bool,
+    /// The creation of the znode that was last [present](NodeState::Present).
+    czxid: Option<i64>,
     /// The data of this task's last write, including one whose outcome is unknown.
     written: Option<Bytes>,
     /// The application's data, and the result of merging it with an external change.
@@ -274,12 +277,14 @@ impl NodeTask {
         };
         // Change the state first: another client may take the path as soon as it is free.
         let before = self.state.send_replace(NodeState::Absent);
-        let may_be_creating = !matches!(before, NodeState::Present | NodeState::Taken { .. });
+        let present = self.czxid.filter(|_| matches!(before, NodeState::Present));
+        let may_be_creating = !matches!(before, NodeState::Taken { .. });
         let client = self.client.this_session();
-        let deleted = match client.session() {
-            Some(_) => self.delete(&client, may_be_creating).await,
+        let deleted = match (client.session(), present) {
+            (Some(_), Some(czxid)) => delete_created(&client, &self.path, czxid).await.map(drop),
+            (Some(_), None) => self.delete(&client, may_be_creating).await,
             // A session that never connected has no znode, and a server may never become reachable.
-            None => Ok(()),
+            (None, _) => Ok(()),
         };
         drop(cleanup);
         let error = ended.or(deleted.clone().err().map(Error::from));
@@ -432,6 +437,7 @@ impl NodeTask {
                 if !is_right {
                     return Ok(true);
                 }
+                self.czxid = Some(stat.czxid);
                 NodeState::Present
             }
             Some((_, stat)) => {

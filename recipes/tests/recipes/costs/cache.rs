@@ -56,3 +56,16 @@ async fn group_watch_ids_sends_no_request_for_a_change() {
         assert!(cost.events <= 2 && cost.bytes < 200, "{cost:?}");
     }
 }
+
+#[tokio::test]
+async fn leaving_a_group_reads_only_if_the_server_cannot_check_the_znode() {
+    let (_server, relay, client) = relayed().await;
+    let group = Group::<u16>::new(&client, "/group");
+    let member = group.join("a", &1).await.unwrap();
+    let syncs = || relay.traffic().requests(OpCode::Sync);
+    let before = syncs();
+    member.leave().await.unwrap();
+    let is_checked = quorate_client::__private::checks_znodes(&client);
+    assert_eq!(syncs() - before, usize::from(!is_checked));
+    assert!(group.ids().await.unwrap().is_empty());
+}
