@@ -2,6 +2,7 @@
 
 use std::slice;
 
+use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Cache, Client, Group};
 use quorate_testkit::soon;

@@ -87,10 +87,11 @@ async fn queue_item_and_length_cost_the_same_with_any_backlog() {
 #[ignore = "slow"]
 async fn queue_competing_consumers_list_once_each() {
     for kind in KINDS {
-        let (_server, relay, client, producer) = relayed_and_direct().await;
+        let (_server, relay, _, producer) = relayed_and_direct().await;
         kind.put(&producer, 200).await;
-        client.sync("/").await.unwrap();
         let consume = async |_| {
+            let client = crate::support::connect(relay.address(), crate::support::LONG).await;
+            client.sync("/").await.unwrap();
             let consumer = kind.consumer(&client);
             for _ in 0..6 {
                 consume(&consumer).await.unwrap();
@@ -203,5 +204,20 @@ async fn queue_clones_share_one_listing() {
             1,
             "{kind:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn concurrent_consumers_of_one_client_list_the_claims_and_the_items_once() {
+    for kind in KINDS {
+        let (_server, relay, client, producer) = relayed_and_direct().await;
+        kind.put(&producer, 40).await;
+        client.sync("/").await.unwrap();
+        let consumers = Vec::from_iter((0..40).map(|_| kind.consumer(&client)));
+        let takes = consumers.iter().map(Items::take);
+        let _items = try_join_all(takes).await.unwrap();
+        let listings = [OpCode::GetChildren, OpCode::GetChildren2];
+        let listings = listings.map(|op| relay.traffic().requests(op));
+        assert_eq!(listings, [1, 1], "{kind:?}");
     }
 }
