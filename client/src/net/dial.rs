@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::connect_string::Server;
 use crate::net::error::ConnectError;
 use crate::net::reconnect::Limit;
+use crate::net::reconnect::Timing;
 use crate::net::resolver::ServerNames;
 #[cfg(feature = "tls")]
 use crate::net::tls;
@@ -45,6 +46,23 @@ pub(crate) struct Handshake {
     pub(crate) sent_at: Instant,
     /// The time from the first packet to the address until the end of the login.
     pub(crate) took: Duration,
+}
+
+impl Handshake {
+    /// Returns the intervals of the connection's timers.
+    pub(crate) fn timing(&self) -> Timing {
+        let timing = Timing::new(self.timeout);
+        // No middlebox closes a simulated connection, and a simulated year should take few steps.
+        #[cfg(feature = "simulation")]
+        if matches!(self.wire.stream, Transport::Simulated(_)) {
+            let heartbeat = timing.heartbeat.max(self.timeout / 100);
+            return Timing {
+                heartbeat,
+                ..timing
+            };
+        }
+        timing
+    }
 }
 
 /// Connects to the first address of a server that accepts the session. Addresses in `last` are

@@ -70,7 +70,7 @@ impl Heartbeats {
     pub(super) fn new(handshake: &Handshake, margins: Margins) -> Self {
         let now = Instant::now();
         Heartbeats {
-            timing: Timing::new(handshake.timeout),
+            timing: handshake.timing(),
             quorum: if handshake.is_resumed {
                 Quorum::Unknown
             } else {

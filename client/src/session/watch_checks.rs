@@ -10,7 +10,6 @@ use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{ErrorCode, OpCode, Stat, WatchedRequest};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::net::reconnect::Timing;
 use crate::net::wire::Frame;
 use crate::session::pipeline::{Pipeline, Role};
 use crate::watch::registry::Registry;
@@ -31,8 +30,7 @@ pub(super) struct WatchChecks {
 }
 
 impl WatchChecks {
-    pub(super) fn new(session_timeout: Duration) -> Self {
-        let interval = Timing::new(session_timeout).heartbeat;
+    pub(super) fn new(interval: Duration) -> Self {
         WatchChecks {
             interval,
             timer: Box::pin(sleep(interval)),

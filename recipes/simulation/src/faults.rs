@@ -70,10 +70,21 @@ pub struct Latency {
     pub fsync: Millis,
 }
 
+/// Returns the factor by which a run with this session timeout is longer than a usual one.
+pub(crate) fn stretch(session: Millis) -> Millis {
+    session.div_ceil(LONGEST_SESSION).max(1)
+}
+
 impl FaultProfile {
     /// Returns the servers' tick time.
     pub fn tick(&self) -> Millis {
         2 * self.report
+    }
+
+    /// Returns the interval between two checks of a condition. It grows with very long sessions, so
+    /// that a run of many days takes few steps.
+    pub fn poll(&self) -> Millis {
+        (self.report / 250).max(100)
     }
 
     /// Returns this profile with the watches of ZooKeeper 3.6 to 3.8, whose events carry no zxid.
@@ -308,7 +319,7 @@ impl Plan {
     pub fn draw_with_session(rng: &mut fastrand::Rng, slots: usize, session: Millis) -> Self {
         let servers = 3;
         // Long enough for some sessions to expire.
-        let trouble = rng.u64(4_000..15_000) * session.div_ceil(LONGEST_SESSION).max(1);
+        let trouble = rng.u64(4_000..15_000) * stretch(session);
         let honest = rng.bool();
         let often = [0.0, 0.01, 0.05][rng.usize(..3)];
         let delay = [(1, 2), (1, 10), (1, 60)][rng.usize(..3)];

@@ -7,6 +7,7 @@ use quorate_client::simulation::World as _;
 use quorate_client::{Client, ClientBuilder};
 use tokio::time::sleep;
 
+use crate::executor::lock;
 use crate::world::Host;
 
 /// A handle to a simulated process. Clones refer to the same process.
@@ -66,8 +67,9 @@ impl Process {
     /// such as a leader's loop.
     pub async fn over(&self) {
         // Simulated time is free, and timers fire in a repeatable order.
+        let poll = lock(&self.host.world.ensemble).profile.poll();
         while !self.is_over() {
-            sleep(Duration::from_millis(100)).await;
+            sleep(Duration::from_millis(poll)).await;
         }
     }
 

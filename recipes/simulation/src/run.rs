@@ -26,7 +26,7 @@ use crate::world::{Host, SimWorld, broken};
 /// How long processes keep working after the faults end.
 const QUIET: Millis = 2_000;
 /// How long processes then have to finish by default.
-const FINISH_TIMEOUT: Millis = 120_000;
+pub(crate) const FINISH_TIMEOUT: Millis = 120_000;
 /// How long background tasks may continue after all processes have finished.
 const LINGER: Millis = 1_000;
 /// More steps than this without time advancing count as a livelock.
@@ -337,7 +337,7 @@ impl Run {
         }
         let timeout = self.scenario.finish_timeout().max(5 * self.plan.session);
         let Some(over) = self.over_since(now, quiet + timeout)? else {
-            return Ok(Some(next.min(now + 100)));
+            return Ok(Some(next.min(now + self.plan.profile.poll())));
         };
         match self.unfinished().as_slice() {
             [] if self.nothing_is_left(now) => Ok(None),
@@ -348,7 +348,7 @@ impl Run {
                     format!("no progress: the faults ended over {seconds} seconds ago, but {hang}");
                 broken("progress", what)
             }
-            _ => Ok(Some(next.min(now + 100))),
+            _ => Ok(Some(next.min(now + self.plan.profile.poll()))),
         }
     }
 

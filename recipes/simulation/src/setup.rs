@@ -11,10 +11,12 @@ use quorate_server::tree;
 use tokio::runtime::Handle;
 use tokio::time::{Duration, sleep};
 
+use crate::ensemble::Millis;
 use crate::executor::ProcessId;
+use crate::faults::stretch;
 use crate::place::Place;
 use crate::process::Process;
-use crate::run::Scenario;
+use crate::run::{FINISH_TIMEOUT, Scenario};
 use crate::tree::Tree;
 use crate::violation::Checked;
 use crate::world::{Host, SimWorld, broken};
@@ -37,6 +39,8 @@ pub struct Setup {
     finally: Vec<Check>,
     /// The committed state, applied one transaction at a time.
     committed: RefCell<tree::Tree>,
+    /// The session timeout of the run.
+    pub(crate) session: Millis,
 }
 
 impl Setup {
@@ -95,6 +99,10 @@ impl Setup {
 impl Scenario for Setup {
     fn slots(&self) -> usize {
         self.processes.len()
+    }
+
+    fn finish_timeout(&self) -> Millis {
+        FINISH_TIMEOUT * stretch(self.session)
     }
 
     fn main(self: Rc<Self>, host: Host) -> LocalBoxFuture<'static, Checked> {

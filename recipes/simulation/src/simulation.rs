@@ -14,6 +14,8 @@ use crate::violation::Violation;
 
 /// The default number of seeds.
 const SEEDS: u64 = 100;
+/// The longest session timeout, in milliseconds: 14 days.
+const MAX_SESSION: u64 = 14 * 24 * 3_600_000;
 /// One seed in this many is rerun to check determinism.
 const RERUN_EVERY: u64 = 25;
 /// The number of trace lines in a report: by default, and when a single seed was selected.
@@ -58,8 +60,12 @@ impl Simulation {
         self
     }
 
-    /// Sets the clients' session timeout. By default, each seed draws one between one and four
-    /// seconds. Fault durations scale with it, so that some sessions expire.
+    /// Sets the clients' session timeout, up to 14 days. By default, each seed draws one between one and
+    /// four seconds.
+    ///
+    /// The whole run scales with it. Faults last long enough for some sessions to expire, and afterwards
+    /// the processes have 30 timeouts to finish, or at least two minutes. A timeout of 14 days thus
+    /// lets a test cover a year of a job's schedule.
     #[must_use]
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = Some(timeout);
@@ -159,7 +165,7 @@ impl Simulation {
             None => Plan::draw(&mut rng, setup.slots()),
             Some(timeout) => {
                 let session = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-                let session = session.clamp(100, 1_000_000);
+                let session = session.clamp(100, MAX_SESSION);
                 Plan::draw_with_session(&mut rng, setup.slots(), session)
             }
         };
@@ -168,6 +174,7 @@ impl Simulation {
             drawn.profile = drawn.profile.clone().with_old_watches();
         }
         let plan = plan.cloned().unwrap_or(drawn);
+        setup.session = plan.session;
         let outcome = run_plan(plan.clone(), rng, Rc::new(setup), Box::new(()), traced);
         (plan, outcome)
     }

@@ -8,6 +8,7 @@ mod kinds;
 mod mistakes;
 mod probes;
 mod rules;
+mod schedules;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

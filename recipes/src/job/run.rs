@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::time::SystemTime;
 
+use super::record::Record;
 use crate::guard::Guard;
 
 /// One run of a [`Job`](crate::Job). It dereferences to the [`Guard`] of the job's lock, and keeps that lock
@@ -21,6 +22,13 @@ impl JobRun {
     /// Returns the scheduled time of this run, which may be well in the past.
     pub fn moment(&self) -> SystemTime {
         self.moment
+    }
+
+    pub(super) fn record_as(&self, is_finished: bool) -> Record {
+        Record {
+            moment: self.moment,
+            is_finished,
+        }
     }
 }
 

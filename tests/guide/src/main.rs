@@ -36,7 +36,7 @@ programs! {
     "sessions": paused_process_or_blocked_runtime, session_expiry;
     "tasks": running_the_examples, lock, running_a_migration_once, blocking_work, read_write_lock,
         barrier, double_barrier, repeating_steps, election, group, config, semaphore, queue,
-        scheduled_job, daily_job, cache, service_discovery, multi_lock, reentrant_lock, simple_lock,
+        scheduled_job, cache, service_discovery, multi_lock, reentrant_lock, simple_lock,
         lease, partitioner, persistent_node, counter, exactly_once_transaction;
     "web_service": a_web_service;
     "workers": masters_and_workers;

@@ -8,7 +8,7 @@ use quorate_proto::{OpCode, SessionId, VersionRequest};
 use quorate_server::tree::{Node, Owner};
 use quorate_server::zab::{Link, Packet, PacketSource, Request, ServerId};
 
-use super::{Ensemble, Event, Millis};
+use super::{Ensemble, Event};
 use crate::executor::ProcessId;
 
 /// The id of the operators' server.
@@ -17,8 +17,6 @@ const SID: ServerId = ServerId(100);
 const SESSION: SessionId = SessionId(SID.0 << 56);
 /// Their session timeout, in milliseconds.
 const TIMEOUT: i32 = 10_000;
-/// The interval between scans for empty containers.
-const CONTAINER_CHECK_INTERVAL: Millis = 1_000;
 
 fn request(session: SessionId, op: OpCode, body: Vec<u8>) -> Packet {
     Packet::Request(Request {
@@ -89,7 +87,7 @@ impl Ensemble {
 
     /// Deletes the containers that have lost their last child.
     pub(super) fn remove_containers(&mut self) {
-        self.after(CONTAINER_CHECK_INTERVAL, Event::RemoveContainers);
+        self.after(10 * self.profile.poll(), Event::RemoveContainers);
         let empty = self.paths(|node| {
             let is_used = node.persisted().cversion > 0;
             node.owner() == Owner::Container && is_used && node.child_count() == 0

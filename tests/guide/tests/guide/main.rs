@@ -17,6 +17,7 @@ macro_rules! example {
     };
 }
 
+mod checkpoints;
 mod fencing;
 mod functions;
 mod lab;
@@ -34,6 +35,7 @@ mod web_service;
 mod tests {
     example!("own_recipe", a_recipe_that_returns_a_guard);
     example!("simulation", quorate_simulation);
+    example!("testing", a_year_of_a_job);
     example!("testing", deterministic_simulation);
     example!("testing", embedded_servers);
 }

@@ -1,9 +1,9 @@
 //! The programs do what their pages say, also when a participant is killed or stopped.
 
 use std::process::Command;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use quorate_recipes::{Barrier, Config, DoubleBarrier, Job, Lease, Queue};
+use quorate_recipes::{Barrier, Config, DoubleBarrier, Lease, Queue};
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::Home;
 use quorate_testkit::program::CommandOutput;
@@ -226,23 +226,11 @@ fn queue_retries_a_failing_item_with_growing_delays_and_then_sets_it_aside() {
 }
 
 #[test]
-fn scheduled_job_runs() {
-    Lab::new()
-        .start("scheduled_job", "a")
-        .prints("cleaning up")
-        .stop();
-}
-
-#[test]
-fn daily_job_repeats_an_interrupted_run() {
+fn scheduled_job_finishes_its_run_after_sigterm() {
     let lab = Lab::new();
-    let client = lab.client();
-    // After an earlier run, the job does not wait for the next night.
-    let job = Job::new(&client, "/jobs/report");
-    let earlier_run = job.run_at(UNIX_EPOCH, async |_| ());
-    client.block_on(earlier_run).unwrap();
-    lab.start("daily_job", "a").prints("a is writing").stop();
-    lab.start("daily_job", "b").prints("b is writing").stop();
+    let host = lab.start("scheduled_job", "a").prints("is cleaning up");
+    host.signal(Signal::TERM);
+    host.prints("has cleaned up").exits_with(0);
 }
 
 #[test]

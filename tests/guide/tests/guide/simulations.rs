@@ -77,12 +77,14 @@ simulations! {
     "tasks", read_write_lock: 1 of ["indexer", "indexer", "a"], run;
     "tasks", election: 1 of ["a", "b"], run;
     "tasks", semaphore: 2 of ["a", "b", "c"], run;
-    "tasks", scheduled_job: 1 of ["a", "b"], run;
+    "tasks", scheduled_job: 1 of ["a", "b"], async |client, name| {
+        schedule(client, name, std::future::pending::<()>()).await
+    };
     // After a run long ago, the job repeats today's run until one host has completed it.
     "tasks", daily_job: 1 of ["a", "b"], async |client, name| {
         let job = Job::new(client, "/jobs/report");
         job.run_at(std::time::UNIX_EPOCH, async |_| ()).await?;
-        run(client, name).await
+        schedule(client, name, std::future::pending::<()>()).await
     };
     "tasks", multi_lock: 1 of ["a", "b"], run;
     "tasks", reentrant_lock: 1 of ["a", "b"], run;

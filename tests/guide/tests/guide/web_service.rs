@@ -86,7 +86,7 @@ fn starts_in_an_outage_and_stays_ready_in_the_next() {
 
     relay.cut();
     assert_eq!(statuses(), [200, 200, 503]);
-    let program = program.prints("no longer sweeping");
+    let program = program.prints("lost");
     program.stop();
 }
 
@@ -96,7 +96,7 @@ fn invalid_fee_leaves_the_last_valid_one() {
     set_fee(&lab, "7");
     let (program, shop) = Shop::start_ready(&lab);
     set_fee(&lab, "seven");
-    let _program = program.prints("ignoring the new fee");
+    let _program = program.prints("keeping the previous one");
     assert_eq!(shop.status("GET /ready"), 200);
     assert!(response(shop.send(PAY)).ends_with("a fee of 7\n"));
 }
@@ -112,7 +112,7 @@ fn unreadable_fee_leaves_the_service_ready() {
     client.block_on(hidden).unwrap();
     let changed = client.set_data("/shop/fee", "8", None);
     client.block_on(changed).unwrap();
-    let program = program.prints("ignoring the new fee");
+    let program = program.prints("retrying");
     assert_eq!(shop.status("GET /ready"), 200);
     program.stop();
 }

@@ -1,7 +1,7 @@
 //! A scheduled job that one of many hosts runs per tick: at most once, or repeatedly until it
 //! completes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use quorate_client::simulation::World as _;
 use quorate_proto::TxnEntry;
-use quorate_recipes::{Client, Job, JobRun};
+use quorate_recipes::{Client, HoldState, Job, JobRun, LostReason, Schedule};
 use quorate_simulation::executor::lock;
 use quorate_simulation::faults::Rejection;
 use quorate_simulation::world::{Host, broken};
@@ -51,6 +51,13 @@ struct Jobs {
     done: RefCell<BTreeSet<SystemTime>>,
     /// The committed values of the record, oldest first.
     recorded: RefCell<Vec<Option<SystemTime>>>,
+}
+
+/// Returns one of several schedules that all have the same ticks.
+fn schedule() -> Schedule {
+    let zone = fastrand::choice([None, Some("UTC"), Some("Asia/Kathmandu")]).flatten();
+    let cron = |zone| Schedule::cron("* * * * * *", zone).expect("a valid schedule");
+    zone.map_or(INTERVAL.into(), cron)
 }
 
 impl Scenario for Jobs {
@@ -128,12 +135,13 @@ impl Jobs {
                 .push((run.node().to_owned(), run.watch_state()));
             host.world.check(self.work(host, run).await);
         };
-        let outcome = match fastrand::u32(..6) {
+        let outcome = match fastrand::u32(..7) {
             0 => self.check_last_run(host, &job).await,
             1 => {
-                let error = cancel(host, "every", job.every(INTERVAL, &work)).await;
+                let error = cancel(host, "every", job.every(schedule(), &work)).await;
                 error.map_or(Ok(()), |error| Err(error.into()))
             }
+            2 => self.stop(host, &job, work).await,
             _ => self.run_at(host, &job, moment, work).await,
         };
         if let Some((node, _)) = runs
@@ -180,6 +188,35 @@ impl Jobs {
         Ok(broken("recorded", what)?)
     }
 
+    /// Runs the job until a planned stop, which starts no run and interrupts none that has its lock.
+    async fn stop(&self, host: &Host, job: &Job, work: impl AsyncFn(JobRun)) -> Round {
+        let (is_stopped, late_runs) = (Cell::new(false), Cell::new(0));
+        let working = RefCell::new(None);
+        let watched = async |run: JobRun| {
+            late_runs.update(|count| count + u32::from(is_stopped.get()));
+            working.replace(Some(run.watch_state()));
+            work(run).await;
+            working.take();
+        };
+        let stop = async {
+            host.work(3_000).await;
+            is_stopped.set(true);
+        };
+        let runs = job.every(schedule(), watched).until(stop);
+        host.waits_in("until", runs).await?;
+        if let Some(state) = working.take()
+            && *state.borrow() == HoldState::Lost(LostReason::Released)
+        {
+            return Ok(broken("stop", format!("{host:?} has interrupted its run"))?);
+        }
+        // The stop may arrive while the start of a run is being recorded. That run must take place.
+        if late_runs.get() > u32::from(!self.at_least_once) {
+            let what = format!("{host:?} has started a run after its stop");
+            return Ok(broken("stop", what)?);
+        }
+        Ok(())
+    }
+
     /// Checks that `last_run` returns a value that the record had during the call.
     async fn check_last_run(&self, host: &Host, job: &Job) -> Round {
         let current = self.recorded.borrow().len() - 1;
@@ -219,7 +256,7 @@ impl Jobs {
         tokio::select! {
             biased;
             checked = runs => Ok(checked?),
-            error = job.every(INTERVAL, work) => Err(error.into()),
+            error = job.every(schedule(), work) => Err(error.into()),
         }
     }
 
