@@ -685,6 +685,10 @@ pub(crate) fn environment() -> Vec<(&'static str, String)> {
         ("os.memory.free", format!("{}MB", memory.free >> 20)),
         ("os.memory.max", format!("{}MB", memory.total >> 20)),
         ("os.memory.total", format!("{}MB", memory.resident >> 20)),
+        // The names of the same three in ZooKeeper 3.10.
+        ("jvm.memory.free", format!("{}MB", memory.free >> 20)),
+        ("jvm.memory.max", format!("{}MB", memory.total >> 20)),
+        ("jvm.memory.total", format!("{}MB", memory.resident >> 20)),
     ]);
     all
 }

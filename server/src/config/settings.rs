@@ -500,6 +500,22 @@ macro_rules! tls_family {
             "trustStore.password" SECRET => trust_store_password;
             /// File with that password; overrides `trustStore.password`.
             "trustStore.passwordPath" OPTIONAL_PATH => trust_store_password_file;
+            /// File with the certificate and key for outgoing connections; `keyStore.location` if
+            /// unset.
+            "client.keyStore.location" OPTIONAL_PATH => client_key_store;
+            /// PEM file with the private key, if `client.keyStore.location` has only the
+            /// certificates.
+            "client.keyStore.keyPath" OPTIONAL_PATH => client_key_file;
+            /// Password of that key store and its key.
+            "client.keyStore.password" SECRET => client_key_store_password;
+            /// File with that password; overrides `client.keyStore.password`.
+            "client.keyStore.passwordPath" OPTIONAL_PATH => client_key_store_password_file;
+            /// File with the trusted CAs for incoming connections; `trustStore.location` if unset.
+            "server.trustStore.location" OPTIONAL_PATH => server_trust_store;
+            /// Password of that trust store.
+            "server.trustStore.password" SECRET => server_trust_store_password;
+            /// File with that password; overrides `server.trustStore.password`.
+            "server.trustStore.passwordPath" OPTIONAL_PATH => server_trust_store_password_file;
             /// The only enabled TLS version; TLSv1.2 and TLSv1.3 if unset.
             "protocol" OPTIONAL_NAME => protocol;
             /// Enabled TLS versions; overrides `protocol`.

@@ -23,6 +23,20 @@ pub struct TlsSettings {
     pub trust_store_password: Option<Secret>,
     /// A file with the trust store password. Overrides `trust_store_password`.
     pub trust_store_password_file: Option<PathBuf>,
+    /// The file with the certificate and private key for outgoing connections, instead of `key_store`.
+    pub client_key_store: Option<PathBuf>,
+    /// A PEM file with the private key, if `client_key_store` has only the certificates.
+    pub client_key_file: Option<PathBuf>,
+    /// The password of `client_key_store` and its private key.
+    pub client_key_store_password: Option<Secret>,
+    /// A file with that password. Overrides `client_key_store_password`.
+    pub client_key_store_password_file: Option<PathBuf>,
+    /// The file with the CAs for incoming connections, instead of `trust_store`.
+    pub server_trust_store: Option<PathBuf>,
+    /// The password of `server_trust_store`.
+    pub server_trust_store_password: Option<Secret>,
+    /// A file with that password. Overrides `server_trust_store_password`.
+    pub server_trust_store_password_file: Option<PathBuf>,
     /// The only enabled TLS version, such as `TLSv1.2`.
     pub protocol: Option<String>,
     /// The enabled TLS versions. Overrides `protocol`; if both are unset, TLS 1.2 and 1.3.
@@ -50,8 +64,16 @@ impl TlsSettings {
     }
 
     /// Returns true if client certificates are requested but no trust store is configured.
-    pub(super) fn lacks_trust_store(&self) -> bool {
-        self.trust_store.is_none() && self.client_auth != ClientAuth::None
+    pub(crate) fn lacks_trust_store(&self) -> bool {
+        self.trust_store.is_none()
+            && self.server_trust_store.is_none()
+            && self.client_auth != ClientAuth::None
+    }
+
+    /// Returns true if the two directions have different stores, so that each certificate may have
+    /// a single key usage.
+    pub(crate) fn separates_directions(&self) -> bool {
+        self.client_key_store.is_some() || self.server_trust_store.is_some()
     }
 
     /// Returns the defaults. Client host names are verified only between `members`.
@@ -64,6 +86,13 @@ impl TlsSettings {
             trust_store: None,
             trust_store_password: None,
             trust_store_password_file: None,
+            client_key_store: None,
+            client_key_file: None,
+            client_key_store_password: None,
+            client_key_store_password_file: None,
+            server_trust_store: None,
+            server_trust_store_password: None,
+            server_trust_store_password_file: None,
             protocol: None,
             enabled_protocols: Vec::new(),
             cipher_suites: Vec::new(),

@@ -153,6 +153,8 @@ group commit fsyncs all pending writes without a delay
     flushDelay maxWriteQueuePollTime maxBatchSize
 the store format is detected from the content
     ssl.keyStore.type ssl.trustStore.type ssl.quorum.keyStore.type ssl.quorum.trustStore.type
+    ssl.client.keyStore.type ssl.server.trustStore.type
+    ssl.quorum.client.keyStore.type ssl.quorum.server.trustStore.type
     metricsProvider.ssl.keyStore.type metricsProvider.ssl.trustStore.type
 certificates always reload automatically
     client.certReload sslQuorumReloadCertFiles
@@ -165,11 +167,11 @@ DIGEST-MD5 is allowed if passwords are configured, in which case true is rejecte
 an idle connection does not block other handshakes
     ssl.handshakeDetectionTimeoutMillis ssl.quorum.handshakeDetectionTimeoutMillis
 Kerberos tickets are renewed after half of their lifetime, without kinit
-    kerberos.minReLoginTimeMs kinit
+    kerberos.minReLoginTimeMs kerberos.shutdownTimeoutMs kinit
 the principals of peers use the hosts of the server lines, without DNS
     kerberos.canonicalizeHostNames
 it configures the Java client
-    sasl.client*
+    sasl.client* hostProvider.* shuffleDnsResponse
 a sasl ACL entry matches only the named user
     letAnySaslUserDoX
 Java classes cannot be loaded; world, auth, digest, ip, x509, sasl and ensemble are built in

@@ -7,7 +7,7 @@ from harness import CHEAP_JVM, Context, Result, call, junit
 from harness.exclusions import Exclusions
 
 HERE = Path(__file__).parent
-VERSION = "3.9.6"
+VERSION = "3.10.0"
 QUICK = (
     "test.StatTest",
     "test.MultiOperationTest",

@@ -8,8 +8,9 @@
   <packaging>pom</packaging>
 
   <properties>
-    <zookeeper.version>3.9.6</zookeeper.version>
+    <zookeeper.version>3.10.0</zookeeper.version>
     <curator.version>5.9.0</curator.version>
+    <netty.version>4.1.138.Final</netty.version>
   </properties>
 
   <dependencies>
@@ -35,7 +36,18 @@
       <version>${curator.version}</version>
     </dependency>
 
-    <!-- ZooKeeper's server and shell need these, but declare them as provided. -->
+    <!-- ZooKeeper's server and shell need these, but declare them as provided or optional. -->
+    <dependency>
+      <groupId>io.netty</groupId>
+      <artifactId>netty-handler</artifactId>
+      <version>${netty.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>io.netty</groupId>
+      <artifactId>netty-transport-native-epoll</artifactId>
+      <version>${netty.version}</version>
+      <classifier>linux-x86_64</classifier>
+    </dependency>
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
       <artifactId>metrics-core</artifactId>

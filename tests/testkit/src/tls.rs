@@ -155,6 +155,13 @@ impl Authority {
         self.sign(&params)
     }
 
+    /// Issues a certificate that is valid only for server authentication.
+    pub fn issue_for_servers(&self, name: &str) -> Certificate {
+        let mut params = params(name);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        self.sign(&params)
+    }
+
     /// Issues a certificate without subject alternative names.
     pub fn issue_without_alternatives(&self, name: &str) -> Certificate {
         let mut params = params(name);

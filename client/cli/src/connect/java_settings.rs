@@ -96,13 +96,15 @@ impl JavaSettings {
         }
         let trusted = self.file(TRUST_STORE);
         let trusted = trusted.ok_or_else(|| failed(format!("{TRUST_STORE} is not set")))?;
+        let location = |store| self.file(&format!("zookeeper.ssl.{store}.location"));
+        let key_store = location("client.keyStore").map_or("keyStore", |_| "client.keyStore");
         let options = TlsOptions::ca_file(trusted)
             .verify_host_name(self.get("zookeeper.ssl.hostnameVerification") != Some("false"))
             .read_with(Arc::new(JavaStores {
                 trust_store: self.password("trustStore"),
-                key_store: self.password("keyStore"),
+                key_store: self.password(key_store),
             }));
-        Ok(Some(match self.file("zookeeper.ssl.keyStore.location") {
+        Ok(Some(match location(key_store) {
             Some(own) => options.client_certificate(own, own),
             None => options,
         }))

@@ -2,7 +2,8 @@
 
 use std::time::SystemTime;
 
-use crate::config::Config;
+use crate::config::{Config, TlsSettings};
+use crate::runtime::tls::{OwnCertificate, Usage, own_certificates};
 use crate::{Certificate, ValidityProblem, own_certificate};
 
 use super::peer_listeners::peer_addresses;
@@ -10,31 +11,9 @@ use crate::cli::report::{CheckReport, Subject};
 
 pub(super) fn check(config: &Config, report: &mut CheckReport) {
     if config.offers_tls() {
-        let mut about = report.about("client port certificate");
-        match own_certificate(&config.client_tls, "ssl.") {
-            Ok(certificate) => {
-                validity(&certificate, &mut about);
-                if !certificate.for_servers {
-                    let what = "not valid for server authentication, so clients will reject it";
-                    about.error(
-                        what,
-                        "issue a certificate with the extended key usage serverAuth",
-                    );
-                }
-                if let Some(rejection) = &certificate.rejection {
-                    about.warning(format!("some clients will reject it: {rejection}"), "");
-                }
-                if !certificate.is_beside_authority {
-                    about.warning(
-                        "ssl.trustStore.location contains no CA, so no other certificate is \
-                         trusted",
-                        "set it to a file with the CA that signs the client certificates",
-                    );
-                }
-                let hosts = certificate.hosts.join(", ");
-                about.ok(format!("{}, valid for {hosts}", certificate.subject));
-            }
-            Err(error) => about.error(error, ""),
+        match own_certificates(&config.client_tls, "ssl.") {
+            Ok(all) => all.iter().for_each(|own| for_clients(config, own, report)),
+            Err(error) => report.about("client port certificate").error(error, ""),
         }
     }
     if config.secure_prometheus_address().is_some() {
@@ -53,27 +32,97 @@ pub(super) fn check(config: &Config, report: &mut CheckReport) {
         }
         return;
     }
-    let mut about = report.about("quorum certificate");
-    let certificate = match own_certificate(&config.quorum_tls, "ssl.quorum.") {
-        Ok(certificate) => certificate,
-        Err(error) => return about.error(error, ""),
+    match own_certificates(&config.quorum_tls, "ssl.quorum.") {
+        Ok(all) => all.iter().for_each(|own| for_peers(config, own, report)),
+        Err(error) => report.about("quorum certificate").error(error, ""),
+    }
+}
+
+/// Checks a certificate of the client port, or the one with which commands connect to that port.
+fn for_clients(config: &Config, own: &OwnCertificate, report: &mut CheckReport) {
+    let certificate = &own.certificate;
+    if own.usage == Usage::Outgoing {
+        let mut about = report.about("certificate of commands");
+        validity(certificate, &mut about);
+        if !certificate.for_clients || !certificate.is_trusted_here {
+            about.warning(
+                "this server rejects it, so `status` cannot use the secure port",
+                "issue it with the extended key usage clientAuth, from a CA of the clients",
+            );
+        }
+        return;
+    }
+    let mut about = report.about("client port certificate");
+    validity(certificate, &mut about);
+    if !certificate.for_servers {
+        let what = "not valid for server authentication, so clients will reject it";
+        about.error(
+            what,
+            "issue a certificate with the extended key usage serverAuth",
+        );
+    }
+    if let Some(rejection) = &certificate.rejection {
+        about.warning(format!("some clients will reject it: {rejection}"), "");
+    }
+    if !certificate.is_beside_authority {
+        let store = incoming_trust_store(&config.client_tls);
+        about.warning(
+            format!("ssl.{store}.location contains no CA, so no other certificate is trusted"),
+            "set it to a file with the CA that signs the client certificates",
+        );
+    }
+    let hosts = certificate.hosts.join(", ");
+    about.ok(format!("{}, valid for {hosts}", certificate.subject));
+}
+
+/// Returns the name of the store that verifies the certificates on incoming connections.
+fn incoming_trust_store(settings: &TlsSettings) -> &'static str {
+    match settings.server_trust_store {
+        Some(_) => "server.trustStore",
+        None => "trustStore",
+    }
+}
+
+fn for_peers(config: &Config, own: &OwnCertificate, report: &mut CheckReport) {
+    let (certificate, settings) = (&own.certificate, &config.quorum_tls);
+    let (subject, roles, store) = match own.usage {
+        Usage::Both => ("quorum certificate", "both server and client", "trustStore"),
+        Usage::Incoming => ("quorum certificate", "server", "trustStore"),
+        Usage::Outgoing => (
+            "outgoing quorum certificate",
+            "client",
+            incoming_trust_store(settings),
+        ),
     };
-    validity(&certificate, &mut about);
-    if !certificate.for_servers || !certificate.for_clients {
-        let what = "not valid for both server and client authentication, so peers will reject it";
-        let advice = "issue a certificate with the extended key usages serverAuth and clientAuth";
-        about.error(what, advice);
+    let mut about = report.about(subject);
+    validity(certificate, &mut about);
+    if !own.usage.is_allowed_by(certificate) {
+        about.error(
+            format!("not valid for {roles} authentication, so peers will reject it"),
+            &format!(
+                "issue a certificate with the extended key {}",
+                own.usage.names()
+            ),
+        );
     }
     if let Some(rejection) = &certificate.rejection {
         return about.error(format!("peers will reject it: {rejection}"), "");
     }
     if !certificate.is_trusted_here {
         about.warning(
-            "its CA is not in this server's ssl.quorum.trustStore.location",
+            format!("its CA is not in this server's ssl.quorum.{store}.location"),
             "use the same CA for the key store and the trust store: all servers must trust each \
              other",
         );
     }
+    if own.usage == Usage::Outgoing && !settings.verify_client_host_name {
+        return about.ok(&certificate.subject);
+    }
+    hosts(config, certificate, &mut about);
+}
+
+/// Checks that a certificate is valid for the hosts in this server's `server` line.
+fn hosts(config: &Config, certificate: &Certificate, about: &mut Subject<'_>) {
     for address in peer_addresses(config) {
         let host = &address.host;
         let reverse = host.parse().ok();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use quorate_proto::certificate::{Shown, TrustStore, identity};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection,
@@ -22,10 +22,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::revocation::{self, RevocationLists};
-use super::stores::StoreFile;
+use super::stores::{StoreFile, Stores};
 use super::verifier::{Verifier, describe};
 use super::{
-    Certificate, CertificateEnds, ClientCertPolicy, Session, TlsError, ValidityProblem, certificate,
+    Certificate, CertificateEnds, ClientCertPolicy, OwnCertificate, Session, TlsError, Usage,
+    ValidityProblem, certificate,
 };
 use crate::blocking::assert_may_block;
 use crate::config::{ClientAuth, TlsSettings};
@@ -55,7 +56,8 @@ pub(crate) struct Tls {
 struct Loaded {
     accepting: Arc<ServerConfig>,
     connecting: Arc<ClientConfig>,
-    certificate: Certificate,
+    /// The certificate for incoming connections, and the one for outgoing ones if that is separate.
+    certificates: Vec<OwnCertificate>,
     /// The files that were read, and their versions.
     files: Vec<PathBuf>,
     versions: Vec<FileVersion>,
@@ -91,24 +93,30 @@ impl Tls {
         self.hosts = hosts;
     }
 
-    /// Returns the reason why peers will reject this server's certificate, if there is one.
+    /// Returns the reason why peers will reject a certificate of this server, if there is one.
     pub(crate) fn fault(&self) -> Option<String> {
-        let certificate = self.certificate();
+        self.certificates()
+            .iter()
+            .find_map(|own| self.fault_of(own))
+    }
+
+    fn fault_of(&self, own: &OwnCertificate) -> Option<String> {
+        let certificate = &own.certificate;
         let untimely = certificate.untimely(SystemTime::now());
         if let Some(fault @ (ValidityProblem::Expired(_) | ValidityProblem::TooEarly(_))) = untimely
         {
             return Some(fault.to_string());
         }
-        if self.cert_policy == ClientCertPolicy::Servers
-            && !(certificate.for_servers && certificate.for_clients)
-        {
-            let fault = "it needs the extended key usages serverAuth and clientAuth";
-            return Some(fault.to_owned());
+        if self.cert_policy == ClientCertPolicy::Servers {
+            if !own.usage.is_allowed_by(certificate) {
+                return Some(format!("it needs the extended key {}", own.usage.names()));
+            }
+            if let Some(rejection) = &certificate.rejection {
+                return Some(rejection.clone());
+            }
         }
-        if self.cert_policy == ClientCertPolicy::Servers
-            && let Some(rejection) = &certificate.rejection
-        {
-            return Some(rejection.clone());
+        if own.usage == Usage::Outgoing && !self.settings.verify_client_host_name {
+            return None;
         }
         // This runs every second, which is too often for a DNS lookup.
         let has_name =
@@ -121,9 +129,9 @@ impl Tls {
         ))
     }
 
-    /// Returns this server's certificate.
-    pub(crate) fn certificate(&self) -> Certificate {
-        self.loaded.read().certificate.clone()
+    /// Returns this server's certificates, starting with the one for incoming connections.
+    pub(crate) fn certificates(&self) -> Vec<OwnCertificate> {
+        self.loaded.read().certificates.clone()
     }
 
     /// Starts a TLS session for an incoming connection.
@@ -142,12 +150,18 @@ impl Tls {
     }
 
     /// Reloads the files whenever they change, keeping the old contents if the new ones are
-    /// invalid. Logs when the certificate needs renewal, and records its expiry in `ends`.
+    /// invalid. Logs when a certificate needs renewal, and records the first expiry in `ends`.
     pub(crate) async fn reload_on_change(self: Arc<Self>, ends: Arc<CertificateEnds>) {
         let mut failed = Vec::new();
-        let mut told = None::<String>;
+        let mut told = [None, None];
         loop {
-            told = self.watch_certificate(&ends, told.as_deref());
+            let certificates = self.certificates();
+            let all_ends = certificates.iter().map(|own| own.certificate.valid_until);
+            ends.lock()
+                .extend(all_ends.min().map(|end| (self.prefix, end)));
+            for (own, told) in certificates.iter().zip(&mut told) {
+                *told = self.watch_certificate(own, told.as_deref());
+            }
             sleep(RELOAD_INTERVAL).await;
             let this = Arc::clone(&self);
             match spawn_blocking(move || this.reload_if_changed(failed)).await {
@@ -179,14 +193,10 @@ impl Tls {
         }
     }
 
-    /// Returns the current certificate's problem, if any, and logs it unless it equals `told`.
-    fn watch_certificate(&self, ends: &CertificateEnds, told: Option<&str>) -> Option<String> {
-        let certificate = self.certificate();
-        ends.lock().insert(self.prefix, certificate.valid_until);
-        let file = self.settings.key_store.as_deref().unwrap_or(Path::new(""));
-        let file = file.display();
-        let keys = self.prefix;
-        if let Some(fault) = self.fault() {
+    /// Returns a certificate's problem, if any, and logs it unless it equals `told`.
+    fn watch_certificate(&self, own: &OwnCertificate, told: Option<&str>) -> Option<String> {
+        let (file, keys) = (own.file.display(), self.prefix);
+        if let Some(fault) = self.fault_of(own) {
             if told != Some(&*fault) {
                 tracing::error!(
                     %file, keys,
@@ -196,7 +206,7 @@ impl Tls {
             }
             return Some(fault);
         }
-        let soon = certificate.untimely(SystemTime::now())?.to_string();
+        let soon = own.certificate.untimely(SystemTime::now())?.to_string();
         if told != Some(&*soon) {
             tracing::warn!(%file, keys, "this server's certificate should be renewed: {soon}");
         }
@@ -212,16 +222,81 @@ fn versions(files: &[PathBuf]) -> Vec<FileVersion> {
     files.iter().map(version).collect()
 }
 
-/// Returns the stores, and the files with their keys and passwords.
-fn store_files(settings: &TlsSettings) -> Vec<PathBuf> {
-    let files = [
-        &settings.key_store,
-        &settings.key_file,
-        &settings.key_store_password_file,
-        &settings.trust_store,
-        &settings.trust_store_password_file,
-    ];
-    files.into_iter().flatten().cloned().collect()
+/// The content of a key store.
+struct Identity<'a> {
+    store: &'a StoreFile<'a>,
+    key: PrivateKeyDer<'static>,
+    chain: Vec<CertificateDer<'static>>,
+    certificate: Certificate,
+}
+
+impl<'a> Identity<'a> {
+    fn read(store: &'a StoreFile<'a>) -> Result<Self, TlsError> {
+        let (key, chain) = store.read_identity()?;
+        let certificate = chain.first().and_then(certificate::read);
+        let certificate =
+            certificate.ok_or_else(|| store.unusable("the file has no certificate for its key"))?;
+        Ok(Identity {
+            store,
+            key,
+            chain,
+            certificate,
+        })
+    }
+
+    /// Returns the certificate, and how a peer with the same settings would judge it.
+    fn assessed(&self, usage: Usage, verifiers: &Verifiers) -> OwnCertificate {
+        let mut certificate = self.certificate.clone();
+        assess(&mut certificate, &self.chain, usage, verifiers);
+        OwnCertificate {
+            certificate,
+            usage,
+            file: self.store.path.to_owned(),
+        }
+    }
+
+    fn unusable(&self, error: &rustls::Error) -> TlsError {
+        self.store.unusable(explain(error))
+    }
+}
+
+/// The verifiers of the remote certificates on incoming and on outgoing connections.
+struct Verifiers {
+    incoming: Arc<Verifier>,
+    outgoing: Arc<Verifier>,
+}
+
+impl Verifiers {
+    fn load(
+        settings: &TlsSettings,
+        prefix: &str,
+        cert_policy: ClientCertPolicy,
+        provider: &CryptoProvider,
+        crl_files: &[PathBuf],
+    ) -> Result<Self, TlsError> {
+        if settings.lacks_trust_store() {
+            let what = "not set; specify the file with the trusted CA certificates";
+            return Err(TlsError::new(format!("{prefix}trustStore.location"), what));
+        }
+        let verifier = |store: Option<&StoreFile<'_>>| {
+            let trust_store = trust_store(store, provider)?;
+            Ok(Arc::new(Verifier {
+                subjects: trust_store.subjects(),
+                trust_store,
+                revocation: RevocationLists::load(settings, prefix, crl_files)?,
+                client_auth: settings.client_auth,
+                admits_only_servers: cert_policy == ClientCertPolicy::Servers
+                    && !settings.separates_directions(),
+            }))
+        };
+        let stores = Stores::of(settings, prefix);
+        let outgoing = verifier(stores.trust.as_ref())?;
+        let incoming = match &stores.incoming_trust {
+            Some(store) => verifier(Some(store))?,
+            None => Arc::clone(&outgoing),
+        };
+        Ok(Verifiers { incoming, outgoing })
+    }
 }
 
 fn load(
@@ -229,71 +304,76 @@ fn load(
     prefix: &str,
     cert_policy: ClientCertPolicy,
 ) -> Result<Loaded, TlsError> {
+    let stores = Stores::of(settings, prefix);
     // A file's version is read before its content, so that a change during loading triggers
     // another reload.
-    let mut files = store_files(settings);
+    let mut files = stores.files();
     let mut known = versions(&files);
-    let key_store = settings.key_store.as_deref().ok_or_else(|| {
+    let incoming = Identity::read(stores.key.as_ref().ok_or_else(|| {
         let what = "not set; specify the file with this server's certificate and key";
         TlsError::new(format!("{prefix}keyStore.location"), what)
-    })?;
-    let store = StoreFile {
-        keys: &format!("{prefix}keyStore"),
-        path: key_store,
-        password: settings.key_store_password.as_ref(),
-        password_file: settings.key_store_password_file.as_deref(),
-    };
-    let (key, chain) = store.read_identity(settings.key_file.as_deref())?;
-    let certificate = chain.first().and_then(certificate::read);
-    let mut certificate =
-        certificate.ok_or_else(|| store.unusable("the file has no certificate for its key"))?;
-    let crl_files = revocation::files(settings, &chain);
+    })?)?;
+    let separate = stores
+        .outgoing_key
+        .as_ref()
+        .map(Identity::read)
+        .transpose()?;
+    let chains = separate.iter().chain([&incoming]).flat_map(|it| &it.chain);
+    let crl_files = revocation::files(settings, &Vec::from_iter(chains.cloned()));
     known.extend(versions(&crl_files));
     let provider = Arc::new(provider(settings, prefix)?);
-    let trust_store = trust_store(settings, prefix, &provider)?;
-    let verifier = Arc::new(Verifier {
-        subjects: trust_store.subjects(),
-        trust_store,
-        revocation: RevocationLists::load(settings, prefix, &crl_files)?,
-        client_auth: settings.client_auth,
-        cert_policy,
-    });
+    let verifiers = Verifiers::load(settings, prefix, cert_policy, &provider, &crl_files)?;
     files.extend(crl_files);
-    assess(&mut certificate, &chain, &verifier);
+    let certificates = match &separate {
+        None => vec![incoming.assessed(Usage::Both, &verifiers)],
+        Some(outgoing) => vec![
+            incoming.assessed(Usage::Incoming, &verifiers),
+            outgoing.assessed(Usage::Outgoing, &verifiers),
+        ],
+    };
     let protocols = protocols(settings, prefix)?;
-    let unusable = |error: rustls::Error| store.unusable(explain(&error));
-    let identity = identity(chain, key, &provider).map_err(unusable)?;
+    let outgoing = separate.as_ref().unwrap_or(&incoming);
+    let resolver = |own: &Identity<'_>| {
+        let resolver = identity(own.chain.clone(), own.key.clone_key(), &provider);
+        resolver.map_err(|error| own.unusable(&error))
+    };
     let mut accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&protocols)
-        .map_err(unusable)?
-        .with_client_cert_verifier(Arc::clone(&verifier) as _)
-        .with_cert_resolver(Arc::clone(&identity) as _);
-    let mut connecting = ClientConfig::builder_with_provider(provider)
+        .map_err(|error| incoming.unusable(&error))?
+        .with_client_cert_verifier(verifiers.incoming)
+        .with_cert_resolver(resolver(&incoming)?);
+    let mut connecting = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&protocols)
-        .map_err(unusable)?
+        .map_err(|error| outgoing.unusable(&error))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
-        .with_client_cert_resolver(identity);
+        .with_custom_certificate_verifier(verifiers.outgoing)
+        .with_client_cert_resolver(resolver(outgoing)?);
     // A resumed session skips the verifier, although its certificate may have expired or been revoked.
     accepting.session_storage = Arc::new(NoServerSessionStorage {});
     connecting.resumption = Resumption::disabled();
     Ok(Loaded {
         accepting: Arc::new(accepting),
         connecting: Arc::new(connecting),
-        certificate,
+        certificates,
         files,
         versions: known,
     })
 }
 
-/// Records how a peer with the same settings would judge this server's certificate.
-fn assess(certificate: &mut Certificate, chain: &[CertificateDer<'_>], verifier: &Verifier) {
+/// Records how a peer with the same settings would judge a certificate of this server.
+fn assess(
+    certificate: &mut Certificate,
+    chain: &[CertificateDer<'_>],
+    usage: Usage,
+    verifiers: &Verifiers,
+) {
     let [own, intermediates @ ..] = chain else {
         return;
     };
-    let asks_clients = verifier.client_auth != ClientAuth::None;
+    let asks_clients = verifiers.incoming.client_auth != ClientAuth::None;
     if asks_clients {
-        certificate.is_beside_authority = verifier
+        certificate.is_beside_authority = verifiers
+            .incoming
             .trust_store
             .certificates()
             .iter()
@@ -303,11 +383,13 @@ fn assess(certificate: &mut Certificate, chain: &[CertificateDer<'_>], verifier:
         certificate.untimely(SystemTime::now()),
         None | Some(ValidityProblem::EndsSoon(_))
     );
+    let is_server = certificate.for_servers && usage != Usage::Outgoing;
+    let is_client = certificate.for_clients && usage != Usage::Incoming && asks_clients;
     let roles = [
-        (Shown::ByServer, certificate.for_servers),
-        (Shown::ByClient, certificate.for_clients && asks_clients),
+        (Shown::ByServer, &verifiers.outgoing, is_server),
+        (Shown::ByClient, &verifiers.incoming, is_client),
     ];
-    for (shown, _) in roles.into_iter().filter(|role| role.1 && is_valid_now) {
+    for (shown, verifier, _) in roles.into_iter().filter(|role| role.2 && is_valid_now) {
         match verifier.verify(own, shown, intermediates, UnixTime::now()) {
             Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 certificate.is_trusted_here = !asks_clients;
@@ -318,25 +400,14 @@ fn assess(certificate: &mut Certificate, chain: &[CertificateDer<'_>], verifier:
     }
 }
 
-/// Loads the trust store.
+/// Loads a trust store. Without a file, it trusts nothing.
 fn trust_store(
-    settings: &TlsSettings,
-    prefix: &str,
+    store: Option<&StoreFile<'_>>,
     provider: &CryptoProvider,
 ) -> Result<TrustStore, TlsError> {
     let mut trusted = TrustStore::new(provider.signature_verification_algorithms);
-    let Some(path) = &settings.trust_store else {
-        if settings.client_auth == ClientAuth::None {
-            return Ok(trusted);
-        }
-        let what = "not set; specify the file with the trusted CA certificates";
-        return Err(TlsError::new(format!("{prefix}trustStore.location"), what));
-    };
-    let store = StoreFile {
-        keys: &format!("{prefix}trustStore"),
-        path,
-        password: settings.trust_store_password.as_ref(),
-        password_file: settings.trust_store_password_file.as_deref(),
+    let Some(store) = store else {
+        return Ok(trusted);
     };
     for certificate in store.read_authorities()? {
         let added = trusted.add(certificate);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::net::TcpStream;
 
-use super::{Certificate, CertificateEnds, ClientCertPolicy, TlsError};
+use super::{Certificate, CertificateEnds, ClientCertPolicy, OwnCertificate, TlsError};
 use crate::config::TlsSettings;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Tls {
         match *self {}
     }
 
-    pub(crate) fn certificate(&self) -> Certificate {
+    pub(crate) fn certificates(&self) -> Vec<OwnCertificate> {
         match *self {}
     }
 

@@ -296,3 +296,37 @@ async fn address_matches_its_name_in_reverse_dns() {
     certificate.hosts = vec!["zk1.invalid".to_owned()];
     assert!(!certificate.matches_reverse_dns(address).await);
 }
+
+#[tokio::test]
+async fn each_direction_uses_and_reloads_its_own_stores() {
+    use quorate_testkit::tls::Authority;
+
+    let (hosts, users) = (Authority::new(), Authority::new());
+    let mut member = Config::new("").quorum_tls;
+    member.key_store = Some(hosts.issue_for_servers("localhost").both);
+    member.trust_store = Some(hosts.file.clone());
+    member.client_key_store = Some(users.issue_for_clients("localhost").both);
+    member.server_trust_store = Some(users.file.clone());
+    assert_eq!(load(&member).fault(), None);
+    assert_eq!(rejection(&member, &member).await, None);
+
+    let mut swapped = member.clone();
+    swapped.client_key_store = Some(hosts.issue_for_clients("other").both);
+    assert!(rejection(&member, &swapped).await.is_some());
+    swapped = member.clone();
+    swapped.key_store = Some(users.issue("host").both);
+    assert!(rejection(&swapped, &member).await.is_some());
+    swapped.client_key_store = member.key_store.clone();
+    assert!(
+        load(&swapped)
+            .fault()
+            .unwrap()
+            .ends_with("usage clientAuth")
+    );
+
+    let (server, client) = (std::sync::Arc::new(load(&member)), load(&member));
+    tokio::spawn(std::sync::Arc::clone(&server).reload_on_change(std::sync::Arc::default()));
+    fs::copy(&hosts.file, &users.file).unwrap();
+    let is_rejected = async || handshake(&server, &client).await.is_some();
+    quorate_testkit::until("the new trust store", is_rejected).await;
+}

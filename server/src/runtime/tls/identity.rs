@@ -1,6 +1,7 @@
 //! What a certificate proves, and what a port requires of it. Needs no TLS library.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
@@ -17,7 +18,7 @@ pub(crate) enum ClientCertPolicy {
     /// Any client certificate.
     Clients,
     /// Only a certificate that is also valid for servers, so that a client of the same CA cannot
-    /// impersonate a member.
+    /// impersonate a member. Separate stores for the two directions lift that rule.
     Servers,
 }
 
@@ -57,6 +58,40 @@ pub struct Certificate {
     pub is_beside_authority: bool,
     /// Why a peer with the same trust store rejects it, unless the other fields explain that.
     pub rejection: Option<String>,
+}
+
+/// A certificate of this server.
+#[derive(Debug, Clone)]
+pub(crate) struct OwnCertificate {
+    pub(crate) certificate: Certificate,
+    pub(crate) usage: Usage,
+    /// Its key store.
+    pub(crate) file: PathBuf,
+}
+
+/// The connections on which this server presents a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    Incoming,
+    Outgoing,
+    Both,
+}
+
+impl Usage {
+    /// Returns whether the extended key usages of a certificate allow these connections.
+    pub(crate) fn is_allowed_by(self, certificate: &Certificate) -> bool {
+        (certificate.for_servers || self == Usage::Outgoing)
+            && (certificate.for_clients || self == Usage::Incoming)
+    }
+
+    /// Names the extended key usages that these connections need.
+    pub(crate) fn names(self) -> &'static str {
+        match self {
+            Usage::Incoming => "usage serverAuth",
+            Usage::Outgoing => "usage clientAuth",
+            Usage::Both => "usages serverAuth and clientAuth",
+        }
+    }
 }
 
 /// A certificate that expires within this time should be renewed.

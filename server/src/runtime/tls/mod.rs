@@ -29,11 +29,12 @@ use crate::config::TlsSettings;
 pub(crate) use self::disabled::{Session, Tls};
 pub use self::error::TlsError;
 pub use self::identity::{Certificate, ValidityProblem};
-pub(crate) use self::identity::{CertificateEnds, ClientCertPolicy};
+pub(crate) use self::identity::{CertificateEnds, ClientCertPolicy, OwnCertificate, Usage};
 #[cfg(feature = "tls")]
 pub(crate) use self::{context::Tls, session::Session};
 
-/// Loads the files named by the settings with this prefix, and returns this server's certificate.
+/// Loads the files named by the settings with this prefix, and returns this server's certificate for
+/// incoming connections.
 ///
 /// # Errors
 ///
@@ -42,5 +43,15 @@ pub fn own_certificate(
     settings: &TlsSettings,
     prefix: &'static str,
 ) -> Result<Certificate, TlsError> {
-    Tls::load(settings, prefix, ClientCertPolicy::Clients).map(|tls| tls.certificate())
+    Ok(own_certificates(settings, prefix)?
+        .swap_remove(0)
+        .certificate)
+}
+
+/// Like [`own_certificate`], but also returns a separate certificate for outgoing connections.
+pub(crate) fn own_certificates(
+    settings: &TlsSettings,
+    prefix: &'static str,
+) -> Result<Vec<OwnCertificate>, TlsError> {
+    Tls::load(settings, prefix, ClientCertPolicy::Clients).map(|tls| tls.certificates())
 }

@@ -7,8 +7,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
+use super::certificate;
 use super::revocation::{RevocationLists, UnusableList};
-use super::{ClientCertPolicy, certificate};
 use crate::config::ClientAuth;
 
 /// Verifies the issuer, validity period, key usage and revocation status of a certificate. Both
@@ -21,7 +21,8 @@ pub(super) struct Verifier {
     pub(super) subjects: Vec<DistinguishedName>,
     pub(super) revocation: RevocationLists,
     pub(super) client_auth: ClientAuth,
-    pub(super) cert_policy: ClientCertPolicy,
+    /// Whether a client's certificate must also be valid for servers.
+    pub(super) admits_only_servers: bool,
 }
 
 impl Verifier {
@@ -91,7 +92,7 @@ impl ClientCertVerifier for Verifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         self.verify(end_entity, Shown::ByClient, intermediates, now)?;
         let is_server = || certificate::read(end_entity).is_some_and(|found| found.for_servers);
-        if self.cert_policy == ClientCertPolicy::Servers && !is_server() {
+        if self.admits_only_servers && !is_server() {
             return Err(CertificateError::InvalidPurpose.into());
         }
         Ok(ClientCertVerified::assertion())

@@ -22,4 +22,5 @@ mod random_use;
 mod recipes;
 mod rollback;
 mod secure;
+mod single_usage;
 mod words;

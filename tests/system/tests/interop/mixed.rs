@@ -270,7 +270,7 @@ fn migration_and_rollback_work_if_names_have_two_addresses() {
     }
 }
 
-fn migrate_and_roll_back(mut cluster: Cluster) {
+pub(crate) fn migrate_and_roll_back(mut cluster: Cluster) {
     cluster.start_all();
     let all = cluster.ids();
     let mut operator = Operator { cluster };

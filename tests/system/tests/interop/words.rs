@@ -96,10 +96,10 @@ fn four_letter_word_responses_match_apache() {
         "zk_unbound_metrics_ports",
     ];
     let ours_alone = BTreeSet::from(ours_alone.map(str::to_owned));
-    // Apache ZooKeeper has these since 3.10.
-    let is_later = |key: &str| {
-        let later = ["zk_op_count_", "zk_ttl_node_"];
-        later.iter().any(|begin| key.starts_with(begin))
+    // ZooKeeper 3.10 has added these, or renamed the last to the one before.
+    let depends_on_version = |key: &str| {
+        let changed = ["zk_op_count_", "zk_ttl_node_", "jvm.memory.", "os.memory."];
+        changed.iter().any(|begin| key.starts_with(begin))
     };
     for (name, end) in [("mntr", '\t'), ("envi", '=')] {
         let (theirs, mine) = both(name);
@@ -108,7 +108,7 @@ fn four_letter_word_responses_match_apache() {
             keys.map(|(key, _)| key.to_owned()).collect::<BTreeSet<_>>()
         };
         let (theirs, mut mine) = (keys(&theirs), keys(&mine));
-        mine.retain(|key| !is_later(key));
+        mine.retain(|key| !depends_on_version(key));
         assert!(
             !mine.is_empty() && mine.is_subset(&(&theirs | &ours_alone)),
             "{name}: {mine:?}"
