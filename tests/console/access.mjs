@@ -75,7 +75,8 @@ check('view that is still loading sends nothing after the logout', async () => {
   await page.reload();
 });
 
-check('draft does not return to another user', async () => {
+check('neither a draft nor its page returns to another user', async () => {
+  await page.goto(`${servers[0].url}/console#/tree?path=/vault`);
   await logIn('12345');
   await press('Edit data');
   await area.fill('private draft');
@@ -83,6 +84,7 @@ check('draft does not return to another user', async () => {
   await logIn('b', 'bob');
   await page.locator('header').getByText('server 1').waitFor();
   assert.equal(await page.locator('#panel').innerHTML(), '');
+  assert.equal(page.url(), `${servers[0].url}/console`);
 });
 
 check('abridged path of another member links to its console', async () => {

@@ -89,6 +89,33 @@ check('watched empty znode is not called a barrier', async () => {
   assert.equal(await page.locator('.cards > li').count(), 0);
 });
 
+check('page says which barriers it cannot see', async () => {
+  await page.goto(`${url}/console#/recipes?path=/odd`);
+  await see('A closed barrier is listed here only if it has waiters on this server.');
+});
+
+check('held barrier is not called a group, and shows its waiter', async () => {
+  await remote.createAll(['/maint', '/maint/closed']);
+  await remote.create('/maint/pause', 'deploy', EPHEMERAL);
+  await local.create('/synced');
+  await local.get('/maint/pause', true);
+  for (const [kind, path] of [['Ephemeral znodes', '/maint'], ['Ephemeral znode', '/maint/pause']]) {
+    await page.goto(`${url}/console#/recipes?path=${path}`);
+    const text = await card(`${kind} ${path}`).innerText();
+    assert.match(text, new RegExp(`May be: .*held barrier.*deploy.*${remote.id}.*Waiting or watching on this server.*${local.id}`, 's'));
+  }
+});
+
+check('queue that has never had an item is not called a lock', async () => {
+  await local.createAll(['/q', '/q/empty-consumers']);
+  await local.create('/q/empty-consumers/_c_1-lock-', 'encoder', EPHEMERAL_SEQUENTIAL);
+  for (const path of ['/q', '/q/empty']) {
+    await page.goto(`${url}/console#/recipes?path=${path}`);
+    assert.match(await card('Queue /q/empty').innerText(), /Waiting consumers\s+encoder/);
+    assert.equal(await page.locator('.cards > li').count(), 1);
+  }
+});
+
 check('recipes name a lock holder on another member', async () => {
   await remote.create('/lock');
   await remote.create('/lock/_c_1-lock-', 'billing', EPHEMERAL_SEQUENTIAL);
@@ -170,11 +197,22 @@ check('a waiting task names its predecessors, and a replaced one is not listed',
   await local.createAll(['/split', '/split/election', '/split/tasks']);
   await local.create('/split/election/_c_1-latch-', 'master', EPHEMERAL_SEQUENTIAL);
   await local.create('/split/tasks/former', '{"state":"replaced"}');
-  const predecessors = [{ name: '<b>', czxid: 1, epoch: 1 }];
-  await local.create('/split/tasks/half', JSON.stringify({ state: 'waiting', worker: null, epoch: 0, predecessors }));
+  await local.create('/split/tasks/<b>', JSON.stringify({ state: 'removing', worker: 'slow,1', epoch: 1, replaced: true }));
+  const predecessors = ['<b>', 'former'].map((name) => ({ name, epoch: 1 }));
+  // A failure makes the task count as unserved at once.
+  const failure = { attempts: 1, worker: 'slow,1', error: '' };
+  await local.create('/split/tasks/half', JSON.stringify({ state: 'waiting', worker: null, epoch: 0, predecessors, failure }));
   await page.goto(`${url}/console#/recipes?path=/split`);
-  await card('Cluster /split').getByText('waiting for <b>').waitFor();
-  assert.deepEqual(await page.locator('td[data-label=Task]').allTextContents(), ['half']);
+  await card('Cluster /split').getByText('waiting for <b>', { exact: true }).waitFor();
+  assert.deepEqual(await page.locator('td[data-label=Task]').allTextContents(), ['half', '<b>']);
+});
+
+check('problem of a stuck split names its cause, and links to its row', async () => {
+  await page.getByRole('link', { name: 'Ensemble' }).click();
+  const stuck = problem('1 task of /split is unserved');
+  await stuck.getByText('half is waiting for <b>. Worker slow has not stopped <b>.').waitFor();
+  await stuck.getByRole('link').click();
+  assert.deepEqual(await matchingTasks(1), ['<b>', 'half']);
   await local.set('/split/tasks/half', '{"state":"replaced"}');
 });
 

@@ -1,6 +1,8 @@
 //! A recognized recipe, and the znodes that it is read from.
 
+use super::names::LEASES;
 use crate::SessionId;
+use crate::path::join;
 
 /// The maximum number of bytes in an [`excerpt`].
 const MAX_EXCERPT_BYTES: usize = 200;
@@ -12,6 +14,17 @@ pub trait Znodes {
 
     /// Returns a znode, if it exists. Fields that may not be read have their default.
     fn get(&self, path: &str) -> Option<Znode<'_>>;
+
+    /// Like [`get`](Self::get), but may omit the data.
+    fn stat(&self, path: &str) -> Option<Znode<'_>> {
+        self.get(path)
+    }
+
+    /// Returns the number of calls so far that have lacked a znode which is yet to be read. Recognition
+    /// stops after such a call, so that it asks for nothing that it will not need.
+    fn misses(&self) -> usize {
+        0
+    }
 }
 
 /// What recognition needs to know about a znode.
@@ -25,6 +38,8 @@ pub struct Znode<'a> {
     pub czxid: i64,
     /// The creation time, in milliseconds since the Unix epoch.
     pub ctime: Option<i64>,
+    /// The number of children.
+    pub children: usize,
 }
 
 /// The state of a recipe.
@@ -59,6 +74,16 @@ impl Recipe {
             value: None,
         }
     }
+
+    /// Returns the parent of the znodes that hold a lock, a permit or a leadership.
+    pub fn holders_directory(&self) -> String {
+        let leases = join(&self.path, LEASES);
+        if self.parts.contains(&leases) {
+            leases
+        } else {
+            self.path.clone()
+        }
+    }
 }
 
 /// A kind of recipe, and its terms.
@@ -79,14 +104,19 @@ impl Kind {
         Kind::new("Double barrier", "Entered", "Waiting to enter");
     /// An election. Those of kazoo and of Curator's `LeaderSelector` look like locks.
     pub const ELECTION: Kind = Kind::new("Election", "Leader", "Candidates");
-    pub(super) const GROUP: Kind = Kind::new("Group", "Members", "");
-    pub(super) const JOB: Kind = Kind::new("Job", "Running on", "Waiting");
+    /// One ephemeral znode.
+    pub const EPHEMERAL: Kind = Kind::new("Ephemeral znode", "Held by", "");
+    /// The ephemeral children of a znode, whose names reveal no recipe.
+    pub const EPHEMERALS: Kind = Kind::new("Ephemeral znodes", "Owners", "");
+    /// A scheduled job.
+    pub const JOB: Kind = Kind::new("Job", "Running on", "Waiting");
     pub(super) const LEASE: Kind = Kind::new("Lease", "Being updated by", "Waiting");
     /// An exclusive lock.
     pub const LOCK: Kind = Kind::new("Lock", "Held by", "Waiting");
     pub(super) const PARTITIONER: Kind =
         Kind::new("Partitioner", "Held items", "Items without a holder");
-    pub(super) const QUEUE: Kind = Kind::new("Queue", "", "Items");
+    /// A queue of any order.
+    pub const QUEUE: Kind = Kind::new("Queue", "", "Items");
     /// A read/write lock. One of kazoo's looks like a lock while it has only writers.
     pub const RW_LOCK: Kind = Kind::new("Read/write lock", "Held by", "Waiting");
     /// A semaphore.
@@ -110,6 +140,8 @@ pub struct List {
     pub total: usize,
     /// Its first entries.
     pub shown: Vec<Participant>,
+    /// The earliest [`since`](Participant::since) of all entries, unless they are items.
+    pub oldest: Option<i64>,
 }
 
 /// A contender, member or item.
@@ -117,7 +149,7 @@ pub struct List {
 pub struct Participant {
     /// The name of its znode.
     pub name: Option<String>,
-    /// What distinguishes it from others in its list: `reads`, `writes` or `claimed`.
+    /// What distinguishes it from others in its list: `reads`, `writes`, `claimed` or `leaving`.
     pub does: Option<&'static str>,
     /// The session that owns or has claimed it.
     pub session: Option<SessionId>,
@@ -125,6 +157,12 @@ pub struct Participant {
     pub since: Option<i64>,
     /// An excerpt of its data.
     pub note: String,
+    /// The due time of an item, in milliseconds since the Unix epoch.
+    pub due: Option<i64>,
+    /// The priority of an item.
+    pub priority: Option<i32>,
+    /// An excerpt of the data of the consumer that has claimed an item.
+    pub consumer: Option<String>,
 }
 
 impl Participant {
@@ -132,10 +170,10 @@ impl Participant {
     pub fn new(name: &str, znode: Znode<'_>) -> Self {
         Participant {
             name: Some(name.to_owned()),
-            does: None,
             session: znode.session,
             since: znode.ctime,
             note: excerpt(znode.data),
+            ..Participant::default()
         }
     }
 }

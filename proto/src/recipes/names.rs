@@ -30,6 +30,8 @@ pub const OWN_PREFIX: &str = "ffffffff";
 pub const ROUND_DIRECTORY: &str = "round-";
 /// In that directory, the record of a member that joined late.
 pub const JOINED: &str = "joined-";
+/// In that directory, the znode of a member that waits to leave.
+pub const LEAVING: &str = "leaving-";
 
 // Children of a recipe's path.
 
@@ -76,6 +78,14 @@ pub const CLAIMS: &str = "-locks";
 pub const CONSUMERS: &str = "-consumers";
 /// The records of a double barrier.
 pub const FINISHED: &str = "-finished";
+
+/// The data that asks a holder to release its lock or permit, as in Curator.
+pub const REVOKE: &str = "__REVOKE__";
+
+/// Returns whether a znode belongs to the server or to the bookkeeping of the recipes.
+pub fn is_internal(path: &str) -> bool {
+    path == "/zookeeper" || path.ends_with("/quorate/receipts")
+}
 
 /// Returns the id in the name of a worker's znode.
 pub fn worker_id(name: &str) -> &str {
@@ -165,6 +175,11 @@ pub(super) fn is_uuid(name: &str) -> bool {
     matches!(name.len(), 32 | 36) && name.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
 }
 
+/// Returns whether a name is that of the directory of a double barrier's round.
+pub(super) fn is_round(name: &str) -> bool {
+    name.strip_prefix(ROUND_DIRECTORY).is_some_and(is_uuid)
+}
+
 /// Returns the path of the recipe that `path` would be a part of, judging by its name.
 pub(super) fn owner(path: &str) -> Option<&str> {
     const CHILDREN: [&str; 13] = [
@@ -172,9 +187,15 @@ pub(super) fn owner(path: &str) -> Option<&str> {
         TASKS, WORKERS,
     ];
     const SIBLINGS: [&str; 4] = [KAZOO_SEMAPHORE_LOCK, CONSUMERS, FINISHED, CLAIMS];
-    if CHILDREN.contains(&crate::path::name(path)) {
+    let name = crate::path::name(path);
+    if CHILDREN.contains(&name) {
         return crate::path::parent(path);
     }
+    let path = if is_round(name) {
+        crate::path::parent(path)?
+    } else {
+        path
+    };
     let sibling = SIBLINGS.iter().find_map(|suffix| path.strip_suffix(suffix));
     sibling.filter(|sibling| crate::path::validate(sibling).is_ok())
 }

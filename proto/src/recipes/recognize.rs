@@ -1,19 +1,24 @@
 //! The rules that tell the recipes apart, and order their participants.
+//!
+//! A rule applies only if names or data that a recipe writes show its kind. Other ephemeral znodes are
+//! reported as such, with no claim about their purpose.
 
-use std::net::IpAddr;
-
+use super::item::{consumer, due_time, first_payload, priority};
 use super::model::{Kind, List, Participant, Recipe, Znode, Znodes, excerpt};
-use super::names::{self, JOINED, Numbered, Role, is_uuid, owner};
-use crate::path::join;
+use super::names::{self, JOINED, LEAVING, Numbered, Role, is_round, is_uuid, owner};
+use crate::path::{self, join};
 
+/// The number of znodes after which a search ends. A larger directory is not scanned either.
+pub const MAX_ZNODES: usize = 200_000;
 /// The number of children, and of bytes of each, that are searched for a JSON key.
 const SAMPLED_CHILDREN: usize = 4;
 const SAMPLED_BYTES: usize = 1024;
 
 /// Returns the recipe that the znode at `path` is the root or a part of, with up to `limit` entries
-/// of each list. Recipes that consist of one znode cannot be recognized.
+/// of each list. Recipes that consist of one persistent znode cannot be recognized.
 pub fn recognize(znodes: &dyn Znodes, path: &str, limit: usize) -> Option<Recipe> {
     let at = |path| {
+        let misses = znodes.misses();
         let names = znodes.children(path);
         Site {
             znodes,
@@ -21,11 +26,13 @@ pub fn recognize(znodes: &dyn Znodes, path: &str, limit: usize) -> Option<Recipe
             names,
             limit,
         }
-        .recipe()
+        .recipe(misses)
     };
-    let owner = owner(path).filter(|owner| znodes.get(owner).is_some());
-    let has_part = |recipe: &Recipe| recipe.parts.iter().any(|part| part == path);
-    owner.and_then(at).filter(has_part).or_else(|| at(path))
+    let is_part = |part: &String| part == path || path::parent(path) == Some(part);
+    let whole = owner(path).and_then(at);
+    whole
+        .filter(|it| it.parts.iter().any(is_part))
+        .or_else(|| at(path))
 }
 
 /// A path that may be the root of a recipe.
@@ -37,7 +44,7 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    fn recipe(&self) -> Option<Recipe> {
+    fn recipe(&self, misses: usize) -> Option<Recipe> {
         let rules = [
             Self::lock,
             Self::cluster,
@@ -47,9 +54,11 @@ impl<'a> Site<'a> {
             Self::queue,
             Self::service,
             Self::double_barrier,
-            Self::group,
+            Self::ephemerals,
+            Self::ephemeral,
         ];
-        rules.iter().find_map(|rule| rule(self))
+        let mut rules = rules.iter().take_while(|_| self.znodes.misses() == misses);
+        rules.find_map(|rule| rule(self))
     }
 
     /// Recognizes the locks, and the recipes that consist of one: elections, jobs and leases.
@@ -57,8 +66,10 @@ impl<'a> Site<'a> {
         let contenders = self.contenders(self.path, &self.names);
         let roles = || contenders.iter().map(|(role, _)| *role);
         let (kind, value) = match roles().max() {
-            _ if self.has(names::LAST_RUN) => (Kind::JOB, self.value("Last run", names::LAST_RUN)),
-            _ if self.has(names::LEASE_HOLDER) => {
+            _ if self.has_record(names::LAST_RUN, is_time) => {
+                (Kind::JOB, self.value("Last run", names::LAST_RUN))
+            }
+            _ if self.has_record(names::LEASE_HOLDER, |data| data.starts_with(b"{")) => {
                 (Kind::LEASE, self.value("Term", names::LEASE_HOLDER))
             }
             Some(Role::Candidate) => (Kind::ELECTION, None),
@@ -159,20 +170,32 @@ impl<'a> Site<'a> {
         })
     }
 
+    /// Recognizes kazoo's semaphore by the number of permits in its data. It has a lock only once a
+    /// client has had to wait.
     fn kazoo_semaphore(&self) -> Option<Recipe> {
         let lock = self.sibling(names::KAZOO_SEMAPHORE_LOCK);
-        self.znodes.get(&lock)?;
+        let is_permit = |name: &str| is_uuid(name) && names::is_kazoo(name);
+        if !self.names.iter().any(|name| is_permit(name)) {
+            self.znodes.stat(&lock)?;
+        }
+        let permits = self.znodes.get(self.path)?.data;
+        str::from_utf8(permits).ok()?.parse::<u64>().ok()?;
         Some(Recipe {
-            holders: self.by_age(self.read_children().collect()),
+            holders: self.by_age(self.ephemeral_children()),
             line: self.list(self.in_order(&lock)),
-            value: Some(("Permits", excerpt(self.znodes.get(self.path)?.data))),
+            value: Some(("Permits", excerpt(permits))),
             parts: vec![lock],
             ..Recipe::new(Kind::SEMAPHORE, self.path)
         })
     }
 
     fn queue(&self) -> Option<Recipe> {
-        let is_kazoo = self.has(names::ENTRIES);
+        let items_in = |names: &[&'a str]| {
+            let items = names.iter().filter_map(|name| Numbered::parse(name));
+            Vec::from_iter(items.filter(|item| item.role == Role::Item))
+        };
+        let own_items = items_in(&self.names);
+        let is_kazoo = own_items.is_empty() && self.has(names::ENTRIES);
         let (entries, claims) = if is_kazoo {
             (self.child(names::ENTRIES), self.child(names::TAKEN))
         } else {
@@ -181,15 +204,21 @@ impl<'a> Site<'a> {
         let nested = is_kazoo.then(|| self.znodes.children(&entries));
         let names = nested.as_ref().unwrap_or(&self.names);
         let turns = self.sibling(names::CONSUMERS);
-        let items = names.iter().filter_map(|name| Numbered::parse(name));
-        let items: Vec<_> = items.filter(|item| item.role == Role::Item).collect();
-        let has_had_consumers = || {
-            self.znodes
-                .get(&claims)
-                .or_else(|| self.znodes.get(&turns))
-                .is_some()
+        let items = nested.as_ref().map_or(own_items, |names| {
+            // Curator's items in a directory with this name are a queue of their own.
+            let mut items = items_in(names);
+            items.retain(|item| item.prefix.starts_with(names::KAZOO_ITEM));
+            items
+        });
+        let waiting = self.znodes.children(&turns);
+        let is_turn = |name: &&str| Numbered::parse(name).is_some_and(|it| it.role == Role::Lock);
+        // Consumers may wait before a producer has created the queue's own znode.
+        let has_consumers = waiting.iter().any(is_turn);
+        let is_idle = || {
+            let is_empty = |path| self.znodes.stat(path).is_some_and(|it| it.children == 0);
+            names.is_empty() && is_empty(&entries) && (is_empty(&claims) || is_empty(&turns))
         };
-        if items.is_empty() && !(names.is_empty() && has_had_consumers()) {
+        if items.is_empty() && !has_consumers && !is_idle() {
             return None;
         }
         Some(Recipe {
@@ -221,14 +250,19 @@ impl<'a> Site<'a> {
         items.sort_unstable_by_key(rank);
         let shown: Vec<_> = items
             .iter()
-            .filter_map(|item| self.item(entries, claims, item.name))
+            .filter_map(|item| self.item(entries, claims, item))
             .collect();
         let total = total - (items.len() - shown.len());
-        List { total, shown }
+        List {
+            total,
+            shown,
+            oldest: None,
+        }
     }
 
     /// Describes a queue item, unless it has been completed meanwhile.
-    fn item(&self, entries: &str, claims: &str, name: &str) -> Option<Participant> {
+    fn item(&self, entries: &str, claims: &str, numbered: &Numbered<'_>) -> Option<Participant> {
+        let Numbered { name, prefix, .. } = *numbered;
         let mut item = self.znodes.get(&join(entries, name))?;
         // The claims of a queue at a custom path have the names of items.
         let claim = item
@@ -237,9 +271,12 @@ impl<'a> Site<'a> {
             .or_else(|| self.znodes.get(&join(claims, name)));
         item.data = first_payload(item.data).unwrap_or(item.data);
         item.session = claim.and_then(|claim| claim.session);
-        let does = claim.map(|_| "claimed");
+        let consumer = claim.map(|claim| excerpt(consumer(claim.data)));
         Some(Participant {
-            does,
+            does: claim.map(|_| "claimed"),
+            due: due_time(prefix),
+            priority: priority(prefix),
+            consumer: consumer.filter(|name| !name.is_empty()),
             ..Participant::new(name, item)
         })
     }
@@ -254,59 +291,93 @@ impl<'a> Site<'a> {
             })
     }
 
+    /// Recognizes a double barrier by Quorate's names, or by its opening. Until then, the members of
+    /// Curator and kazoo look like those of a group whose ids are UUIDs.
     fn double_barrier(&self) -> Option<Recipe> {
-        let members = self.members()?;
         let records = self.sibling(names::FINISHED);
-        let ready = self
-            .znodes
-            .get(&self.child(names::READY))
-            .filter(|ready| ready.session.is_none());
-        let has_opened = ready.is_some() || self.znodes.get(&records).is_some();
-        let is_waiting = members
-            .iter()
-            .all(|(name, member)| is_barrier_member(name, member.data));
-        if !has_opened && !is_waiting {
+        let rounds = self.znodes.children(&records).into_iter();
+        let rounds = rounds.filter(|name| is_round(name));
+        let rounds = Vec::from_iter(rounds.map(|round| join(&records, round)));
+        if rounds.is_empty() && !self.names.iter().any(|name| is_uuid(name)) {
+            return None;
+        }
+        let members = self.ephemeral_children();
+        let ready = self.znodes.stat(&self.child(names::READY));
+        let ready = ready.filter(|ready| ready.session.is_none());
+        let names = || members.iter().map(|(name, _)| *name);
+        let is_own = |name: &str| is_uuid(name) && name.starts_with(names::OWN_PREFIX);
+        let has_opened = ready.is_some() && !members.is_empty() && names().all(is_uuid);
+        if rounds.is_empty() && !has_opened && !names().any(is_own) {
             return None;
         }
         // Arrivals enter only while a member from before the opening remains.
         let is_open =
             ready.is_some_and(|ready| members.iter().any(|(_, it)| it.czxid <= ready.czxid));
-        let mut rounds = self.znodes.children(&records);
-        rounds.retain(|name| name.starts_with(names::ROUND_DIRECTORY));
-        let (inside, waiting) = members.into_iter().partition(|(name, _)| {
-            let record = |round| format!("{records}/{round}/{JOINED}{name}");
-            is_open
-                || rounds
-                    .iter()
-                    .any(|round| self.znodes.get(&record(round)).is_some())
+        let (inside, waiting): (Vec<_>, _) = members.into_iter().partition(|(name, _)| {
+            let record = |round| self.znodes.stat(&format!("{round}/{JOINED}{name}"));
+            is_open || rounds.iter().any(|round| record(round).is_some())
         });
+        let inside = inside
+            .into_iter()
+            .map(|(name, it)| Participant::new(name, it));
+        let leaving = rounds.iter().flat_map(|round| self.leaving(round));
+        let mut entered = Vec::from_iter(inside.chain(leaving));
+        entered.sort_by_key(|it| (it.does, it.since));
         Some(Recipe {
-            holders: self.by_age(inside),
+            holders: self.list(entered),
             line: self.by_age(waiting),
             parts: vec![records],
             ..Recipe::new(Kind::DOUBLE_BARRIER, self.path)
         })
     }
 
-    fn group(&self) -> Option<Recipe> {
-        Some(Recipe {
-            holders: self.by_age(self.members()?),
-            ..Recipe::new(Kind::GROUP, self.path)
+    /// Returns the members that have finished a round, and wait for the others.
+    fn leaving(&self, round: &str) -> impl Iterator<Item = Participant> {
+        self.znodes.children(round).into_iter().filter_map(|name| {
+            let member = name.strip_prefix(LEAVING)?;
+            Some(Participant {
+                does: Some("leaving"),
+                ..Participant::new(member, self.znodes.stat(&join(round, name))?)
+            })
         })
     }
 
-    /// Returns the ephemeral children, if there are some, and no others but a barrier's marker.
-    fn members(&self) -> Option<Vec<(&'a str, Znode<'a>)>> {
-        let mut members = Vec::new();
-        for (name, child) in self.read_children() {
-            let is_unreadable = child.ctime.is_none();
-            if child.session.is_some() {
-                members.push((name, child));
-            } else if name != names::READY && !is_unreadable {
-                return None;
-            }
+    fn ephemerals(&self) -> Option<Recipe> {
+        let owned = self.ephemeral_children();
+        let purposes = if owned.iter().all(|(name, _)| is_uuid(name)) {
+            "a group, simple locks, held barriers or a double barrier of Curator or kazoo"
+        } else {
+            "a group, simple locks or held barriers"
+        };
+        (!owned.is_empty()).then(|| Recipe {
+            holders: self.by_age(owned),
+            value: Some(("May be", purposes.to_owned())),
+            ..Recipe::new(Kind::EPHEMERALS, self.path)
+        })
+    }
+
+    fn ephemeral(&self) -> Option<Recipe> {
+        self.znodes.stat(self.path)?.session?;
+        let own = (path::name(self.path), self.znodes.get(self.path)?);
+        let purposes = "a member of a group, a simple lock or a held barrier";
+        Some(Recipe {
+            holders: self.by_age(vec![own]),
+            value: Some(("May be", purposes.to_owned())),
+            ..Recipe::new(Kind::EPHEMERAL, self.path)
+        })
+    }
+
+    fn ephemeral_children(&self) -> Vec<(&'a str, Znode<'a>)> {
+        if self.names.len() > MAX_ZNODES {
+            return Vec::new();
         }
-        (!members.is_empty()).then_some(members)
+        let read = |&name: &&'a str| {
+            let path = self.child(name);
+            // The data of the other children may be large.
+            self.znodes.stat(&path)?.session?;
+            Some((name, self.znodes.get(&path)?))
+        };
+        self.names.iter().filter_map(read).collect()
     }
 
     /// Returns the contenders or permits below `parent`, in order.
@@ -340,14 +411,20 @@ impl<'a> Site<'a> {
         List {
             total: znodes.len(),
             shown: shown.collect(),
+            oldest: znodes.iter().filter_map(|(_, it)| it.ctime).min(),
         }
     }
 
     fn list(&self, participants: impl IntoIterator<Item = Participant>) -> List {
         let mut shown = Vec::from_iter(participants);
         let total = shown.len();
+        let oldest = shown.iter().filter_map(|it| it.since).min();
         shown.truncate(self.limit);
-        List { total, shown }
+        List {
+            total,
+            shown,
+            oldest,
+        }
     }
 
     fn read_children(&self) -> impl Iterator<Item = (&'a str, Znode<'a>)> {
@@ -369,6 +446,13 @@ impl<'a> Site<'a> {
         Some((label, excerpt(self.znodes.get(&self.child(name))?.data)))
     }
 
+    /// Returns whether there is a child with this name, and with data that is valid or unreadable.
+    fn has_record(&self, name: &str, is_valid: impl Fn(&[u8]) -> bool) -> bool {
+        let record = self.has(name).then(|| self.znodes.get(&self.child(name)));
+        let record = record.flatten().filter(|it| it.session.is_none());
+        record.is_some_and(|it| it.ctime.is_none() || is_valid(it.data))
+    }
+
     fn has(&self, name: &str) -> bool {
         self.names.contains(&name)
     }
@@ -382,19 +466,7 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Tells a member of a double barrier from one of a group whose ids are UUIDs. Quorate's names have a
-/// prefix, kazoo's have no dashes, and Curator stores its IP address or nothing.
-fn is_barrier_member(name: &str, data: &[u8]) -> bool {
-    let is_address = || str::from_utf8(data).is_ok_and(|text| text.parse::<IpAddr>().is_ok());
-    is_uuid(name)
-        && (name.starts_with(names::OWN_PREFIX)
-            || !name.contains('-')
-            || data.is_empty()
-            || is_address())
-}
-
-/// Returns the first payload in Curator's frame (spec: recipes, section 3.11).
-fn first_payload(item: &[u8]) -> Option<&[u8]> {
-    let (length, rest) = item.strip_prefix(&[0, 1, 0, 1, 1])?.split_first_chunk()?;
-    rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)
+/// Returns whether data starts like a time of RFC 3339.
+fn is_time(data: &[u8]) -> bool {
+    matches!(data, [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..])
 }

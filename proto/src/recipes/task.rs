@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// The data that remains of a replaced task. The znode then holds no task, and only keeps the name.
 pub const REPLACED: &[u8] = br#"{"state":"replaced"}"#;
 
+/// The data of an assignment that recalls the task from its worker.
+pub const STOP: &str = "stop";
+
 /// A task, whose state is an `S`, whose failure is an `F`, and whose predecessors are `P`s. The
 /// fields that have their default are not stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -42,6 +45,15 @@ pub struct TaskRecord<S, F = FailureRecord, P = PredecessorRecord> {
 pub struct PredecessorRecord {
     /// The name of the task.
     pub name: String,
+    /// The epoch of its last assignment.
+    #[serde(default)]
+    pub epoch: u64,
+}
+
+/// Returns whether a predecessor with this epoch may be served, given the worker and the epoch of the
+/// task that has its name.
+pub fn may_be_served(predecessor_epoch: u64, worker: Option<&str>, epoch: u64) -> bool {
+    worker.is_some() && epoch <= predecessor_epoch
 }
 
 /// The part of a task's last failure that operators see.

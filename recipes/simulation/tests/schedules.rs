@@ -1,5 +1,10 @@
 //! Generated deploys of a job on virtual time, in zones whose clocks change.
 
+#![allow(
+    clippy::unwrap_used,
+    reason = "a panic in a helper fails the test that called it"
+)]
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

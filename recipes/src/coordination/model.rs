@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quorate_client::Stat;
 pub(super) use quorate_proto::recipes::names::worker_id as id_of;
-use quorate_proto::recipes::task::{REPLACED, TaskRecord};
+pub(super) use quorate_proto::recipes::task::STOP;
+use quorate_proto::recipes::task::{REPLACED, TaskRecord, may_be_served};
 use serde::{Deserialize, Serialize};
 
 use super::backoff::millis;
@@ -16,9 +17,6 @@ use crate::fencing::{FencedTransaction, FencingToken};
 use crate::internal::requests::Found;
 use crate::internal::writes::if_version::IfVersion;
 use crate::payload::{Json, Payload, encode};
-
-/// The assignment data that recalls a task from its worker.
-pub(super) const STOP: &str = "stop";
 
 /// A child of the cluster's znode whose children the master follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +105,7 @@ impl Predecessor {
     /// The `czxid` must not decide that: on Apache ZooKeeper, a delayed replacement can retire a later
     /// znode than it has read.
     pub(super) fn is_assigned(&self, task: &Task) -> bool {
-        task.worker.is_some() && task.epoch <= self.epoch
+        may_be_served(self.epoch, task.worker.as_deref(), task.epoch)
     }
 }
 

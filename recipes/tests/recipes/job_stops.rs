@@ -40,7 +40,8 @@ async fn stop_lets_the_current_run_finish_and_starts_no_other() {
         };
         let stopped = job.every(SHORT, work).until(stop.notified());
         soon("the stop", stopped).await.unwrap();
-        assert_eq!(*runs.lock(), [job.last_run().await.unwrap().unwrap()]);
+        let last = job.last_run().await.unwrap().unwrap();
+        assert_eq!(*runs.lock(), [last]);
         assert!(!is_unfinished(&client).await);
         assert!(job.hosts().await.unwrap().is_empty());
     }
@@ -56,7 +57,8 @@ async fn stop_does_not_wait_for_another_host_or_a_missed_moment() {
 
     let other_host = async |_| {
         let queued = until("a waiter", async || job.hosts().await.unwrap().len() == 2);
-        job.every(HOUR, never).until(queued).await.unwrap();
+        let stopped = job.every(HOUR, never).until(Box::pin(queued));
+        stopped.await.unwrap();
     };
     let ran = soon("the stop", job.run_at(UNIX_EPOCH + HOUR, other_host)).await;
     assert_eq!(ran.unwrap(), Some(()));

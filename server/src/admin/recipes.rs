@@ -7,18 +7,14 @@ mod readable;
 mod survey;
 mod watched;
 
-use std::collections::{HashSet, VecDeque};
-
 use quorate_proto::recipes::names::READY;
-use quorate_proto::recipes::{Kind, List, Participant, Recipe, recognize};
+use quorate_proto::recipes::{Kind, List, Participant, Recipe, Search};
 use quorate_proto::{Id, path};
 
 pub(crate) use self::holdings::Holdings;
-use self::readable::{
-    MAX_RECIPES, MAX_SHOWN, MAX_ZNODES, Readable, ZNODES_PER_TREE_LOCK, is_internal,
-};
+use self::readable::{MAX_RECIPES, MAX_SHOWN, Readable};
 pub(crate) use self::survey::clusters;
-use self::watched::Candidates;
+use self::watched::{Candidates, waiters};
 use super::clients::Clients;
 use super::json::{Json, object};
 use super::natural;
@@ -31,26 +27,40 @@ pub(crate) struct Found {
     watched: Json,
 }
 
-/// Returns the recipes at and below `path` that these identities may read, or `None` if the znode
-/// does not exist.
+/// Returns the recipes at and below `path` that these identities may read, or `None` if there is
+/// neither a recipe nor a znode.
 pub(crate) fn find(service: &Service, ids: &[Id<'static>], path: &str) -> Option<Found> {
     let mut candidates = Candidates::default();
-    candidates.add(service.tree().get(path)?);
-    let mut search = Search {
-        service,
-        ids,
-        found: Vec::new(),
-        roots: HashSet::new(),
-        parts: HashSet::new(),
-        candidates,
-    };
-    let is_complete = search.walk(path);
-    let watched = search.candidates.watched(service, ids, |path| {
+    let exists = service.tree().get(path).map(|node| candidates.add(node));
+    let mut search = Search::new(path, MAX_SHOWN);
+    while search.found().len() <= MAX_RECIPES
+        && let Some(batch) = search.next_batch()
+    {
+        let znodes = Readable::lock(service, ids);
+        search.record(batch.inspect(&znodes));
+        for node in batch.paths().iter().filter_map(|path| znodes.node(path)) {
+            for child in znodes.tree.children(node) {
+                candidates.add(child);
+            }
+        }
+    }
+    if exists.is_none() && search.found().is_empty() {
+        return None;
+    }
+    let watched = candidates.watched(service, ids, |path| {
         let marked = path::parent(path).filter(|_| path::name(path) == READY);
         search.is_known(marked.unwrap_or(path))
     });
-    let mut recipes = search.found;
+    let is_complete = search.is_complete() && search.found().len() <= MAX_RECIPES;
+    let mut recipes = search.into_found();
+    recipes.truncate(MAX_RECIPES);
     recipes.sort_by(|a, b| natural::compare(&a.path, &b.path));
+    for recipe in &mut recipes {
+        if matches!(recipe.kind, Kind::EPHEMERAL | Kind::EPHEMERALS) {
+            recipe.kind.line = "Waiting or watching on this server";
+            recipe.line = waiters(service, recipe);
+        }
+    }
     Some(Found {
         recipes,
         is_complete,
@@ -89,60 +99,6 @@ impl Found {
     }
 }
 
-/// The state of a search for recipes.
-struct Search<'a> {
-    service: &'a Service,
-    ids: &'a [Id<'static>],
-    found: Vec<Recipe>,
-    /// The paths of the recipes that were found, and of their parts.
-    roots: HashSet<String>,
-    parts: HashSet<String>,
-    candidates: Candidates,
-}
-
-impl Search<'_> {
-    /// Scans the subtree at `path` breadth-first. Returns false if a limit ended the scan early.
-    fn walk(&mut self, path: &str) -> bool {
-        let mut left = VecDeque::from([path.to_owned()]);
-        let mut looked_at = 0;
-        while !left.is_empty() && looked_at < MAX_ZNODES && self.found.len() < MAX_RECIPES {
-            let znodes = Readable::lock(self.service, self.ids);
-            let until = looked_at + ZNODES_PER_TREE_LOCK;
-            while looked_at < until
-                && let Some(path) = left.pop_front()
-            {
-                let Some(node) = znodes.node(&path).filter(|_| !is_internal(&path)) else {
-                    continue;
-                };
-                looked_at += 1 + node.child_count();
-                if !self.is_known(&path)
-                    && let Some(recipe) = recognize(&znodes, &path, MAX_SHOWN)
-                {
-                    self.roots.insert(recipe.path.clone());
-                    self.parts.extend(recipe.parts.iter().cloned());
-                    self.found.push(recipe);
-                }
-                if self.parts.contains(&path) {
-                    continue;
-                }
-                for child in znodes.tree.children(node) {
-                    if child.child_count() > 0 {
-                        left.push_back(child.path().to_owned());
-                    }
-                    self.candidates.add(child);
-                }
-            }
-        }
-        left.is_empty()
-    }
-
-    /// Returns whether a znode belongs to a recipe that was found.
-    fn is_known(&self, path: &str) -> bool {
-        let mut ancestry = std::iter::successors(Some(path), |path| path::parent(path));
-        self.roots.contains(path) || ancestry.any(|path| self.parts.contains(path))
-    }
-}
-
 fn card(recipe: &Recipe, clients: &Clients) -> Json {
     let row = |participant: &Participant| {
         let client = participant.session.and_then(|session| clients.get(session));
@@ -153,6 +109,9 @@ fn card(recipe: &Recipe, clients: &Clients) -> Json {
             "client": client.map(|client| client.address.as_str()),
             "since": participant.since,
             "note": participant.note.as_str(),
+            "due": participant.due,
+            "priority": participant.priority.map(i64::from),
+            "consumer": participant.consumer.as_deref(),
         }
     };
     let rows = |list: &List| Json::list(list.shown.iter().map(row));

@@ -1,6 +1,8 @@
 //! Commands for quotas.
 
-use quorate_client::__private::{ensure_path, inherited_acl, list_subtree};
+use std::iter::successors;
+
+use quorate_client::__private::{inherited_acl, list_subtree};
 use quorate_client::{Client, CreateMode, CreateOptions, Data, Error};
 use quorate_proto::path;
 use quorate_proto::quota::{
@@ -76,26 +78,9 @@ async fn set_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fail
         .into());
     }
     refuse_overlap(&client, path).await?;
-    let limits_path = quota::limits_path(path);
-    let usage_path = quota::usage_path(path);
-    let limits = match client.get_data(&limits_path).await {
-        Ok((data, _)) => {
-            let mut limits = QuotaNumbers::parse(&data);
-            set_limit(&mut limits, flag, value);
-            client
-                .set_data(&limits_path, &limits.to_string(), None)
-                .await?;
-            limits
-        }
-        Err(Error::NoNode { .. }) => {
-            let mut limits = QuotaNumbers::unlimited();
-            set_limit(&mut limits, flag, value);
-            create_quota(&client, path, &limits).await?;
-            limits
-        }
-        Err(error) => return Err(error.into()),
-    };
-    let (usage, _) = client.get_data(&usage_path).await?;
+    let limits = repeat_after_conflict(async || store_limit(&client, path, flag, value).await);
+    let limits = limits.await?;
+    let (usage, _) = client.get_data(&quota::usage_path(path)).await?;
     let used = QuotaNumbers::parse(&usage);
     let output = CommandOutput::quiet(report(path, &limits, &used));
     let is_hard = matches!(flag, "-N" | "-B");
@@ -200,20 +185,79 @@ fn overlap(path: &str, relation: &str, other: &str) -> Failure {
     ))
 }
 
-/// Creates the znodes that store a quota. They are protected like their nearest ancestor.
-async fn create_quota(client: &Client, path: &str, limits: &QuotaNumbers) -> Result<(), Error> {
-    let limits_path = quota::limits_path(path);
-    let acl = inherited_acl(client, &limits_path).await?;
-    ensure_path(client, &quota_path(path), Data::NULL, 0, &acl).await?;
-    let options = CreateOptions::new(CreateMode::Persistent).acl(&acl);
-    let usage = QuotaNumbers::usage(0, 0);
-    for (path, numbers) in [(limits_path, limits), (quota::usage_path(path), &usage)] {
-        match client.create(&path, &numbers.to_string(), options).await {
-            Ok(_) | Err(Error::NodeExists { .. }) => {}
-            Err(error) => return Err(error),
+/// Repeats a read and its transaction while another client changes the znodes in between.
+async fn repeat_after_conflict<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    use Error::{BadVersion, NoNode, NodeExists, NotEmpty};
+    const ATTEMPTS: usize = 10;
+
+    let mut failures = 0;
+    loop {
+        let error = match attempt().await {
+            Err(Error::Transaction { source, .. }) => *source,
+            result => return result,
+        };
+        failures += 1;
+        let is_conflict = matches!(
+            error,
+            BadVersion { .. } | NoNode { .. } | NodeExists { .. } | NotEmpty { .. }
+        );
+        if !is_conflict || failures == ATTEMPTS {
+            return Err(error);
         }
     }
-    Ok(())
+}
+
+/// Returns the limits of a quota and the version of their znode, if that exists.
+async fn read_limits(client: &Client, path: &str) -> Result<Option<(QuotaNumbers, i32)>, Error> {
+    match client.get_data(&quota::limits_path(path)).await {
+        Ok((data, stat)) => Ok(Some((QuotaNumbers::parse(&data), stat.version))),
+        Err(Error::NoNode { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the parent of the znodes of a quota, and its ancestors below the root of all quotas.
+fn directories(quota: &str) -> impl Iterator<Item = &str> {
+    successors(Some(quota), |path| path::parent(path)).take_while(|path| *path != ROOT)
+}
+
+/// Sets one limit in one transaction, which also creates what the quota lacks. New znodes are
+/// protected like their nearest ancestor.
+async fn store_limit(
+    client: &Client,
+    path: &str,
+    flag: &str,
+    value: i64,
+) -> Result<QuotaNumbers, Error> {
+    let (limits_path, usage_path) = (quota::limits_path(path), quota::usage_path(path));
+    let (stored, version) = read_limits(client, path).await?.unzip();
+    let has_usage = client.exists(&usage_path).await?.is_some();
+    let mut limits = stored.unwrap_or_else(QuotaNumbers::unlimited);
+    set_limit(&mut limits, flag, value);
+    let mut transaction = client.transaction();
+    if version.is_some() {
+        transaction = transaction.set_data(&limits_path, &limits.to_string(), version);
+    }
+    if version.is_none() || !has_usage {
+        let acl = inherited_acl(client, &limits_path).await?;
+        let options = CreateOptions::new(CreateMode::Persistent).acl(&acl);
+        let own = quota_path(path);
+        for directory in Vec::from_iter(directories(&own)).into_iter().rev() {
+            if client.exists(directory).await?.is_none() {
+                transaction = transaction.create(directory, Data::NULL, options);
+            }
+        }
+        if version.is_none() {
+            transaction = transaction.create(&limits_path, &limits.to_string(), options);
+        }
+        // The servers count the usage when this znode is created, and only while the limits exist.
+        if has_usage {
+            transaction = transaction.delete(&usage_path, None);
+        }
+        let usage = QuotaNumbers::usage(0, 0).to_string();
+        transaction = transaction.create(&usage_path, &usage, options);
+    }
+    transaction.commit().await.map(|_| limits)
 }
 
 async fn list_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
@@ -253,51 +297,58 @@ fn report(path: &str, limits: &QuotaNumbers, used: &QuotaNumbers) -> Value {
 async fn del_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     let path = args.word(0);
     let (client, full_path) = at_root(shell, path).await?;
-    let limits_path = quota::limits_path(&full_path);
-    let (limits, _) = match client.get_data(&limits_path).await {
-        Err(Error::NoNode { .. }) => {
-            let text = format!("Quota does not exist for {path}\n");
-            return Ok(CommandOutput::new(
-                text,
-                json!({ "path": path, "deleted": false }),
-            ));
-        }
-        result => result?,
-    };
     let chosen: Vec<&str> = ["-n", "-b", "-N", "-B"]
         .into_iter()
         .filter(|flag| args.has(flag))
         .collect();
-    if chosen.is_empty() {
-        client.delete(&limits_path, None).await?;
-        client.delete(&quota::usage_path(&full_path), None).await?;
-        delete_empty(&client, &quota_path(&full_path)).await?;
+    let deleted = repeat_after_conflict(async || match chosen[..] {
+        [] => delete_quota(&client, &full_path).await,
+        _ => lift_limits(&client, &full_path, &chosen).await,
+    });
+    let deleted = deleted.await?;
+    let json = json!({ "path": path, "deleted": deleted });
+    Ok(if deleted {
+        CommandOutput::quiet(json)
     } else {
-        let mut limits = QuotaNumbers::parse(&limits);
-        for flag in chosen {
-            set_limit(&mut limits, flag, UNLIMITED);
-        }
-        client
-            .set_data(&limits_path, &limits.to_string(), None)
-            .await?;
-    }
-    Ok(CommandOutput::quiet(
-        json!({ "path": path, "deleted": true }),
-    ))
+        CommandOutput::new(format!("Quota does not exist for {path}\n"), json)
+    })
 }
 
-/// Deletes a znode and its ancestors as long as they are empty.
-async fn delete_empty(client: &Client, path: &str) -> Result<(), Error> {
-    let mut path = path;
-    while path != ROOT {
-        match client.delete(path, None).await {
-            Ok(()) | Err(Error::NoNode { .. }) => {}
-            Err(Error::NotEmpty { .. }) => return Ok(()),
-            Err(error) => return Err(error),
-        }
-        path = path::parent(path).unwrap_or(ROOT);
+/// Removes some limits of a quota. Returns whether it exists.
+async fn lift_limits(client: &Client, path: &str, flags: &[&str]) -> Result<bool, Error> {
+    let Some((mut limits, version)) = read_limits(client, path).await? else {
+        return Ok(false);
+    };
+    for flag in flags {
+        set_limit(&mut limits, flag, UNLIMITED);
     }
-    Ok(())
+    let (path, limits) = (quota::limits_path(path), limits.to_string());
+    let transaction = client.transaction().set_data(&path, &limits, Some(version));
+    transaction.commit().await.map(|_| true)
+}
+
+/// Deletes the znodes of a quota, and the directories that become empty, in one transaction. Returns
+/// whether there were any.
+async fn delete_quota(client: &Client, path: &str) -> Result<bool, Error> {
+    let (mut transaction, mut deleted_children) = (client.transaction(), 0);
+    for znode in [quota::limits_path(path), quota::usage_path(path)] {
+        if client.exists(&znode).await?.is_some() {
+            transaction = transaction.delete(&znode, None);
+            deleted_children += 1;
+        }
+    }
+    if deleted_children == 0 {
+        return Ok(false);
+    }
+    for directory in directories(&quota_path(path)) {
+        let stat = client.exists(directory).await?;
+        if stat.is_none_or(|stat| stat.num_children != deleted_children) {
+            break;
+        }
+        transaction = transaction.delete(directory, None);
+        deleted_children = 1;
+    }
+    transaction.commit().await.map(|_| true)
 }
 
 /// Returns a client without a chroot, and the full path, since quotas are outside of every chroot.

@@ -23,11 +23,13 @@ environment has
                          command writes to, which should reject a token lower than the last one.
                          That suits only exclusive holders: those of --read and --permits overlap
   QUORATE_PATH           PATH
+  QUORATE_HOLDERS        the znodes of this and the enclosing holders, for a nested lock
 
 The exit code is the command's, 128 plus the signal number if a signal killed it, or
   123  the lock or leadership was lost, and the command was terminated
   124  another client held it, with --try or until --wait timed out
-  125  no server was available, a server rejected the request, or supervision failed
+  125  no server was available, a server rejected the request, supervision failed, or the
+       command would have waited for an enclosing lock
   126  the command cannot be executed
   127  the command was not found
 

@@ -14,6 +14,7 @@ use quorate_recipes::{
 use tokio::time::{sleep, timeout};
 
 use super::args::{LockArgs, RESPONSE_TIME, Resource};
+use super::enclosing::{self, is_reader};
 use super::occupant::{check_semaphore_path, explain_foreign_child};
 use crate::output::console::note_in_background;
 use crate::output::result::Failure;
@@ -107,7 +108,24 @@ impl Contest<'_> {
         if matches!(self.resource, Resource::Permit(_)) && args.layout() == Layout::Curator {
             check_semaphore_path(client, args).await?;
         }
-        match self.acquire().await {
+        let enclosing = enclosing::holders_in(client, &self.holders_directory()).await;
+        // With `--try`, nothing waits, and the usual exit code applies.
+        let is_nested = !enclosing.is_empty() && args.time_limit() != Some(Duration::ZERO);
+        let acquired = match self.resource {
+            _ if !is_nested => self.acquire().await,
+            Resource::Permit(permits) if enclosing.len() < permits => self.acquire().await,
+            // A writer that is ahead of this reader waits for the enclosing one.
+            Resource::Read if enclosing.iter().all(|name| is_reader(name)) => {
+                match self.rw_lock().try_read().await {
+                    Err(Error::Busy { .. }) => {
+                        return Err(self.deadlock(", and a writer waits for that"));
+                    }
+                    acquired => acquired.map(Held::Guard),
+                }
+            }
+            _ => return Err(self.deadlock("")),
+        };
+        match acquired {
             Ok(held) => Ok(held),
             Err(Error::ForeignChild { path: child, .. }) => {
                 Err(explain_foreign_child(client, args, self.resource.kind(), &child).await)
@@ -124,20 +142,39 @@ impl Contest<'_> {
     async fn acquire(&self) -> Result<Held, Error> {
         let Contest { client, args, .. } = *self;
         let (path, name, layout) = (&args.path, args.holder(), args.layout());
-        let rw_lock = || RwLock::new(client, path).data(name).layout(layout);
         Ok(match self.resource {
             Resource::Lock => {
                 let lock = Lock::new(client, path).data(name).layout(layout);
                 Held::Guard(lock.acquire().await?)
             }
             Resource::Leadership => Held::Leadership(self.election().campaign().await?),
-            Resource::Read => Held::Guard(rw_lock().read().await?),
-            Resource::Write => Held::Write(rw_lock().write().await?),
+            Resource::Read => Held::Guard(self.rw_lock().read().await?),
+            Resource::Write => Held::Write(self.rw_lock().write().await?),
             Resource::Permit(permits) => {
                 let semaphore = Semaphore::new(client, path, permits);
                 Held::Guard(semaphore.data(name).layout(layout).acquire().await?)
             }
         })
+    }
+
+    fn rw_lock(&self) -> RwLock {
+        let lock = RwLock::new(self.client, &self.args.path);
+        lock.data(self.args.holder()).layout(self.args.layout())
+    }
+
+    /// Returns the parent of the holders' znodes.
+    fn holders_directory(&self) -> String {
+        match (self.resource, self.args.layout()) {
+            (Resource::Permit(_), Layout::Curator) => path::join(&self.args.path, names::LEASES),
+            _ => self.args.path.clone(),
+        }
+    }
+
+    fn deadlock(&self, obstacle: &str) -> Failure {
+        Failure::Refused(format!(
+            "cannot acquire {}: an enclosing command holds it until this one has exited{obstacle}",
+            self.args.path
+        ))
     }
 
     fn election(&self) -> Election {
@@ -205,10 +242,7 @@ impl Contest<'_> {
     /// leaves no room for this client.
     async fn first_of_shared_resource(&self) -> Option<(String, bool)> {
         let is_kazoo = self.args.layout() == Layout::Kazoo;
-        let parent = match self.resource {
-            Resource::Permit(_) if !is_kazoo => path::join(&self.args.path, names::LEASES),
-            _ => self.args.path.clone(),
-        };
+        let parent = self.holders_directory();
         let listing = try_join(self.client.sync(&parent), self.client.get_children(&parent));
         let ((), mut children) = listing.await.ok()?;
         let (reader, writer) = if is_kazoo {

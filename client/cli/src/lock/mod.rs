@@ -2,13 +2,15 @@
 
 mod args;
 mod contest;
+mod enclosing;
 mod occupant;
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_recipes::Error;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use self::args::RESPONSE_TIME;
 pub(crate) use self::args::{HELP, LockArgs, RecipeArgs, Resource};
@@ -26,6 +28,9 @@ const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 /// Death by SIGINT.
 const INTERRUPTED: u8 = SIGNALLED + 2;
+
+/// How long an attempt that has failed waits for its session to close.
+const CLOSE_TIME: Duration = Duration::from_secs(1);
 
 /// Runs the command in `args` while holding `resource`. Sets the shell's exit code.
 pub(crate) async fn run(
@@ -56,13 +61,15 @@ pub(crate) async fn run(
         received = signals.next() => Err(received),
         attempt = acquire(shell, args, resource) => Ok(attempt),
     };
+    let has_won = matches!(attempt, Ok(Ok((Attempt::Won(_), _))));
     let (code, is_ctrl_c) = match attempt {
         Ok(Ok((Attempt::Won(held), client))) => {
             let code = match command {
                 Some(command) => {
                     let on_lingering = |pids: &[i32]| note_lingering(held.path(), pids);
+                    let environment = environment(&held, args);
                     let outcome = command
-                        .run(&held, &client, &mut signals, on_lingering)
+                        .run(&held, &client, environment, &mut signals, on_lingering)
                         .await;
                     finish(held, outcome, args).await
                 }
@@ -81,6 +88,10 @@ pub(crate) async fn run(
         }
     };
     shell.exit_code = code;
+    if !has_won {
+        // A server that has frozen would delay the exit by a session timeout.
+        let _ = timeout(CLOSE_TIME, shell.close()).await;
+    }
     if code == INTERRUPTED && is_ctrl_c {
         shell.close().await;
         platform::die_of_interrupt();
@@ -111,6 +122,20 @@ async fn acquire(
     };
     let attempt = contest.enter(left).await?;
     Ok((attempt, client))
+}
+
+/// Returns the variables that the command gets.
+fn environment(held: &Held, args: &LockArgs) -> Vec<(String, String)> {
+    // With `--leave-running`, a descendant may wait for the lock, because that can end before it.
+    let holder = (!args.leave_running).then(|| held.node());
+    let variables = [
+        ("QUORATE_FENCING_TOKEN", held.fencing_token().to_string()),
+        ("QUORATE_PATH", held.path().to_owned()),
+        (enclosing::VARIABLE, enclosing::with(holder)),
+    ];
+    variables
+        .map(|(name, value)| (name.to_owned(), value))
+        .into()
 }
 
 fn note_lingering(path: &str, pids: &[i32]) {

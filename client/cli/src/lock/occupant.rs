@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::args::{LockArgs, RESPONSE_TIME};
 use crate::commands::recipes::snapshot::Snapshot;
+use crate::output::progress::Progress;
 use crate::output::result::Failure;
 
 const OWN_PATH: &str = "Use a path that has no other purpose";
@@ -48,9 +49,10 @@ pub(super) async fn explain_foreign_child(
         ));
     }
     let mut snapshot = Snapshot::without_ephemerals_of(client);
-    let found = snapshot.evaluate(client, |znodes| recognize(znodes, path, 1));
+    let progress = Progress::default();
+    let found = snapshot.evaluate(client, &progress, |znodes| recognize(znodes, path, 1));
     let kind = match timeout(RESPONSE_TIME, found).await {
-        Ok(Ok(Some(recipe))) => Some(recipe.kind),
+        Ok(Ok(Some(recipe))) if recipe.kind != Kind::EPHEMERALS => Some(recipe.kind),
         _ => None,
     };
     let is_kazoo = names::is_kazoo(path::name(child));

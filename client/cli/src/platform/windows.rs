@@ -140,6 +140,7 @@ impl Supervised {
         self,
         _guard: &Guard,
         _client: &Client,
+        _environment: Vec<(String, String)>,
         _signals: &mut Signals,
         _on_lingering: impl Fn(&[i32]),
     ) -> Outcome {

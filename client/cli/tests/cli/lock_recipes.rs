@@ -144,3 +144,86 @@ async fn empty_folders_of_a_semaphore_do_not_lead_to_permits() {
     assert!(!ran.err.contains("--permits"), "{ran:?}");
     cli.stop().await;
 }
+
+/// Runs `lock` with each of these arguments, each as the command of the one before.
+async fn nested(cli: &Cli, locks: &[&str]) -> Ran {
+    let lines = locks.iter().map(|it| format!("lock {it} --"));
+    let line = Vec::from_iter(lines).join(&format!(" {PROGRAM} ")) + " true";
+    end(spawn(cli, &Vec::from_iter(line.split_whitespace()))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nested_lock_fails_only_if_it_would_wait_for_an_enclosing_one() {
+    let cli = Cli::start().await;
+    cli.ok(&["create", "/other"]).await;
+    let elsewhere = Cli::start().await;
+    let elsewhere = format!("--server {}", elsewhere.server.client_addr().unwrap());
+    for (locks, code) in [
+        (&["/a", "/a"][..], 125),
+        (&["/b", "/c", "--wait 600 /b"], 125),
+        (&["/d", "--try /d"], 124),
+        (&["-o /e", "--wait 0.1 /e"], 124),
+        (&["/f", &format!("{elsewhere} /f")], 0),
+        (&["--read /g", "--read /g"], 0),
+        (&["--read /h", "--write /h"], 125),
+        (&["--kazoo --write /i", "--kazoo --read /i"], 125),
+        (&["--permits 2 /j"; 2], 0),
+        (&["--permits 2 /k"; 3], 125),
+        (&["--kazoo --permits 1 /l"; 2], 125),
+    ] {
+        let ran = nested(&cli, locks).await;
+        assert_eq!(ran.code, Some(code), "{locks:?}: {ran:?}");
+        assert_eq!(
+            ran.err.contains("enclosing command"),
+            code == 125,
+            "{ran:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nested_reader_does_not_wait_behind_a_writer() {
+    let cli = Cli::start().await;
+    let client = cli.client().await;
+    let has_writer = format!("{PROGRAM} ls /rw | grep -q WRIT");
+    let script =
+        format!("until {has_writer}; do sleep 0.05; done; {PROGRAM} lock --read /rw -- true");
+    let reader = spawn(&cli, &["lock", "--read", "/rw", "--", "sh", "-c", &script]);
+    children(&client, "/rw", 1).await;
+    let writer = spawn(&cli, &["lock", "--write", "/rw", "--", "true"]);
+    let ran = end(reader).await;
+    assert!(
+        ran.code == Some(125) && ran.err.contains("a writer waits"),
+        "{ran:?}"
+    );
+    assert_eq!(end(writer).await.code, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn failed_attempt_does_not_wait_for_a_frozen_server_to_close_its_session() {
+    let cli = Cli::start().await;
+    let client = cli.client().await;
+    let _held = Lock::new(&client, "/l").acquire().await.unwrap();
+    let relay = quorate_testkit::relay::Relay::to(cli.server.client_addr().unwrap());
+    let address = relay.address();
+    let waiter = spawn(
+        &cli,
+        &[
+            "--server",
+            address,
+            "--timeout",
+            "40s",
+            "lock",
+            "--wait",
+            "2",
+            "/l",
+            "true",
+        ],
+    );
+    children(&client, "/l", 2).await;
+    relay.freeze();
+    assert_ne!(end(waiter).await.code, Some(0));
+    // The session, which the close has not reached, has outlasted the process.
+    assert_eq!(client.get_children("/l").await.unwrap().len(), 2);
+}

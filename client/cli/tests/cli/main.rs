@@ -12,6 +12,8 @@ mod input;
 mod large;
 mod lock;
 mod lock_recipes;
+mod mixtures;
+mod operating;
 mod recipes;
 mod scripts;
 mod terminal;
@@ -548,6 +550,30 @@ async fn whole_tree_changes_require_the_root_flag() {
     let ran = run(&["--server", &app, "stat", "/"], "").await;
     assert!(ran.err.contains("the chroot /app is missing"), "{ran:?}");
     cli.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quota_changes_in_one_transaction_that_repairs_a_missing_half() {
+    let cli = Cli::start_with(|config| config.enforce_quota = true).await;
+    let client = cli.client().await;
+    let quotas = async || client.exists("/zookeeper/quota").await.unwrap().unwrap();
+    for lost in ["stats", "limits"] {
+        let path = format!("/a/{lost}");
+        let half = format!("/zookeeper/quota{path}/zookeeper_{lost}");
+        cli.ok(&["create", "-p", &path]).await;
+        cli.ok(&["setquota", "-N", "2", &path]).await;
+        let created = client.exists(&half).await.unwrap().unwrap().czxid;
+        assert_eq!(created, quotas().await.pzxid);
+
+        cli.ok(&["delete", &half]).await;
+        cli.ok(&["create", &format!("{path}/uncounted")]).await;
+        cli.ok(&["setquota", "-N", "2", &path]).await;
+        cli.fails(1, &["create", &format!("{path}/third")]).await;
+
+        cli.ok(&["delete", &half]).await;
+        cli.ok(&["delquota", &path]).await;
+        assert_eq!(quotas().await.num_children, 0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -108,7 +108,10 @@ async fn recipe_names_each_kind() {
     shows(&cli, "/p", "Partitioner: a,a||").await;
     for (path, text) in [
         ("/e", "Election /e\n\nLeader (1)\n"),
-        ("/workers", "Group /workers\n\nMembers (1)\n"),
+        (
+            "/workers",
+            "May be: a group, simple locks or held barriers\n\nOwners (1)\n",
+        ),
         ("/s", "Service /s\n\nInstances (1)\n"),
         ("/j", "Job /j\nLast run: 1970-01-01T00:00:00Z\n"),
         ("/c", "Counter: -7\n"),
@@ -118,9 +121,8 @@ async fn recipe_names_each_kind() {
         let out = cli.ok(&["recipe", path]).await;
         assert!(out.contains(text), "{out}");
     }
-    for (path, error) in [("/none", "Node does not exist"), ("/", "no recipe")] {
-        assert!(cli.fails(1, &["recipe", path]).await.contains(error));
-    }
+    let error = cli.fails(1, &["recipe", "/none"]).await;
+    assert!(error.contains("Node does not exist"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,7 +180,7 @@ async fn recipe_orders_long_lists_across_an_overflow() {
 }
 
 /// Starts a cluster at `/store` with the workers `a` and `b`, and the task `t` on `a`.
-async fn start_cluster(cli: &Cli) -> Cluster {
+pub(super) async fn start_cluster(cli: &Cli) -> Cluster {
     let cluster = Cluster::new(&cli.client().await, "/store");
     cluster.add_task("t").await.unwrap();
     let master = cluster.master("m");
@@ -203,7 +205,7 @@ async fn start_cluster(cli: &Cli) -> Cluster {
     cluster
 }
 
-async fn opens_on(cluster: &Cluster, id: &str) {
+pub(super) async fn opens_on(cluster: &Cluster, id: &str) {
     until(id, async || {
         let overview = cluster.overview().await.unwrap();
         let is_open = overview.tasks["t"].state == TaskState::Open;
@@ -249,14 +251,20 @@ async fn operator_sees_what_a_task_waits_for() {
     cluster.add_task("unassigned").await.unwrap();
     let assigned = r#"{"state":"open","worker":"a,1","epoch":1}"#;
     cli.ok(&["create", "/store/tasks/whole", assigned]).await;
-    let split = cluster.replace_tasks(["whole", "unassigned"], ["left", "right"]);
+    cli.ok(&["create", "/store/tasks/ended", assigned]).await;
+    let split = cluster.replace_tasks(["whole", "unassigned", "ended"], ["left", "right"]);
     split.await.unwrap();
+    cli.ok(&["set", "/store/tasks/ended", r#"{"state":"replaced"}"#])
+        .await;
     let out = cli.ok(&["recipe", "/store"]).await;
     let words = out.split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in ["left waiting for whole", "2 waiting", "whole removing"] {
         assert!(words.contains(expected), "{out}");
     }
-    assert!(!out.contains("unassigned"), "{out}");
+    assert!(
+        !out.contains("unassigned") && !out.contains("ended"),
+        "{out}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

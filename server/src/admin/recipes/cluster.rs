@@ -1,9 +1,10 @@
 //! The workers and tasks of a cluster (spec: recipes, section 3.14), for the console.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
 
 use quorate_proto::recipes::names::{BACKOFF, DRAINED, TASKS, WORKERS, worker_id};
-use quorate_proto::recipes::task::{REPLACED, TaskRecord};
+use quorate_proto::recipes::task::{REPLACED, TaskRecord, may_be_served};
 use quorate_proto::recipes::worker::{self, Restriction};
 use quorate_proto::recipes::{Znode, Znodes, excerpt};
 use quorate_proto::{Id, SessionId, path};
@@ -35,72 +36,134 @@ pub(super) fn describe(service: &Service, ids: &[Id<'static>], path: &str, filte
         path,
         now,
     };
-    let mut states = BTreeMap::<&str, usize>::new();
     let live = cluster.names(WORKERS).into_iter();
-    let mut assigned: HashMap<_, usize> = live.map(|name| (name, 0)).collect();
+    let mut tally = Tally {
+        assigned: live.map(|name| (name, 0)).collect(),
+        ..Tally::default()
+    };
     let filter = filter.to_ascii_lowercase();
-    let mut matching = 0_usize;
-    let mut first = BTreeMap::new();
     cluster.for_each(TASKS, |name, data, meta| {
-        if data == REPLACED {
-            return;
+        if data != REPLACED {
+            let row = tally.count(name, data, meta.mtime);
+            let is_match = row.matches(&filter, now);
+            tally.keep(row, is_match);
         }
+    });
+    let shown = || tally.first.values().map(Rc::as_ref);
+    // The old tasks that hold up a split are not unserved themselves, but they are its cause.
+    let causes = shown().filter(|_| filter == UNSERVED);
+    let causes = causes.flat_map(|row| tally.awaited(row));
+    let causes = BTreeMap::from_iter(causes.map(|row| (&row.name, row)));
+    let causes = causes.into_values().take(MAX_SHOWN);
+    let workers = cluster.workers(&tally.assigned);
+    object! {
+        "worker_count": workers.len(),
+        "workers": Json::list(workers.into_values().take(MAX_WORKERS)),
+        "task_count": tally.states.values().sum::<usize>(),
+        "matching": tally.matching,
+        "tasks": Json::list(shown().map(|row| tally.describe(row, now))),
+        "causes": Json::list(causes.map(|row| tally.describe(row, now))),
+        "states": Json::object(tally.states),
+    }
+}
+
+/// A task.
+struct Row {
+    name: String,
+    state: &'static str,
+    task: TaskRecord<String>,
+    mtime: Option<i64>,
+}
+
+impl Row {
+    fn matches(&self, filter: &str, now: u64) -> bool {
+        if filter == UNSERVED {
+            let age = |at: i64| now.saturating_sub(at.unsigned_abs());
+            return is_unserved(&self.task, self.state, self.mtime.map_or(0, age));
+        }
+        let worker = self.task.worker.as_deref().map(worker_id);
+        self.state == filter
+            || worker.is_some_and(|id| id.eq_ignore_ascii_case(filter))
+            || self.name.to_ascii_lowercase().contains(filter)
+    }
+}
+
+/// What one pass over the tasks has found.
+#[derive(Default)]
+struct Tally {
+    states: BTreeMap<&'static str, usize>,
+    /// The number of tasks of each live worker.
+    assigned: HashMap<String, usize>,
+    matching: usize,
+    /// The first matching tasks. Those that need attention come first.
+    first: BTreeMap<(bool, bool, Natural<String>), Rc<Row>>,
+    /// The replaced tasks that have not ended yet.
+    replaced: HashMap<String, Rc<Row>>,
+}
+
+impl Tally {
+    /// Decodes a task, and counts it toward its state and its worker.
+    fn count(&mut self, name: &str, data: &[u8], mtime: Option<i64>) -> Row {
         let task: TaskRecord<String> = serde_json::from_slice(data).unwrap_or_default();
         let state = STATES.into_iter().find(|state| task.state == *state);
         let mut state = state.unwrap_or("unreadable");
-        match task.worker.as_ref().and_then(|name| assigned.get_mut(name)) {
+        match task
+            .worker
+            .as_ref()
+            .and_then(|it| self.assigned.get_mut(it))
+        {
             Some(count) => *count += 1,
             None if state == "open" => state = "orphaned",
             None => {}
         }
-        *states.entry(state).or_default() += 1;
-        let is_match = if filter == UNSERVED {
-            let age = meta
-                .mtime
-                .map_or(0, |at| now.saturating_sub(at.unsigned_abs()));
-            is_unserved(&task, state, age)
-        } else {
-            let worker = task.worker.as_deref().map(worker_id);
-            state == filter
-                || worker.is_some_and(|id| id.eq_ignore_ascii_case(&filter))
-                || name.to_ascii_lowercase().contains(&filter)
-        };
-        if !is_match {
-            return;
+        *self.states.entry(state).or_default() += 1;
+        Row {
+            name: name.to_owned(),
+            state,
+            task,
+            mtime,
         }
-        matching += 1;
-        // The tasks that need attention come first.
-        let rank = (
-            state == "open",
-            task.failure.is_none(),
-            Natural(name.to_owned()),
-        );
-        first.insert(rank, (state, task, meta.mtime));
-        if first.len() > MAX_SHOWN {
-            first.pop_last();
+    }
+
+    /// Remembers a task if the page may show it.
+    fn keep(&mut self, row: Row, is_match: bool) {
+        let row = Rc::new(row);
+        if row.task.replaced {
+            self.replaced.insert(row.name.clone(), Rc::clone(&row));
         }
-    });
-    let tasks = first.into_iter().map(|((.., name), (state, task, since))| {
+        if is_match {
+            self.matching += 1;
+            let name = Natural(row.name.clone());
+            let rank = (row.state == "open", row.task.failure.is_none(), name);
+            self.first.insert(rank, row);
+            if self.first.len() > MAX_SHOWN {
+                self.first.pop_last();
+            }
+        }
+    }
+
+    /// Returns the predecessors of a task that may still be served.
+    fn awaited(&self, row: &Row) -> impl Iterator<Item = &Row> {
+        row.task.predecessors.iter().filter_map(|predecessor| {
+            let old = self.replaced.get(&predecessor.name)?;
+            let worker = old.task.worker.as_deref();
+            may_be_served(predecessor.epoch, worker, old.task.epoch).then_some(&**old)
+        })
+    }
+
+    fn describe(&self, row: &Row, now: u64) -> Json {
+        let task = &row.task;
         object! {
-            "name": name.0,
-            "state": state,
+            "name": row.name.as_str(),
+            "state": row.state,
             "worker": task.worker.as_deref().map(worker_id),
-            "since": since,
+            "since": row.mtime,
             "pinned_to": task.home.as_deref().filter(|_| task.pinned).map(text),
-            "waits_for": Json::list(task.predecessors.iter().map(|it| text(&it.name))),
+            "waits_for": Json::list(self.awaited(row).map(|it| text(&it.name))),
             "attempts": task.failure.as_ref().map(|it| u64::from(it.attempts)),
             "retry_at": task.failure.as_ref().map(|it| it.until_millis).filter(|at| *at > now),
             "error": task.failure.as_ref().map(|it| text(&it.error)),
         }
-    });
-    let workers = cluster.workers(&assigned);
-    object! {
-        "worker_count": workers.len(),
-        "workers": Json::list(workers.into_values().take(MAX_WORKERS)),
-        "task_count": states.values().sum::<usize>(),
-        "states": Json::object(states),
-        "matching": matching,
-        "tasks": Json::list(tasks),
     }
 }
 

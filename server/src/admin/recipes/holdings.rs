@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use quorate_proto::recipes::names::{WORKERS, worker_id};
-use quorate_proto::recipes::{Kind, Znodes};
+use quorate_proto::recipes::names::{WORKERS, is_internal, worker_id};
+use quorate_proto::recipes::{Kind, Participant, Znodes};
 use quorate_proto::{Id, SessionId, path};
 
 use super::budget::Budget;
-use super::readable::{Readable, is_internal};
+use super::readable::Readable;
 use crate::admin::json::{Json, object};
 use crate::admin::natural::Natural;
 use crate::admin::visibility::first_hidden_name;
@@ -24,6 +24,8 @@ struct Holding {
     kind: &'static str,
     /// The id under which the session is a worker of a cluster.
     worker: Option<String>,
+    /// Whether the session waits to leave a double barrier.
+    is_leaving: bool,
 }
 
 /// The roles of the sessions on one page. They share a budget, and each parent is examined once.
@@ -72,6 +74,7 @@ impl<'a> Holdings<'a> {
                 "path": holding.path.0,
                 "waiting": holding.is_waiting,
                 "worker": holding.worker,
+                "leaving": holding.is_leaving,
             }
         });
         object! { "recipes": Json::list(rows), "recipes_complete": complete }
@@ -89,30 +92,30 @@ impl<'a> Holdings<'a> {
         let Some(recipe) = self.budget.recognize(&znodes, parent) else {
             return self.budget.refusals() == refusals;
         };
-        let mut record = |session: Option<SessionId>, is_waiting, worker| {
-            if let Some(session) = session {
+        let mut record = |entry: &Participant, is_waiting, worker| {
+            if let Some(session) = entry.session {
                 self.by_session.entry(session).or_default().insert(Holding {
                     is_waiting,
                     path: Natural(recipe.path.clone()),
                     kind: recipe.kind.name,
                     worker,
+                    is_leaving: entry.does == Some("leaving"),
                 });
             }
         };
         for holder in &recipe.holders.shown {
-            record(holder.session, false, None);
+            record(holder, false, None);
         }
         for entry in recipe.line.shown.iter().chain(&recipe.consumers.shown) {
             // The line of a queue consists of items, which a session holds once it has claimed them.
             let is_waiting = entry.does != Some("claimed");
-            record(entry.session, is_waiting, None);
+            record(entry, is_waiting, None);
         }
         if recipe.kind == Kind::CLUSTER && path::name(parent) == WORKERS {
             for name in znodes.children(parent) {
-                let session = znodes
-                    .get(&path::join(parent, name))
-                    .and_then(|it| it.session);
-                record(session, false, Some(worker_id(name).to_owned()));
+                let znode = znodes.get(&path::join(parent, name)).unwrap_or_default();
+                let id = worker_id(name).to_owned();
+                record(&Participant::new(name, znode), false, Some(id));
             }
         }
         let lists = [&recipe.holders, &recipe.line, &recipe.consumers];

@@ -10,8 +10,7 @@ use crate::tree::{Node, Owner, Tree};
 
 /// The maximum number of recipes per response.
 pub(super) const MAX_RECIPES: usize = 200;
-/// The maximum number of znodes scanned per search, and per acquisition of the tree lock.
-pub(super) const MAX_ZNODES: usize = 200_000;
+/// The maximum number of znodes read per acquisition of the tree lock.
 pub(super) const ZNODES_PER_TREE_LOCK: usize = 2000;
 /// The maximum number of entries shown of each list.
 pub(super) const MAX_SHOWN: usize = 50;
@@ -66,12 +65,7 @@ impl Znodes for Readable<'_> {
             },
             czxid: node.persisted().czxid.0,
             ctime: Some(node.persisted().ctime),
+            children: node.child_count(),
         })
     }
-}
-
-/// Returns whether a znode belongs to the server or to the bookkeeping of the recipes library,
-/// whose receipts would look like a group.
-pub(super) fn is_internal(path: &str) -> bool {
-    path == "/zookeeper" || path.ends_with("/quorate/receipts")
 }

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use quorate_proto::recipes::names::{BACKOFF, DRAINED, ELECTION, TASKS, WORKERS};
+use quorate_proto::recipes::names::{BACKOFF, DRAINED, ELECTION, TASKS, WORKERS, is_internal};
 use quorate_proto::recipes::{Kind, Recipe};
 use quorate_proto::{Id, path};
 
 use super::budget::Budget;
 use super::cluster;
-use super::readable::{MAX_RECIPES, Readable, is_internal};
+use super::readable::{MAX_RECIPES, Readable};
 use crate::admin::json::{Json, object};
 use crate::admin::natural;
 use crate::pipeline::Service;

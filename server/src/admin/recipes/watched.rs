@@ -1,7 +1,8 @@
-//! The empty znodes that this server's clients watch. A closed barrier is one of them, but nothing
-//! distinguishes it from the others.
+//! The waiters that have no znode, and show only in this server's watches. They wait for an ephemeral
+//! znode, or for a closed barrier, which nothing distinguishes from other empty znodes.
 
-use quorate_proto::Id;
+use quorate_proto::recipes::{Kind, List, Participant, Recipe};
+use quorate_proto::{Id, path};
 
 use super::readable::{MAX_SHOWN, Readable};
 use crate::admin::json::{Json, object};
@@ -67,4 +68,28 @@ fn watchers(service: &Service, path: &str) -> Option<Json> {
     let sessions = first.iter().filter_map(|one| one.session_id());
     let sessions = sessions.map(|session| format!("{session:#x}"));
     (total > 0).then(|| object! { "path": path, "total": total, "sessions": Json::list(sessions) })
+}
+
+/// Returns the other sessions that watch the listed ephemeral znodes, each with the znode's name.
+pub(super) fn waiters(service: &Service, recipe: &Recipe) -> List {
+    let mut waiters = List::default();
+    for owner in &recipe.holders.shown {
+        let path = match (recipe.kind, &owner.name) {
+            (Kind::EPHEMERALS, Some(name)) => path::join(&recipe.path, name),
+            _ => recipe.path.clone(),
+        };
+        let watchers = Vec::from_iter(service.watches.lock().one_shot_watchers(&path).cloned());
+        let sessions = watchers.iter().filter_map(|one| one.session_id());
+        for session in sessions.filter(|session| Some(*session) != owner.session) {
+            waiters.total += 1;
+            if waiters.shown.len() < MAX_SHOWN {
+                waiters.shown.push(Participant {
+                    name: owner.name.clone(),
+                    session: Some(session),
+                    ..Participant::default()
+                });
+            }
+        }
+    }
+    waiters
 }

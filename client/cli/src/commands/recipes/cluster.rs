@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use quorate_client::{Client, Stat};
+use quorate_proto::recipes::task::may_be_served;
 use quorate_proto::recipes::worker::{self, Restriction};
 use quorate_proto::recipes::{excerpt, names};
 use quorate_proto::{SessionId, path};
@@ -16,6 +17,7 @@ use tokio::time::timeout;
 
 use super::snapshot::IN_FLIGHT;
 use super::table::{cell, table};
+use super::task::serving_worker;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
 use crate::syntax::args::Args;
@@ -45,9 +47,14 @@ pub(super) async fn move_task(shell: &mut Shell, args: &Args) -> Result<CommandO
     let path = args.word(0);
     let task = args.word(1);
     let worker = args.word(2);
+    let serving = serving_worker(shell, args).await?;
     call(shell, path, async |it| it.move_task(task, worker).await).await?;
-    let hint = suggest(path, |it| format!("; `recipe {it}` shows its state"));
-    let text = format!("Moving {task} to {worker}{hint}\n");
+    let text = if serving.as_deref() == Some(worker) {
+        format!("Pinned {task} to {worker}\n")
+    } else {
+        let hint = suggest(path, |it| format!("; `recipe {it}` shows its state"));
+        format!("Moving {task} to {worker}{hint}\n")
+    };
     let json = json!({ "path": path, "task": task, "worker": worker });
     Ok(CommandOutput::new(text, json))
 }
@@ -216,7 +223,7 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
         let failure = task.failure.as_ref();
         [
             name.clone(),
-            state(overview, task) + &awaited(task),
+            state(overview, task) + &awaited(overview, task),
             cell(worker.map(names::worker_id)),
             cell(stat.map(|stat| format!("{:#}", age(stat)))),
             cell(task.home.as_ref().filter(|_| task.pinned)),
@@ -243,12 +250,16 @@ fn tasks(overview: &Overview, shown: &[(String, Option<Stat>)]) -> String {
     )
 }
 
-/// Returns the words after a task's state that name its predecessors, if it has any.
-fn awaited(task: &Task) -> String {
-    let names = Vec::from_iter(task.predecessors.iter().map(|it| it.name.as_str()));
+/// Returns the words after a task's state that name its predecessors, if some have not stopped yet.
+fn awaited(overview: &Overview, task: &Task) -> String {
+    let awaited = task.predecessors.iter().filter(|predecessor| {
+        let old = overview.tasks.get(&predecessor.name);
+        old.is_some_and(|it| may_be_served(predecessor.epoch, it.worker.as_deref(), it.epoch))
+    });
+    let names = Vec::from_iter(awaited.map(|it| it.name.as_str()));
     let names = excerpt(names.join(", ").as_bytes());
     match task.state {
-        _ if task.predecessors.is_empty() => String::new(),
+        _ if names.is_empty() => String::new(),
         TaskState::Waiting => format!(" for {names}"),
         _ => format!(" after {names}"),
     }

@@ -1,4 +1,4 @@
-//! `recipe`: shows the participants of the recipe at a path.
+//! `recipe`: shows the participants of the recipe at a path, or else the recipes below it.
 
 use jiff::Timestamp;
 use quorate_client::Error;
@@ -9,19 +9,19 @@ use quorate_proto::recipes::{Kind, List, Participant, Recipe, Znodes, excerpt, r
 use serde_json::{Value, json};
 
 use super::cluster;
+use super::list::Survey;
 use super::snapshot::Snapshot;
 use super::table::{cell, table};
 use crate::output::format::count;
+use crate::output::progress::Progress;
 use crate::output::result::{CommandOutput, Failure};
 use crate::shell::Shell;
 use crate::syntax::args::Args;
-use crate::syntax::quote::suggest;
 
 /// The number of entries that the text shows of each list by default.
 const SHOWN: usize = 100;
 
-/// The kinds of a znode without children, whose recipe cannot be determined.
-const EPHEMERAL: Kind = Kind::new("Ephemeral znode", "Held by", "");
+/// The kinds of a persistent znode without children, whose recipe cannot be determined.
 const VALUE: Kind = Kind::new("Value", "", "");
 const EMPTY: Kind = Kind::new("Idle recipe or closed barrier", "", "");
 
@@ -34,24 +34,32 @@ pub(super) async fn recipe(shell: &mut Shell, args: &Args) -> Result<CommandOutp
         Ok(()) | Err(Error::ReadOnly { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    let mut snapshot = Snapshot::default();
-    let found = snapshot
-        .evaluate(&client, |znodes| find(znodes, &path, limit))
-        .await?;
+    let progress = Progress::start();
+    progress.begin("Reading znodes", None);
+    // The text names only the first holder of each recipe.
+    let mut survey = Survey::new(&path, if shell.console.is_json() { SHOWN } else { 1 });
+    let mut snapshot = survey
+        .advance(&client, &progress)
+        .await?
+        .unwrap_or_default();
+    let found = snapshot.evaluate(&client, &progress, |znodes| find(znodes, &path, limit));
+    let mut found = found.await?;
     if snapshot.denied.contains(&path) {
         return Err(Error::NoAuth { path }.into());
     }
-    let denied = snapshot
-        .denied
-        .first()
-        .map(|path| Error::NoAuth { path: path.clone() }.into());
+    // A plain parent may have some ephemeral children too.
+    if found.as_ref().is_none_or(|it| it.kind == Kind::EPHEMERALS) {
+        while survey.advance(&client, &progress).await?.is_some() {}
+        found = found.filter(|_| survey.search.is_complete() && survey.search.found().len() == 1);
+    }
+    drop(progress);
     let Some(recipe) = found else {
         // Reports a missing znode as other commands do.
         client.retry(|| client.get_data(&path)).await?;
-        let hint = suggest(&path, |it| format!(" (`ls {it}` lists the paths below it)"));
-        let unknown = format!("no recipe recognized at {path}{hint}");
-        return Err(denied.unwrap_or(Failure::Refused(unknown)));
+        return survey.report(&path, limit, json);
     };
+    let denied = snapshot.denied.first().cloned();
+    let denied = denied.map(|path| Error::NoAuth { path }.into());
     let mut output = CommandOutput::new(text(&recipe), json(&recipe));
     if recipe.kind == Kind::CLUSTER {
         cluster::describe(shell, &recipe.path, limit, &mut output).await?;
@@ -63,7 +71,9 @@ pub(super) async fn recipe(shell: &mut Shell, args: &Args) -> Result<CommandOutp
 }
 
 fn find(znodes: &Snapshot, path: &str, limit: usize) -> Option<Recipe> {
+    let misses = znodes.misses();
     recognize(znodes, path, limit).or_else(|| match znodes.children(path)[..] {
+        _ if znodes.misses() > misses => None,
         [] | [".keep"] => single_znode(znodes, path),
         // A cluster that has only masters so far.
         [ELECTION] => recognize(znodes, &path::join(path, ELECTION), limit),
@@ -74,11 +84,7 @@ fn find(znodes: &Snapshot, path: &str, limit: usize) -> Option<Recipe> {
 fn single_znode(znodes: &Snapshot, path: &str) -> Option<Recipe> {
     let znode = znodes.get(path)?;
     let mut recipe = Recipe::new(EMPTY, path);
-    if znode.session.is_some() {
-        let shown = vec![Participant::new(path::name(path), znode)];
-        recipe.kind = EPHEMERAL;
-        recipe.holders = List { total: 1, shown };
-    } else if !znode.data.is_empty() {
+    if !znode.data.is_empty() {
         recipe.kind = VALUE;
         recipe.value = Some(value(znode.data));
     }
@@ -107,8 +113,10 @@ fn text(recipe: &Recipe) -> String {
         (recipe.kind.line, &recipe.line),
     ];
     let lists = lists.into_iter().filter(|(title, _)| !title.is_empty());
-    for (title, List { total, shown }) in lists.chain(consumers) {
-        let heading = ["DATA", "STATE", "SESSION", "SINCE", "ZNODE"];
+    for (title, List { total, shown, .. }) in lists.chain(consumers) {
+        let heading = [
+            "DATA", "STATE", "SESSION", "CONSUMER", "PRIORITY", "DUE", "SINCE", "ZNODE",
+        ];
         out += &table(
             &format!("{title} ({total})"),
             *total,
@@ -119,15 +127,16 @@ fn text(recipe: &Recipe) -> String {
     out
 }
 
-fn row(participant: &Participant) -> [String; 5] {
-    let since = participant
-        .since
-        .and_then(|millis| Timestamp::from_second(millis / 1000).ok());
+fn row(participant: &Participant) -> [String; 8] {
+    let time = |millis: i64| Timestamp::from_second(millis / 1000).ok();
     [
         participant.note.clone(),
         cell(participant.does),
         cell(participant.session),
-        cell(since),
+        cell(participant.consumer.as_ref()),
+        cell(participant.priority),
+        cell(participant.due.and_then(time)),
+        cell(participant.since.and_then(time)),
         cell(participant.name.as_ref()),
     ]
 }
@@ -140,6 +149,9 @@ fn json(recipe: &Recipe) -> Value {
             "state": participant.does,
             "session": participant.session.map(|session| session.to_string()),
             "since": participant.since,
+            "consumer": participant.consumer,
+            "priority": participant.priority,
+            "due": participant.due,
         })
     };
     let entries = |list: &List| list.shown.iter().map(entry).collect::<Value>();
@@ -147,6 +159,9 @@ fn json(recipe: &Recipe) -> Value {
         "kind": recipe.kind.name,
         "path": recipe.path,
         "value": recipe.value.as_ref().map(|(_, value)| value),
+        "holder_count": recipe.holders.total,
+        "waiting_count": recipe.line.total,
+        "consumer_count": recipe.consumers.total,
         "holders": entries(&recipe.holders),
         "waiting": entries(&recipe.line),
         "consumers": entries(&recipe.consumers),

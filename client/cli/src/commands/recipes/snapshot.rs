@@ -8,14 +8,17 @@ use quorate_client::{Client, Error, Stat};
 use quorate_proto::SessionId;
 use quorate_proto::recipes::{Znode, Znodes};
 
+use crate::output::progress::Progress;
+
 /// The number of requests in flight, and in the first round.
-pub(super) const IN_FLIGHT: usize = 64;
+pub(super) const IN_FLIGHT: usize = 256;
 
 /// The znodes that have been read. Any other appears to be missing, and is read in the next round.
 #[derive(Default)]
 pub(crate) struct Snapshot {
     children: HashMap<String, Vec<String>>,
     znodes: HashMap<String, Result<(Vec<u8>, Stat), Error>>,
+    stats: HashMap<String, Result<Stat, Error>>,
     wanted: RefCell<Vec<Request>>,
     /// The paths that the session may not read.
     pub(super) denied: BTreeSet<String>,
@@ -27,11 +30,13 @@ pub(crate) struct Snapshot {
 enum Request {
     Children(String),
     Data(String),
+    Stat(String),
 }
 
 enum Response {
     Children(String, Result<Vec<String>, Error>),
     Data(String, Result<(Vec<u8>, Stat), Error>),
+    Stat(String, Result<Stat, Error>),
 }
 
 impl Snapshot {
@@ -47,6 +52,7 @@ impl Snapshot {
     pub(crate) async fn evaluate<T>(
         &mut self,
         client: &Client,
+        progress: &Progress,
         inspect: impl Fn(&Self) -> T,
     ) -> Result<T, Error> {
         // Rounds start small, because a few children usually show that the rest do not matter.
@@ -65,13 +71,17 @@ impl Snapshot {
             let mut responses = stream::iter(requests).buffered(IN_FLIGHT);
             while let Some(response) = responses.next().await {
                 self.store(response)?;
+                progress.add(1);
             }
             round = round.saturating_mul(2);
         }
     }
 
     fn store(&mut self, response: Response) -> Result<(), Error> {
-        if let Response::Children(path, Err(error)) | Response::Data(path, Err(error)) = &response {
+        if let Response::Children(path, Err(error))
+        | Response::Data(path, Err(error))
+        | Response::Stat(path, Err(error)) = &response
+        {
             match error {
                 Error::NoNode { .. } => {}
                 Error::NoAuth { .. } => self.denied.extend([path.clone()]),
@@ -83,41 +93,55 @@ impl Snapshot {
                 drop(self.children.insert(path, names.unwrap_or_default()));
             }
             Response::Data(path, found) => drop(self.znodes.insert(path, found)),
+            Response::Stat(path, found) => drop(self.stats.insert(path, found)),
         }
         Ok(())
+    }
+
+    /// Schedules a request for the next round.
+    fn want<T>(&self, request: Request) -> Option<T> {
+        self.wanted.borrow_mut().push(request);
+        None
+    }
+
+    fn znode<'a>(&self, found: Result<(&'a [u8], &Stat), &Error>) -> Option<Znode<'a>> {
+        match found {
+            Ok((_, stat)) if self.ignored == Some(SessionId(stat.ephemeral_owner)) => None,
+            Ok((data, stat)) => Some(Znode {
+                data,
+                session: (stat.ephemeral_owner != 0).then_some(SessionId(stat.ephemeral_owner)),
+                czxid: stat.czxid,
+                ctime: Some(stat.ctime),
+                children: stat.num_children.try_into().unwrap_or(0),
+            }),
+            // An unreadable contender still has its place in the line.
+            Err(Error::NoAuth { .. }) => Some(Znode::default()),
+            Err(_) => None,
+        }
     }
 }
 
 impl Znodes for Snapshot {
     fn children(&self, path: &str) -> Vec<&str> {
-        let Some(names) = self.children.get(path) else {
-            self.wanted
-                .borrow_mut()
-                .push(Request::Children(path.to_owned()));
-            return Vec::new();
-        };
-        names.iter().map(String::as_str).collect()
+        let names = self.children.get(path);
+        let names = names.or_else(|| self.want(Request::Children(path.to_owned())));
+        names.into_iter().flatten().map(String::as_str).collect()
     }
 
     fn get(&self, path: &str) -> Option<Znode<'_>> {
-        match self.znodes.get(path) {
-            Some(Ok((_, stat))) if self.ignored == Some(SessionId(stat.ephemeral_owner)) => None,
-            Some(Ok((data, stat))) => Some(Znode {
-                data,
-                session: (stat.ephemeral_owner != 0).then_some(SessionId(stat.ephemeral_owner)),
-                czxid: stat.czxid,
-                ctime: Some(stat.ctime),
-            }),
-            // An unreadable contender still has its place in the line.
-            Some(Err(Error::NoAuth { .. })) => Some(Znode::default()),
-            Some(Err(_)) => None,
-            None => {
-                self.wanted
-                    .borrow_mut()
-                    .push(Request::Data(path.to_owned()));
-                None
-            }
-        }
+        let found = self.znodes.get(path);
+        let found = found.or_else(|| self.want(Request::Data(path.to_owned())))?;
+        self.znode(found.as_ref().map(|(data, stat)| (&data[..], stat)))
+    }
+
+    fn stat(&self, path: &str) -> Option<Znode<'_>> {
+        let found = self.stats.get(path);
+        let found = found.or_else(|| self.want(Request::Stat(path.to_owned())))?;
+        self.znode(found.as_ref().map(|stat| (&[][..], stat)))
+    }
+
+    fn misses(&self) -> usize {
+        self.wanted.borrow().len()
     }
 }
 
@@ -130,6 +154,15 @@ async fn send(client: &Client, request: Request) -> Response {
         Request::Data(path) => {
             let found = client.retry(|| client.get_data(&path)).await;
             Response::Data(path, found.map(|(data, stat)| (data.into(), stat)))
+        }
+        Request::Stat(path) => {
+            let found = client.retry(|| client.exists(&path)).await;
+            let missing = || Error::NoNode {
+                path: path.clone(),
+                chroot: None,
+            };
+            let found = found.and_then(|stat| stat.ok_or_else(missing));
+            Response::Stat(path, found)
         }
     }
 }

@@ -78,15 +78,11 @@ impl Supervised {
         mut self,
         guard: &Guard,
         client: &Client,
+        environment: Vec<(String, String)>,
         signals: &mut Signals,
         on_lingering: impl Fn(&[i32]),
     ) -> Outcome {
         let mut lease = current_lease(guard, client);
-        let token = guard.fencing_token().to_string();
-        let environment = vec![
-            ("QUORATE_FENCING_TOKEN".to_owned(), token),
-            ("QUORATE_PATH".to_owned(), guard.path().to_owned()),
-        ];
         self.channel.send(&Order::Start { environment, lease });
         let mut lost = pin!(guard.lost());
         let mut is_lingering = false;

@@ -18,6 +18,16 @@ const [main, login, nav] = ['main', 'login', 'views'].map(element);
  * @type {string | null}
  */
 let shown = null;
+/**
+ * The identity of the user, once the server has accepted it.
+ * @type {string | null}
+ */
+let user = null;
+/**
+ * The page of a user whose login has ended. Its address may name a znode that the next user may not list.
+ * @type {{user: string, hash: string} | null}
+ */
+let lastPage = null;
 
 /**
  * Returns the view and the parameters in the URL fragment.
@@ -75,7 +85,13 @@ async function askStatus() {
 // The status has its own schedule, so that a slow view cannot delay the news of an outage.
 const pollStatus = periodic(askStatus, (status, requestedAt) => {
   element('summary').textContent = status.id ? `server ${status.id}` : '';
-  resumePanel(identity(status.certificate));
+  user = identity(status.certificate);
+  if (lastPage?.user === user && !location.hash) {
+    history.replaceState(null, '', lastPage.hash || location.pathname);
+    pollView();
+  }
+  lastPage = null;
+  resumePanel(user);
   noteStatus(status, requestedAt);
 }, (message) => noteFailure('status', message));
 
@@ -146,6 +162,11 @@ function enter(proof) {
  */
 function leave(reason) {
   logIn(null);
+  if (user !== null) {
+    lastPage = { user, hash: location.hash };
+    history.replaceState(null, '', location.pathname);
+  }
+  user = null;
   // This discards the responses that are still in flight.
   poll();
   suspendPanel();

@@ -1,7 +1,7 @@
 // The list of current problems, with which the first page begins.
 
 import { bytes, make, number, quiet, time, url, visible } from './elements.js';
-import { isPenalized } from './recipes.js';
+import { isPenalized, stateOf } from './recipes.js';
 
 /** @typedef {import('./elements.js').Child} Child */
 
@@ -85,7 +85,7 @@ function gaugeProblems(gauges, isStandalone) {
 }
 
 /** @param {any} cluster */
-function taskProblems({ path, has_master: hasMaster, task_count: total, matching, tasks }) {
+function taskProblems({ path, has_master: hasMaster, task_count: total, matching, tasks, causes }) {
   const found = [];
   if (!hasMaster && total > 0) {
     found.push(problem('Error', url('recipes', { path }), `Cluster ${path} has no master`,
@@ -93,9 +93,10 @@ function taskProblems({ path, has_master: hasMaster, task_count: total, matching
   }
   if (matching > 0) {
     const title = matching === 1 ? `1 task of ${path} is unserved` : `${number(matching)} tasks of ${path} are unserved`;
-    const named = tasks.slice(0, MAX_NAMED).map((/** @type {any} */ task) => `${task.name} is ${task.state}`);
+    const named = tasks.slice(0, MAX_NAMED).map((/** @type {any} */ task) => `${task.name} is ${stateOf(task)}`);
     const rest = matching > MAX_NAMED ? `, and ${number(matching - MAX_NAMED)} more` : '';
-    found.push(problem('Error', url('recipes', { path, tasks: 'unserved' }), title, `${named.join(', ')}${rest}.`));
+    const held = causes.slice(0, MAX_NAMED).map((/** @type {any} */ task) => ` Worker ${task.worker} has not stopped ${task.name}.`);
+    found.push(problem('Error', url('recipes', { path, tasks: 'unserved' }), title, `${named.join(', ')}${rest}.${held.join('')}`));
   }
   return found;
 }

@@ -4,11 +4,11 @@ import { age, finder, lineForm, link, make, number, quiet, sessionLink, table, t
 import { askIfExists } from './server.js';
 
 /** The recipes whose znode names are meaningful to people. */
-const NAMED = ['Group', 'Partitioner', 'Queue', 'Service'];
+const NAMED = ['Ephemeral znode', 'Ephemeral znodes', 'Partitioner', 'Queue', 'Service'];
 /** What the creation of a participant's znode means, unless it is a request. No znode records when a request was granted. */
 const ARRIVALS = new Map([
-  ['Cluster', 'joined'], ['Double barrier', 'arrived'], ['Election', 'joined'], ['Group', 'joined'], ['Queue', 'added'],
-  ['Service', 'registered'],
+  ['Cluster', 'joined'], ['Double barrier', 'arrived'], ['Election', 'joined'], ['Ephemeral znode', 'created'],
+  ['Ephemeral znodes', 'created'], ['Queue', 'added'], ['Service', 'registered'],
 ]);
 
 /**
@@ -36,15 +36,16 @@ export async function recipes({ path, tasks: filter = '' }) {
  * Lists the znodes that may be barriers.
  * @param {{znodes: any[], complete: boolean}} found
  */
-const watched = ({ znodes, complete }) => znodes.length || !complete ? make('section', {},
+const watched = ({ znodes, complete }) => make('section', {},
   make('h2', {}, 'Watched empty znodes'),
-  quiet('A closed barrier with waiters on this server is listed here, but so is any other empty znode that a client watches.'),
+  quiet('A closed barrier is listed here only if it has waiters on this server. The consoles of the other members show theirs. '
+    + 'Any other empty znode that a client watches is listed too.'),
   znodes.length ? table('Watched empty znodes', [
     ['Path', (row) => link('tree', row.path, row.path)],
-    ['Watchers', (row) => number(row.total), true],
+    ['Watchers on this server', (row) => number(row.total), true],
     ['Sessions', (row) => [row.sessions.map((/** @type {string} */ id) => [sessionLink(id), ' ']), row.sessions.length < row.total ? '…' : '']],
   ], znodes) : '',
-  complete ? '' : quiet('The list may be incomplete. Enter a more specific path.')) : '';
+  complete ? '' : quiet('The list may be incomplete. Enter a more specific path.'));
 
 /** @param {any} recipe @param {string} filter */
 function card(recipe, filter) {
@@ -84,7 +85,10 @@ function participant(row, isNamed, arrival) {
     .filter((detail) => detail);
   return make('li', {},
     row.does ? `${row.does}: ` : '', make('strong', {}, who ?? row.name),
-    row.since ? `, ${arrival} ${age(row.since)} ago` : '',
+    row.since ? `, ${row.does === 'leaving' ? 'finished' : arrival} ${age(row.since)} ago` : '',
+    row.priority === null ? '' : `, priority ${row.priority}`,
+    row.due === null ? '' : `, due ${time(row.due)}`,
+    row.consumer === null ? '' : `, claimed by ${visible(row.consumer)}`,
     make('div', { class: 'quiet' }, details.map((detail, at) => [at ? ' · ' : '', detail])));
 }
 
@@ -123,11 +127,15 @@ const taskFilter = (path, filter) => lineForm({ class: filter ? 'line target' : 
   }),
   make('button', { type: 'submit' }, 'Filter'));
 
+/**
+ * Returns the state of a task, with the old tasks that must stop first.
+ * @param {any} task
+ */
+export const stateOf = ({ state, waits_for: predecessors }) =>
+  predecessors.length ? `${state} ${state === 'waiting' ? 'for' : 'after'} ${predecessors.join(', ')}` : state;
+
 /** @param {any} task */
-function taskState({ state, waits_for: predecessors }) {
-  const cause = predecessors.length ? `${state === 'waiting' ? ' for' : ' after'} ${predecessors.join(', ')}` : '';
-  return make('span', { class: state === 'open' ? 'good' : 'bad' }, state, visible(cause));
-}
+const taskState = (task) => make('span', { class: task.state === 'open' ? 'good' : 'bad' }, visible(stateOf(task)));
 
 /** @param {any} recipe @param {string} filter */
 function tasks({ path, cluster }, filter) {
@@ -136,6 +144,7 @@ function tasks({ path, cluster }, filter) {
     make('p', {}, `Tasks (${states.join(', ') || 0})`),
     cluster.task_count ? taskFilter(path, filter) : '',
     filter ? quiet(`The filter matches ${number(cluster.matching)} of ${number(cluster.task_count)} tasks.`) : '',
+    cluster.causes.length ? quiet('The old tasks that they wait for are listed first.') : '',
     cluster.matching ? table('Tasks', [
       ['Task', (row) => visible(row.name)],
       ['State', taskState],
@@ -145,6 +154,6 @@ function tasks({ path, cluster }, filter) {
       ['Failures', (row) => number(row.attempts), true],
       ['Retry at', (row) => time(row.retry_at)],
       ['Last error', (row) => visible(row.error ?? '')],
-    ], cluster.tasks) : '',
+    ], [...cluster.causes, ...cluster.tasks]) : '',
     more(cluster.matching, cluster.tasks));
 }

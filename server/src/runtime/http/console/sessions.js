@@ -18,7 +18,7 @@ const ROLES = new Map([
   ['Cluster', ['Active master of', 'Standby master of']],
   ['Double barrier', ['Has entered', 'Waits to enter']],
   ['Election', ['Leader of', 'Candidate in']],
-  ['Group', ['Member of']],
+  ['Ephemeral znodes', ['Owns']],
   ['Job', ['Runs', 'Waits for']],
   ['Lease', ['Updates', 'Waits for']],
   ['Partitioner', ['Holds items of']],
@@ -28,7 +28,8 @@ const ROLES = new Map([
 ]);
 
 /** @param {any} recipe */
-function role({ kind, waiting, worker }) {
+function role({ kind, waiting, worker, leaving }) {
+  if (leaving) return 'Waits to leave';
   if (worker !== null) return `Worker ${visible(worker)} of`;
   const [holder, waiter] = ROLES.get(kind) ?? ['Holds', 'Waits for'];
   return waiting ? waiter : holder;
@@ -41,7 +42,7 @@ function role({ kind, waiting, worker }) {
  */
 function roles({ id, recipes, recipes_complete: isComplete }, limit) {
   const items = recipes.slice(0, limit).map((recipe) =>
-    make('li', {}, `${role(recipe)} ${recipe.kind.toLowerCase()} `, link('recipes', recipe.path, recipe.path)));
+    make('li', {}, `${role(recipe)} ${recipe.kind === 'Ephemeral znodes' ? 'znodes in' : recipe.kind.toLowerCase()} `, link('recipes', recipe.path, recipe.path)));
   if (recipes.length > limit) items.push(make('li', {}, sessionLink(id, `and ${number(recipes.length - limit)} more`)));
   if (!isComplete) items.push(make('li', { class: 'quiet' }, 'There are too many znodes to examine them all.'));
   return items.length ? make('ul', { class: 'roles' }, items) : '';
