@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
 use quorate_client::{Client, Error as ClientError};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::handle::Job;
@@ -86,14 +86,22 @@ impl Job {
         }
     }
 
-    /// Waits until the local clock has reached `moment`, or an earlier one, which it returns.
+    /// Waits until the local clock has reached `moment`, or an earlier one, which it returns. Ends
+    /// early if the client is closed.
     async fn reach(&self, moments: Moments<'_>, mut moment: SystemTime) -> SystemTime {
         let client = &self.settings.client;
         let mut now = env::now(client);
+        let mut state = client.watch_state();
         while let Some(left) = time_until(moment, now) {
             let pause = left.min(max_sleep(client));
             let woken = now + pause;
-            sleep(pause).await;
+            // The claim then reports the error.
+            if timeout(pause, state.wait_for(|state| state.is_over()))
+                .await
+                .is_ok()
+            {
+                break;
+            }
             now = env::now(client);
             // A clock that was ahead has been corrected.
             if now < woken {

@@ -1,19 +1,15 @@
 //! The handle of a scheduled job.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorate_client::{Client, Outcome};
 use quorate_proto::recipes::names;
-use tokio::sync::Mutex;
 use tracing::{instrument, warn};
 
-use super::every::{Every, Repetition};
 use super::moments::Moments;
 use super::output::JobOutput;
 use super::record::Record;
 use super::run::JobRun;
-use super::schedule::Schedule;
 use super::turn::Turns;
 use crate::contender::Contender;
 use crate::error::{Error, LostReason};
@@ -44,8 +40,8 @@ use crate::payload::describe_data;
 /// # }
 /// ```
 ///
-/// [`until`](Every::until) lets the current run finish at a planned stop. For a calendar that a
-/// [`Schedule`] cannot express, compute the next moment and pass it to [`run_at`](Job::run_at).
+/// [`until`](crate::Every::until) lets the current run finish at a planned stop. For a calendar that a
+/// [`Schedule`](crate::Schedule) cannot express, compute the next moment and pass it to [`run_at`](Job::run_at).
 ///
 /// # Failures
 ///
@@ -80,7 +76,7 @@ use crate::payload::describe_data;
 #[doc(alias = "scheduler")]
 pub struct Job {
     pub(super) settings: Settings,
-    offset: Duration,
+    pub(super) offset: Duration,
     pub(super) at_least_once: bool,
 }
 
@@ -111,78 +107,6 @@ impl Job {
     pub fn at_least_once(mut self) -> Self {
         self.at_least_once = true;
         self
-    }
-
-    /// Runs `work` at each moment of a [`Schedule`], unless another host does. A [`Duration`] stands for
-    /// its multiples since the Unix epoch. Use [`until`](Every::until) to stop between two runs.
-    ///
-    /// The very first run waits for the next moment. After that, if moments pass while no host is
-    /// running, the first host to return runs the latest one immediately.
-    ///
-    /// A change of the schedule does not repeat a run. A moment that passed before this call is skipped,
-    /// and logged, if the last run is nearer to it than to the moment before. Later moments always run.
-    ///
-    /// If `work` returns an [error](JobOutput) or panics, that is logged. A job that runs
-    /// [at least once](Self::at_least_once) then repeats the moment after a backoff of up to a
-    /// minute, but only until the next moment is due.
-    ///
-    /// Returns only on a fatal error: for example, the client is closed, a server rejects the
-    /// first read of the job's state, or the job cannot learn the ACL for its first record. The job
-    /// survives session expiry, and later errors are logged and retried.
-    ///
-    /// For an async closure that owns or mutates a capture, use [`every_mut`](Self::every_mut).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let server = quorate_server::Server::builder().start().await?;
-    /// # let client = quorate_recipes::Client::connect(&server.connect_string()).await?;
-    /// use std::time::Duration;
-    ///
-    /// use quorate_recipes::{Job, JobRun};
-    ///
-    /// let job = Job::new(&client, "/jobs/cleanup");
-    /// let (sender, mut moments) = tokio::sync::mpsc::unbounded_channel();
-    /// let report = async |run: JobRun| sender.send(run.moment()).unwrap_or(());
-    /// let two_runs = async { assert!(moments.recv().await < moments.recv().await) };
-    /// job.every(Duration::from_millis(50), report).until(two_runs).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels `work`, which is logged, and releases the job's lock, unless its
-    /// [`JobRun`] outlives the work.
-    pub fn every<F>(
-        &self,
-        schedule: impl Into<Schedule>,
-        work: impl FnMut(JobRun) -> F,
-    ) -> Every<impl Future<Output = Error>>
-    where
-        F: Future<Output: JobOutput>,
-    {
-        let schedule = schedule.into().delayed_by(self.offset);
-        let turns = Arc::<Turns>::default();
-        let own = Arc::clone(&turns);
-        let runs = Box::pin(async move { Repetition::new(self, schedule, own).run(work).await });
-        Every { runs, turns }
-    }
-
-    /// Like [`every`](Self::every), but for an async closure that keeps state between its runs.
-    /// Inside `tokio::spawn`, the closure must own its captures.
-    pub fn every_mut<T: JobOutput>(
-        &self,
-        schedule: impl Into<Schedule>,
-        work: impl AsyncFnMut(JobRun) -> T,
-    ) -> Every<impl Future<Output = Error>> {
-        // Runs never overlap; the mutex only lends the closure to each of them.
-        let work = Arc::new(Mutex::new(work));
-        self.every(schedule, move |run| {
-            let work = Arc::clone(&work);
-            async move { (*work.lock().await)(run).await }
-        })
     }
 
     /// Waits until `moment` and runs `work`, unless another host does or the job has already run

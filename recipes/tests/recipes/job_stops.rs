@@ -147,3 +147,36 @@ async fn cron_job_runs_at_its_seconds() {
     let since_epoch = first.unwrap().duration_since(UNIX_EPOCH).unwrap();
     assert_eq!(since_epoch.subsec_nanos(), SHORT.subsec_nanos());
 }
+
+#[tokio::test]
+async fn interrupted_first_run_is_repeated_by_a_later_host() {
+    let (_server, client) = one_client().await;
+    let (job, started) = (Job::new(&client, PATH).at_least_once(), Notify::new());
+    let work = async |_| {
+        started.notify_one();
+        pending::<()>().await;
+    };
+    tokio::select! {
+        ran = job.run_at(UNIX_EPOCH, work) => panic!("{ran:?}"),
+        () = started.notified() => {}
+    }
+    let runs = job.every(10_000 * HOUR, async |_| started.notify_one());
+    soon("a run", runs.until(started.notified())).await.unwrap();
+    assert!(job.last_run().await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn waiting_job_ends_with_its_client() {
+    let (_server, relay, client) = crate::support::relayed().await;
+    let job = Job::new(&client, PATH);
+    let closing = async {
+        let reads =
+            |it: &quorate_testkit::relay::Traffic| it.answers(quorate_proto::OpCode::GetData);
+        relay.until(|traffic| reads(traffic) > 0).await;
+        client.sync("/").await.unwrap();
+        client.close().await.unwrap();
+    };
+    let runs = soon("the end", job.every(10_000 * HOUR, async |_| ()));
+    let (error, ()) = tokio::join!(runs, closing);
+    assert!(error.to_string().contains("closed"), "{error}");
+}

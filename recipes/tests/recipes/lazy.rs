@@ -35,8 +35,10 @@ async fn value_loads_after_an_outage_a_rejection_and_a_typo() {
     let client = Client::builder().connect_lazy(relay.address()).unwrap();
 
     let fee = fee(&client);
-    until("an attempt", async || client.last_failure().is_some()).await;
-    assert_matches!(fee.get(), Err(Error::NotLoaded { .. }));
+    fails_with(&fee, |it| {
+        matches!(it, Error::Client(ClientError::Connect { .. }))
+    })
+    .await;
     relay.heal();
     fails_with(&fee, |it| {
         matches!(it, Error::Client(ClientError::NoAuth { .. }))
