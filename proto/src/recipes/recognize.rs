@@ -136,6 +136,10 @@ impl<'a> Site<'a> {
         let locks = self.child(names::LOCKS);
         let mut items = self.znodes.children(&locks);
         items.sort_unstable();
+        let mut locks_of_items = items.iter().map(|item| join(&locks, item));
+        if !locks_of_items.all(|lock| self.has_only_contenders(&lock)) {
+            return None;
+        }
         let items = items.into_iter().map(|item| {
             let holder = self.in_order(&join(&locks, item)).into_iter().next();
             let name = Some(item.to_owned());
@@ -162,12 +166,14 @@ impl<'a> Site<'a> {
         let is_permit =
             |name: &&str| Numbered::parse(name).is_some_and(|it| it.role == Role::Permit);
         let is_unused = permits.is_empty() && self.has(names::LOCKS) && self.names.len() == 2;
-        (is_unused || permits.iter().any(is_permit)).then(|| Recipe {
-            holders: self.list(self.in_order(&leases)),
-            line: self.list(self.in_order(&locks)),
-            parts: vec![leases, locks],
-            ..Recipe::new(Kind::SEMAPHORE, self.path)
-        })
+        (is_unused && self.has_only_contenders(&locks) || permits.iter().any(is_permit)).then(
+            || Recipe {
+                holders: self.list(self.in_order(&leases)),
+                line: self.list(self.in_order(&locks)),
+                parts: vec![leases, locks],
+                ..Recipe::new(Kind::SEMAPHORE, self.path)
+            },
+        )
     }
 
     /// Recognizes kazoo's semaphore by the number of permits in its data. It has a lock only once a
@@ -175,7 +181,11 @@ impl<'a> Site<'a> {
     fn kazoo_semaphore(&self) -> Option<Recipe> {
         let lock = self.sibling(names::KAZOO_SEMAPHORE_LOCK);
         let is_permit = |name: &str| is_uuid(name) && names::is_kazoo(name);
-        if !self.names.iter().any(|name| is_permit(name)) {
+        let is_held = |name: &&str| {
+            let permit = is_permit(name).then(|| self.znodes.stat(&self.child(name)));
+            permit.flatten().is_some_and(|it| it.session.is_some())
+        };
+        if !self.names.iter().take(SAMPLED_CHILDREN).any(is_held) {
             self.znodes.stat(&lock)?;
         }
         let permits = self.znodes.get(self.path)?.data;
@@ -189,34 +199,45 @@ impl<'a> Site<'a> {
         })
     }
 
-    fn queue(&self) -> Option<Recipe> {
+    /// Returns the children that are items, and whether they are in kazoo's layout.
+    fn items(&self) -> (Vec<Numbered<'a>>, bool) {
         let items_in = |names: &[&'a str]| {
             let items = names.iter().filter_map(|name| Numbered::parse(name));
             Vec::from_iter(items.filter(|item| item.role == Role::Item))
         };
         let own_items = items_in(&self.names);
-        let is_kazoo = own_items.is_empty() && self.has(names::ENTRIES);
+        if !own_items.is_empty() || !self.has(names::ENTRIES) {
+            return (own_items, false);
+        }
+        let mut items = items_in(&self.znodes.children(&self.child(names::ENTRIES)));
+        // Curator's items in a directory with this name are a queue of their own.
+        items.retain(|item| item.prefix.starts_with(names::KAZOO_ITEM));
+        (items, true)
+    }
+
+    fn queue(&self) -> Option<Recipe> {
+        let (items, is_kazoo) = self.items();
         let (entries, claims) = if is_kazoo {
             (self.child(names::ENTRIES), self.child(names::TAKEN))
         } else {
             (self.path.to_owned(), self.sibling(names::CLAIMS))
         };
-        let nested = is_kazoo.then(|| self.znodes.children(&entries));
-        let names = nested.as_ref().unwrap_or(&self.names);
         let turns = self.sibling(names::CONSUMERS);
-        let items = nested.as_ref().map_or(own_items, |names| {
-            // Curator's items in a directory with this name are a queue of their own.
-            let mut items = items_in(names);
-            items.retain(|item| item.prefix.starts_with(names::KAZOO_ITEM));
-            items
-        });
+        // An application's own directories can have the names of items.
+        let first = items.first();
+        let first = first.and_then(|it| self.znodes.stat(&join(&entries, it.name)));
+        if first.is_some_and(|it| it.children > 0) {
+            return None;
+        }
         let waiting = self.znodes.children(&turns);
         let is_turn = |name: &&str| Numbered::parse(name).is_some_and(|it| it.role == Role::Lock);
         // Consumers may wait before a producer has created the queue's own znode.
         let has_consumers = waiting.iter().any(is_turn);
         let is_idle = || {
             let is_empty = |path| self.znodes.stat(path).is_some_and(|it| it.children == 0);
-            names.is_empty() && is_empty(&entries) && (is_empty(&claims) || is_empty(&turns))
+            (is_kazoo || self.names.is_empty())
+                && is_empty(&entries)
+                && (is_empty(&claims) || is_empty(&turns))
         };
         if items.is_empty() && !has_consumers && !is_idle() {
             return None;
@@ -388,6 +409,13 @@ impl<'a> Site<'a> {
             .filter(|it| it.role != Role::Item);
         let read = |it: Numbered<'a>| Some((it, self.znodes.get(&join(parent, it.name))?));
         let mut found: Vec<_> = names.filter_map(read).collect();
+        // An application's own znodes can have such names. One of them blocks real contenders.
+        if !found
+            .iter()
+            .any(|(_, it)| it.session.is_some() || it.ctime.is_none())
+        {
+            return Vec::new();
+        }
         // Sequence numbers may have wrapped or saturated.
         let base = found.first().map_or(0, |(it, _)| it.number);
         found.sort_by_key(|(it, znode)| (it.number.wrapping_sub(base), znode.czxid));
@@ -395,6 +423,11 @@ impl<'a> Site<'a> {
         found
             .map(|(it, znode)| (it.role, Participant::new(it.name, znode)))
             .collect()
+    }
+
+    fn has_only_contenders(&self, parent: &str) -> bool {
+        let names = self.znodes.children(parent);
+        names.iter().all(|name| Numbered::parse(name).is_some())
     }
 
     fn in_order(&self, parent: &str) -> Vec<Participant> {

@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::iter::successors;
 
-use super::model::{Recipe, Znodes};
+use super::model::{Kind, Recipe, Znodes};
 use super::names::{Numbered, is_internal};
 use super::recognize::{MAX_ZNODES, recognize};
 use crate::path;
@@ -123,10 +123,17 @@ impl Batch {
     }
 
     fn visit(&self, znodes: &dyn Znodes, path: &str) -> Visit {
+        let misses = znodes.misses();
         let recipe = recognize(znodes, path, self.limit);
         let mut names = znodes.children(path);
         // Contenders and items have no children, and a long line must not use up the limit.
-        names.retain(|name| Numbered::parse(name).is_none());
+        if recipe
+            .as_ref()
+            .is_some_and(|it| it.kind != Kind::EPHEMERALS)
+            || znodes.misses() > misses
+        {
+            names.retain(|name| Numbered::parse(name).is_none());
+        }
         let scanned = names.len();
         if scanned > MAX_ZNODES {
             names.clear();

@@ -54,6 +54,9 @@ async fn release_changes_nothing_unless_it_names_a_holder() {
     .await;
     let waiter = lock.contenders().await.unwrap().remove(1).1.node;
     let leader = Election::new(&client, "/e").data("a").campaign().await;
+    let kazoo_leader = Election::new(&client, "/k/e").layout(Layout::Kazoo);
+    let kazoo_leader = kazoo_leader.campaign().await.unwrap();
+    let (elsewhere, cut) = (kazoo_leader.node(), &path::name(kazoo_leader.node())[1..]);
     client.create("/simple", "", Ephemeral).await.unwrap();
     let last_write = client.get_data("/simple").await.unwrap().1.czxid;
     for (command, reason) in [
@@ -61,6 +64,10 @@ async fn release_changes_nothing_unless_it_names_a_holder() {
         (&["release", "/rw", "billing"], "column ZNODE"),
         (&["release", "-f", "/rw"], "-f needs the name"),
         (&["release", "/e"], "`release -f /e _c_"),
+        (&["release", "/k/e"], "may be a leader"),
+        (&["release", "-f", "/k/e", cut], "but it has"),
+        (&["release", "-f", "/k", elsewhere], "lists those below"),
+        (&["release", "-f", "/rw", elsewhere], "does not belong"),
         (&["release", "/store"], "restarttask"),
         (&["release", "/simple"], "closesession"),
         (&["release", "/none"], "does not exist"),
@@ -101,6 +108,7 @@ async fn release_prints_the_command_that_frees_a_deaf_holder() {
         error.contains(&format!("\"deaf\" in session {session}")),
         "{error}"
     );
+    assert_eq!(client.get_data(guard.node()).await.unwrap().0, "deaf");
     let command = error.split('`').nth(1).unwrap();
     cli.ok(&Vec::from_iter(command.split(' '))).await;
     soon("the loss", guard.lost()).await;
@@ -227,4 +235,31 @@ async fn list_costs_three_requests_for_each_held_lock() {
     );
     let requests = relay.traffic().total_requests();
     assert!(requests < 3 * LOCKS + 100, "{requests}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directories_with_the_names_of_recipes_hide_no_lock() {
+    let cli = Cli::start().await;
+    let client = cli.client().await;
+    let paths = [
+        "/a/locks/report",
+        "/b/locks/orders/17",
+        "/c/queue-1700000000",
+        "/d/user-lock-1700000000",
+    ];
+    let mut guards = Vec::new();
+    for path in paths {
+        guards.push(Lock::new(&client, path).acquire().await.unwrap());
+    }
+    let machine = format!("/e/{}", "0".repeat(32));
+    for path in ["/a/leases", "/b/party", "/e", &machine] {
+        client.create(path, "5", Persistent).await.unwrap();
+    }
+    let json = cli.json(&["recipe", "/"]).await;
+    let recipes = json["recipes"].as_array().unwrap().iter();
+    let found = recipes.map(|it| (it["path"].as_str(), it["kind"].as_str()));
+    assert!(
+        found.eq(paths.map(|path| (Some(path), Some("Lock")))),
+        "{json}"
+    );
 }

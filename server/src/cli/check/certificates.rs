@@ -50,7 +50,7 @@ fn for_clients(config: &Config, own: &OwnCertificate, report: &mut CheckReport) 
                 "issue it with the extended key usage clientAuth, from a CA of the clients",
             );
         }
-        return;
+        return about.ok(&certificate.subject);
     }
     let mut about = report.about("client port certificate");
     validity(certificate, &mut about);
@@ -85,14 +85,15 @@ fn incoming_trust_store(settings: &TlsSettings) -> &'static str {
 
 fn for_peers(config: &Config, own: &OwnCertificate, report: &mut CheckReport) {
     let (certificate, settings) = (&own.certificate, &config.quorum_tls);
-    let (subject, roles, store) = match own.usage {
-        Usage::Both => ("quorum certificate", "both server and client", "trustStore"),
-        Usage::Incoming => ("quorum certificate", "server", "trustStore"),
-        Usage::Outgoing => (
-            "outgoing quorum certificate",
-            "client",
-            incoming_trust_store(settings),
-        ),
+    let (subject, roles) = match own.usage {
+        Usage::Both => ("quorum certificate", "both server and client"),
+        Usage::Incoming => ("quorum certificate", "server"),
+        Usage::Outgoing => ("outgoing quorum certificate", "client"),
+    };
+    let store = match (own.usage, incoming_trust_store(settings)) {
+        (Usage::Outgoing, store) => store,
+        (Usage::Incoming, _) | (_, "trustStore") => "trustStore",
+        (Usage::Both, _) => "trustStore.location or ssl.quorum.server.trustStore",
     };
     let mut about = report.about(subject);
     validity(certificate, &mut about);
@@ -100,7 +101,8 @@ fn for_peers(config: &Config, own: &OwnCertificate, report: &mut CheckReport) {
         about.error(
             format!("not valid for {roles} authentication, so peers will reject it"),
             &format!(
-                "issue a certificate with the extended key {}",
+                "issue a certificate with the extended key {}; ssl.quorum.client.keyStore.location \
+                 can hold a separate one for clientAuth",
                 own.usage.names()
             ),
         );

@@ -41,8 +41,8 @@ pub(super) fn certificates(seen: &[Inspection], findings: &mut Findings) {
             severity,
             what,
             "Clients and other servers reject an expired certificate. Replace the file at \
-             ssl.keyStore.location or ssl.quorum.keyStore.location; the server reloads it without \
-             a restart.",
+             keyStore.location or client.keyStore.location, below ssl. or ssl.quorum.; the server \
+             reloads it without a restart.",
         );
     }
 }

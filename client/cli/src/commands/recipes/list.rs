@@ -42,12 +42,13 @@ impl Survey {
         Ok(Some(snapshot))
     }
 
-    /// Lists the recipes, of which the text has the first `rows`. Fails if some may be missing.
+    /// Lists the recipes, of which the text has the first `rows`. The JSON has all, if it is
+    /// wanted. Fails if some may be missing.
     pub(super) fn report(
         mut self,
         path: &str,
         rows: usize,
-        describe: impl Fn(&Recipe) -> Value,
+        describe: Option<fn(&Recipe) -> Value>,
     ) -> Result<CommandOutput, Failure> {
         let is_complete = self.search.is_complete();
         let mut recipes = self.search.into_found();
@@ -58,7 +59,7 @@ impl Survey {
         let text = table(&title, recipes.len(), heading, shown);
         let json = json!({
             "path": path,
-            "recipes": recipes.iter().map(describe).collect::<Value>(),
+            "recipes": describe.map(|describe| recipes.iter().map(describe).collect::<Value>()),
             "complete": is_complete && self.denied.is_empty(),
         });
         let output = CommandOutput::new(text.trim_start(), json);
@@ -71,11 +72,18 @@ impl Survey {
         self.denied.sort_unstable();
         self.denied.dedup();
         let first = self.denied.first().cloned();
-        let failures = Vec::from_iter(first.map(|path| Error::NoAuth { path }.into()));
+        let failures = Vec::from_iter(first.map(unreadable));
         output.with_failures(failures, || {
             let znodes = count(self.denied.len() as u64, "znode");
             format!("the list is incomplete: {znodes} could not be read")
         })
+    }
+}
+
+pub(super) fn unreadable(path: String) -> Failure {
+    Failure::Operation {
+        command: "recipe",
+        source: Error::NoAuth { path },
     }
 }
 

@@ -1,6 +1,7 @@
 //! `release`: frees one holder of a lock, a permit or a leadership.
 //!
-//! A holder is named by its znode, which no successor has. A repeated command is therefore harmless.
+//! Only a command that names the holder's znode deletes it. No successor has that name, so repeating
+//! the command is harmless.
 
 use std::time::Duration;
 
@@ -29,10 +30,20 @@ pub(super) async fn release(shell: &mut Shell, args: &Args) -> Result<CommandOut
     let found = snapshot.evaluate(&client, &progress, |it| recognize(it, root, usize::MAX));
     let Some(recipe) = found.await? else {
         // Reports a missing or unreadable znode as other commands do.
-        client.retry(|| client.get_children(root)).await?;
-        return already_gone(root, name);
+        if client.retry(|| client.get_children(root)).await?.is_empty() {
+            return already_gone(root, name);
+        }
+        return Err(not_releasable(root, "`recipe` lists those below it"));
     };
     require_releasable(&recipe)?;
+    if let Some(word) = args.words.get(1)
+        && word.contains('/')
+        && path::parent(word) != Some(&recipe.holders_directory())
+    {
+        return Err(Failure::Refused(format!(
+            "{word} does not belong to {root}"
+        )));
+    }
     let Some(holder) = choose(&recipe, name)? else {
         return already_gone(root, name);
     };
@@ -40,8 +51,7 @@ pub(super) async fn release(shell: &mut Shell, args: &Args) -> Result<CommandOut
     if is_forced && name.is_none() {
         return Err(refusal("-f needs the name of the znode", &recipe, holder));
     }
-    if !is_forced && matches!(recipe.kind, Kind::ELECTION | Kind::JOB) {
-        let reason = "a leader or a job cannot be asked to let go";
+    if !is_forced && let Some(reason) = why_not_to_ask(&recipe, holder) {
         return Err(refusal(reason, &recipe, holder));
     }
     let json = json!({ "path": recipe.path, "znode": holder.name, "released": true });
@@ -50,13 +60,40 @@ pub(super) async fn release(shell: &mut Shell, args: &Args) -> Result<CommandOut
         let output = CommandOutput::new(format!("Deleted {znode}\n"), json);
         return Ok(output.with_note("the former holder may still be working"));
     }
-    gone_is_fine(client.set_data(&znode, names::REVOKE, None).await.map(drop))?;
-    let Ok(deleted) = timeout(PATIENCE, deletion(&client, &znode)).await else {
-        let reason = format!("the holder has not let go within {PATIENCE:?}");
-        return Err(refusal(&reason, &recipe, holder));
-    };
-    deleted?;
+    match ask(&client, &znode).await {
+        Ok(true) | Err(Error::NoNode { .. }) => {}
+        Ok(false) => {
+            let reason = format!("the holder has not let go within {PATIENCE:?}");
+            return Err(refusal(&reason, &recipe, holder));
+        }
+        Err(error) => return Err(error.into()),
+    }
     Ok(CommandOutput::new(format!("Released {znode}\n"), json))
+}
+
+/// Returns why a request, which replaces the holder's data, could do harm.
+fn why_not_to_ask(recipe: &Recipe, holder: &Participant) -> Option<&'static str> {
+    let is_kazoo = holder.name.as_deref().is_some_and(names::is_kazoo);
+    match recipe.kind {
+        Kind::ELECTION | Kind::JOB => Some("a leader or a job cannot be asked to let go"),
+        Kind::LOCK if is_kazoo => Some("in kazoo's layout, a holder may be a leader or a job"),
+        _ if holder.session.is_none() => Some("the holder's znode belongs to no session"),
+        _ => None,
+    }
+}
+
+/// Asks a holder to let go, and returns whether it has. Otherwise it gets its data back.
+async fn ask(client: &Client, znode: &str) -> Result<bool, Error> {
+    let (data, stat) = client.retry(|| client.get_data(znode)).await?;
+    let request = client.set_data(znode, names::REVOKE, Some(stat.version));
+    let version = request.await?.version;
+    if let Ok(deleted) = timeout(PATIENCE, deletion(client, znode)).await {
+        return deleted.map(|()| true);
+    }
+    match client.set_data(znode, &data, Some(version)).await {
+        Ok(_) | Err(Error::BadVersion { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the name in an argument. A misspelt one must not count as a holder that is gone.
@@ -76,10 +113,13 @@ fn require_releasable(recipe: &Recipe) -> Result<(), Failure> {
         Kind::CLUSTER => "use `restarttask`, `movetask` or `drain`",
         _ => "`closesession` frees everything that a session holds",
     };
-    Err(Failure::Refused(format!(
-        "{} is no lock, semaphore, election or job; {advice}",
-        recipe.path
-    )))
+    Err(not_releasable(&recipe.path, advice))
+}
+
+fn not_releasable(path: &str, advice: &str) -> Failure {
+    Failure::Refused(format!(
+        "{path} is no lock, semaphore, election or job; {advice}"
+    ))
 }
 
 /// Returns the holder with this name, or else the only one. Returns `None` if there is no such participant.
@@ -99,7 +139,17 @@ fn choose<'a>(recipe: &'a Recipe, name: Option<&str>) -> Result<Option<&'a Parti
         let text = format!("{name} waits for {}, and does not hold it", recipe.path);
         return Err(Failure::Refused(text));
     }
-    Ok(holders.iter().find(has_name))
+    let named = holders.iter().find(has_name);
+    let mut others = holders.iter().filter_map(|it| it.name.as_deref());
+    let has_number =
+        |other: &&str| names::sequence(other).is_some_and(|it| Some(it) == names::sequence(name));
+    if named.is_none()
+        && let Some(other) = others.find(has_number)
+    {
+        let text = format!("{} has no holder {name}, but it has {other}", recipe.path);
+        return Err(Failure::Refused(text));
+    }
+    Ok(named)
 }
 
 fn already_gone(path: &str, name: Option<&str>) -> Result<CommandOutput, Failure> {

@@ -9,7 +9,7 @@ use quorate_proto::recipes::{Kind, List, Participant, Recipe, Znodes, excerpt, r
 use serde_json::{Value, json};
 
 use super::cluster;
-use super::list::Survey;
+use super::list::{Survey, unreadable};
 use super::snapshot::Snapshot;
 use super::table::{cell, table};
 use crate::output::format::count;
@@ -56,10 +56,9 @@ pub(super) async fn recipe(shell: &mut Shell, args: &Args) -> Result<CommandOutp
     let Some(recipe) = found else {
         // Reports a missing znode as other commands do.
         client.retry(|| client.get_data(&path)).await?;
-        return survey.report(&path, limit, json);
+        return survey.report(&path, limit, shell.console.is_json().then_some(json));
     };
-    let denied = snapshot.denied.first().cloned();
-    let denied = denied.map(|path| Error::NoAuth { path }.into());
+    let denied = snapshot.denied.first().cloned().map(unreadable);
     let mut output = CommandOutput::new(text(&recipe), json(&recipe));
     if recipe.kind == Kind::CLUSTER {
         cluster::describe(shell, &recipe.path, limit, &mut output).await?;

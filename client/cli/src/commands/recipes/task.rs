@@ -132,6 +132,12 @@ impl<'a> Task<'a> {
                 Err(Error::Transaction {
                     index: 0, source, ..
                 }) if matches!(*source, Error::BadVersion { .. } | Error::NoNode { .. }) => {}
+                Err(Error::Transaction { source, .. })
+                    if matches!(*source, Error::NoNode { .. }) =>
+                {
+                    let text = format!("{name} has no assignment; the master must reassign it");
+                    return Err(Failure::Refused(text));
+                }
                 Err(Error::Transaction { source, .. }) => return Err((*source).into()),
                 Err(error) => return Err(error.into()),
             }
