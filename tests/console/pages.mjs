@@ -104,6 +104,7 @@ check('held barrier is not called a group, and shows its waiter', async () => {
     const text = await card(`${kind} ${path}`).innerText();
     assert.match(text, new RegExp(`May be: .*held barrier.*deploy.*${remote.id}.*Waiting or watching on this server.*${local.id}`, 's'));
   }
+  await remote.delete('/maint/pause');
 });
 
 check('queue that has never had an item is not called a lock', async () => {

@@ -409,13 +409,8 @@ impl<'a> Site<'a> {
             .filter(|it| it.role != Role::Item);
         let read = |it: Numbered<'a>| Some((it, self.znodes.get(&join(parent, it.name))?));
         let mut found: Vec<_> = names.filter_map(read).collect();
-        // An application's own znodes can have such names. One of them blocks real contenders.
-        if !found
-            .iter()
-            .any(|(_, it)| it.session.is_some() || it.ctime.is_none())
-        {
-            return Vec::new();
-        }
+        // An application's own directories can have such names.
+        found.retain(|(_, it)| it.children == 0);
         // Sequence numbers may have wrapped or saturated.
         let base = found.first().map_or(0, |(it, _)| it.number);
         found.sort_by_key(|(it, znode)| (it.number.wrapping_sub(base), znode.czxid));

@@ -57,8 +57,8 @@ pub(crate) fn find(service: &Service, ids: &[Id<'static>], path: &str) -> Option
     recipes.sort_by(|a, b| natural::compare(&a.path, &b.path));
     for recipe in &mut recipes {
         if matches!(recipe.kind, Kind::EPHEMERAL | Kind::EPHEMERALS) {
-            recipe.kind.line = "Waiting or watching on this server";
             recipe.line = waiters(service, recipe);
+            recipe.kind.line = "Waiting or watching on this server";
         }
     }
     Some(Found {

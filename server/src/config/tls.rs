@@ -72,6 +72,7 @@ impl TlsSettings {
 
     /// Returns true if the two directions have different stores, so that each certificate may have
     /// a single key usage.
+    #[cfg(feature = "tls")]
     pub(crate) fn separates_directions(&self) -> bool {
         self.client_key_store.is_some() || self.server_trust_store.is_some()
     }

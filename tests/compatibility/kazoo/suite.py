@@ -10,7 +10,7 @@ from harness.stand_in import StandIn
 
 HERE = Path(__file__).parent
 # One test compares this with the version that the server reports.
-SERVER_VERSIONS = {Server.QUORATE: "3.9.5", Server.APACHE: "3.9.6"}
+SERVER_VERSIONS = {Server.QUORATE: "3.9.5", Server.APACHE: "3.10.0"}
 TESTS_FAILED = 1
 
 

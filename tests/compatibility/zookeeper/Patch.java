@@ -145,6 +145,8 @@ public final class Patch {
     private void testSetup() throws CannotCompileException, NotFoundException {
         // Generating the 4096-bit keys would take minutes.
         replaceCalls("server.quorum.QuorumSSLTest", "java.security.KeyPairGenerator", "initialize", "$proceed(2048);");
+        // suite.py sets the interval for the whole class.
+        replaceCalls("server.CreateContainerTest", "java.lang.System", "clearProperty", "$_ = null;");
         // suite.py gives localhost only 127.0.0.1, which is all that the mock does.
         replace("server.SSLHostnameVerificationTest", "setupDNSMocks", "");
         replace("server.SSLHostnameVerificationTest", "clearDNSMocks", "");

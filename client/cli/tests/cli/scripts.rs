@@ -210,8 +210,6 @@ async fn suggested_command_acts_on_the_znode_that_it_names() {
     let cli = Cli::start().await;
     cli.ok(&["create", "/app"]).await;
     cli.ok(&["create", "-p", "/app /stray"]).await;
-    let error = cli.fails(1, &["recipe", "/app "]).await;
-    assert!(error.contains("`ls '/app '`"), "{error}");
     let error = cli.fails(1, &["delete", "/app "]).await;
     let suggested = error.split('`').nth(1).unwrap();
     let ran = cli.run_with_input(&[], suggested).await;

@@ -62,6 +62,7 @@ pub struct Certificate {
 
 /// A certificate of this server.
 #[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS uses it"))]
 pub(crate) struct OwnCertificate {
     pub(crate) certificate: Certificate,
     pub(crate) usage: Usage,
@@ -71,12 +72,14 @@ pub(crate) struct OwnCertificate {
 
 /// The connections on which this server presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS uses it"))]
 pub(crate) enum Usage {
     Incoming,
     Outgoing,
     Both,
 }
 
+#[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only TLS uses it"))]
 impl Usage {
     /// Returns whether the extended key usages of a certificate allow these connections.
     pub(crate) fn is_allowed_by(self, certificate: &Certificate) -> bool {

@@ -28,8 +28,10 @@ use crate::config::TlsSettings;
 #[cfg(not(feature = "tls"))]
 pub(crate) use self::disabled::{Session, Tls};
 pub use self::error::TlsError;
+#[cfg(any(feature = "tls", feature = "program"))]
+pub(crate) use self::identity::Usage;
 pub use self::identity::{Certificate, ValidityProblem};
-pub(crate) use self::identity::{CertificateEnds, ClientCertPolicy, OwnCertificate, Usage};
+pub(crate) use self::identity::{CertificateEnds, ClientCertPolicy, OwnCertificate};
 #[cfg(feature = "tls")]
 pub(crate) use self::{context::Tls, session::Session};
 

@@ -1,5 +1,6 @@
 //! Certificates with one key usage each, from two CAs. Apache ZooKeeper supports them since 3.10.
 
+use std::fs;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,23 +13,49 @@ use quorate_testkit::ours::Quorate;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::skip;
-use quorate_testkit::tls::Authority;
+use quorate_testkit::tls::{Authority, Certificate};
 
 use crate::mixed::migrate_and_roll_back;
 
-/// Adds the four stores with this prefix. `hosts` signs the servers' certificates, and `users` those of clients.
-fn with_stores(settings: Settings, prefix: &str, hosts: &Authority, users: &Authority) -> Settings {
-    let stores = [
-        ("keyStore", hosts.issue_for_servers("localhost").both),
-        ("trustStore", hosts.file.clone()),
-        ("client.keyStore", users.issue_for_clients("localhost").both),
-        ("server.trustStore", users.file.clone()),
-    ];
-    stores
-        .into_iter()
-        .fold(settings, |settings, (store, file)| {
-            settings.with(&format!("{prefix}{store}.location"), file.display())
-        })
+/// The two CAs, and a server's certificate from each.
+struct Site {
+    hosts: Authority,
+    users: Authority,
+    incoming: Certificate,
+    outgoing: Certificate,
+}
+
+impl Site {
+    fn new() -> Self {
+        let (hosts, users) = (Authority::new(), Authority::new());
+        Site {
+            incoming: hosts.issue_for_servers("127.0.0.1"),
+            outgoing: users.issue_for_clients("127.0.0.1"),
+            hosts,
+            users,
+        }
+    }
+
+    /// Replaces the server's certificates by ones for another host.
+    fn reissue_for(&self, host: &str) {
+        fs::copy(self.hosts.issue_for_servers(host).both, &self.incoming.both).unwrap();
+        fs::copy(self.users.issue_for_clients(host).both, &self.outgoing.both).unwrap();
+    }
+
+    /// Adds the four stores with this prefix.
+    fn with_stores(&self, settings: Settings, prefix: &str) -> Settings {
+        let stores = [
+            ("keyStore", &self.incoming.both),
+            ("trustStore", &self.hosts.file),
+            ("client.keyStore", &self.outgoing.both),
+            ("server.trustStore", &self.users.file),
+        ];
+        stores
+            .into_iter()
+            .fold(settings, |settings, (store, file)| {
+                settings.with(&format!("{prefix}{store}.location"), file.display())
+            })
+    }
 }
 
 /// Returns whether the reference has the separate stores, and otherwise reports a skipped test.
@@ -50,10 +77,12 @@ fn ensemble_forms_migrates_and_rolls_back() {
     if !has_reference() {
         return;
     }
-    let (hosts, users) = (Authority::new(), Authority::new());
-    let settings = with_stores(Cluster::settings(), "ssl.quorum.", &hosts, &users);
+    let site = Site::new();
+    let settings = site.with_stores(Cluster::settings(), "ssl.quorum.");
     let seats = Seat::voters(3, Apache::from_env);
-    migrate_and_roll_back(Cluster::prepare(seats, settings.with("sslQuorum", true)));
+    let cluster = Cluster::prepare(seats, settings.with("sslQuorum", true));
+    site.reissue_for(&cluster.addresses()[0].ip().to_string());
+    migrate_and_roll_back(cluster);
 }
 
 #[tokio::test]
@@ -61,10 +90,11 @@ async fn both_servers_admit_only_the_clients_of_the_separate_trust_store() {
     if !has_reference() {
         return;
     }
-    let (hosts, users) = (Authority::new(), Authority::new());
+    let site = Site::new();
+    let Site { hosts, users, .. } = &site;
     let settings = |port| {
         let netty = "org.apache.zookeeper.server.NettyServerCnxnFactory";
-        let settings = with_stores(Settings::default(), "ssl.", &hosts, &users);
+        let settings = site.with_stores(Settings::default(), "ssl.");
         settings
             .with("secureClientPort", port)
             .with("serverCnxnFactory", netty)
@@ -84,7 +114,7 @@ async fn both_servers_admit_only_the_clients_of_the_separate_trust_store() {
     let attempts = cases.map(async |(port, (own, is_admitted))| {
         let tls = TlsOptions::ca_file(&hosts.file).client_certificate(&own.both, &own.both);
         let builder = Client::builder().connect_timeout(Duration::from_secs(15));
-        let connected = builder.tls(tls).connect(&format!("localhost:{port}")).await;
+        let connected = builder.tls(tls).connect(&format!("127.0.0.1:{port}")).await;
         assert_eq!(connected.is_ok(), *is_admitted, "{own:?}: {connected:?}");
     });
     join_all(attempts).await;
