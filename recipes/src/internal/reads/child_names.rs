@@ -1,7 +1,7 @@
 //! Following the names of a znode's children without listing them at each change (spec: recipes,
 //! section 3.8).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_stream::try_stream;
 use futures::{FutureExt, Stream, StreamExt};
@@ -54,8 +54,7 @@ struct ChildNames {
     counted: PersistentWatch,
     /// Reports the name, just before that, but only if the session may read the child.
     named: PersistentWatch,
-    /// The number of named changes minus the number of counted ones.
-    balance: i64,
+    balance: Balance,
     /// Whether the children must be listed.
     is_outdated: bool,
 }
@@ -76,9 +75,9 @@ impl ChildNames {
             },
         };
         this.drain()?;
-        while this.is_outdated || this.balance < 0 {
+        while this.is_outdated || this.balance.lacks_a_name() {
             this.is_outdated = false;
-            this.balance = 0;
+            this.balance = Balance::default();
             this.names = BTreeSet::from_iter(Requests::new(client).names(path).await?);
             // These events include all that the listing reflects, so no name moves backwards.
             this.drain()?;
@@ -99,7 +98,7 @@ impl ChildNames {
             names: BTreeSet::new(),
             counted,
             named,
-            balance: 0,
+            balance: Balance::default(),
             is_outdated: true,
         }))
     }
@@ -126,7 +125,7 @@ impl ChildNames {
 
     fn count(&mut self, event: &WatchedEvent) {
         match event.kind {
-            EventKind::ChildrenChanged => self.balance -= 1,
+            EventKind::ChildrenChanged => self.balance.add(event.zxid, -1),
             EventKind::Missed => self.is_outdated = true,
             _ => {}
         }
@@ -138,14 +137,51 @@ impl ChildNames {
         match event.kind {
             EventKind::Created if is_child => {
                 self.names.insert(name.to_owned());
-                self.balance += 1;
+                self.balance.add(event.zxid, 1);
             }
             EventKind::Deleted if is_child => {
                 self.names.remove(name);
-                self.balance += 1;
+                self.balance.add(event.zxid, 1);
             }
             EventKind::Missed => self.is_outdated = true,
             _ => {}
         }
+    }
+}
+
+/// The number of named changes minus the number of counted ones, by zxid where the servers send it.
+///
+/// A replay can name an unreadable child whose change was counted before the last listing. That
+/// name must not offset a later change.
+#[derive(Default)]
+struct Balance(BTreeMap<Option<i64>, i64>);
+
+impl Balance {
+    fn add(&mut self, zxid: Option<i64>, changes: i64) {
+        let balance = self.0.entry(zxid).or_default();
+        *balance += changes;
+        if *balance == 0 {
+            self.0.remove(&zxid);
+        }
+    }
+
+    fn lacks_a_name(&self) -> bool {
+        self.0.values().any(|balance| *balance < 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_offsets_only_a_change_of_its_own_transaction() {
+        let mut balance = Balance::default();
+        balance.add(Some(9), 1);
+        balance.add(Some(10), 1);
+        balance.add(Some(10), -1);
+        assert!(!balance.lacks_a_name());
+        balance.add(Some(11), -1);
+        assert!(balance.lacks_a_name());
     }
 }
