@@ -1,7 +1,7 @@
 //! Operator errors that are reverted later: revoked permissions, exhausted quotas and stray znodes.
 
 use quorate_proto::jute::Encode as _;
-use quorate_proto::{Acl, CreateRequest, ErrorCode, OpCode, Perms, SetAclRequest};
+use quorate_proto::{Acl, CreateRequest, ErrorCode, OpCode, Perms, SetAclRequest, Zxid};
 use quorate_server::tree::{Node, Owner};
 
 use super::operators::deleting;
@@ -82,7 +82,9 @@ impl Ensemble {
             })
         });
         let there = there.map(|mistake| (mistake.path.clone(), mistake.acl.clone()));
-        let there: Vec<_> = there.collect();
+        let mut there: Vec<_> = there.collect();
+        let open = || Some(vec![Acl::world(Perms::ALL)]);
+        there.extend(self.copies().into_iter().map(|path| (path, open())));
         let requests = there.into_iter().map(|(path, acl)| match acl {
             Some(acl) => self.setting_acl(&path, &acl),
             None => deleting(&path),
@@ -92,6 +94,22 @@ impl Ensemble {
         if !requests.is_empty() {
             self.operate_as_one(requests);
         }
+    }
+
+    /// Returns the znodes that have inherited an operator's ACL, as a requeued item does. An
+    /// operator repairs them after all other errors.
+    fn copies(&self) -> Vec<String> {
+        if self.imposed.is_empty() || self.mistakes.iter().any(|mistake| !mistake.is_over) {
+            return Vec::new();
+        }
+        self.paths(|node| {
+            let acl = self.truth.acl(node).entries();
+            let is_copy = |&(since, perms): &(Zxid, Perms)| {
+                Zxid(node.stat().czxid) > since && acl == [Acl::world(perms)]
+            };
+            self.imposed.iter().any(is_copy)
+                && self.mistakes.iter().all(|it| it.path != node.path())
+        })
     }
 
     /// Picks a random application znode that can have children.
@@ -116,7 +134,9 @@ impl Ensemble {
     }
 
     fn revoke(&mut self, fault: usize, paths: Vec<String>, revoked: Perms) {
-        let left = [Acl::world(Perms(Perms::ALL.0 & !revoked.0))];
+        let perms = Perms(Perms::ALL.0 & !revoked.0);
+        self.imposed.push((self.truth.last_zxid(), perms));
+        let left = [Acl::world(perms)];
         let mut requests = Vec::new();
         for path in paths {
             requests.push(self.setting_acl(&path, &left));

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Waker;
 
 use bytes::Bytes;
-use quorate_proto::SessionId;
+use quorate_proto::{Perms, SessionId, Zxid};
 use quorate_server::pipeline::connection_driver::ConnectionDriver;
 use quorate_server::tree::Tree;
 use quorate_server::zab::{Entry, Link};
@@ -158,6 +158,8 @@ pub struct Ensemble {
     congested: BTreeMap<ProcessId, usize>,
     /// Operator errors so far, including reverted ones.
     mistakes: Vec<Mistake>,
+    /// The permissions that operators have left on znodes, each with the last zxid before that.
+    imposed: Vec<(Zxid, Perms)>,
     /// All servers are down.
     away: bool,
     /// How far all clocks are ahead.
@@ -197,6 +199,7 @@ impl Ensemble {
             delayed_until: BTreeMap::new(),
             congested: BTreeMap::new(),
             mistakes: Vec::new(),
+            imposed: Vec::new(),
             away: false,
             ahead: 0,
             interceptor: Box::new(()),
