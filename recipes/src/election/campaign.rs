@@ -10,10 +10,10 @@ use crate::contender::Contender;
 use crate::error::Error;
 use crate::guard::Guard;
 use crate::internal::grants::role::Role;
-use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::runtime::timeout::{Deadline, Timeout};
 use crate::internal::settings::{Settings, setters};
 use crate::layout::Layout;
+use crate::waiting::wait_queue::WaitQueue;
 
 /// Leader election. Candidates become leader in the order in which they joined.
 ///

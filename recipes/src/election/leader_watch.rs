@@ -7,12 +7,12 @@ use quorate_client::{Error as ClientError, EventKind, OneshotWatch, path};
 use super::campaign::Election;
 use crate::contender::Contender;
 use crate::error::{Error, session_was_renewed};
-use crate::internal::grants::succession::{First, Succession};
 use crate::internal::reads::watched_read::changed;
 use crate::internal::requests::Requests;
 use crate::internal::runtime::background::delay_if_closed;
 use crate::internal::settings::Settings;
 use crate::layout::{Child, abridgement};
+use crate::waiting::succession::{First, Succession};
 
 impl Election {
     /// Returns a stream that yields the current leader, and then an item whenever the leader

@@ -136,7 +136,7 @@ pub(crate) async fn deleted(client: &Client, path: &str) -> Result<(), Error> {
 
 /// Waits until a znode is deleted, passing each stat that is read to `inspect`. Returns the event,
 /// or `None` if a read found that the znode does not exist.
-pub(super) async fn deletion(
+pub(crate) async fn deletion(
     client: &Client,
     path: &str,
     inspect: impl Fn(&Stat),

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How soon after a wake-up a future must be polled.
-pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time after the timeout: when the whole process has stalled, every task runs late.
 const GRACE: Duration = Duration::from_millis(500);
 

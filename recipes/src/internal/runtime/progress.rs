@@ -57,12 +57,12 @@ impl Progress {
 }
 
 /// Returns whether a timeout encloses the current future.
-pub(in crate::internal) fn has_timeout() -> bool {
+pub(crate) fn has_timeout() -> bool {
     PROGRESS.try_with(|_| ()).is_ok()
 }
 
 /// Reports that the current future has to wait for another client.
-pub(in crate::internal) fn report_blocked() {
+pub(crate) fn report_blocked() {
     let _ = PROGRESS.try_with(|innermost| {
         for progress in successors(Some(innermost), |it| it.outer.as_deref()) {
             progress.has_blocked.send_replace(true);

@@ -53,8 +53,9 @@ const RULES: &[(&str, Rule)] = &[
     ("client/cli/src", MaxLines(600)),
 
     ("recipes/src", Layers { except: &[], order: &[
-        "json_update", "internal guard", "toolkit", "cache", "config", "election", "lock", "job",
-        "barrier", "queue", "persistent_node", "name_service", "partitioner", "coordination", "replica",
+        "json_update", "internal", "guard", "waiting", "toolkit", "cache", "config", "election",
+        "lock", "job", "barrier", "queue", "persistent_node", "name_service", "partitioner",
+        "coordination", "replica",
     ] }),
     ("recipes/src", Acyclic { except: &[] }),
     ("recipes/src", MaxLines(600)),

@@ -7,7 +7,7 @@ use super::sources::Sources;
 #[derive(Debug)]
 pub(super) enum Rule {
     /// Each folder is listed, and imports no later one, not even through a top-level file other
-    /// than the exceptions. Spaces separate the folders that form one layer.
+    /// than the exceptions.
     Layers {
         order: &'static [&'static str],
         except: &'static [&'static str],
@@ -48,7 +48,7 @@ impl Rule {
         };
         match *self {
             Rule::Layers { order, .. } => unused(order, &|name| {
-                sources.lines().any(|line| is_in(line.file, name))
+                sources.lines().any(|line| folder(line.file) == Some(name))
             }),
             Rule::Acyclic { except } => unused(except, &|name| {
                 let graph = sources.imports();
@@ -63,7 +63,7 @@ impl Rule {
 }
 
 fn upward_imports(sources: &Sources, order: &[&str], except: &[&str]) -> Vec<String> {
-    let rank = |file: &str| order.iter().position(|layer| is_in(file, layer));
+    let rank = |file: &str| order.iter().position(|layer| folder(file) == Some(layer));
     let graph = sources.imports().without_imports_of(except);
     let mut found = Vec::new();
     for file in graph.files().filter(|file| folder(file).is_some()) {
@@ -97,10 +97,6 @@ fn long_files(sources: &Sources, limit: usize) -> Vec<String> {
     }
     found.dedup();
     found
-}
-
-fn is_in(file: &str, layer: &str) -> bool {
-    layer.split(' ').any(|name| folder(file) == Some(name))
 }
 
 /// Returns the top-level folder that contains a file, if any.

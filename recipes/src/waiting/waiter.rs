@@ -13,10 +13,7 @@ use crate::internal::grants::confirmation::{Confirmed, confirm_created, reconfir
 use crate::internal::grants::handover::{
     Ahead, Predecessor, announced_release, is_announced, proof,
 };
-use crate::internal::grants::parking::Parking;
-use crate::internal::grants::queue_view::{Conflicts, QueueView};
 use crate::internal::grants::role::Role;
-use crate::internal::grants::withdrawal::{Withdrawal, withdraw_behind};
 use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::reads::watched_read::is_unbroken;
@@ -26,6 +23,9 @@ use crate::internal::runtime::timeout::Deadline;
 use crate::internal::wait_log::WaitLog;
 use crate::internal::writes::protect::{NodeSpec, Protected};
 use crate::layout::Sequence;
+use crate::waiting::parking::Parking;
+use crate::waiting::queue_view::{Conflicts, QueueView};
+use crate::waiting::withdrawal::{Withdrawal, withdraw_behind};
 
 /// An entry in a wait queue, removed when dropped.
 #[derive(Debug)]

@@ -8,13 +8,13 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use crate::internal::grants::handover::deletion;
-use crate::internal::grants::parking::Parking;
 use crate::internal::grants::poll_watchdog::POLL_TIMEOUT;
-use crate::internal::grants::queue_view::QueueView;
 use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
 use crate::internal::writes::protect::{NodeSpec, delete_planned};
 use crate::layout::Naming;
+use crate::waiting::parking::Parking;
+use crate::waiting::queue_view::QueueView;
 
 /// What the watchdog needs to remove one waiter.
 pub(super) struct Eviction {

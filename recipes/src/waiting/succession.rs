@@ -6,10 +6,10 @@ use quorate_client::OneshotWatch;
 
 use crate::contender::Contender;
 use crate::error::Error;
-use crate::internal::grants::wait_queue::WaitQueue;
 use crate::internal::reads::restored::in_history;
 use crate::internal::requests::Requests;
 use crate::layout::abridgement;
+use crate::waiting::wait_queue::WaitQueue;
 
 /// After this many departed contenders in a row, a listing is faster than reading one by one.
 const MAX_MISSES: usize = 4;

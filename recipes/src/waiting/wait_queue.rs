@@ -12,12 +12,8 @@ use tokio::time::Instant;
 use crate::contender::{Contender, read_contenders};
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::internal::grants::eviction::Eviction;
-use crate::internal::grants::parking::Parking;
 use crate::internal::grants::poll_watchdog::with_watchdog;
-use crate::internal::grants::queue_view::QueueView;
 use crate::internal::grants::role::Role;
-use crate::internal::grants::waiter::{Position, Waiter};
 use crate::internal::metrics::granted_after;
 use crate::internal::paths::join;
 use crate::internal::reads::shared_listing::shared_listing;
@@ -33,6 +29,10 @@ use crate::internal::wait_log::WaitLog;
 use crate::internal::writes::cleanup::after_cleanups;
 use crate::internal::writes::protect::NodeSpec;
 use crate::layout::Sequence;
+use crate::waiting::eviction::Eviction;
+use crate::waiting::parking::Parking;
+use crate::waiting::queue_view::QueueView;
+use crate::waiting::waiter::{Position, Waiter};
 
 /// The queue of contenders below one path, as seen by contenders in one role.
 #[derive(Debug, Clone, Copy)]
