@@ -319,7 +319,6 @@ impl TimeoutArgs {
 
     /// Returns the option for a server's own command.
     fn option(&self) -> String {
-        // A remote host may have release 0.9, which accepts only whole seconds.
-        format!("--wait={}", self.wait.as_secs_f64().ceil())
+        format!("--wait={}", self.wait.as_secs_f64())
     }
 }
