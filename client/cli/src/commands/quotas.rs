@@ -265,11 +265,7 @@ async fn list_quota(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Fai
     let (client, full_path) = at_root(shell, path).await?;
     let limits_path = quota::limits_path(&full_path);
     let (limits, _) = match client.get_data(&limits_path).await {
-        Err(Error::NoNode { .. }) => {
-            return Err(Failure::Refused(format!(
-                "quota for {path} does not exist."
-            )));
-        }
+        Err(Error::NoNode { .. }) => return Err(Failure::NoQuota(path.to_owned())),
         result => result?,
     };
     let (used, _) = client.get_data(&quota::usage_path(&full_path)).await?;

@@ -114,6 +114,8 @@ pub(crate) enum Failure {
     NotConnected,
     #[error("{0}")]
     Refused(String),
+    #[error("quota for {0} does not exist.")]
+    NoQuota(String),
     /// No server is available, or the servers keep closing the connection.
     #[error("{0}")]
     Unreachable(String),
@@ -162,7 +164,7 @@ impl Failure {
             Failure::UnknownCommand { .. } => ("UNKNOWN_COMMAND", None),
             Failure::Line(_) | Failure::Usage { .. } | Failure::Args(_) => ("USAGE", None),
             Failure::NotConnected => ("NOT_CONNECTED", None),
-            Failure::Refused(_) | Failure::Output(_) => ("REFUSED", None),
+            Failure::Refused(_) | Failure::NoQuota(_) | Failure::Output(_) => ("REFUSED", None),
             Failure::Unreachable(_) => ("CLIENT", None),
             Failure::Misspelt { failure, .. } => {
                 let mut json = failure.json();

@@ -80,8 +80,7 @@ impl Outcome {
                 command,
                 source: Error::NoNode { .. } | Error::NodeExists { .. },
             } => [name, command].iter().all(|it| ZKCLI_COMMANDS.contains(it)),
-            // These are zkCli's words for the missing znode of a quota.
-            Failure::Refused(text) => name == "listquota" && text.ends_with(" does not exist."),
+            Failure::NoQuota(_) => name == "listquota",
             _ => false,
         };
         if is_routine {
