@@ -194,7 +194,7 @@ impl Barrier {
             None => Ok(()),
             Some(stat) if stat.ephemeral_owner != 0 => Err(Error::busy(path)),
             // A later znode may belong to a guard.
-            Some(stat) => Ok(stored::delete(client, path, Some(stat.czxid)).await?),
+            Some(stat) => stored::delete(client, path, Some(stat.czxid)).await,
         }
     }
 

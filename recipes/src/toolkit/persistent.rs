@@ -1,5 +1,7 @@
 //! Creating and deleting znodes that outlive their session.
 
+use std::sync::OnceLock;
+
 use quorate_client::{Acl, CreateMode, Error as ClientError};
 
 use crate::error::Error;
@@ -62,6 +64,6 @@ impl Requests<'_> {
     /// returns `true` even if another client's delete came first.
     pub async fn delete(self, path: &str) -> Result<bool, Error> {
         after_cleanups(self.client, path).await;
-        Ok(delete_once(self.client, path, None, None).await?)
+        Ok(delete_once(self.client, path, &OnceLock::new(), None).await?)
     }
 }
