@@ -20,6 +20,8 @@ use std::time::{Duration, SystemTime};
 ///
 /// impl quorate_recipes::JobOutput for Report {}
 /// ```
+///
+/// `None` is a success too. If it stands for cancelled work, add `.ok_or("cancelled")`.
 #[diagnostic::on_unimplemented(
     message = "the work of a job cannot return `{Self}`",
     note = "box the value, inside its `Result` as in `result.map(Box::new)`, or implement `JobOutput` for it"

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::config::{Config, TlsSettings};
+use crate::config::{ClientAuth, Config, TlsSettings};
 use crate::runtime::tls::{OwnCertificate, Usage, own_certificates};
 use crate::{Certificate, ValidityProblem, own_certificate};
 
@@ -44,7 +44,8 @@ fn for_clients(config: &Config, own: &OwnCertificate, report: &mut CheckReport) 
     if own.usage == Usage::Outgoing {
         let mut about = report.about("certificate of commands");
         validity(certificate, &mut about);
-        if !certificate.for_clients || !certificate.is_trusted_here {
+        let is_requested = config.client_tls.client_auth != ClientAuth::None;
+        if is_requested && !(certificate.for_clients && certificate.is_trusted_here) {
             about.warning(
                 "this server rejects it, so `status` cannot use the secure port",
                 "issue it with the extended key usage clientAuth, from a CA of the clients",

@@ -85,12 +85,18 @@ fn why_not_to_ask(recipe: &Recipe, holder: &Participant) -> Option<&'static str>
 /// Asks a holder to let go, and returns whether it has. Otherwise it gets its data back.
 async fn ask(client: &Client, znode: &str) -> Result<bool, Error> {
     let (data, stat) = client.retry(|| client.get_data(znode)).await?;
+    // A request of another command must stay as it is, so that its sender can withdraw it.
+    if data == names::REVOKE {
+        let deleted = timeout(PATIENCE, deletion(client, znode)).await;
+        return deleted.map_or(Ok(false), |deleted| deleted.map(|()| true));
+    }
     let request = client.set_data(znode, names::REVOKE, Some(stat.version));
     let version = request.await?.version;
     if let Ok(deleted) = timeout(PATIENCE, deletion(client, znode)).await {
         return deleted.map(|()| true);
     }
-    match client.set_data(znode, &data, Some(version)).await {
+    let withdraw = || client.set_data(znode, &data, Some(version));
+    match client.retry(withdraw).await {
         Ok(_) | Err(Error::BadVersion { .. }) => Ok(false),
         Err(error) => Err(error),
     }
