@@ -6,8 +6,10 @@ use quorate_proto::Zxid;
 
 use super::tree_facts::stored_membership;
 use crate::membership::Membership;
+use crate::storage::StorageError;
 use crate::storage::epoch::is_across_recovery;
 use crate::storage::recovery::RecoveryReport;
+use crate::storage::writer::StorageWriter;
 use crate::tree::Tree;
 
 /// The copied backup that a member has started from.
@@ -43,11 +45,17 @@ impl CopiedBackup {
         );
     }
 
-    /// Warns if the leader's `tree`, which replaces the backup, differs from it.
-    pub(super) fn give_way_to(self, tree: &Tree) {
+    /// Saves the backup and warns, if the leader's `tree`, which will replace it, differs from it.
+    pub(super) fn give_way_to(
+        self,
+        tree: &Tree,
+        writer: &StorageWriter,
+    ) -> Result<(), StorageError> {
         if tree.digest().digest == self.digest {
-            return;
+            return Ok(());
         }
+        // The operator may have moved the only copy here.
+        let kept = writer.keep_snapshot()?.unwrap_or(self.file);
         // The leader may have started from this backup just now, or long ago.
         let outcome = if is_across_recovery(self.newest.epoch(), tree.last_zxid().epoch()) {
             "the ensemble has been restored and written to since the copied backup was taken"
@@ -55,10 +63,11 @@ impl CopiedBackup {
             "the copied backup was not restored: another member has data of its own"
         };
         tracing::warn!(
-            backup = %self.file.display(),
+            backup = %kept.display(),
             leader = %tree.last_zxid(),
             "{outcome}, and this server now serves that data. To discard it and return to the \
              backup, stop all servers, and run `quorate-server restore` on each"
         );
+        Ok(())
     }
 }

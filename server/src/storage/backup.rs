@@ -130,7 +130,12 @@ pub(super) fn copy(
 }
 
 /// Durably copies a file to [`REPLACED_DIR`] under `data_dir`, without overwriting earlier copies.
-pub(super) fn keep(disk: &LatchedDisk, path: &Path, data_dir: &Path) -> Result<(), StorageError> {
+/// Returns the path of the copy.
+pub(super) fn keep(
+    disk: &LatchedDisk,
+    path: &Path,
+    data_dir: &Path,
+) -> Result<PathBuf, StorageError> {
     let directory = data_dir.join(REPLACED_DIR);
     disk.create_dir(&directory)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -141,7 +146,8 @@ pub(super) fn keep(disk: &LatchedDisk, path: &Path, data_dir: &Path) -> Result<(
         copy = directory.join(format!("{name}.{earlier}"));
     }
     copy_file(disk, path, &copy)?;
-    disk.sync_dir(&directory)
+    disk.sync_dir(&directory)?;
+    Ok(copy)
 }
 
 /// Copies a file to a new one, whose name is durable once its directory is fsynced.

@@ -137,6 +137,8 @@ fn member_names_its_copied_backup_and_warns_if_later_writes_win() {
     let _survivor = survivor.in_foreground();
     await_log(&mut server, "the copied backup was not restored");
     assert!(server.log().contains("quorate-server restore"));
+    let kept = seeded.data_dir().join("replaced").join(name);
+    assert_eq!(fs::read(kept).unwrap(), fs::read(&backup).unwrap());
     wait_until("a leader", || seeded.run("status").code == Some(0));
     assert!(seeded.connect().exists("/later"));
 }
