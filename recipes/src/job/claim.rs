@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures::StreamExt;
 use quorate_client::{Client, Error as ClientError};
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::handle::Job;
 use super::moments::{Moments, time_until};
@@ -17,7 +17,7 @@ use super::turn::{Turn, Turns};
 use crate::error::Error;
 use crate::internal::reads::node_values::watch_node;
 use crate::internal::requests::Requests;
-use crate::internal::runtime::background::is_simulated;
+use crate::internal::runtime::background::{in_any_session, is_simulated};
 use crate::internal::runtime::backoff::Backoff;
 use crate::internal::runtime::env;
 use crate::internal::runtime::progress::finishing;
@@ -27,6 +27,8 @@ use crate::internal::writes::in_doubt::InDoubt;
 
 /// The longest sleep between clock checks: the clock may be adjusted, or the machine suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// How long a host tries to mark its run as finished after an outage. That keeps its session open.
+const MARK_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The result of trying to claim a run.
 enum Claim<'a> {
@@ -176,7 +178,7 @@ impl Job {
         let path = self.path();
         if let Some(previous) = previous.filter(|it| !it.is_finished) {
             let moment = format_time(previous.moment);
-            warn!(path, %moment, "the previous job run has failed or was interrupted");
+            warn!(path, %moment, "the previous job run has failed, or was interrupted before it was recorded");
         }
         if !self.at_least_once {
             let record = run.record_as(false);
@@ -214,7 +216,9 @@ impl Job {
             reason = run.lost() => Err(run.lost_as(reason)),
         };
         if let Err(error) = written {
-            warn!(path = self.path(), %error, "job run finished, but may remain recorded as unfinished");
+            warn!(path = self.path(), %error, "job run finished; recording that in the background");
+            let client = &self.settings.client;
+            client.spawn(mark_finished(client.clone(), self.record_path(), record));
         }
         Ok(done)
     }
@@ -252,6 +256,25 @@ impl Job {
             .write(&path, data.as_bytes(), exists, acl, &in_doubt)
             .await;
         written.map_err(|error| in_doubt.or(error))
+    }
+}
+
+/// Replaces the mark of an unfinished run by its `finished` record. That needs no lock, because the
+/// record of any other run stays as it is.
+async fn mark_finished(client: Client, path: String, finished: Record) {
+    let (requests, data) = (Requests::new(&client), finished.encode());
+    let mark = || async {
+        if let Some((found, stat)) = requests.get(&path).await?
+            && Record::decode(&found)
+                .is_some_and(|it| it.moment == finished.moment && !it.is_finished)
+        {
+            let write = || client.set_data(&path, &data, Some(stat.version));
+            requests.retry_idempotent(write).await?;
+        }
+        Ok(())
+    };
+    if let Ok(Err(error)) = timeout(MARK_TIMEOUT, in_any_session(&client, mark)).await {
+        debug!(path, %error, "job run not marked as finished");
     }
 }
 

@@ -89,6 +89,20 @@ async fn stop_does_not_wait_out_an_outage() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn run_that_finishes_in_an_outage_is_marked_afterwards() {
+    let (server, observer) = one_client().await;
+    let relay = Relay::to(server.address());
+    let client = connect(relay.address(), Duration::from_secs(4)).await;
+    let job = Job::new(&client, PATH);
+    let ran = soon("the run", job.run_at(UNIX_EPOCH, async |_| relay.cut())).await;
+    assert_eq!(ran.unwrap(), Some(()));
+    assert!(is_unfinished(&observer).await);
+    relay.heal();
+    until("the mark", async || !is_unfinished(&observer).await).await;
+}
+
+#[tokio::test]
 async fn interrupted_or_failed_run_is_logged_and_stays_marked() {
     let (_server, client) = one_client().await;
     let log = Log::capture(Level::WARN);
