@@ -32,7 +32,7 @@ programs! {
     "readme": your_first_lock;
     "recipes": quorate_recipes;
     "security": connect_from_rust;
-    "service": writing_a_service, keeping_the_data_private;
+    "service": writing_a_service, graceful_shutdown, keeping_the_data_private;
     "sessions": paused_process_or_blocked_runtime, session_expiry;
     "tasks": running_the_examples, lock, running_a_migration_once, blocking_work, read_write_lock,
         barrier, double_barrier, repeating_steps, election, group, config, semaphore, queue,

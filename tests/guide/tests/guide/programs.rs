@@ -88,6 +88,20 @@ fn blocking_work_keeps_its_lock_after_sigterm() {
 }
 
 #[test]
+fn graceful_shutdown_finishes_the_batch_before_the_next_instance_starts() {
+    let lab = Lab::new();
+    let first = lab
+        .start("graceful_shutdown", "a")
+        .prints("exporting batch 1");
+    first.signal(Signal::TERM);
+    let _next = lab
+        .start("graceful_shutdown", "b")
+        .prints("exporting batch 1");
+    assert!(first.has_printed("exported batch 1"));
+    first.exits_with(0);
+}
+
+#[test]
 fn readers_proceed_after_the_writer_is_killed() {
     let lab = Lab::new();
     lab.start("read_write_lock", "indexer")
