@@ -1,6 +1,5 @@
 //! Configuring and connecting a client.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Write};
 use std::mem::take;
@@ -569,7 +568,7 @@ impl ClientBuilder {
 }
 
 /// Reports a slow connect on standard error if the application has no `tracing` subscriber.
-async fn warn_without_subscriber(servers: &str, status: &Status, within: Duration) -> Infallible {
+async fn warn_without_subscriber(servers: &str, status: &Status, within: Duration) -> ! {
     const SOON: Duration = Duration::from_secs(2);
     let soon = SOON.min(within / 2);
     sleep(soon).await;

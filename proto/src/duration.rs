@@ -14,7 +14,7 @@ pub fn millis(text: &str) -> Result<Duration, String> {
 /// Parses a duration in which a bare number counts seconds, and may have a fraction.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     // Scripts compute numbers such as `.5` and `1e-05`, which are not valid in front of other units.
-    match text.strip_suffix('s').unwrap_or(text).parse() {
+    match text.trim_suffix('s').parse() {
         Ok(number) => Duration::try_from_secs_f64(number)
             .ok()
             // As in `parse`. The sum of a longer duration and the current time can overflow.

@@ -13,7 +13,7 @@ pub fn matches(name: &str, host: &str) -> bool {
         _ => return false,
     }
     let (name, host) = match host.strip_suffix('.') {
-        Some(host) => (name.strip_suffix('.').unwrap_or(name), host),
+        Some(host) => (name.trim_suffix('.'), host),
         None => (name, host),
     };
     let patterns = name.rsplit('.');

@@ -602,7 +602,7 @@ impl<S: Clone> Watches<S> {
     /// Returns the paths that `watcher` watches.
     pub(crate) fn paths_of(&self, watcher: u64) -> Vec<PathId> {
         let own = self.watchers.get(watcher);
-        own.map_or_else(Vec::new, |own| own.paths.iter().copied().collect())
+        own.map_or_default(|own| own.paths.iter().copied().collect())
     }
 
     /// Removes the watches of `watcher` on these paths. Skips those that it no longer watches.

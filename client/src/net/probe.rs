@@ -65,5 +65,5 @@ pub(super) async fn four_letter_word(
         .take(MAX_ANSWER_BYTES)
         .read_to_end(&mut answer)
         .await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    Ok(String::from_utf8_lossy_owned(answer))
 }

@@ -1,6 +1,5 @@
 //! Chooses the server for each connection attempt, and tracks the failures of earlier attempts.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -398,7 +397,7 @@ async fn race_canary(
 }
 
 /// Logs that a server is slow to respond, before the attempt times out.
-async fn warn_when_slow(server: &Server, within: Duration) -> Infallible {
+async fn warn_when_slow(server: &Server, within: Duration) -> ! {
     sleep(SLOW_ATTEMPT).await;
     warn!(%server, "still connecting: no response yet, timing out after {within:?}");
     pending().await

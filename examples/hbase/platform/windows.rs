@@ -1,6 +1,5 @@
 //! Windows, where [`require_support`] ends the demo before it uses the other items.
 
-use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 
 use quorate_examples::Failure;
@@ -33,7 +32,7 @@ pub(crate) fn exit_with_parent(_parent: i32) -> Result<(), Failure> {
 
 pub(crate) fn restore_terminal() {}
 
-pub(crate) struct Interruptions(Infallible);
+pub(crate) struct Interruptions(!);
 
 impl Interruptions {
     pub(crate) fn listen() -> io::Result<Self> {

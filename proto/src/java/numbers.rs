@@ -6,7 +6,7 @@ use crate::Zxid;
 
 /// Parses a decimal number as Java does: an optional sign, then digits.
 pub fn integer<T: FromStr>(text: &str) -> Result<T, String> {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let digits = text.trim_prefix(['-', '+']);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return Err(format!("{text:?} is not a whole number"));
     }
@@ -22,7 +22,7 @@ pub fn integer<T: FromStr>(text: &str) -> Result<T, String> {
 /// Converts a number to decimal if it has a prefix of Java's `Integer.decode`: `0x` or `#` means
 /// hexadecimal, and `0` means octal.
 pub fn to_decimal(text: &str) -> Option<String> {
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['-', '+']);
     let hexadecimal = ["0x", "0X", "#"]
         .iter()
         .find_map(|prefix| unsigned.strip_prefix(prefix));

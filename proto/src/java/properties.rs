@@ -148,7 +148,7 @@ fn split_entry(line: &str) -> (&str, &str) {
     });
     let (key, rest) = line.split_at(end.unwrap_or(line.len()));
     let rest = rest.trim_start_matches(WHITESPACE);
-    let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
+    let rest = rest.trim_prefix(['=', ':']);
     (key, rest.trim_start_matches(WHITESPACE))
 }
 

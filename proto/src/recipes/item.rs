@@ -28,7 +28,7 @@ pub(super) fn first_payload(item: &[u8]) -> Option<&[u8]> {
 pub(super) fn consumer(claim: &[u8]) -> &[u8] {
     let (name, id) = claim.split_at(claim.len().saturating_sub(32));
     if str::from_utf8(id).is_ok_and(is_uuid) {
-        name.strip_suffix(b" ").unwrap_or(name)
+        name.trim_suffix(b" ")
     } else {
         claim
     }

@@ -215,9 +215,8 @@ fn shrink(plan: &Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
 fn different(seed: u64, first: &Outcome, second: &Outcome) -> String {
     let mut pairs = first.trace.iter().zip(&second.trace);
     let lines = pairs.find(|(first, second)| first != second);
-    let lines = lines.map_or_else(String::new, |(first, second)| {
-        format!("First run:\n{first}\nSecond run:\n{second}\n")
-    });
+    let lines = lines
+        .map_or_default(|(first, second)| format!("First run:\n{first}\nSecond run:\n{second}\n"));
     format!("seed {seed} is nondeterministic.\n{lines}{RULES}")
 }
 

@@ -13,7 +13,7 @@ impl Guard {
     pub(crate) async fn set_data(&self, data: &[u8]) -> Result<(), Error> {
         self.check()?;
         let exists = Requests::new(self.client()).set(self.node(), data).await?;
-        exists.then_some(()).ok_or_else(|| self.deleted())
+        exists.ok_or_else(|| self.deleted())
     }
 
     /// Creates or overwrites a znode that only the holder of the guard writes. Retries after a lost

@@ -140,7 +140,7 @@ impl<P> Instance<P> {
     }
 
     fn part(&self, part: &UriPart) -> String {
-        let number = |number: Option<u16>| number.map_or(String::new(), |port| port.to_string());
+        let number = |number: Option<u16>| number.map_or_default(|port| port.to_string());
         match (part.variable, part.value.as_str()) {
             (false, text) => text.to_owned(),
             (true, "scheme") => match self.ssl_port {

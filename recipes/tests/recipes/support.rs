@@ -1,6 +1,5 @@
 //! Shared helpers: servers, clients, fault injection and waiting for a state.
 
-use std::convert::Infallible;
 use std::fmt::{Debug, Display};
 use std::future::{Future, pending, poll_fn};
 use std::io;
@@ -311,7 +310,7 @@ where
 }
 
 /// Injects random faults for five seconds, and then none.
-async fn break_at_random(relays: &[Relay]) -> Infallible {
+async fn break_at_random(relays: &[Relay]) -> ! {
     let calm = Instant::now() + Duration::from_secs(5);
     while Instant::now() < calm {
         sleep(Duration::from_millis(fastrand::u64(20..200))).await;

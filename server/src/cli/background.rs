@@ -317,7 +317,7 @@ fn log_since(log: &Path, start: u64) -> io::Result<String> {
     file.seek(SeekFrom::Start(start.max(earliest)))?;
     let mut text = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut text)?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(String::from_utf8_lossy_owned(text))
 }
 
 /// Returns the errors logged since offset `start`, or the last lines if there are none.

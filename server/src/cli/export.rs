@@ -42,7 +42,7 @@ pub(crate) fn check_destination(file: &Path) -> io::Result<()> {
     let is_export = file.is_file()
         && File::open(file)?.read_exact(&mut start).is_ok()
         && start == SIGNATURE.as_bytes();
-    is_export.then_some(()).ok_or_else(|| {
+    is_export.ok_or_else(|| {
         io::Error::other(format!(
             "{} exists and is not an export; give a new file before CONFIG, or - for standard \
              output",

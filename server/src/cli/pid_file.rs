@@ -166,7 +166,7 @@ fn read_text(file: &mut File) -> io::Result<String> {
     let mut text = Vec::new();
     file.rewind()?;
     file.take(LONGEST).read_to_end(&mut text)?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(String::from_utf8_lossy_owned(text))
 }
 
 fn is_at(file: &File, path: &Path) -> bool {

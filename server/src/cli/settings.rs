@@ -31,7 +31,7 @@ pub(crate) fn print(filter: Option<&str>, out: &mut dyn Write) -> io::Result<boo
     }
     if !any {
         let meant = similar_key(&wanted);
-        let meant = meant.map_or(String::new(), |key| format!("; did you mean {key}?"));
+        let meant = meant.map_or_default(|key| format!("; did you mean {key}?"));
         writeln!(out, "no setting matches {wanted:?}{meant}")?;
     }
     Ok(any)

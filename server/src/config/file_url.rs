@@ -9,9 +9,7 @@ use crate::platform;
 pub(crate) fn path(url: &str) -> Option<PathBuf> {
     let rest = url.strip_prefix("file:")?;
     let rest = match rest.strip_prefix("//") {
-        Some(host) => {
-            Some(host.strip_prefix("localhost").unwrap_or(host)).filter(|at| at.starts_with('/'))?
-        }
+        Some(host) => Some(host.trim_prefix("localhost")).filter(|at| at.starts_with('/'))?,
         None => rest,
     };
     platform::path_in_url(percent_encoding::percent_decode_str(rest).collect())

@@ -14,27 +14,26 @@
 
 #[cfg(any(not(target_os = "linux"), test))]
 mod claimed_ports;
-#[cfg(target_os = "linux")]
-mod linux;
-#[cfg(target_os = "macos")]
-mod macos;
 mod types;
-#[cfg(unix)]
-mod unix;
-#[cfg(windows)]
-mod windows;
 
-#[cfg(not(any(target_os = "linux", target_os = "macos", windows)))]
-compile_error!("quorate-server supports only Linux, macOS and Windows");
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) use claimed_ports::reserve_port;
-#[cfg(target_os = "linux")]
-pub(crate) use linux::*;
-#[cfg(target_os = "macos")]
-pub(crate) use macos::*;
 pub(crate) use types::{DiskSpace, FileId, Host, LockMode, Memory};
-#[cfg(unix)]
-pub(crate) use unix::*;
-#[cfg(windows)]
-pub(crate) use windows::*;
+
+cfg_select! {
+    target_os = "linux" => {
+        mod linux;
+        mod unix;
+        pub(crate) use self::{linux::*, unix::*};
+    }
+    target_os = "macos" => {
+        mod macos;
+        mod unix;
+        pub(crate) use self::{claimed_ports::reserve_port, macos::*, unix::*};
+    }
+    windows => {
+        mod windows;
+        pub(crate) use self::{claimed_ports::reserve_port, windows::*};
+    }
+    _ => {
+        compile_error!("quorate-server supports only Linux, macOS and Windows");
+    }
+}

@@ -46,7 +46,7 @@ impl<'a> WordQuery<'a> {
         let mut limited = stream.take(self.max_response_bytes);
         // With `read_to_end`, every read would zero all spare capacity of the response.
         tokio::io::copy(&mut limited, &mut response).await?;
-        Ok(String::from_utf8_lossy(&response).into_owned())
+        Ok(String::from_utf8_lossy_owned(response))
     }
 }
 

@@ -35,5 +35,5 @@ pub(crate) fn copies(data_dir: &Path) -> Vec<PathBuf> {
 
 fn names(disk: &LatchedDisk, data_dir: &Path) -> Result<String, StorageError> {
     let list = disk.read(&data_dir.join(NAME), MAX_BYTES)?;
-    Ok(String::from_utf8_lossy(&list.unwrap_or_default()).into_owned())
+    Ok(String::from_utf8_lossy_owned(list.unwrap_or_default()))
 }

@@ -78,7 +78,7 @@ impl Rules {
         }
         let node = tree.get(path).filter(|_| !self.skip_acl);
         let is_permitted = node.is_none_or(|node| tree.acl(node).permits(wanted, ids));
-        is_permitted.then_some(()).ok_or(ErrorCode::NO_AUTH)
+        is_permitted.ok_or(ErrorCode::NO_AUTH)
     }
 
     /// Returns the owner of a new znode. The opcode and the flags must agree on whether it has a

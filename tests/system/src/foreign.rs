@@ -240,7 +240,7 @@ impl Participant {
         let line = self.told.recv().await.expect("the program has ended");
         assert!(!line.starts_with("failed"), "{line}");
         let number = format!(" {}", self.number);
-        line.strip_suffix(&number).unwrap_or(&line).to_owned()
+        line.trim_suffix(&number).to_owned()
     }
 
     /// Sends a command, and returns this participant's next line.

@@ -72,7 +72,7 @@ async fn cd(shell: &mut Shell, args: &Args) -> Result<CommandOutput, Failure> {
     // In a script, a missing path or name is probably an empty variable.
     let is_typed = io::stdin().is_terminal();
     let path = match args.words.first().map(String::as_str) {
-        Some(path) if is_typed && path != "/" => path.strip_suffix('/').unwrap_or(path),
+        Some(path) if is_typed && path != "/" => path.trim_suffix('/'),
         Some(path) => path,
         None if is_typed => "/",
         None => return Err(ArgsError::Invalid("in a script, cd needs a path".into()).into()),

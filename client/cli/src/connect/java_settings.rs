@@ -63,7 +63,7 @@ impl JavaSettings {
     /// Returns the path in a `java.security` property, which may be a URL and start with `=`.
     pub(super) fn path(&self, name: &str) -> Option<&Path> {
         let value = self.get(name)?.trim_start_matches('=');
-        (!value.is_empty()).then(|| Path::new(value.strip_prefix("file:").unwrap_or(value)))
+        (!value.is_empty()).then(|| Path::new(value.trim_prefix("file:")))
     }
 
     /// Returns the variable or file that sets a property.

@@ -142,7 +142,7 @@ fn from_srvr(text: &str) -> BTreeMap<String, String> {
 fn from_mntr(text: &str) -> impl Iterator<Item = (String, String)> {
     let lines = text.lines().filter_map(|line| line.split_once('\t'));
     lines.map(|(name, value)| {
-        let name = name.strip_prefix("zk_").unwrap_or(name);
+        let name = name.trim_prefix("zk_");
         (name.to_owned(), value.to_owned())
     })
 }

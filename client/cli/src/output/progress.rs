@@ -62,7 +62,7 @@ impl Progress {
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let mut line = shown.line.lock();
                 let step = *shown.step.lock();
-                line.show(&step.map_or_else(String::new, |step| step.text(start.elapsed())));
+                line.show(&step.map_or_default(|step| step.text(start.elapsed())));
                 pause = INTERVAL;
             }
         };

@@ -192,7 +192,7 @@ impl Failure {
 }
 
 fn suggestion(similar: Option<&str>) -> String {
-    similar.map_or(String::new(), |name| format!("; did you mean {name:?}?"))
+    similar.map_or_default(|name| format!("; did you mean {name:?}?"))
 }
 
 fn did_you_mean(path: &str) -> String {

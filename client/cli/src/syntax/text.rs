@@ -62,8 +62,8 @@ impl Lines {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
         }
         let line = String::from_utf8(line).map_err(io::Error::other)?;
-        let text = line.strip_suffix('\n').unwrap_or(&line);
-        let text = text.strip_suffix('\r').unwrap_or(text);
+        let text = line.trim_suffix('\n');
+        let text = text.trim_suffix('\r');
         // Concatenated files have marks on later lines too.
         let text = text.trim_start_matches('\u{feff}');
         Ok((!line.is_empty()).then(|| text.to_owned()))

@@ -30,7 +30,7 @@ pub(crate) fn original_path(file: &ExportFile, chroot: &str) -> Result<String, F
         chroot => format!("the chroot {chroot}"),
     };
     let original = moved(&full_path(origin, root), chroot, "/");
-    let example = original.map_or_else(String::new, |path| {
+    let example = original.map_or_default(|path| {
         suggest(&path, |path| {
             format!(", such as {path} for its original place")
         })

@@ -1,7 +1,6 @@
 //! A local view of which worker serves each task, for clients that route requests.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use async_stream::try_stream;
 use futures::Stream;
@@ -145,7 +144,7 @@ impl Owners {
     }
 }
 
-async fn follow(mut mirror: Mirror, mut view: watch::Sender<View>) -> Result<Infallible, Error> {
+async fn follow(mut mirror: Mirror, mut view: watch::Sender<View>) -> Result<!, Error> {
     loop {
         mirror.changed().await;
         mirror.refresh(&mut view).await?;

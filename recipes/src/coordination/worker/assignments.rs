@@ -1,7 +1,6 @@
 //! Follows a worker's assignments, and runs a [`Tenure`] for each.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
@@ -48,7 +47,7 @@ impl Assignments {
     }
 
     /// Runs until an error occurs, and keeps the number of assignments in `count`.
-    pub(super) async fn run(mut self, count: &watch::Sender<usize>) -> Result<Infallible, Error> {
+    pub(super) async fn run(mut self, count: &watch::Sender<usize>) -> Result<!, Error> {
         let cluster = &self.membership.cluster;
         let path = cluster.assignments_path(self.membership.name());
         let prefix = join(&path, "");

@@ -5,7 +5,6 @@
 //! keep the other tasks alive, and `spawn_blocking` starts nothing once the shutdown has begun.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ thread_local! {
 
 /// Keeps this thread from ending until the senders of `pending` are dropped, for at most `limit`
 /// from now. With some C libraries, such as musl, the main thread ends regardless.
-pub(crate) fn delay_thread_exit(pending: Receiver<Infallible>, limit: Duration) {
+pub(crate) fn delay_thread_exit(pending: Receiver<!>, limit: Duration) {
     let deadline = Instant::now() + limit;
     // This fails if the thread is already ending, and a wait could then block other destructors.
     let _ = WAITS.try_with(|waits| {
@@ -27,7 +26,7 @@ pub(crate) fn delay_thread_exit(pending: Receiver<Infallible>, limit: Duration) 
 
 /// Waits when it is dropped.
 struct Wait {
-    pending: Receiver<Infallible>,
+    pending: Receiver<!>,
     deadline: Instant,
 }
 

@@ -45,7 +45,7 @@ impl<'a> Readable<'a> {
 
 impl Znodes for Readable<'_> {
     fn children(&self, path: &str) -> Vec<&str> {
-        self.node(path).map_or_else(Vec::new, |node| {
+        self.node(path).map_or_default(|node| {
             let children = self.tree.children(node);
             children.map(|child| path::name(child.path())).collect()
         })

@@ -167,7 +167,7 @@ fn output(member: &ManagedServer, arguments: &[&str], to: Stdio) -> io::Result<S
     let mut command = member.command(arguments)?;
     let output = command.stdout(to).stderr(Stdio::piped()).output()?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(String::from_utf8_lossy_owned(output.stdout));
     }
     let said = String::from_utf8_lossy(&output.stderr);
     let last = said.lines().last().unwrap_or_default();

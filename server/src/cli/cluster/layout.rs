@@ -148,7 +148,7 @@ pub(super) struct Line {
 impl Line {
     /// Returns the effective (last) line of `file` that sets this key, if any.
     pub(super) fn existing_in<'a>(&self, file: &'a str) -> Option<&'a str> {
-        let bare = |key: &str| key.strip_prefix("zookeeper.").unwrap_or(key).to_owned();
+        let bare = |key: &str| key.trim_prefix("zookeeper.").to_owned();
         let sets = |line: &&str| {
             let mut words = line.trim_start().split(['=', ':', ' ', '\t']);
             words.next().map(bare) == Some(bare(&self.key))

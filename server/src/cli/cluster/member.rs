@@ -345,7 +345,7 @@ impl ManagedServer {
             None => status::query_process(&self.config, self.pid()?)?.1,
             Some(_) => {
                 let asked = self.command(&["status"]).ok()?.output().ok()?;
-                String::from_utf8_lossy(&asked.stdout).into_owned()
+                String::from_utf8_lossy_owned(asked.stdout)
             }
         };
         let mut serving = ServerState::read(&said).serving()?.clone();

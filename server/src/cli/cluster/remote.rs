@@ -111,7 +111,7 @@ impl RemoteDir {
         let status = output.status;
         let said = said.trim();
         if status.success() {
-            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+            Ok(String::from_utf8_lossy_owned(output.stdout))
         } else if status.code() == Some(NO_CONNECTION) {
             let error = about(said.to_owned());
             Err(io::Error::new(io::ErrorKind::HostUnreachable, error))

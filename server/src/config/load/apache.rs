@@ -173,7 +173,7 @@ impl Reader {
 
 /// Returns false for a TLS setting whose ports do not use TLS.
 pub(super) fn is_in_use(config: &Config, key: &str) -> bool {
-    let key = key.strip_prefix("zookeeper.").unwrap_or(key);
+    let key = key.trim_prefix("zookeeper.");
     if key.starts_with("ssl.quorum.") {
         config.ssl_quorum || config.port_unification || config.offers_https()
     } else {

@@ -68,7 +68,7 @@ impl Reader {
 
     /// Reads one setting, whose key may have the prefix `zookeeper.`.
     pub(super) fn read_setting(&mut self, key: &str, value: &str, origin: &SettingOrigin) {
-        let bare = key.strip_prefix("zookeeper.").unwrap_or(key);
+        let bare = key.trim_prefix("zookeeper.");
         self.values.insert(bare.to_owned(), value.to_owned());
         let known = Setting::all()
             .iter()

@@ -191,7 +191,7 @@ impl Reader {
 
     /// Reads a `-Dname=value` option. A key of [`Scope::File`] does not work as a property.
     fn read_jvm_property(&mut self, name: &str, value: &str, origin: &SettingOrigin) {
-        let key = name.strip_prefix("zookeeper.").unwrap_or(name);
+        let key = name.trim_prefix("zookeeper.");
         let in_file_only = |setting: &Setting| setting.scope == Scope::File && setting.key == key;
         if Setting::all().iter().any(in_file_only) || Members::owns(key) {
             let value = if is_secret(key) { "…" } else { value };

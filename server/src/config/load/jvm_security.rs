@@ -24,7 +24,7 @@ impl Reader {
             if let Some((what, advice)) = conflict(&self.config, &name, assumed) {
                 self.problem(&origin, &name, ProblemKind::Unsupported, what, advice);
             } else if name == SECURITY_FILE && !value.is_empty() {
-                let value = shell::elide(value.strip_prefix('=').unwrap_or(&value));
+                let value = shell::elide(value.trim_prefix('='));
                 let path = file_url::path(&value).unwrap_or_else(|| PathBuf::from(&value));
                 self.read_security_file(&path, &origin);
             } else if !name.starts_with("zookeeper.") {

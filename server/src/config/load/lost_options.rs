@@ -85,7 +85,7 @@ fn is_sensitive(key: &str) -> bool {
 fn compare(written: &str, theirs: &Reader, ours: &Reader) -> Option<LostOption> {
     let property = written.strip_prefix("-D");
     let name = property.unwrap_or(written);
-    let key = name.strip_prefix("zookeeper.").unwrap_or(name);
+    let key = name.trim_prefix("zookeeper.");
     let value = theirs.values.get(key)?;
     let own = ours.values.get(key);
     let mut settings = Setting::all().iter();

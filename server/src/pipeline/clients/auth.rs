@@ -45,7 +45,7 @@ pub(crate) fn authenticate(
         scheme if scheme.contains(':') => return Err("unknown scheme".to_owned()),
         scheme => return Err(format!("unknown scheme {:?}", excerpt(scheme))),
     };
-    is_added.then_some(()).ok_or_else(too_many_ids)
+    is_added.ok_or_else(too_many_ids)
 }
 
 fn too_many_ids() -> String {

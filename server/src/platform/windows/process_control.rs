@@ -1,7 +1,6 @@
 //! Background servers and switching users, which need the signals and user ids of Unix.
 //! [`require_process_control`] rejects the commands that depend on them.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -42,7 +41,7 @@ pub(crate) fn send_notification(_name: &OsStr, _message: &str) -> io::Result<()>
 }
 
 /// Cannot be opened.
-pub(crate) struct NotifySocket(Infallible);
+pub(crate) struct NotifySocket(!);
 
 impl NotifySocket {
     pub(crate) fn open() -> io::Result<NotifySocket> {
@@ -61,7 +60,7 @@ impl NotifySocket {
 /// Has no values, because no process is root.
 pub(crate) struct User {
     pub(crate) name: String,
-    never: Infallible,
+    never: !,
 }
 
 impl User {

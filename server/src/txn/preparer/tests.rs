@@ -773,7 +773,7 @@ proptest! {
                     if is_forwarded {
                         body = Body(body_without_stats(OpCode::Multi, &body.0).unwrap());
                     }
-                    let expected = (current == Some(czxid)).then_some(()).ok_or(ErrorCode::NO_NODE);
+                    let expected = (current == Some(czxid)).ok_or(ErrorCode::NO_NODE);
                     prop_assert_eq!(fixture.write(OpCode::Multi, &body), expected);
                     successes += i32::from(expected.is_ok());
                     current.take_if(|_| expected.is_ok() && op == OpCode::Delete);

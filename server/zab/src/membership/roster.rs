@@ -212,7 +212,7 @@ fn list(text: Option<&str>) -> impl Iterator<Item = &str> {
 fn joiner(text: &str) -> Option<(ServerId, Member)> {
     let (server, member) = text.split_once('=')?;
     let server = server.trim();
-    let sid = server.strip_prefix("server.").unwrap_or(server);
+    let sid = server.trim_prefix("server.");
     let sid = ServerId(sid.parse().ok()?);
     let member: Member = member.trim().parse().ok()?;
     let serves = member.client.is_some() || member.secure_client.is_some();

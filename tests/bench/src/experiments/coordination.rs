@@ -3,7 +3,6 @@
 //! Each master is a process. The workers share this one, each with its own session.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::env;
 use std::io::{Read, stdin};
 use std::path::Path;
@@ -202,7 +201,7 @@ impl Fleet {
             if let Some(times) = history.lock().unwrap().times.get_mut(task.name()) {
                 times.recalled = Some(Instant::now());
             }
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         let worker = Worker::start(&cluster, &info, TIMEOUT, handler)
             .await

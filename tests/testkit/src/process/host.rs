@@ -134,7 +134,7 @@ impl Host {
     /// Returns the server's output across restarts.
     pub fn log(&self) -> String {
         let bytes = fs::read(self.home.path(LOG)).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     /// Discards the output of earlier runs.

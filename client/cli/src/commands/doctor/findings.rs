@@ -119,5 +119,5 @@ pub(super) fn report(
 fn describe_ensemble_ids(seen: &[Inspection]) -> String {
     let common = || seen.iter().find_map(Inspection::ensemble_id);
     let ids = difference(seen, Inspection::ensemble_id).or_else(common);
-    ids.map_or_else(String::new, |ids| format!("Ensemble id: {ids}\n"))
+    ids.map_or_default(|ids| format!("Ensemble id: {ids}\n"))
 }

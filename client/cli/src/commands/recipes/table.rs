@@ -30,5 +30,5 @@ pub(super) fn table<const N: usize>(
 
 /// Returns the cell for an optional value.
 pub(super) fn cell(value: Option<impl ToString>) -> String {
-    value.map_or_else(String::new, |value| value.to_string())
+    value.map_or_default(|value| value.to_string())
 }

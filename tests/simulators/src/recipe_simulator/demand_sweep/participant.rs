@@ -1,6 +1,5 @@
 //! Clients that take part in a recipe, and then only hold, wait or watch.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -25,7 +24,7 @@ pub(super) struct Participant {
     pub(super) run: for<'a> fn(&'a Client, &'a str) -> Participation<'a>,
 }
 
-type Participation<'a> = LocalBoxFuture<'a, Result<Infallible, Error>>;
+type Participation<'a> = LocalBoxFuture<'a, Result<!, Error>>;
 
 /// Defines a participant that keeps the result of its code.
 macro_rules! participant {
@@ -139,7 +138,7 @@ pub(super) const PARTICIPANTS: &[Participant] = &[
 ];
 
 /// Adds a task, and runs a worker and a candidate for master.
-async fn coordinate(client: &Client, id: &str) -> Result<Infallible, Error> {
+async fn coordinate(client: &Client, id: &str) -> Result<!, Error> {
     let cluster = Cluster::new(client, PATH);
     cluster.add_task(id).await?;
     let serve = async |task: ServedTask| {

@@ -5,7 +5,6 @@
 //! while the znode exists.
 
 use std::any::Any;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -189,7 +188,7 @@ async fn start_worker(host: &Host, client: &Client) -> Round<(Moved, Owner)> {
     let serve = |task: ServedTask| async move {
         task.ready();
         task.revoked().await;
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     };
     let info = WorkerInfo::new(host.process.slot.to_string());
     let worker = Worker::start(&cluster, &info, Duration::MAX, serve).await?;

@@ -1,7 +1,6 @@
 //! The workers of a cell. As in the guide, each is also a candidate for master.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -66,7 +65,7 @@ impl Fleet {
     }
 
     /// Runs one process after another.
-    pub(super) async fn supervise(&self, host: &Host) -> Result<Infallible, Error> {
+    pub(super) async fn supervise(&self, host: &Host) -> Result<!, Error> {
         let dead_session = self.killed.borrow()[host.process.slot].clone();
         if let Some(session) = dead_session.filter(|_| self.cell.has_session_file) {
             close_dead_session(host, session).await;

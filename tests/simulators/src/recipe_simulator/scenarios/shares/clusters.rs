@@ -1,6 +1,5 @@
 //! Masters that resign, and workers that drain or are dropped, while tasks are added and removed.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -174,7 +173,7 @@ impl Clusters {
 }
 
 /// Keeps a task open. Its users find it in [`Worker::tasks`], and outlast this handler.
-async fn keep_open(task: ServedTask) -> Result<(), Infallible> {
+async fn keep_open(task: ServedTask) -> Result<(), !> {
     task.ready();
     task.revoked().await;
     Ok(())

@@ -6,7 +6,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
@@ -209,7 +208,7 @@ impl Splits {
         let handler = async move |task: ServedTask| {
             drop(started.send(task.clone()));
             task.revoked().await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         let start = Worker::start(&cluster, &info, Duration::MAX, handler);
         let Some(worker) = maybe_cancel(host, "start", start).await.transpose()? else {

@@ -1,7 +1,6 @@
 //! One worker, and the supervisor that restarts its process as Kubernetes does.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +79,7 @@ impl Pod {
         host: &Host,
         meter: &Meter,
         is_poisoned: watch::Receiver<bool>,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         while self.restart_at.get().is_some_and(|at| Instant::now() < at) {
             sleep(INTERVAL).await;
         }
@@ -118,7 +117,7 @@ impl Pod {
         }
     }
 
-    async fn work(&self, cluster: &Cluster, handler: Handler) -> Result<Infallible, Error> {
+    async fn work(&self, cluster: &Cluster, handler: Handler) -> Result<!, Error> {
         let id = handler.slot.to_string();
         let info = WorkerInfo::new(&id)
             .capacity(self.size.capacity)
