@@ -5,6 +5,7 @@
     reason = "a panic in a helper fails the test that called it"
 )]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,7 @@ use quorate_client::CreateMode::Persistent;
 use quorate_client::{Client, Error, State};
 use quorate_server::Server;
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, becomes, soon, until};
+use quorate_testkit::{becomes, soon, until};
 
 /// Stores every metric under its name and labels.
 #[derive(Clone, Default)]

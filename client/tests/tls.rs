@@ -6,6 +6,7 @@
     reason = "a panic in a helper fails the test that called it"
 )]
 
+use std::assert_matches;
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use quorate_proto::{ConnectResponse, frame};
 use quorate_server::{Ensemble, Server};
 use quorate_testkit::relay::Relay;
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{PATIENCE, assert_matches, soon};
+use quorate_testkit::{PATIENCE, soon};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

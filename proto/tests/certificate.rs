@@ -5,12 +5,12 @@
     reason = "a test fails by panicking, in its helpers as well"
 )]
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::certificate::{Authorities, Shown, identity, verify_host};
-use quorate_testkit::assert_matches;
 use quorate_testkit::damage::damaged;
 use quorate_testkit::tls::{Authority, Certificate};
 use rustls::CertificateError::{

@@ -1,5 +1,6 @@
 //! The client against an ensemble whose servers join, leave and are partitioned.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use futures::{Stream, StreamExt};
 use quorate_client::CreateMode::{Ephemeral, EphemeralSequential, Persistent};
 use quorate_client::{Client, Error, EventKind, Membership, State, WatchedEvent};
 use quorate_server::{Ensemble, ServerId};
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use crate::tolerate_stalls;
 
@@ -254,7 +255,7 @@ async fn chroot_handles_share_a_session_but_not_their_paths() {
     assert_eq!(next_path(&mut of_root).await, "/a/y");
 
     let missing = c.get_data("/y").await.unwrap_err();
-    assert_matches!(missing, Error::NoNode { path, .. } if path == "/y");
+    assert_matches!(&missing, Error::NoNode { path, .. } if path == "/y");
     let failed = a
         .transaction()
         .check("/x", None)
@@ -358,7 +359,7 @@ async fn read_only_session_is_replaced_on_a_read_write_server() {
     let refused = client.create("/a", "", Ephemeral).await;
     assert_matches!(refused, Err(Error::ReadOnly { .. }));
     let refused = client.linearizable().exists("/").await;
-    assert_matches!(refused, Err(Error::ReadOnly { path }) if path == "/");
+    assert_matches!(&refused, Err(Error::ReadOnly { path }) if path == "/");
     assert!(client.exists("/").await.unwrap().is_some());
     let all: Vec<String> = ids.iter().map(address).collect();
     client.update_servers(&all.join(",")).await.unwrap();

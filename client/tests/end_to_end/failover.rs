@@ -1,5 +1,6 @@
 //! Sessions, ephemeral znodes and watches across connection losses and restarts.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use quorate_client::{Client, Error, EventKind, State};
 use quorate_server::Server;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::{address, start_server};
 
@@ -54,7 +55,7 @@ async fn session_expires_after_its_deadline_without_a_server() {
     relay.heal();
     becomes(client.watch_state(), State::Expired).await;
     let end = soon("the watch's end", &mut fires).await;
-    assert_matches!(end, Err(Error::SessionExpired { session }) if *session == id);
+    assert_matches!(&end, Err(Error::SessionExpired { session }) if *session == id);
 }
 
 #[tokio::test]

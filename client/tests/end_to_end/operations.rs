@@ -1,5 +1,6 @@
 //! The operations against a real server.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -11,7 +12,7 @@ use quorate_client::{
     Acl, Client, CreateOptions, Data, Error, EventKind, Perms, ReadResult, TransactionResult,
 };
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use super::{address, start_server};
 
@@ -37,7 +38,7 @@ async fn znode_is_created_read_updated_and_deleted() {
     let (data, _) = client.get_data_or_null("/a").await.unwrap();
     assert_eq!(data.as_deref(), Some(&b""[..]));
     let again = client.create("/a", "", Persistent).await;
-    assert_matches!(again, Err(Error::NodeExists { path }) if path == "/a");
+    assert_matches!(&again, Err(Error::NodeExists { path }) if path == "/a");
     let stale = client.set_data("/a", "x", 0).await;
     assert_matches!(stale, Err(Error::BadVersion { .. }));
     let child = client
@@ -126,9 +127,9 @@ async fn transaction_is_atomic() {
 
     let reads = client.multi_read().get_data("/n-0000000001");
     let reads = reads.get_data("/x").get_children("/").send().await.unwrap();
-    assert_matches!(reads[0], Ok(ReadResult::Data { data, .. }) if data.as_deref() == Some(b"1"));
+    assert_matches!(&reads[0], Ok(ReadResult::Data { data, .. }) if data.as_deref() == Some(b"1"));
     assert_matches!(reads[1], Err(Error::NoNode { .. }));
-    assert_matches!(reads[2], Ok(ReadResult::Children(names)) if names.len() == 1);
+    assert_matches!(&reads[2], Ok(ReadResult::Children(names)) if names.len() == 1);
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! The outcome that an error reports matches what happened on the server.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::CreateMode::{Persistent, PersistentSequential};
 use quorate_client::{Client, Error, Outcome, RetryPolicy};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, scaled, soon};
+use quorate_testkit::{scaled, soon};
 
 use super::{address, start_server};
 
@@ -165,5 +166,5 @@ async fn retrying_handle_repeats_requests_that_had_no_effect() {
     soon("the event", changed).await.unwrap();
     // An error that is unrelated to the connection is returned immediately.
     let absent = soon("an error", client.get_data("/absent")).await;
-    assert_matches!(absent, Err(Error::NoNode { path, .. }) if path == "/absent");
+    assert_matches!(&absent, Err(Error::NoNode { path, .. }) if path == "/absent");
 }

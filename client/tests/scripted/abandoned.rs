@@ -1,12 +1,13 @@
 //! Requests that are abandoned while the client has no connection.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::__private::{Retraction, create_retractable};
 use quorate_client::CreateMode::{Container, Ephemeral, Persistent};
 use quorate_client::{Acl, CreateOptions, Error, Membership, Perms, State};
 use quorate_proto::OpCode;
-use quorate_testkit::{assert_matches, becomes};
+use quorate_testkit::becomes;
 
 use super::network::client_builder;
 use super::server::{LONG, Server, connect_with, connected};

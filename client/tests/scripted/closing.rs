@@ -1,11 +1,12 @@
 //! Closing and detaching, and the requests that are sent first.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::{Error, SessionId, State};
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 use tokio::time::Instant;
 
 use super::network::client_builder;

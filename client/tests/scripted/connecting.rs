@@ -1,10 +1,11 @@
 //! The first handshake: new and saved sessions, and servers that cannot be used.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::{Error, Outcome, Session, SessionId, State};
 use quorate_proto::OpCode;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 use tokio::time::Instant;
 
 use super::network::client_builder;

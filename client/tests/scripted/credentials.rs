@@ -1,10 +1,12 @@
 //! Credentials on new connections, and their rejection.
 
+use std::assert_matches;
+
 use quorate_client::CreateMode::Persistent;
 use quorate_client::{Error, Outcome, State};
 use quorate_proto::{AuthPacket, ErrorCode, OpCode, xid};
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::network::client_builder;
 use super::server::{LONG, Server, connect_with, connected, connected_to_one_of_two, stat};

@@ -1,12 +1,14 @@
 //! The expiry fence: after the application's ephemeral znodes expire, each handle rejects one
 //! write.
 
+use std::assert_matches;
+
 use quorate_client::CreateMode::{Ephemeral, Persistent};
 use quorate_client::{Client, Error, SessionId, State};
 use quorate_proto::{
     Create2Response, ErrorCode, MultiResponse, MultiResult, OpCode, Stat, StatResponse,
 };
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::renewal::{expire, welcome_next};
 use super::server::{LONG, Peer, SESSION, Server, connected};
@@ -100,7 +102,7 @@ async fn fence_rejects_one_write_after_each_expiry() {
     // It does not matter how, or whether, a handle learned of the first expiry.
     for handle in [&told, &derived, &client, &idle] {
         let refused = soon("the refusal", handle.set_data("/state", "", None)).await;
-        assert_matches!(refused, Err(Error::SessionExpired { session }) if session.0 == SESSION + 1);
+        assert_matches!(&refused, Err(Error::SessionExpired { session }) if session.0 == SESSION + 1);
         writes(handle, &mut peer).await;
     }
 }

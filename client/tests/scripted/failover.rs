@@ -1,5 +1,6 @@
 //! Connection loss, outages and session expiry.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -8,7 +9,7 @@ use quorate_client::{Error, Outcome, SessionId, State};
 use quorate_proto::jute::Encode;
 use quorate_proto::{ErrorCode, MultiHeader, OpCode, ReplyHeader, SetWatches};
 use quorate_testkit::raw::{Nothing, framed};
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 use tokio::time::{Instant, sleep};
 
 use super::network::{BUFFER_BYTES, client_builder};

@@ -1,9 +1,11 @@
 //! Fragmented, unexpected and malformed frames.
 
+use std::assert_matches;
+
 use quorate_client::Error;
 use quorate_proto::jute::Encode;
 use quorate_proto::{ErrorCode, GetDataResponse, OpCode, ReplyHeader, Stat};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use super::network::client_builder;
 use super::server::{LONG, SESSION, Server, connected, stat};

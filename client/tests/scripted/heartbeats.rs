@@ -1,5 +1,6 @@
 //! Heartbeats, and the deadline of a held session.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::{Client, Error};
@@ -8,7 +9,7 @@ use quorate_proto::{
     ErrorCode, EventType, Extensions, GetDataResponse, MultiHeader, OpCode, ReplyHeader, Stat, xid,
 };
 use quorate_testkit::raw::{Nothing, framed};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 use tokio::time::{Instant, advance, sleep};
 
 use super::network::client_builder;

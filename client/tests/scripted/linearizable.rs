@@ -1,5 +1,7 @@
 //! Linearizable reads succeed only after a barrier on the same connection.
 
+use std::assert_matches;
+
 use quorate_client::{Client, Error, EventKind, State};
 use quorate_proto::jute::Encode;
 use quorate_proto::{
@@ -7,7 +9,7 @@ use quorate_proto::{
     StatResponse, WatchRequest,
 };
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::server::{LONG, Peer, Request, Server, connected, connected_to_one_of_two};
 
@@ -176,7 +178,7 @@ async fn rejected_barrier_fails_the_read_and_leaves_no_watch() {
     peer.refuse(&sync, ErrorCode::NOT_READ_ONLY).await;
     peer.ok(&read, &found()).await;
     let error = soon("the read", reply).await.unwrap_err();
-    assert_matches!(error, Error::ReadOnly { path } if path == "/a");
+    assert_matches!(&error, Error::ReadOnly { path } if path == "/a");
     let removal = peer.expect(OpCode::RemoveWatches).await;
     assert_eq!(removal.decode::<WatchRequest<'_>>().path, "/a");
     peer.ok(&removal, &Nothing).await;

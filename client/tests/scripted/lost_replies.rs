@@ -1,5 +1,6 @@
 //! The recovery of writes whose replies were lost.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::{Client, CreateMode, Error, Outcome, Reply, State};
@@ -9,7 +10,7 @@ use quorate_proto::{
     RecallEndedRequest, RecallRequest, ReplyHeader, Stat, StatResponse, xid,
 };
 use quorate_testkit::raw::{Nothing, framed};
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::network::client_builder;
 use super::renewal::{expire, welcome_next};
@@ -108,7 +109,7 @@ async fn lost_error_is_replayed_unchanged() {
     };
     repeat(&mut peer, ErrorCode::OK, &[framed(&header.to_vec())]).await;
     let error = soon("the delete", write).await.unwrap_err();
-    assert_matches!(error, Error::NotEmpty { path } if path == "/a");
+    assert_matches!(&error, Error::NotEmpty { path } if path == "/a");
 }
 
 #[tokio::test(start_paused = true)]
@@ -364,7 +365,7 @@ async fn ephemeral_create_of_an_expired_session_is_not_reported_as_success() {
     let (lost, mut peer) = reconnected_after_expiry(&server, peer).await;
     repeat_ended(&mut peer, ErrorCode::OK, &[reply(lost.xid, &created)]).await;
     let error = soon("the create", write).await.unwrap_err();
-    assert_matches!(error, Error::SessionExpired { session } if session.0 == SESSION);
+    assert_matches!(&error, Error::SessionExpired { session } if session.0 == SESSION);
 
     // Other effects of the transaction may persist.
     let (server, client, peer) = connected(client_builder()).await;

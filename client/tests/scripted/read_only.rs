@@ -1,10 +1,11 @@
 //! Read-only servers, and the search for a read-write one.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_client::{Error, Outcome, State};
 use quorate_proto::{ErrorCode, OpCode};
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::failover::stall_until_moved;
 use super::network::client_builder;
@@ -117,7 +118,7 @@ async fn read_only_server_keeps_the_id_of_a_regular_session() {
     // The write is rejected locally, so the next request that the server sees is a read.
     let error = soon("the refusal", client.delete("/a", None)).await;
     let error = error.unwrap_err();
-    assert_matches!(error, Error::ReadOnly { path } if path == "/a");
+    assert_matches!(&error, Error::ReadOnly { path } if path == "/a");
     assert_eq!(error.code(), Some(ErrorCode::NOT_READ_ONLY));
     assert_eq!(error.outcome(), Outcome::DidNotHappen);
     let both = client.transaction().delete("/a", None).delete("/b", None);

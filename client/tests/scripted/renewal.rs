@@ -1,5 +1,6 @@
 //! Session renewal after an expiry.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
@@ -7,7 +8,7 @@ use quorate_client::CreateMode::Ephemeral;
 use quorate_client::{Error, EventKind, SessionId, State};
 use quorate_proto::{AuthPacket, Create2Response, ErrorCode, OpCode, SetWatches2, Stat};
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -1,5 +1,6 @@
 //! The request that each operation sends, and how it decodes the reply.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -17,7 +18,7 @@ use quorate_proto::{
     WatchedRequest, WhoAmIResponse,
 };
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::network::client_builder;
 use super::server::{LONG, Server, connect_with, connected, connected_to_app, stat};
@@ -372,7 +373,7 @@ async fn transaction_error_names_the_failed_operation() {
     let Error::Transaction { index: 1, source } = error else {
         panic!("{error}");
     };
-    assert_matches!(*source, Error::BadVersion { path } if path == "/b");
+    assert_matches!(&*source, Error::BadVersion { path } if path == "/b");
 }
 
 /// Older Apache ZooKeeper followers stop in the middle of a transaction that they cannot parse.
@@ -448,7 +449,7 @@ async fn multi_read_results_fail_independently() {
     assert_eq!(*results[0].as_ref().unwrap(), data);
     let children = ReadResult::Children(vec!["x".into()]);
     assert_eq!(*results[1].as_ref().unwrap(), children);
-    assert_matches!(results[2], Err(Error::NoNode { path, .. }) if path == "/c");
+    assert_matches!(&results[2], Err(Error::NoNode { path, .. }) if path == "/c");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,10 +1,12 @@
 //! SASL runs first on every connection, and authenticates both sides.
 
+use std::assert_matches;
+
 use quorate_client::{ClientBuilder, Error, Outcome, State};
 use quorate_proto::sasl::{self, PasswordHash, Purpose};
 use quorate_proto::{ErrorCode, OpCode, SaslToken, Stat, StatResponse};
 use quorate_testkit::raw::Nothing;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 
 use super::network::client_builder;
 use super::server::{LONG, Peer, Request, SESSION, Server};
@@ -89,7 +91,7 @@ async fn sasl_rejection_is_final() {
     becomes(client.watch_state(), State::AuthFailed).await;
     for reply in [waiting, client.exists("/")] {
         let error = soon("the refusal", reply).await.unwrap_err();
-        assert_matches!(error, Error::SaslFailed { user, .. } if user == "alice");
+        assert_matches!(&error, Error::SaslFailed { user, .. } if user == "alice");
         assert!(error.is_session_over());
         assert_eq!(error.code(), Some(ErrorCode::AUTH_FAILED));
         assert_eq!(error.outcome(), Outcome::DidNotHappen);

@@ -1,5 +1,7 @@
 //! Setting, firing, restoring and removing watches.
 
+use std::assert_matches;
+
 use futures::{FutureExt, StreamExt};
 use quorate_client::__private::{ValueChange, ValueWatch};
 use quorate_client::{Client, Error, EventKind, OneshotWatch, PersistentWatch, WatchedEvent};
@@ -10,7 +12,7 @@ use quorate_proto::{
     WatchedRequest, WatcherType, xid,
 };
 use quorate_testkit::raw::{Nothing, framed};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use super::network::client_builder;
 use super::server::{LONG, Peer, Server, connect_with, connected, connected_to_app, notification};
@@ -209,7 +211,7 @@ async fn event_with_a_value_also_reaches_the_other_matching_watches() {
     found(b"new").encode(&mut change);
     peer.send_raw(&framed(&change)).await;
     let value = soon("the value", on_value.changed()).await.unwrap();
-    assert_matches!(value, ValueChange::Value(data, _) if data == "new");
+    assert_matches!(&value, ValueChange::Value(data, _) if data == "new");
     let changed = event(EventKind::DataChanged, "/a");
     assert_eq!(fired(on_data).await, changed);
     assert!((&mut on_children).now_or_never().is_none());

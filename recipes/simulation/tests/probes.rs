@@ -1,5 +1,6 @@
 //! Simulated servers respond to the probe of a client that has only one address.
 
+use std::assert_matches;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ impl Scenario for StalledWrite {
             write.await.expect("the stall ends");
             let after = srvr(&host).await;
 
-            assert!(matches!(mode(&during), Some("leader" | "follower")));
+            assert_matches!(mode(&during), Some("leader" | "follower"));
             assert_eq!(field(&during, "Outstanding:"), Some("1"));
             assert_eq!(field(&after, "Outstanding:"), Some("0"));
             assert_ne!(field(&during, "Zxid: 0x"), field(&after, "Zxid: 0x"));

@@ -1,5 +1,6 @@
 //! The barrier.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_proto::OpCode;
@@ -8,7 +9,7 @@ use quorate_recipes::client::OPEN_ACL;
 use quorate_recipes::toolkit::Requests;
 use quorate_recipes::{Acl, Barrier, Error, Outcome, Perms};
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
+use quorate_testkit::{soon, spawn, spawn_with, until};
 
 use crate::support::{
     LONG, OPERATIONS, PATH, expire, losing_a_delete, one_client, queued, relayed,

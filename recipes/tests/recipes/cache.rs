@@ -1,5 +1,6 @@
 //! The subtree cache.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use quorate_recipes::{
     Acl, Cache, CacheEvent, Client, Config, CreateOptions, Error, Group, Perms, State, client,
 };
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, becomes, soon, spawn, spawn_with, until};
+use quorate_testkit::{becomes, soon, spawn, spawn_with, until};
 use tokio::sync::watch;
 use tokio::time::{Instant, advance};
 

@@ -1,5 +1,6 @@
 //! The reads of a cache: the size of their replies, and writes that overtake every one of them.
 
+use std::assert_matches;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quorate_proto::{ErrorCode, OpCode};
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Acl, Cache, CacheEvent, Client, Error, Perms};
-use quorate_testkit::{assert_matches, soon, spawn, until};
+use quorate_testkit::{soon, spawn, until};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -198,5 +199,5 @@ async fn cache_load_fails_if_the_server_rejects_recursive_watches() {
     spawn(reject_watches(listener, address));
     let client = connect(&Address { socket, ..address }.to_string(), LONG).await;
     let loaded = soon("the error", Cache::new(&client, "/a")).await;
-    assert_matches!(loaded, Err(Error::Client(error)) if error.code() == Some(ErrorCode::MARSHALLING_ERROR));
+    assert_matches!(&loaded, Err(Error::Client(error)) if error.code() == Some(ErrorCode::MARSHALLING_ERROR));
 }

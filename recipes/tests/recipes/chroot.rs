@@ -1,9 +1,11 @@
 //! Recipes on chrooted clients interoperate with other clients, and report paths relative to each
 //! chroot.
 
+use std::assert_matches;
+
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Config, Election, Error, Lock};
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 
 use crate::support::{children, next, nothing_left, one_client, two_clients};
 
@@ -61,7 +63,7 @@ async fn lock_is_shared_across_chroots() {
     // Errors name the path relative to the chroot.
     inner.create("/lock/notes", "", Persistent).await.unwrap();
     let error = part.acquire().await.unwrap_err();
-    assert_matches!(error, Error::ForeignChild { path } if path == "/lock/notes");
+    assert_matches!(&error, Error::ForeignChild { path } if path == "/lock/notes");
     next.release().await.unwrap();
     nothing_left(&client).await;
 }

@@ -1,5 +1,6 @@
 //! Configuration.
 
+use std::assert_matches;
 use std::error::Error as StdError;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use quorate_recipes::{
     Acl, Client, Config, ConfigTree, Counter, Encoding, Error, Json, Payload, Perms,
 };
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
+use quorate_testkit::{soon, spawn, spawn_with, until};
 
 use crate::support::{
     OPERATIONS, disconnect, expire, losing_a_delete, next, nothing_left, on_breaking_connections,
@@ -48,7 +49,7 @@ async fn config_is_set_read_updated_and_watched() {
     // Undecodable data yields an error, and the stream continues.
     client.set_data(KEY, "eight", None).await.unwrap();
     let error = next(&mut versions).await.unwrap_err();
-    assert_matches!(error, Error::Payload { path, .. } if path == KEY);
+    assert_matches!(&error, Error::Payload { path, .. } if path == KEY);
     assert_matches!(config.update(increment).await, Err(Error::Payload { .. }));
     config.delete().await.unwrap();
     config.delete().await.unwrap();

@@ -1,5 +1,6 @@
 //! Counters, shared values, ids and leases.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Counter, Encoding, Error, IdGenerator, Lease, SharedValue};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 
 use crate::support::{
     LONG, OPERATIONS, expire, next, nothing_left, on_breaking_connections, one_client, relayed,

@@ -1,13 +1,14 @@
 //! Clients with a default ACL.
 
+use std::assert_matches;
 use std::fmt::Display;
 
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::OPEN_ACL;
 use quorate_recipes::{Client, Config, Counter, CreateOptions, Lock, Queue, SharedValue};
+use quorate_testkit::PATIENCE;
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{PATIENCE, assert_matches};
 
 use crate::support::{LONG, acl_of, creator_only, server};
 

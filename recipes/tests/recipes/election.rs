@@ -1,5 +1,6 @@
 //! Leader election.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use quorate_recipes::CreateMode::{Ephemeral, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, LostReason};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, scaled, soon, spawn, spawn_with};
+use quorate_testkit::{scaled, soon, spawn, spawn_with};
 use tokio::time::sleep;
 
 use crate::clock::with_stopped_clock;
@@ -342,7 +343,7 @@ async fn election_rejects_a_foreign_child() {
     let path = format!("{PATH}/_c_x-lock-0000000000");
     client.create(&path, "", Ephemeral).await.unwrap();
     let refused = election(&client, "me").campaign().await;
-    assert_matches!(refused, Err(Error::ForeignChild { path: found }) if *found == path);
+    assert_matches!(&refused, Err(Error::ForeignChild { path: found }) if *found == path);
     assert!(client.exists(&path).await.unwrap().is_some());
 }
 

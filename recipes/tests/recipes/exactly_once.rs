@@ -1,10 +1,11 @@
 //! Transactions that are executed exactly once.
 
+use std::assert_matches;
+
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Persistent, PersistentSequential};
 use quorate_recipes::client::TransactionResult;
 use quorate_recipes::{Error, ExactlyOnce, Lock, client};
-use quorate_testkit::assert_matches;
 use quorate_testkit::relay::Fault;
 
 use crate::support::{OPERATIONS, PATH, children, relayed_and_direct, with_every_fault};
@@ -56,7 +57,7 @@ async fn commit_is_rejected_after_the_guard_is_lost() {
         panic!("{error}");
     };
     assert_eq!(index, 1);
-    assert_matches!(*source, client::Error::NodeExists { path } if path == "/a");
+    assert_matches!(&*source, client::Error::NodeExists { path } if path == "/a");
     other.delete(guard.node(), None).await.unwrap();
     assert_matches!(writes.commit(create("/c")).await, Err(Error::Lost { .. }));
     for (path, is_there) in [("/a", true), ("/b", false), ("/c", false)] {

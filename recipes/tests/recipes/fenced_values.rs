@@ -1,12 +1,14 @@
 //! Values that are written through a guard.
 
+use std::assert_matches;
+
 use futures::FutureExt;
 use quorate_proto::OpCode;
 use quorate_recipes::{
     Config, Counter, CreateMode, Error, Lock, MultiLock, SharedValue, SimpleLock,
 };
 use quorate_testkit::relay::{Fault, Traffic};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::support::{
     assert_node_deleted, children, lock, one_client, overtaken_after, relayed_and_direct,

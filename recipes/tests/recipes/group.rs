@@ -1,5 +1,6 @@
 //! Groups and persistent nodes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use quorate_recipes::{
     client,
 };
 use quorate_server::Ensemble;
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 
 use crate::support::{
     LONG, OPERATIONS, PATH, children, connect, dropped_at_every_await, expire, next, nothing_left,
@@ -101,7 +102,7 @@ async fn group_rejects_a_duplicate_id_in_one_session() {
     for (client, path) in [(&client, PATH), (&apart, "/test")] {
         let twice = Group::new(client, path).join("a", &text("two")).await;
         let named = format!("{path}/a");
-        assert_matches!(twice, Err(Error::KeptTwice { path }) if *path == named);
+        assert_matches!(&twice, Err(Error::KeptTwice { path }) if *path == named);
     }
     let members = group(&other).members().await.unwrap();
     assert_eq!(members, BTreeMap::from([(text("a"), text("one"))]));
@@ -363,7 +364,7 @@ async fn persistent_node_waits_for_the_previous_session() {
     let mut state = node.watch_state();
     let taken = state.wait_for(|state| matches!(state, NodeState::Taken { .. }));
     let taken = soon("the old one", taken).await.unwrap().clone();
-    assert_matches!(taken, NodeState::Taken { owner: found } if *found == owner);
+    assert_matches!(&taken, NodeState::Taken { owner: found } if *found == owner);
     expire(&server, before).await;
     soon("the new one", node.present()).await.unwrap();
     let (data, stat) = client.get_data(node.path()).await.unwrap();

@@ -1,5 +1,6 @@
 //! Sharing handles between tasks, and passing plain values through them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_recipes::client::{Acl, Perms};
@@ -7,7 +8,7 @@ use quorate_recipes::{
     Config, ConfigTree, Election, Error, FencingToken, Group, Instance, Job, Json, Lock,
     NameService, Pick, Queue,
 };
-use quorate_testkit::{assert_matches, soon, spawn, until};
+use quorate_testkit::{soon, spawn, until};
 use tokio::sync::mpsc;
 
 use crate::clock::with_stopped_clock;

@@ -1,5 +1,6 @@
 //! Scheduled jobs.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::{Acl, OPEN_ACL, Perms};
 use quorate_recipes::{Client, Error, FencingToken, HoldState, Job, JobRun};
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
+use quorate_testkit::{soon, spawn, spawn_with, until};
 use tokio::sync::mpsc;
 
 use crate::support::{
@@ -178,7 +179,7 @@ async fn job_catches_up_on_a_missed_moment() {
     // An invalid timestamp is an error that names the znode.
     client.set_data(&path, "midnight", None).await.unwrap();
     let refused = job.run_at(SystemTime::now(), async |_| ()).await;
-    assert_matches!(refused, Err(Error::Mismatch { path: found, .. }) if *found == path);
+    assert_matches!(&refused, Err(Error::Mismatch { path: found, .. }) if *found == path);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,13 @@
 //! Recipes that load in the background.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::Arc;
 
 use quorate_recipes::client::{Acl, Error as ClientError, OPEN_ACL, Perms};
 use quorate_recipes::{Client, Config, Error, Followed, Group, Lazy};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 
 use crate::support::{expire, one_client, set_acl, two_clients};
 

@@ -1,13 +1,14 @@
 //! Znodes whose version or sequence counter is at the end of its range. Only a snapshot can provide
 //! them, so these tests always use one in-process server.
 
+use std::assert_matches;
 use std::fs;
 
 use quorate_proto::jute::Encode;
 use quorate_recipes::CreateMode::Ephemeral;
 use quorate_recipes::{Client, Config, Error, Lock, RwLock};
 use quorate_server::Server;
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 use tempfile::TempDir;
 
 use crate::support::{LONG, children, connect};

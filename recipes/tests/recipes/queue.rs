@@ -1,5 +1,6 @@
 //! Queues.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,7 +11,7 @@ use quorate_recipes::CreateMode::{Persistent, PersistentSequential};
 use quorate_recipes::{
     Acl, Client, CreateOptions, DelayQueue, Error, Json, Layout, Perms, PriorityQueue, Queue,
 };
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{

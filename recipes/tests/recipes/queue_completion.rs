@@ -1,5 +1,6 @@
 //! Completing, requeueing and moving queue items.
 
+use std::assert_matches;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use quorate_recipes::CreateMode::{Persistent, PersistentSequential};
 use quorate_recipes::client::Error::{NoAuth, NoNode, NotEmpty};
 use quorate_recipes::{Acl, Client, DelayQueue, Error, Layout, Perms, PriorityQueue, Queue};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::clock::with_stopped_clock;
 use crate::support::{

@@ -1,10 +1,11 @@
 //! Postponing queue items that have failed.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_recipes::client::Error::InvalidArgument;
 use quorate_recipes::{DelayQueue, Error, PriorityQueue, Queue};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::support::{PATH, drain, one_client};
 

@@ -1,7 +1,9 @@
 //! Queues whose paths are siblings that another queue uses.
 
+use std::assert_matches;
+
 use quorate_recipes::{Error, Queue};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::support::{consume, one_client};
 
@@ -13,7 +15,7 @@ async fn queue_reports_an_item_that_another_queue_withholds() {
     door.put(&0).await.unwrap();
     door_locks.put(&0).await.unwrap();
     let foreign = "/door-locks/queue-0000000000";
-    assert_matches!(door.try_take().await, Err(Error::ForeignChild { path }) if path == foreign);
+    assert_matches!(&door.try_take().await, Err(Error::ForeignChild { path }) if path == foreign);
     let taken = soon("the error", door.take()).await;
     assert_matches!(taken, Err(Error::ForeignChild { .. }));
 

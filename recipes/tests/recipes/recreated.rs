@@ -4,11 +4,12 @@
 //! A typical test suspends a call at every await point in turn. Meanwhile it re-creates the znode, and
 //! brings it to the version that the call has read.
 
+use std::assert_matches;
 use std::pin::pin;
 
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Barrier, Client, Config, Error, Json, Queue, SimpleLock};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 use serde_json::{Value, json};
 
 use crate::support::{

@@ -1,5 +1,6 @@
 //! The read-write lock.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures::future::join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::Access::{Read, Write};
 use quorate_recipes::{Access, Client, Error, Guard, Layout, RwLock};
-use quorate_testkit::{PATIENCE, assert_matches, scaled, soon, spawn, spawn_with};
+use quorate_testkit::{PATIENCE, scaled, soon, spawn, spawn_with};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -280,7 +281,7 @@ async fn read_timeout_expires_behind_a_writer_and_leaves_the_queue() {
     let error = soon("the timeout", lock.read_timeout(BRIEF))
         .await
         .unwrap_err();
-    assert_matches!(error, Error::TimedOut { within, .. } if *within == BRIEF);
+    assert_matches!(&error, Error::TimedOut { within, .. } if *within == BRIEF);
     contenders(&client, 1).await;
     writer.release().await.unwrap();
     // Readers still share the lock.
@@ -296,7 +297,7 @@ async fn write_timeout_expires_behind_a_reader_and_leaves_the_queue() {
     let error = soon("the timeout", lock.write_timeout(BRIEF))
         .await
         .unwrap_err();
-    assert_matches!(error, Error::TimedOut { within, .. } if *within == BRIEF);
+    assert_matches!(&error, Error::TimedOut { within, .. } if *within == BRIEF);
     contenders(&client, 1).await;
     let writer = spawn_with!(lock, lock.write_timeout(PATIENCE).await.unwrap());
     contenders(&client, 2).await;

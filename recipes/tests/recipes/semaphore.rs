@@ -1,5 +1,6 @@
 //! The counting semaphore.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures::future::join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Acl, Client, Error, Layout, Perms, Semaphore};
-use quorate_testkit::{assert_matches, scaled, soon, spawn_with, until};
+use quorate_testkit::{scaled, soon, spawn_with, until};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
@@ -336,7 +337,7 @@ async fn semaphore_reads_a_limit_in_text_as_that_number() {
     };
     for (text, expected) in [("5", 5), ("1000", 1_000), ("100\n", 100), ("10\r\n", 10)] {
         let refused = request_too_many(text).await;
-        assert_matches!(refused, Error::TooMany { limit, .. } if *limit == expected);
+        assert_matches!(&refused, Error::TooMany { limit, .. } if *limit == expected);
     }
     for text in ["none", "-100", "10.5", ""] {
         assert_matches!(request_too_many(text).await, Error::Mismatch { .. });

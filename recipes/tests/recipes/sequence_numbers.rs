@@ -1,5 +1,6 @@
 //! Sequence numbers that wrap around or repeat at the end of their range.
 
+use std::assert_matches;
 use std::future::Future;
 
 use quorate_proto::OpCode;
@@ -7,7 +8,7 @@ use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential, Persistent};
 use quorate_recipes::client::Error as ClientError;
 use quorate_recipes::{Client, Election, PriorityQueue, Queue, RwLock, Semaphore};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon, spawn};
+use quorate_testkit::{soon, spawn};
 
 use crate::support::{LONG, PATH, connect, consume, one_client};
 

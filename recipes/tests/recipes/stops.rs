@@ -1,10 +1,11 @@
 //! Planned stops, which give every guard its time to stop.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_recipes::{Client, Election, Error, Guard, Partitioner, Queue};
-use quorate_testkit::{assert_matches, soon, spawn, until};
+use quorate_testkit::{soon, spawn, until};
 use tokio::time::timeout;
 
 use crate::support::{lock, one_client, two_clients};

@@ -1,5 +1,6 @@
 //! Shared helpers: servers, clients, fault injection and waiting for a state.
 
+use std::assert_matches;
 use std::fmt::{Debug, Display};
 use std::future::{Future, pending, poll_fn};
 use std::io;
@@ -12,7 +13,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use quorate_proto::OpCode;
 use quorate_recipes::{Acl, Client, Error, Items, Lock, LostReason, Payload, Perms, client};
 use quorate_testkit::relay::{Fault, Relay};
-use quorate_testkit::{PATIENCE, assert_matches, becomes, soon, spawn};
+use quorate_testkit::{PATIENCE, becomes, soon, spawn};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, advance, sleep, timeout};
 
@@ -349,7 +350,7 @@ pub(crate) fn stall() {
 #[track_caller]
 pub(crate) fn assert_node_deleted<T: Debug>(outcome: &Result<T, Error>) {
     let deleted = LostReason::NodeDeleted;
-    assert_matches!(outcome, Err(Error::Lost { reason, .. }) if *reason == deleted);
+    assert_matches!(&outcome, Err(Error::Lost { reason, .. }) if *reason == deleted);
 }
 
 pub(crate) fn lock(client: &Client) -> Lock {

@@ -1,5 +1,6 @@
 //! Timeouts that are shorter than a round trip, or that expire within one.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use quorate_recipes::{
     State,
 };
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, becomes, soon};
+use quorate_testkit::{becomes, soon};
 use tokio::time::advance;
 
 use crate::clock::with_stopped_clock;

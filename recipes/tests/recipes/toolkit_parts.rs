@@ -1,5 +1,6 @@
 //! The public toolkit.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::toolkit::{Ephemeral, Requests};
 use quorate_recipes::{Client, Error, Guard, Lock, LostReason, client};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 use tokio::join;
 
 use crate::support::{

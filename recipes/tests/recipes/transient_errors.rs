@@ -1,6 +1,7 @@
 //! Background tasks survive transient errors: a stray znode, a revoked permission, a read-only
 //! server and a missing chroot. A waiter that is not polled blocks no other.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use quorate_recipes::{
     Perms, PersistentNode, Queue, Semaphore, Share, State,
 };
 use quorate_server::Ensemble;
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 use tokio::time::advance;
 use tokio::{join, select};
 

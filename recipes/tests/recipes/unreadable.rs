@@ -1,8 +1,10 @@
 //! Znodes that a client may not read: a single result fails, and a stream continues.
 
+use std::assert_matches;
+
 use quorate_recipes::client::Error::NoAuth;
 use quorate_recipes::{Client, Config, ConfigTree, Election, Error, Group, Instance, NameService};
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 
 use crate::support::{PATH, Servers, contenders, creator_only, login, next, one_client};
 
@@ -20,7 +22,7 @@ async fn group_members_fails_on_an_unreadable_member_but_its_watch_continues() {
     let _a = group.join("a", &1).await.unwrap();
     let private = Group::new(&owner, PATH).acl(creator_only());
     let hidden = private.join("hidden", &2).await.unwrap();
-    assert_matches!(group.members().await, Err(Error::Client(NoAuth { path })) if path.ends_with("/hidden"));
+    assert_matches!(&group.members().await, Err(Error::Client(NoAuth { path })) if path.ends_with("/hidden"));
     let mut members = group.watch();
     assert!(next(&mut members).await.unwrap().keys().eq(["a"]));
     let _b = group.join("b", &3).await.unwrap();

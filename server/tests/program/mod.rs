@@ -19,6 +19,7 @@ mod space;
 mod undo;
 mod users;
 
+use std::assert_matches;
 use std::{
     fs::{self, Permissions},
     net::TcpListener,
@@ -573,7 +574,7 @@ fn stop_ignores_the_server_in_a_copied_pid_file() {
     site.run("stop")
         .ends_with(1)
         .has("is an Apache ZooKeeper server with a different data directory");
-    assert!(matches!(other.try_wait(), Ok(None)));
+    assert_matches!(other.try_wait(), Ok(None));
     other.kill().unwrap();
     other.wait().unwrap();
 

@@ -1,5 +1,6 @@
 //! Replay of replies that were lost with their connection (spec: extensions, section 2).
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use quorate_proto::{
 };
 use quorate_server::Ensemble;
 use quorate_server::config::Config;
+use quorate_testkit::PATIENCE;
 use quorate_testkit::raw::{
     Message, RawClient, Session, framed, mortal, read, reconfig, set, znode,
 };
-use quorate_testkit::{PATIENCE, assert_matches};
 
 use super::{
     OK, RUNTIME, any, ask_as, connect, ensemble, mine, server, start, tolerant, tolerate_load,

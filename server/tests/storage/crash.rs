@@ -1,6 +1,7 @@
 //! Crash consistency under power failures, killed processes and disk errors: no acknowledged
 //! transaction is lost, and none is partially applied.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 
 use quorate_proto::Zxid;
@@ -142,7 +143,7 @@ fn operations_after_a_failure_report_its_cause() {
     let (disk, mut server) = server_after(2);
     disk.fail(Verb::Write, disk.writes() + 1, ErrorKind::StorageFull);
     let first = server.commit(1).unwrap_err();
-    assert!(matches!(first, StorageError::Io { .. }));
+    assert_matches!(first, StorageError::Io { .. });
     let cause = first.to_string();
     assert!(
         cause.contains("/data/version-2/log.1") && cause.contains("free up space"),
@@ -160,7 +161,7 @@ fn operations_after_a_failure_report_its_cause() {
         server.storage.recover().unwrap_err(),
     ];
     for err in later {
-        assert!(matches!(err, StorageError::Stopped(_)));
+        assert_matches!(err, StorageError::Stopped(_));
         assert!(err.to_string().contains(&cause), "{err}");
     }
     check(&disk.kill(), 2, "after a full disk");

@@ -1,6 +1,7 @@
 //! A member's on-disk state: truncation, snapshot installation, crashes during both, and log reads
 //! for learners.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -617,7 +618,7 @@ fn snapshot_reveals_transactions_that_the_log_lacks() {
     let read = |after| storage(&disk).log_range().read(after, last, 1 << 20);
     let entries = found(read(Zxid::new(2, 3)));
     assert_eq!(entries.last().unwrap().zxid, Zxid::new(2, 5));
-    assert!(matches!(read(Zxid::new(2, 5)), LogRead::Gap));
+    assert_matches!(read(Zxid::new(2, 5)), LogRead::Gap);
     assert_eq!(found(read(Zxid::new(2, 7))).len(), 3);
     let recent = storage(&disk).recent(last, 100, 1 << 20).unwrap();
     assert_eq!(recent.first().unwrap().zxid, Zxid::new(3, 1));
@@ -726,7 +727,7 @@ fn index_lets_a_read_skip_earlier_records() {
     let last = Zxid::new(1, 20);
     let read = |after| storage.log_range().read(after, last, 1 << 20);
     assert_eq!(found(read(Zxid::new(1, 15))), entries[15..]);
-    assert!(matches!(read(Zxid::new(1, 1)), LogRead::Gap));
+    assert_matches!(read(Zxid::new(1, 1)), LogRead::Gap);
 }
 
 #[test]

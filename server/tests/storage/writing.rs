@@ -1,5 +1,6 @@
 //! Log files, epoch files and the snapshot trigger.
 
+use std::assert_matches;
 use std::path::Path;
 
 use quorate_proto::{Acl, Perms, SetAclTxn, SetDataTxn, Txn, Zxid};
@@ -213,7 +214,7 @@ fn epoch_write_is_atomic() {
             let disk = disk.kill();
             disk.cut_power_at_sync(before + nth);
             let err = accept(&disk, 4200).unwrap_err();
-            assert!(matches!(err, StorageError::Io { .. }));
+            assert_matches!(err, StorageError::Io { .. });
             assert!([41, 4200].contains(&accepted(&disk.lose_power(seed))));
         }
     }

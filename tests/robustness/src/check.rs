@@ -136,9 +136,8 @@ pub(super) fn no_panic(member: usize, log: &str) -> Result<(), Violation> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
-
-    use quorate_testkit::assert_matches;
 
     use super::*;
 

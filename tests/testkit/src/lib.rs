@@ -103,21 +103,6 @@ macro_rules! spawn_with {
     };
 }
 
-/// Asserts that a value matches a pattern, and prints the value if it does not.
-///
-/// ```
-/// quorate_testkit::assert_matches!("7".parse::<i32>(), Ok(number) if *number > 5);
-/// ```
-#[macro_export]
-macro_rules! assert_matches {
-    ($value:expr, $pattern:pat $(if $guard:expr)? $(,)?) => {
-        match &$value {
-            $pattern $(if $guard)? => {}
-            other => panic!("{other:?} is not {}", stringify!($pattern $(if $guard)?)),
-        }
-    };
-}
-
 /// Polls until `seen` returns a value. This is the blocking counterpart of [`until`], for example
 /// for a file that appears or a counter in another process.
 pub fn eventually<T>(what: &str, seen: impl FnMut() -> Option<T>) -> T {

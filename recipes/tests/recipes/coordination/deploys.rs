@@ -1,12 +1,13 @@
 //! Restarts, failovers and an operator's requests, and what they cost.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_proto::OpCode;
 use quorate_recipes::coordination::{TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Client, Error};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 
 use super::handlers::start;
 use super::{TASKS, add_tasks, cluster, join, leading, serves, spawn_master};

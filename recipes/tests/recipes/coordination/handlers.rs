@@ -1,5 +1,6 @@
 //! Tasks that are served by a handler, and the view of their owners.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use quorate_proto::OpCode;
 use quorate_recipes::coordination::{Cluster, ServedTask, Task, TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Config, Error};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{cluster, leading};

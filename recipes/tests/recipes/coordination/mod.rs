@@ -9,6 +9,7 @@ mod replacement;
 mod shutdown;
 mod status;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +22,7 @@ use quorate_recipes::coordination::{
 };
 use quorate_recipes::{Client, Error, HoldState, LostReason, client};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with, until};
+use quorate_testkit::{soon, spawn, spawn_with, until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{

@@ -1,5 +1,6 @@
 //! Masters, workers and administrators whose requests a server rejects.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_proto::OpCode;
@@ -9,7 +10,7 @@ use quorate_recipes::coordination::{Cluster, TaskState, Worker, WorkerInfo};
 use quorate_recipes::{Acl, Client, Error, Perms};
 use quorate_server::Ensemble;
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

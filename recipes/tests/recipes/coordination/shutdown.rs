@@ -1,5 +1,6 @@
 //! The graceful shutdown of workers.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use quorate_recipes::Error;
 use quorate_recipes::coordination::{Cluster, ServedTask, TaskState, Worker, WorkerInfo};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 
 use super::handlers::{start, stored};
 use super::{TASKS, add_tasks, cluster, leading};
@@ -165,5 +166,5 @@ async fn shutdown_reports_a_flush_that_fails() {
     cluster.add_task("a").await.unwrap();
     until("the task", async || worker.task("a").is_some()).await;
     let outcome = soon("the shutdown", worker.shutdown(Duration::ZERO)).await;
-    assert_matches!(outcome, Err(Error::Flush { reason, .. }) if reason.contains("disk is full"));
+    assert_matches!(&outcome, Err(Error::Flush { reason, .. }) if reason.contains("disk is full"));
 }

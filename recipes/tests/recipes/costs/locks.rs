@@ -1,5 +1,6 @@
 //! The costs of the locks, the semaphore and the election.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -8,7 +9,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{EphemeralSequential, Persistent};
 use quorate_recipes::{Client, Election, Error, Layout, Lock, RwLock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
+use quorate_testkit::{soon, spawn, spawn_with};
 use tokio::task::unconstrained;
 
 use super::Cost;

@@ -1,5 +1,6 @@
 //! Irregular rounds: surplus, late and crashing members, and abandoned rounds.
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::sync::Mutex;
 
@@ -7,7 +8,7 @@ use futures::future::join_all;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Acl, Client, Departures, DoubleBarrier, Error, Perms};
 use quorate_server::Ensemble;
-use quorate_testkit::{assert_matches, scaled, soon, spawn};
+use quorate_testkit::{scaled, soon, spawn};
 use tokio::sync::watch;
 
 use super::{assert_no_znodes, double, enter_all, entering, leave_all, records};

@@ -6,6 +6,7 @@ mod irregular;
 mod restarts;
 mod steps;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Departures, DoubleBarrier, Error, Inside, Layout, LostReason};
-use quorate_testkit::{assert_matches, soon, spawn, until};
+use quorate_testkit::{soon, spawn, until};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -298,7 +299,7 @@ async fn double_barrier_outlives_its_closer() {
     contenders(&client, 2).await;
     expire(&server, dying.session().unwrap()).await;
     let expired = soon("the expiry", closer).await.unwrap();
-    assert_matches!(expired, Err(Error::Lost { reason, .. }) if *reason == LostReason::SessionExpired);
+    assert_matches!(&expired, Err(Error::Lost { reason, .. }) if *reason == LostReason::SessionExpired);
     let report = soon("the end", slow.leave()).await.unwrap();
     assert_eq!(report.finished, ["closer", "early", "slow"]);
     assert_eq!(soon("the end", early).await.unwrap().unwrap(), report);

@@ -1,5 +1,6 @@
 //! Attempts that do not wait: the `try_` methods and timeouts of zero.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use futures::future::{join_all, try_join};
 use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::{Client, Election, Error, Lock, MultiLock, RwLock, Semaphore};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::support::{
     LONG, OPERATIONS, children, disconnect, expire, lock, nothing_left, one_client, relayed,

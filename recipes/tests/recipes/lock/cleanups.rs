@@ -1,6 +1,7 @@
 //! A call never overtakes the cleanup of an earlier one. On a runtime with one thread, no cleanup
 //! can progress between a drop and the next call.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -9,7 +10,7 @@ use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::Perms;
 use quorate_recipes::{Acl, Election, Error, Group, Lock, Semaphore, SimpleLock};
 use quorate_testkit::relay::Fault;
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 
 use crate::support::{PATH, lock, one_client, relayed, set_acl};
 

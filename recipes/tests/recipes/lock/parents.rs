@@ -1,9 +1,10 @@
 //! The creation of a missing path.
 
+use std::assert_matches;
+
 use quorate_recipes::CreateMode::Persistent;
 use quorate_recipes::client::{self, Perms};
 use quorate_recipes::{Acl, Error, Layout, Lock, Semaphore};
-use quorate_testkit::assert_matches;
 
 use crate::support::{children, one_client, set_acl};
 
@@ -28,7 +29,7 @@ async fn existing_ancestors_need_no_permission_to_create_them() {
         drop(semaphore.acquire().await.unwrap());
     }
     assert_matches!(
-        Lock::new(&client, "/apps/other/a/b").acquire().await,
+        &Lock::new(&client, "/apps/other/a/b").acquire().await,
         Err(Error::Client(client::Error::NoAuth { path, .. })) if path == "/apps/other"
     );
 }

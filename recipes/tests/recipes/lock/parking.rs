@@ -1,10 +1,11 @@
 //! Many waiters with timeouts in one session.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_proto::OpCode;
 use quorate_recipes::{Client, Error, Guard};
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 use tokio::task::JoinHandle;
 
 use crate::support::{lock, nothing_left, one_client, relayed};

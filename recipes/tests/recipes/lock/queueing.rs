@@ -1,5 +1,6 @@
 //! The wait queue of the lock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -7,7 +8,7 @@ use quorate_proto::OpCode;
 use quorate_recipes::CreateMode::{Ephemeral, EphemeralSequential};
 use quorate_recipes::{Client, Error, Guard, Layout, Lock, client};
 use quorate_testkit::relay::{Fault, Relay, Traffic};
-use quorate_testkit::{assert_matches, soon, spawn, spawn_with};
+use quorate_testkit::{soon, spawn, spawn_with};
 use tokio::task::JoinHandle;
 use tokio::time::advance;
 
@@ -306,7 +307,7 @@ async fn lock_rejects_a_foreign_child() {
         client.create(&path, "", Ephemeral).await.unwrap();
         let lock = lock(&client).layout(layout);
         let error = soon("error", lock.acquire()).await.unwrap_err();
-        assert_matches!(error, Error::ForeignChild { path: found } if *found == path);
+        assert_matches!(&error, Error::ForeignChild { path: found } if *found == path);
         assert!(lock.contenders().await.is_err());
         client.delete(&path, None).await.unwrap();
         contenders(&client, 0).await;

@@ -1,5 +1,7 @@
 //! Service shutdown.
 
+use std::assert_matches;
+
 use super::*;
 use crate::error::ServerError;
 use crate::pipeline::Phase;
@@ -14,7 +16,7 @@ fn shutdown_cause_is_preserved() {
         service.stopped(Some(ServerError::Panicked));
         applier.join().unwrap();
         let phase = service.status.subscribe_phase();
-        assert!(matches!(*phase.borrow(), Phase::Stopped(Some(_))));
+        assert_matches!(*phase.borrow(), Phase::Stopped(Some(_)));
     }
 }
 

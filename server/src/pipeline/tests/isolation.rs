@@ -1,5 +1,6 @@
 //! Bounds on the work that one client causes in a single step.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicU64;
 
 use quorate_proto::jute::Decode;
@@ -105,7 +106,7 @@ fn multi_read_has_no_default_limit_on_operations() {
     ops.extend(listed.map(|path| MultiOp::GetChildren(unwatched(path))));
     let (_, body) = client.call(OpCode::MultiRead, &MultiRequest { ops });
     let results = MultiResponse::from_slice(&body).unwrap().results;
-    assert!(matches!(results[2002], MultiResult::GetChildren(_)));
+    assert_matches!(results[2002], MultiResult::GetChildren(_));
     assert!(results[2000..2003] == results[2003..]);
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quorate_proto::jute::{Decode, Encode};
 use quorate_proto::{
@@ -313,11 +315,11 @@ fn sequence_numbers_advance_while_creates_are_pending() {
     let mut fixture = Fixture::new();
     for expected in ["/n0000000000", "/n0000000001"] {
         fixture.create("/n", PersistentSequential).unwrap();
-        assert!(matches!(fixture.last().txn, Txn::Create(txn) if txn.path == expected));
+        assert_matches!(fixture.last().txn, Txn::Create(txn) if txn.path == expected);
     }
     fixture.apply();
     fixture.create("/n", EphemeralSequential).unwrap();
-    assert!(matches!(fixture.last().txn, Txn::Create(txn) if txn.path == "/n0000000002"));
+    assert_matches!(fixture.last().txn, Txn::Create(txn) if txn.path == "/n0000000002");
     assert_eq!(sequential_path("/n", -5), "/n-000000005");
     assert_eq!(sequential_path("/n", i32::MIN), "/n-2147483648");
 }
@@ -343,7 +345,7 @@ fn failed_multi_leaves_nothing_pending() {
     assert!(matches!(parts[0], Txn::Create(_)) && matches!(parts[1], Txn::SetData(_)));
     assert_eq!(parts[3], Txn::Error(ErrorCode::RUNTIME_INCONSISTENCY));
     fixture.create("/a/n", PersistentSequential).unwrap();
-    assert!(matches!(fixture.last().txn, Txn::Create(txn) if txn.path == "/a/n0000000000"));
+    assert_matches!(fixture.last().txn, Txn::Create(txn) if txn.path == "/a/n0000000000");
     assert_eq!(fixture.set("/a", 0), Ok(()));
     fixture.apply();
 }

@@ -1,5 +1,6 @@
 //! Calls that are abandoned during an outage do not pile up.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -17,7 +18,6 @@ use quorate_simulation::executor::lock;
 use quorate_simulation::world::Host;
 use quorate_simulators::recipe_simulator::demand_sweep::Resource;
 use quorate_simulators::recipe_simulator::script::run_script;
-use quorate_testkit::assert_matches;
 use tokio::time::timeout;
 
 use super::meter::Meter;

@@ -1,12 +1,12 @@
 //! `Semaphore::try_acquire` rejects the calls that exceed its capacity, and only those.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_recipes::{Error, Semaphore};
 use quorate_server::tree::Tree;
 use quorate_simulation::world::Host;
-use quorate_testkit::assert_matches;
 use tokio::time::Instant;
 
 use super::{PATH, Result, Server, advance, configure, connect, simulate};

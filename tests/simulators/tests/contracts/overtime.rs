@@ -1,12 +1,12 @@
 //! Only a recipe's own timeout gets overtime.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
 use quorate_recipes::toolkit::Requests;
 use quorate_recipes::{Client, Error, Lock, ReentrantLock, Semaphore};
 use quorate_simulation::world::Host;
-use quorate_testkit::assert_matches;
 use tokio::join;
 use tokio::time::Instant;
 

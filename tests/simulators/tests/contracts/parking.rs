@@ -1,12 +1,12 @@
 //! A crowd of waiters in one session behaves as a few do, even if it is not polled for a while.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join, join_all, select_all};
 use quorate_recipes::{Error, Guard, Lock};
 use quorate_server::tree::Tree;
-use quorate_testkit::assert_matches;
 use tokio::time::{Instant, timeout};
 
 use super::{PATH, Result, Server, advance, configure, connect, simulate};

@@ -1,9 +1,9 @@
 //! Slow servers delay a call, but do not change its result.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_recipes::{DoubleBarrier, Error, Queue, Semaphore};
-use quorate_testkit::assert_matches;
 use tokio::{join, try_join};
 
 use super::{PATH, Server, advance, configure, connect, simulate};

@@ -1,5 +1,6 @@
 //! Callers can rely on the timeout of an acquisition, whatever happens to its withdrawal.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
@@ -10,7 +11,6 @@ use quorate_simulation::faults::Latency;
 use quorate_simulation::world::Host;
 use quorate_simulators::recipe_simulator::demand_sweep::{Grant, Resource};
 use quorate_simulators::recipe_simulator::script::pause_connections;
-use quorate_testkit::assert_matches;
 use tokio::time::Instant;
 
 use super::{Result, Server, advance, assert_rows, configure, connect, simulate};

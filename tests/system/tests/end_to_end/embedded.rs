@@ -1,5 +1,6 @@
 //! An ensemble whose members run inside the replicas of a service, as the guide describes it.
 
+use std::assert_matches;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use quorate_testkit::program::CommandOutput;
 use quorate_testkit::raw::RawClient;
 use quorate_testkit::small_disk::SmallDisk;
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{assert_matches, soon, until};
+use quorate_testkit::{soon, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -4,6 +4,7 @@ mod identity;
 mod stopping;
 mod strangers;
 
+use std::assert_matches;
 use std::fs;
 use std::future::pending;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{Home, word};
 use quorate_testkit::small_disk::SmallDisk;
 use quorate_testkit::tls::Authority;
-use quorate_testkit::{PATIENCE, assert_matches, soon, until};
+use quorate_testkit::{PATIENCE, soon, until};
 
 struct Service {
     home: Home,

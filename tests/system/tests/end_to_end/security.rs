@@ -1,5 +1,6 @@
 //! TLS and SASL on our server, for clients and between ensemble members.
 
+use std::assert_matches;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +20,7 @@ use quorate_testkit::ports::free_port;
 use quorate_testkit::process::{ServerProcess, word};
 use quorate_testkit::raw::{self, RawClient};
 use quorate_testkit::tls::{Authority, Certificate, client_hello};
-use quorate_testkit::{assert_matches, eventually, soon, until};
+use quorate_testkit::{eventually, soon, until};
 use socket2::{Domain, Socket, Type};
 
 fn builder() -> ClientBuilder {

@@ -6,6 +6,7 @@
     reason = "a step that fails is a test that fails, and says where"
 )]
 
+use std::assert_matches;
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use quorate_recipes::{
 };
 use quorate_system_tests::foreign::{self, Curator, Foreigner};
 use quorate_system_tests::queues::consume;
-use quorate_testkit::{assert_matches, soon, spawn_with, until};
+use quorate_testkit::{soon, spawn_with, until};
 use tokio::task::JoinHandle;
 
 const PATH: &str = "/shared";
@@ -484,7 +485,7 @@ impl Test {
         assert!(lease.end().await.unwrap());
         assert_eq!(self.ask("lease 1").await, "held 1");
         let obtained = lease.obtain(hour).await;
-        assert!(matches!(obtained, Err(quorate_recipes::Error::Busy { .. })));
+        assert_matches!(obtained, Err(quorate_recipes::Error::Busy { .. }));
         assert_eq!(lease.term().await.unwrap().unwrap().holder, "theirs");
     }
 

@@ -1,13 +1,14 @@
 //! The recipes and the members of an ensemble continue from the files that release 0.10.0 left when
 //! it was killed.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_recipes::{Client, DelayQueue, Error, Queue};
 use quorate_server::Server;
 use quorate_system_tests::queues::consume;
-use quorate_testkit::{assert_matches, files, soon, until};
+use quorate_testkit::{files, soon, until};
 
 use super::data_0_9_3::{
     PLAIN, WILDCARD, assert_queue_delivers, barrier, children, complete_round, enter, job, leases,

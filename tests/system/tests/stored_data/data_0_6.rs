@@ -1,6 +1,7 @@
 //! The recipes and a client with a session file continue from the files that release 0.6.0 left
 //! when it was killed.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use quorate_recipes::coordination::{BackoffStage, Cause, Cluster};
 use quorate_recipes::toolkit::Ephemeral;
 use quorate_recipes::{Client, Error, Lock};
-use quorate_testkit::{assert_matches, soon};
+use quorate_testkit::soon;
 use rustix::fs::{major, minor};
 use tempfile::tempdir;
 

@@ -1,6 +1,7 @@
 //! The recipes and the members of an ensemble continue from the files that release 0.9.3 left when
 //! it was killed.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,7 +10,7 @@ use quorate_recipes::{
 };
 use quorate_server::Server;
 use quorate_system_tests::queues::consume;
-use quorate_testkit::{assert_matches, files, soon, until};
+use quorate_testkit::{files, soon, until};
 
 use super::fixture::serve;
 use super::hosts::{Access, Hosts, Stage, network};

@@ -1,12 +1,13 @@
 //! The id, name and ports of a replica, and the advice when one of them is wrong.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use quorate_recipes::{Client, Replica, ReplicaError, Security};
 use quorate_server::ServerError;
 use quorate_testkit::ports::free_port;
-use quorate_testkit::{PATIENCE, assert_matches, eventually, soon};
+use quorate_testkit::{PATIENCE, eventually, soon};
 
 use super::{Service, count};
 

@@ -1,5 +1,6 @@
 //! What a stopping replica does with its guards, its workers and its session file.
 
+use std::assert_matches;
 use std::fs;
 use std::future::pending;
 
@@ -8,7 +9,7 @@ use quorate_recipes::coordination::{Cluster, ServedTask, Worker, WorkerInfo};
 use quorate_recipes::toolkit::Ephemeral;
 use quorate_recipes::{Client, Error, Guard, Lock, Replica, ReplicaError, Security};
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::{PATIENCE, assert_matches, soon, until};
+use quorate_testkit::{PATIENCE, soon, until};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -319,7 +320,7 @@ where
 #[tokio::test]
 async fn stop_reports_a_flush_that_fails() {
     let stopped = stop_with_flush(async || Err("the disk is full")).await;
-    assert_matches!(stopped, Err(ReplicaError::Flush(Error::Flush { reason, .. })) if reason == "the disk is full");
+    assert_matches!(&stopped, Err(ReplicaError::Flush(Error::Flush { reason, .. })) if reason == "the disk is full");
 }
 
 #[tokio::test]

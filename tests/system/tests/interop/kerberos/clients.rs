@@ -1,5 +1,6 @@
 //! Logins on the client port.
 
+use std::assert_matches;
 use std::fs;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use quorate_system_tests::foreign;
 use quorate_testkit::process::{ServerProcess, Settings};
 use quorate_testkit::raw::{Nothing, RawClient, read, request};
 use quorate_testkit::relay::Relay;
-use quorate_testkit::{assert_matches, soon, until, wait_until};
+use quorate_testkit::{soon, until, wait_until};
 
 use super::realm::{Ours, REALM, Realm, SERVICE, identity, in_realm, padded, run, shell};
 
@@ -240,7 +241,7 @@ fn client_recovers_from_an_expired_cache_and_a_replaced_key() {
             Client::builder().sasl_kerberos(kerberos)
         };
         let refused = soon("an outcome", cached().connect(relay.address())).await;
-        assert_matches!(refused, Err(Error::SaslFailed { reason, .. }) if reason.contains("kinit"));
+        assert_matches!(&refused, Err(Error::SaslFailed { reason, .. }) if reason.contains("kinit"));
 
         // The server loses the key of the ticket that the client holds.
         let client = realm
