@@ -36,10 +36,9 @@ impl Site {
         }
     }
 
-    /// Replaces the server's certificates by ones for another host.
-    fn reissue_for(&self, host: &str) {
+    /// Replaces the incoming certificate. Connections to any loopback address come from 127.0.0.1.
+    fn listen_on(&self, host: &str) {
         fs::copy(self.hosts.issue_for_servers(host).both, &self.incoming.both).unwrap();
-        fs::copy(self.users.issue_for_clients(host).both, &self.outgoing.both).unwrap();
     }
 
     /// Adds the four stores with this prefix.
@@ -81,7 +80,7 @@ fn ensemble_forms_migrates_and_rolls_back() {
     let settings = site.with_stores(Cluster::settings(), "ssl.quorum.");
     let seats = Seat::voters(3, Apache::from_env);
     let cluster = Cluster::prepare(seats, settings.with("sslQuorum", true));
-    site.reissue_for(&cluster.addresses()[0].ip().to_string());
+    site.listen_on(&cluster.addresses()[0].ip().to_string());
     migrate_and_roll_back(cluster);
 }
 

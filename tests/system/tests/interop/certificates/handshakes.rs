@@ -86,9 +86,12 @@ pub(super) fn server_verdicts(
 pub(super) fn client_verdicts(stores: &Stores, cases: &[Case]) -> Vec<bool> {
     let config = stores.client_config();
     let verdicts = cases.iter().map(|case| {
-        let server = ServerConfig::builder()
-            .with_no_client_auth()
-            .with_cert_resolver(identity(case));
+        let server =
+            ServerConfig::builder_with_provider(quorate_proto::certificate::provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_cert_resolver(identity(case));
         let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
         let mut client = Connection::from(connection(&config));
         deliver(&mut client, &mut server).unwrap();
