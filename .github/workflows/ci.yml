@@ -73,6 +73,10 @@ jobs:
         run: |
           micromamba create --yes --prefix /opt/languages --channel conda-forge openjdk=25 maven=3.10 python=3.15
           echo /opt/languages/bin >>"$GITHUB_PATH"
+          # Debian's GCC predates C23. With its own sysroot, this one would not find Debian's libraries.
+          micromamba create --yes --prefix /opt/gcc --channel conda-forge gcc=16
+          printf '%s\n' '#!/bin/sh' 'exec /opt/gcc/bin/cc --sysroot=/ "$@"' >/usr/local/bin/cc
+          chmod +x /usr/local/bin/cc
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
