@@ -132,6 +132,7 @@ fn data_of_earlier_releases_recovers() {
         "0.9.3",
         "0.10.0",
         "0.11.0",
+        "0.12.0",
     ] {
         let (disk, manifest) = fixture_of("quorate", release);
         // The second pass recovers the result of the first.

@@ -8,6 +8,7 @@
 
 mod data_0_10;
 mod data_0_11;
+mod data_0_12;
 mod data_0_2;
 mod data_0_3;
 mod data_0_4;

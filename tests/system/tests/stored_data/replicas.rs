@@ -29,6 +29,11 @@ async fn replicas_of_0_11_continue_with_their_ids_and_data() {
     assert_continue("0.11.0").await;
 }
 
+#[tokio::test]
+async fn replicas_of_0_12_continue_with_their_ids_and_data() {
+    assert_continue("0.12.0").await;
+}
+
 async fn assert_continue(release: &str) {
     let Some(_network) = network() else { return };
     let fixture = format!("../../server/tests/fixtures/quorate/{release}/replicas");
