@@ -11,7 +11,7 @@ use std::sync::Arc;
 use quorate_client::{Acl, Error as ClientError, HandleKey};
 
 use super::attempts::Attempts;
-use super::backlog::Snapshot;
+use super::backlog::{MAX_PROBES, Snapshot};
 use super::history::{ClaimHistory, Scrutiny};
 use super::listing::Entry;
 use super::order::{Order, milliseconds};
@@ -37,7 +37,7 @@ struct Key {
 }
 
 /// A call that waits for an [`Assignment`].
-type Consumer = (Scrutiny, Arc<ClaimHistory>);
+type Consumer = (Scrutiny, Arc<ClaimHistory>, Attempts);
 
 /// A survey, and the item that one call tries first.
 pub(super) type Assignment = (Arc<Survey>, Option<Entry>);
@@ -93,7 +93,9 @@ impl Surveyor<'_> {
             acl: settings.acl.clone(),
             payload,
         };
-        let (call, result) = Call::new((scrutiny, Arc::clone(self.history)));
+        // The claims that a running survey assigns are sent after the next one's listing.
+        let attempts = Attempts::from_now(client, &key.claims);
+        let (call, result) = Call::new((scrutiny, Arc::clone(self.history), attempts));
         if let Some(executor) = batches.submit(key, call) {
             let (znodes, history) = (self.znodes.clone(), Arc::clone(self.history));
             client.spawn(async move {
@@ -131,15 +133,17 @@ impl Surveyor<'_> {
     ) -> Result<(Survey, Vec<Option<Entry>>), Error> {
         let client = &self.znodes.settings.client;
         let claims = self.znodes.claims_path();
-        let wanted = taken + batch.map_awaited(|_| ()).len();
-        let attempts = Attempts::from_now(client, &claims);
+        let positions = batch.map_awaited(|(.., attempts)| attempts.clone());
+        let wanted = taken + positions.len();
+        let attempts = positions.into_iter().next();
+        let attempts = attempts.unwrap_or_else(|| Attempts::from_now(client, &claims));
         let snapshot = self.history.backlog.snapshot(self.znodes, wanted);
         // In this order, an item that is being completed shows as claimed or as deleted.
         let claimed = Requests::new(client).names(&claims);
         let (claimed, snapshot) = tokio::try_join!(claimed, snapshot)?;
         let claimed = HashSet::from_iter(claimed);
         let calls = batch.map_awaited(Consumer::clone);
-        let must_verify = calls.iter().any(|(it, _)| *it == Scrutiny::Always);
+        let must_verify = calls.iter().any(|(it, ..)| *it == Scrutiny::Always);
         if let Some(name) = self.claimed_head(&snapshot.view, &claimed)
             && (self.history.is_stuck_at(&name) || must_verify)
         {
@@ -147,13 +151,21 @@ impl Surveyor<'_> {
         }
         let mut survey = Survey::new(snapshot, claimed, attempts);
         let mut seen = HashSet::new();
-        for (_, history) in &calls {
+        for (_, history, _) in &calls {
             if seen.insert(Arc::as_ptr(history).addr()) {
                 survey.skip_unreadable(history);
             }
         }
+        if calls.len() > 1 {
+            // One probe serves all calls.
+            let count = calls.len().min(MAX_PROBES);
+            survey
+                .snapshot
+                .first(self.znodes, count, i64::MAX, &survey.skipped)
+                .await;
+        }
         let mut entries = Vec::with_capacity(calls.len());
-        for (_, history) in &calls {
+        for (_, history, _) in &calls {
             if !entries.is_empty() {
                 // A probe for each call would take one round trip after the other.
                 survey.snapshot.stop_probing();
