@@ -27,6 +27,8 @@ use crate::internal::writes::in_doubt::InDoubt;
 
 /// The longest sleep between clock checks: the clock may be adjusted, or the machine suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// How long the output of a run waits until the run is marked as finished.
+const MARK_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a host tries to mark its run as finished after an outage. That keeps its session open.
 const MARK_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -93,15 +95,13 @@ impl Job {
     async fn reach(&self, moments: Moments<'_>, mut moment: SystemTime) -> SystemTime {
         let client = &self.settings.client;
         let mut now = env::now(client);
-        let mut state = client.watch_state();
+        // This stream outlasts an expiry, and ends with the client.
+        let mut closed = pin!(client.states().count());
         while let Some(left) = time_until(moment, now) {
             let pause = left.min(max_sleep(client));
             let woken = now + pause;
             // The claim then reports the error.
-            if timeout(pause, state.wait_for(|state| state.is_over()))
-                .await
-                .is_ok()
-            {
+            if timeout(pause, &mut closed).await.is_ok() {
                 break;
             }
             now = env::now(client);
@@ -210,13 +210,19 @@ impl Job {
         }
         // The run counts already, so neither a failure nor an outage may withhold its output.
         let _finishing = finishing();
-        let written = tokio::select! {
+        let mut state = run.client().watch_state();
+        let is_written = tokio::select! {
             biased;
-            written = self.record_run(run, true, record) => written,
-            reason = run.lost() => Err(run.lost_as(reason)),
+            written = self.record_run(run, true, record) => written.is_ok(),
+            _ = run.lost() => false,
+            _ = state.wait_for(|it| !it.is_connected()) => false,
+            () = sleep(MARK_PATIENCE) => false,
         };
-        if let Err(error) = written {
-            warn!(path = self.path(), %error, "job run finished; recording that in the background");
+        if !is_written {
+            warn!(
+                path = self.path(),
+                "job run finished; recording that in the background"
+            );
             let client = &self.settings.client;
             client.spawn(mark_finished(client.clone(), self.record_path(), record));
         }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tracing::Level;
 
 use crate::logs::Log;
-use crate::support::{connect, one_client};
+use crate::support::{connect, expire, one_client};
 
 const PATH: &str = "/jobs/report";
 const SHORT: Duration = Duration::from_millis(20);
@@ -89,14 +89,15 @@ async fn stop_does_not_wait_out_an_outage() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn run_that_finishes_in_an_outage_is_marked_afterwards() {
     let (server, observer) = one_client().await;
     let relay = Relay::to(server.address());
-    let client = connect(relay.address(), Duration::from_secs(4)).await;
+    let client = connect(relay.address(), Duration::from_secs(40)).await;
+    let log = Log::capture(Level::WARN);
     let job = Job::new(&client, PATH);
     let ran = soon("the run", job.run_at(UNIX_EPOCH, async |_| relay.cut())).await;
     assert_eq!(ran.unwrap(), Some(()));
+    assert!(!log.text().contains("guard lost"), "{}", log.text());
     assert!(is_unfinished(&observer).await);
     relay.heal();
     until("the mark", async || !is_unfinished(&observer).await).await;
@@ -149,6 +150,20 @@ async fn later_schedule_does_not_repeat_a_daily_run() {
 }
 
 #[tokio::test]
+async fn job_that_runs_at_least_once_skips_no_moment_of_a_new_schedule() {
+    let (_server, client) = one_client().await;
+    let (job, ran) = (Job::new(&client, PATH).at_least_once(), Notify::new());
+    let hours = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600;
+    let last = UNIX_EPOCH + Duration::from_hours(hours - 10);
+    job.run_at(last, async |_| ()).await.unwrap();
+
+    let moved = Schedule::cron(&format!("0 {} * * *", (hours - 9) % 24), "UTC").unwrap();
+    let runs = job.every(moved, async |_| ran.notify_one());
+    soon("a run", runs.until(ran.notified())).await.unwrap();
+    assert_eq!(job.last_run().await.unwrap(), Some(last + HOUR));
+}
+
+#[tokio::test]
 async fn cron_job_runs_at_its_seconds() {
     let (_server, client) = one_client().await;
     let schedule = Schedule::cron("* * * * * *", "Asia/Kathmandu").unwrap();
@@ -180,14 +195,18 @@ async fn interrupted_first_run_is_repeated_by_a_later_host() {
 }
 
 #[tokio::test]
-async fn waiting_job_ends_with_its_client() {
-    let (_server, relay, client) = crate::support::relayed().await;
+async fn waiting_job_outlasts_an_expiry_and_ends_with_its_client() {
+    let (server, relay, client) = crate::support::relayed().await;
     let job = Job::new(&client, PATH);
     let closing = async {
         let reads =
             |it: &quorate_testkit::relay::Traffic| it.answers(quorate_proto::OpCode::GetData);
         relay.until(|traffic| reads(traffic) > 0).await;
         client.sync("/").await.unwrap();
+        expire(&server, client.session().unwrap()).await;
+        until("the next session", async || client.sync("/").await.is_ok()).await;
+        job.hosts().await.unwrap();
+        assert_eq!(client.exists(PATH).await.unwrap(), None);
         client.close().await.unwrap();
     };
     let runs = soon("the end", job.every(10_000 * HOUR, async |_| ()));
