@@ -55,7 +55,10 @@ impl CopiedBackup {
             return Ok(());
         }
         // The operator may have moved the only copy here.
-        let kept = writer.keep_snapshot()?.unwrap_or(self.file);
+        let kept = writer.keep_snapshot()?;
+        let kept = kept.map_or("nowhere, for lack of disk space".into(), |it| {
+            it.display().to_string()
+        });
         // The leader may have started from this backup just now, or long ago.
         let outcome = if is_across_recovery(self.newest.epoch(), tree.last_zxid().epoch()) {
             "the ensemble has been restored and written to since the copied backup was taken"
@@ -63,7 +66,8 @@ impl CopiedBackup {
             "the copied backup was not restored: another member has data of its own"
         };
         tracing::warn!(
-            backup = %kept.display(),
+            backup = %self.file.display(),
+            kept,
             leader = %tree.last_zxid(),
             "{outcome}, and this server now serves that data. To discard it and return to the \
              backup, stop all servers, and run `quorate-server restore` on each"
