@@ -45,13 +45,15 @@ fn expected(
     last: Option<SystemTime>,
     started: SystemTime,
     stopped: SystemTime,
+    at_least_once: bool,
 ) -> Vec<SystemTime> {
     let past = moments(schedule, started - Duration::from_hours(100), started);
     let &[.., before, latest] = past.as_slice() else {
         panic!("no schedule has a period of 50 hours");
     };
     let distance = |a: SystemTime, b| a.max(b).duration_since(a.min(b)).unwrap();
-    let is_missed = |last| last < latest && distance(last, before) <= distance(last, latest);
+    let is_replaced = |last| !at_least_once && distance(last, latest) < distance(last, before);
+    let is_missed = |last| last < latest && !is_replaced(last);
     let missed = last.is_some_and(is_missed).then_some(latest);
     let later = moments(schedule, started, stopped);
     missed.into_iter().chain(later).collect()
@@ -71,7 +73,8 @@ async fn deploy(
     last: Option<SystemTime>,
 ) -> Option<SystemTime> {
     let mut job = Job::new(client, "/job");
-    if fastrand::bool() {
+    let at_least_once = fastrand::bool();
+    if at_least_once {
         job = job.at_least_once();
     }
     let (started, mut stopped) = (now(client), UNIX_EPOCH);
@@ -86,7 +89,10 @@ async fn deploy(
     };
     job.every(schedule.clone(), work).until(stop).await.unwrap();
     let finished = finished.take();
-    assert_eq!(finished, expected(schedule, last, started, stopped));
+    assert_eq!(
+        finished,
+        expected(schedule, last, started, stopped, at_least_once)
+    );
     let last = finished.last().copied().or(last);
     assert_eq!(job.last_run().await.unwrap(), last);
     last
