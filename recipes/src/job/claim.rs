@@ -27,7 +27,7 @@ use crate::internal::writes::in_doubt::InDoubt;
 
 /// The longest sleep between clock checks: the clock may be adjusted, or the machine suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
-/// How long the output of a run waits until the run is marked as finished.
+/// How long the output of a single run waits until the run is marked as finished.
 const MARK_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a host tries to mark its run as finished after an outage. That keeps its session open.
 const MARK_TIMEOUT: Duration = Duration::from_mins(10);
@@ -74,7 +74,7 @@ impl Job {
                 Err(error) if error.is_survived_by(client) => continue,
                 Err(error) => return Err(error),
             };
-            let finish = Box::pin(self.finish(&run, work(run.clone())));
+            let finish = Box::pin(self.finish(moments, &run, work(run.clone())));
             match turn.step(&run, finish).await {
                 Ok(done) => {
                     // The work is done, even if the guard has been lost since.
@@ -191,6 +191,7 @@ impl Job {
     /// Runs the work, and records its success. Cancels it if the guard is lost.
     async fn finish<T: JobOutput>(
         &self,
+        moments: Moments<'_>,
         run: &JobRun,
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
@@ -210,13 +211,13 @@ impl Job {
         }
         // The run counts already, so neither a failure nor an outage may withhold its output.
         let _finishing = finishing();
-        let mut state = run.client().watch_state();
+        // Nobody waits for the output of a series, and its process may exit as soon as it stops.
+        let is_awaited = matches!(moments, Moments::At(_));
         let is_written = tokio::select! {
             biased;
             written = self.record_run(run, true, record) => written.is_ok(),
             _ = run.lost() => false,
-            _ = state.wait_for(|it| !it.is_connected()) => false,
-            () = sleep(MARK_PATIENCE) => false,
+            () = sleep(MARK_PATIENCE), if is_awaited => false,
         };
         if !is_written {
             warn!(

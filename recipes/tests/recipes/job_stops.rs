@@ -104,6 +104,22 @@ async fn run_that_finishes_in_an_outage_is_marked_afterwards() {
 }
 
 #[tokio::test]
+async fn stop_records_its_run_across_a_reconnect() {
+    let (server, observer) = one_client().await;
+    let relay = Relay::to(server.address());
+    let client = connect(relay.address(), Duration::from_secs(40)).await;
+    let (job, stop) = (Job::new(&client, PATH), Notify::new());
+    let work = async |_| {
+        relay.interrupt();
+        stop.notify_one();
+    };
+    let stopped = job.every(SHORT, work).until(stop.notified());
+    soon("the stop", stopped).await.unwrap();
+    client.close().await.unwrap();
+    assert!(!is_unfinished(&observer).await);
+}
+
+#[tokio::test]
 async fn interrupted_or_failed_run_is_logged_and_stays_marked() {
     let (_server, client) = one_client().await;
     let log = Log::capture(Level::WARN);
