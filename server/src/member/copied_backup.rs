@@ -55,7 +55,7 @@ impl CopiedBackup {
             return Ok(());
         }
         // The operator may have moved the only copy here.
-        let kept = writer.keep_snapshot()?;
+        let kept = writer.keep_snapshot(tree)?;
         let kept = kept.map_or("nowhere, for lack of disk space".into(), |it| {
             it.display().to_string()
         });

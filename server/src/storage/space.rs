@@ -10,10 +10,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::purge::{MIN_RETAINED, Purged};
 use super::{Case, DataFile, Storage, StorageError};
 use crate::platform::{self, FileId};
+use crate::tree::Tree;
 
 /// The range of bytes that are logged between two queries of the free space.
 const MIN_CHECK_INTERVAL: u64 = 64 << 10;
 const MAX_CHECK_INTERVAL: u64 = 16 << 20;
+
+/// Returns the approximate size of an uncompressed snapshot.
+pub(crate) fn estimated_size(tree: &Tree) -> u64 {
+    const BYTES_PER_STAT: u64 = 80;
+    tree.size() + tree.len() as u64 * BYTES_PER_STAT
+}
 
 /// Decides when the free space calls for an early snapshot.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quorate_proto::Zxid;
+use quorate_proto::{SetDataTxn, Txn, Zxid};
 
 use super::disk::{Access, DirEntry, Disk, DiskFile};
 use super::log::Entry;
@@ -17,12 +17,14 @@ use super::*;
 use crate::test_entries::TestEntry;
 use crate::tree::{Loader, Tree};
 
-/// A disk that records, for each snapshot read, whether the rewrite lock is held.
+/// A disk that records, for each snapshot read, whether the rewrite lock is held. It can
+/// report a given amount of free space.
 #[derive(Debug, Default)]
 struct Spy {
     disk: MemDisk,
     rewrites: OnceLock<Arc<Mutex<u64>>>,
     locked: Mutex<Vec<bool>>,
+    free: OnceLock<u64>,
 }
 
 impl Disk for Spy {
@@ -58,7 +60,8 @@ impl Disk for Spy {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        self.disk.free_space(dir)
+        let given = self.free.get().copied();
+        given.map_or_else(|| self.disk.free_space(dir), Ok)
     }
 }
 
@@ -84,6 +87,24 @@ fn snapshots_are_read_unlocked_by_purge_and_locked_by_truncation() {
     assert!(writer.truncate(Zxid(0)).unwrap().is_some());
     let read = std::mem::take(&mut *spy.locked.lock());
     assert!(!read.is_empty() && !read.contains(&false), "{read:?}");
+}
+
+#[test]
+fn snapshot_is_kept_only_if_the_next_tree_still_fits() {
+    let spy = Arc::new(Spy::default());
+    let storage = Storage::on(Arc::clone(&spy) as _, StorageOptions::new("/data"));
+    storage.recover().unwrap();
+    let writer = StorageWriter::new(storage, Zxid(0));
+    let mut large = Tree::new();
+    let txn = Txn::SetData(SetDataTxn {
+        path: "/",
+        data: Some(&[0; 100_000]),
+        version: 1,
+    });
+    Entry::logged(1, Zxid(1), txn, None).apply_to(&mut large);
+    spy.free.set(space::estimated_size(&large)).unwrap();
+    assert_eq!(writer.keep_snapshot(&large).unwrap(), None);
+    assert!(writer.keep_snapshot(&Tree::new()).unwrap().is_some());
 }
 
 /// Returns a member with two epochs of three transactions, a log for each, and a snapshot after
