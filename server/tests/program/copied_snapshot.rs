@@ -54,6 +54,27 @@ fn znodes_of_a_copied_snapshot_take_writes_and_survive_the_next_backup() {
     assert!(!client.exists("/a/deleted"));
 }
 
+#[test]
+fn copy_under_a_later_name_can_be_backed_up_and_outlasts_restarts() {
+    let site = Site::running();
+    assert_eq!(site.connect().create("/a", b"", 0), ErrorCode::OK);
+    stop_and_copy(&site);
+    let file = |name| site.data_dir().join("version-2").join(name);
+    fs::rename(file("snapshot.0"), file("snapshot.fff")).unwrap();
+    // The oldest snapshot is always kept.
+    fs::copy(file("snapshot.fff"), file("snapshot.ff")).unwrap();
+    let backups = tempfile::tempdir().unwrap();
+    for start in 0..5 {
+        let mut server = site.in_foreground();
+        await_log(&mut server, "snapshot written");
+        wait_until("the server", || site.run("status").code == Some(0));
+        assert_eq!(site.connect().set("/a", b"new"), ErrorCode::OK);
+        site.run(&format!("backup {}/{start}", backups.path().display()))
+            .ends_with(0);
+    }
+    assert!(file("snapshot.fff").exists());
+}
+
 /// A member refuses a log whose epoch it has never accepted.
 #[test]
 fn former_member_accepts_the_epoch_in_which_it_continues_a_copied_snapshot() {
