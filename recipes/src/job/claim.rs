@@ -211,7 +211,7 @@ impl Job {
         }
         // The run counts already, so neither a failure nor an outage may withhold its output.
         let _finishing = finishing();
-        // Nobody waits for the output of a series, and its process may exit as soon as it stops.
+        // `every` returns no output, and the process may exit after `until`, so it has no timeout.
         let is_awaited = matches!(moments, Moments::At(_));
         let is_written = tokio::select! {
             biased;

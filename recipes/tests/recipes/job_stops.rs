@@ -108,7 +108,8 @@ async fn stop_records_its_run_across_a_reconnect() {
     let (server, observer) = one_client().await;
     let relay = Relay::to(server.address());
     let client = connect(relay.address(), Duration::from_secs(40)).await;
-    let (job, stop) = (Job::new(&client, PATH), Notify::new());
+    let job = Job::new(&client, PATH);
+    let stop = Notify::new();
     let work = async |_| {
         relay.interrupt();
         stop.notify_one();
